@@ -103,6 +103,7 @@ from sidecar.runtime.service import RuntimeTaskService
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.runtime.streams import StreamHub
 from sidecar.runtime.traces import TraceReservations
+from sidecar.runtime.workspace.relaunch import restore_before_launch
 from sidecar.store.backends import disk_watch, postgres_backend
 from sidecar.telemetry.context import PLAIN
 from sidecar.telemetry.logs import configure
@@ -669,7 +670,8 @@ def _launcher(
     if not isinstance(sidecar.link, LaunchedLink):
         return None
     env = proxy.agent_environment(os.environ) if proxy else os.environ
-    launcher = Launcher(config, env, sidecar.link, sidecar.supervisor.crash_guard.agent_exited, serving)
+    restore = partial(restore_before_launch, config, sidecar.store, sidecar.agent.endpoint)
+    launcher = Launcher(config, env, sidecar.link, sidecar.supervisor.crash_guard.agent_exited, serving, restore)
     if proxy is not None:
         proxy.processes.members = launcher.processes
     return launcher

@@ -106,6 +106,20 @@ def is_appended(read: Read, path: str, before: Node | None, after: Node | None) 
     return old is not None and bool(new) and (new or b"").startswith(old)
 
 
+def contains_change(read: Read, path: str, base: Node | None, node: Node, version: Node) -> bool:
+    """Returns whether a version of a file has the lines that a change has added, and lacks the removed ones."""
+    if not (S_ISREG(node.mode) and S_ISREG(version.mode)):
+        return likeness(read, path, node) == likeness(read, path, version)
+    new, other = read(path, node), read(path, version)
+    if new is None or other is None or (version.mode != node.mode and (base is None or base.mode != node.mode)):
+        return False
+    if base is not None and base.content == node.content:
+        return True  # only its mode was changed
+    old, ours, theirs = (Counter(each.splitlines()) for each in (_bytes_of(read, path, base) or b"", new, other))
+    wanted, made = (Counter(map(_masked, (each - old).elements())) for each in (ours, theirs))
+    return ours != old and wanted <= made and old - ours <= old - theirs
+
+
 def _bytes_of(read: Read, path: str, node: Node | None) -> bytes | None:
     return read(path, node) if node is not None and S_ISREG(node.mode) else b""
 

@@ -7,11 +7,15 @@ They are ``call`` entries that belong to no call, with these phases:
 - ``files``: a snapshot, as its ``changes`` against the snapshot at position ``base``; 0 is the empty tree. A large
   one is preceded by entries with ``more``. A re-run notes the turn that it has ``restored``, and branches off
   where it leaves its recordings. One with ``reset`` has the files that an operator has declared right.
+  One with ``kept`` has the changes that were made between a restore and its re-run, and lists those of them that
+  were open for writing. ``excluded`` has the changes of ``excluded.Places``, and ``git`` the outer repositories.
 - ``unprotected``: no further snapshot is taken, for the given ``reason``.
 - ``doubt``: the files may not be in the state that the run expects, so the task needs a review.
 
 An ``intent`` names in ``files`` the snapshot before its call, and a tool's ``answer`` the one after it. A model's
-``answer`` has ``files_changed`` if a writer has gone on during the call.
+``answer`` has ``files_changed`` if a writer has gone on during the call, and its ``intent`` has ``idle``, with
+the files that are open for writing, and ``reflogs`` (see ``Wait``), if no program was at work. A tool's ``answer``
+has ``committed`` if an outer repository has changed during the call.
 """
 
 from __future__ import annotations
@@ -27,19 +31,22 @@ from bridge.calls.ledger import WORKSPACE, CallPhase
 from bridge.errors import MalformedJson
 from bridge.journal import CONTENT_BEGINS, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
-from bridge.workspace.tree import Changes, Node, Tree, changed, from_row, to_row
+from bridge.workspace.git import is_stored
+from bridge.workspace.outer import Checkout
+from bridge.workspace.tree import Changes, Node, Tree, changed, from_row, same, to_row, unescaped, without_parent
 
 ROWS, ROWS_MAX = 128, 5_000
 PACK_BYTES, PACK_BYTES_MAX = 64 << 10, 1 << 20
 """The usual and the largest size of an entry. Where one ends depends only on its last row or chunk. So two tasks
 with nearly the same files have nearly the same entries, which a store keeps once."""
+FIRST_TURN: Final = ""
 MODEL, TOOL, READ = "model", "tool", "read"
 """The roles of calls. Only a tool, which is an effect that is no model call, is expected to change files."""
 
 _DATA_BEGINS: Final = b',"data":"'
 _SAMPLE_BYTES: Final = 2048
 _TREES_KEPT: Final = 4
-_TICK_MS: Final = 20
+TICK_MS: Final = 20
 """A file's time comes from a coarse clock, and may be this much earlier than its change."""
 
 
@@ -109,6 +116,7 @@ class Snapshot(NamedTuple):
         at: the time of that entry.
         directory: the id of the directory from which it was taken.
         begins, ends: the turn that it begins or ends: "" for the first, or else the id of the client's message.
+        excluded: the excluded paths that have come, changed or gone, by their escaped names.
     """
 
     position: int
@@ -118,6 +126,23 @@ class Snapshot(NamedTuple):
     directory: str
     begins: str | None = None
     ends: str | None = None
+    excluded: Mapping[str, Sequence[int] | None] | None = None
+
+
+class Wait(NamedTuple):
+    """A model call beside which no other call or program was at work.
+
+    Attributes:
+        before: the position of its snapshot.
+        open_files: the paths that were open for writing.
+        reflogs: the sizes of the outer repositories' reflogs, by their escaped paths.
+        until: the time of its outcome, if it has one.
+    """
+
+    before: int
+    open_files: Sequence[str]
+    reflogs: Mapping[str, int]
+    until: int | None = None
 
 
 @dataclass(slots=True)
@@ -163,6 +188,11 @@ class History:
             that tools are idle.
         was_run: an agent is known to have worked on the task.
         contexts: the agent's ids for the task's context.
+        waits: those of the newest run's newest turn, by call.
+        kept: the newest snapshot of changes that were made after a restore. Every later restore keeps them.
+        agent_files: those of its paths that the agent holds open.
+        checkouts: by turn, the directory in which it was last begun, and its outer repositories by their paths.
+        tool_committed: a recorded tool has changed an outer repository, and would not do so again.
     """
 
     def __init__(self, task: str) -> None:
@@ -175,6 +205,11 @@ class History:
         self.unprotected = self.decision = self.turn = self.unsaved_turn = ""
         self.unconfirmed = self.parallel = self.was_run = False
         self.contexts: set[str] = set()
+        self.waits: dict[int, Wait] = {}
+        self.kept: Snapshot | None = None
+        self.agent_files: Sequence[str] = ()
+        self.checkouts: dict[str, tuple[str, dict[str, Checkout]]] = {}
+        self.tool_committed = False
         self._rows: list[Sequence[Any]] = []
         self._trees: dict[int, Tree] = {}
         self._asked_at: dict[int, int] = {}
@@ -201,6 +236,7 @@ class History:
         phase = body.get("phase")
         if kind is Kind.CALL and "reset" in body:
             self.valid_from, self.unprotected, self.points, self.contexts = position, "", {}, set()
+            self.kept, self.agent_files, self.checkouts, self.tool_committed = None, (), {}, False
         if kind is Kind.BOUND:
             self.contexts.update(filter(None, [body.get("context")]))
             self.was_run |= bool(body.get("task"))
@@ -226,13 +262,21 @@ class History:
         found, self._rows = dict(map(from_row, self._rows)), []
         spans, self._model_times = self._model_times, []
         times = {node.mtime_ns // 10**6 for node in found.values() if node} if spans else ()
-        self.parallel |= any(asked < time < answered - _TICK_MS for time in times for asked, answered in spans)
+        self.parallel |= any(asked < time < answered - TICK_MS for time in times for asked, answered in spans)
         self.snapshots[position] = Snapshot(
-            position, body["base"], found, at, body["directory"], body.get("begins"), body.get("ends")
-        )
+            position, body["base"], found, at, body["directory"], body.get("begins"), body.get("ends"),
+            body.get("excluded"),
+        )  # fmt: skip
+        if "kept" in body:
+            self.kept, self.agent_files = self.snapshots[position], [*map(unescaped, body["kept"])]
+        if "kept" in body or "ends" in body:
+            self.waits = {}
         self.at = position if found or not body["base"] or "begins" in body else body["base"]
         if (turn := body.get("begins", body.get("restored"))) is not None:
-            self.turn, self.decision, self.unconfirmed = turn, "", False
+            self.turn, self.decision, self.unconfirmed, self.waits = turn, "", False, {}
+            if "git" in body:
+                states = {unescaped(path): Checkout(*each) for path, each in body["git"].items()}
+                self.checkouts[turn] = body["directory"], states
         self.unsaved_turn = ""
         self.exclude = body.get("exclude", self.exclude)
 
@@ -240,7 +284,9 @@ class History:
         phase, point, files = body["phase"], self.points.get(body["call"]), body.get("files")
         self.was_run |= phase in (CallPhase.INTENT, CallPhase.LOCAL)
         self.parallel |= "files_changed" in body
+        self._apply_wait(phase, body["call"], files or {}, at)
         if files is not None:
+            self.tool_committed |= "committed" in files
             self.at, self.unconfirmed = files["at"], "unconfirmed" in files
         if phase in (CallPhase.ANSWER, CallPhase.FAILED) and body["call"] in self._asked_at:
             self._model_times.append((self._asked_at.pop(body["call"]), at))
@@ -256,6 +302,14 @@ class History:
             self.points[point.call], point.after, point.ended_at = point, 0, 0
         elif point is not None and phase in (CallPhase.ANSWER, CallPhase.FAILED) and "unknown" not in body:
             point.after, point.ended_at = files["at"] if files else 0, position
+
+    def _apply_wait(self, phase: str, call: int, files: Json, at: int) -> None:
+        if phase in (CallPhase.INTENT, CallPhase.REPLAYED):  # the run has not been waiting for the open ones
+            self.waits = {number: each for number, each in self.waits.items() if each.until is not None}
+            if "idle" in files:
+                self.waits[call] = Wait(files["at"], [*map(unescaped, files["idle"])], files.get("reflogs", {}))
+        elif phase in (CallPhase.ANSWER, CallPhase.FAILED) and (wait := self.waits.get(call)):
+            self.waits[call] = wait._replace(until=wait.until or at)
 
     @property
     def last(self) -> Snapshot | None:
@@ -297,6 +351,22 @@ class History:
                 steps.append(each.changes)
             self.keep(position, changed(start, *reversed(steps)))
         return self._trees[position]
+
+    def excluded(self, position: int) -> dict[str, Sequence[int]]:
+        """Returns the places of the excluded paths at a snapshot."""
+        found: dict[str, Sequence[int] | None] = {}
+        for each in reversed([*self.lineage(position)]):
+            found |= each.excluded or {}
+        return {unescaped(path): each for path, each in found.items() if each is not None}
+
+    def kept_changes(self, position: int) -> Changes | None:
+        """Returns the kept changes that a snapshot lacks, or None if it has other changes to their paths."""
+        if self.kept is None or position > self.kept.position:
+            return {}
+        old, tree, kept = self.tree(self.kept.base), self.tree(position), self.kept.changes
+        found = {path: node for path, node in kept.items() if not (same(node, old.get(path)) or is_stored(path))}
+        fits = all(same(tree.get(path), old.get(path)) for path in found)
+        return found if fits and not without_parent(changed(tree, found)) else None
 
     def keep(self, position: int, tree: Tree) -> None:
         """Caches a snapshot's files. The next scan shares its unchanged nodes, and so is compared faster."""

@@ -22,11 +22,13 @@ from stat import S_ISREG
 from typing import Final, NamedTuple
 
 from bridge.workspace.content import GIT_OBJECT, Read, additions, is_alike, is_appended, likeness, may_be_progress
+from bridge.workspace.git import is_bookkeeping, is_stored
 from bridge.workspace.history import MODEL, READ, TOOL, CallPoint, History, Snapshot
 from bridge.workspace.tree import (
     Node,
     Tree,
     changed,
+    changes,
     differing,
     is_directory,
     is_git_data,
@@ -85,13 +87,17 @@ class FileReplay:
     Args:
         at: the snapshot that the files equal now.
         read: see ``content.Read``. Any method may call it.
+        extra: the paths at which the files differ from that snapshot: git objects that a restore has left, and
+            kept changes. Those are never brought forward.
 
     Attributes:
         at: the snapshot that the files were last equal to.
     """
 
-    def __init__(self, history: History, at: int, read: Read) -> None:
+    def __init__(self, history: History, at: int, read: Read, extra: Collection[str] = ()) -> None:
         self._history, self.at, self._read = history, at, read
+        self._objects = {*filter(is_stored, extra)}
+        self._kept = {path for path in extra if not is_bookkeeping(path)}
         self._unconfirmed: dict[str, _Unconfirmed] = {}
         self._waiting: list[_Window] = []  # their paths are not in the state that their tools found
         self._applied: dict[str, int] = {}  # the snapshots from which windows have set paths
@@ -106,6 +112,11 @@ class FileReplay:
         """Whether the run's files cannot be trusted without this object."""
         is_settled = all(each.may_change for each in self._unconfirmed.values())
         return bool(self._waiting or self._skipped or self._stale) or not is_settled
+
+    def to_save(self, current: Tree) -> Tree:
+        """Returns the files for a snapshot. The objects that a restore has left are no reason for a new one."""
+        tree = self._history.tree(self.at)
+        return tree if self._objects and changes(tree, current).keys() <= self._objects else current
 
     def watch_earlier_changes(self) -> None:
         """Watches the turn's changes so far, for a run that resumes from a checkpoint.
@@ -165,9 +176,9 @@ class FileReplay:
                     if self._applied.get(path, 0) <= window.after:
                         self._applied[path] = window.after
                         known = self._unconfirmed.get(path, _Unconfirmed(None))
-                        changes = (*known.changes, (history.tree(window.before).get(path), current.get(path)))
+                        states = (*known.changes, (history.tree(window.before).get(path), current.get(path)))
                         self._unconfirmed[path] = _Unconfirmed(
-                            current.get(path), known.is_local, window.is_final, changes=changes
+                            current.get(path), known.is_local, window.is_final, changes=states
                         )
         return current
 
@@ -191,11 +202,15 @@ class FileReplay:
     def at_turn_start(self, starts: list[Snapshot], current: Tree) -> Tree | None:
         """Returns the files with the edits that were made before a repeated turn, or None if they do not fit."""
         history, first = self._history, starts[0]
+        own = {*differing(history.tree(self.at), current)} - self._objects - self._kept
         for each in reversed(starts):
-            if each.base == self.at and not differing(history.tree(self.at), current):
+            is_free = self._kept.isdisjoint(each.changes.keys() - history.agent_files)
+            new = self._with_kept(each.position, current) if each.base == self.at and is_free and not own else None
+            if new is not None:
                 self.at = each.position
-                return history.tree(each.position)
+                return new
         paths = differing(history.tree(first.base), history.tree(first.position))
+        paths = [path for path in paths if path not in history.agent_files]
         return self._apply(_Window(first.base, first.position, paths), current)
 
     # --- calls that are sent ----------------------------------------------------------------------------------
@@ -226,7 +241,8 @@ class FileReplay:
             is_expected = same(node, each.node) and (
                 missed is None or each.is_watched or same(node, missed.get(path))
             )
-            if self._is_repeated(path, node, by_tool=False) if each.may_change else not is_expected:
+            is_suspect = self._is_repeated(path, node, by_tool=False) if each.may_change else not is_expected
+            if is_suspect and not (node and each.node is None and is_stored(path)):  # a restore leaves objects
                 paths.append(path)
         if paths:
             return f"a local tool may have repeated a change that was restored for the re-run: {listed(paths)}"
@@ -299,16 +315,16 @@ class FileReplay:
         newest = max([0, *self._applied.values(), *(each.after for each in self._waiting)])
         if position < newest or not history.follows(position, self.at):
             return None
-        target, expires = history.tree(position), ends_tools and not history.parallel
+        target, expires = self._with_kept(position, current), ends_tools and not history.parallel
+        if target is None or any(self._kept.intersection(each.paths) for each in self._waiting):
+            return None
         found = self._behind(current, target, corrects=expires)
         restores = found is not None and (ends_tools or not found.paths)
         for path, each in [*unconfirmed.items()]:
             if restores or same(current.get(path), target.get(path)):
                 node, is_given = target.get(path), not same(current.get(path), target.get(path))
-                changes = (*each.changes, (each.node, node)) if is_given else each.changes
-                unconfirmed[path] = each._replace(
-                    node=node, is_watched=expires or each.is_watched, changes=changes
-                )
+                states = (*each.changes, (each.node, node)) if is_given else each.changes
+                unconfirmed[path] = each._replace(node=node, is_watched=expires or each.is_watched, changes=states)
         if found is None or not restores:
             return None
         for path in sorted({path for each in self._waiting for path in each.paths} - unconfirmed.keys()):
@@ -317,8 +333,17 @@ class FileReplay:
         unconfirmed |= {
             path: _Unconfirmed(target.get(path), is_local=True) for path in (*found.paths, *found.replaced)
         }
+        self._objects.update(filter(is_stored, current.keys() - target.keys()))
         self.at, self._waiting, self._applied, self._stale = position, [], {}, set()
         return target
+
+    def _with_kept(self, position: int, current: Tree) -> Tree | None:
+        """Returns a snapshot's files with the kept paths as they are, or None if the two do not fit together."""
+        tree = self._history.tree(position)
+        if not self._kept:
+            return tree
+        new = changed(tree, {path: current.get(path) for path in self._kept})
+        return None if any(map(is_git_data, self._kept)) or without_parent(new) else new
 
     def _behind(self, current: Tree, target: Tree, *, corrects: bool) -> _Behind | None:
         """Compares the files with a snapshot's. Returns None if the re-run has made changes of its own.
@@ -327,6 +352,8 @@ class FileReplay:
         """
         old, waiting = self._history.tree(self.at), {path for each in self._waiting for path in each.paths}
         behind, own = list[str](), list[str]()
+        spare = self._objects - old.keys()  # they are not the re-run's work
+        current = changed(current, dict.fromkeys(spare))
         for path in differing(current, target):
             ours, theirs, applied = current.get(path), target.get(path), self._unconfirmed.get(path)
             base = old.get(path) if applied is None else applied.node
@@ -351,7 +378,7 @@ class FileReplay:
             is_new = ahead.total() and path in target and path not in current
             if is_new and ahead[key := likeness(self._read, path, target[path])]:
                 ahead[key] -= 1
-            else:
+            elif path not in spare:
                 left.append(path)
         return None if ahead.total() else _Behind(left, [path for path in own if not is_git_data(path)])
 

@@ -131,6 +131,11 @@ def escaped(name: str) -> str:
     return _NOT_JSON.sub(lambda found: f"%{ord(found[0]) & 0xFF:02X}", name)
 
 
+def unescaped(text: str) -> str:
+    """Returns the name that ``escaped`` was given."""
+    return unquote(text, errors="surrogateescape")
+
+
 def to_row(path: str, node: Node | None) -> list[Any]:
     """Returns one change as it is stored."""
     return [escaped(path)] if node is None else [escaped(path), *node[:3], escaped(node.content)]
@@ -142,14 +147,14 @@ def from_row(row: Sequence[Any]) -> tuple[str, Node | None]:
     Raises:
         MalformedJson: its path leads out of the directory, or its node has an unknown type.
     """
-    path = unquote(row[0], errors="surrogateescape")
+    path = unescaped(row[0])
     if "\0" in path or not {"", ".", ".."}.isdisjoint(path.split("/")):
         raise MalformedJson(f"a snapshot has the path {row[0]!r}, which is not inside its directory")
     if len(row) == 1:
         return path, None
     if not (S_ISREG(row[1]) or S_ISDIR(row[1]) or S_ISLNK(row[1])):
         raise MalformedJson(f"a snapshot has an unknown type of file at {row[0]!r}")
-    return path, Node(row[1], row[2], row[3], unquote(row[4], errors="surrogateescape"))
+    return path, Node(row[1], row[2], row[3], unescaped(row[4]))
 
 
 def listed(paths: Sequence[str], maximum: int = 3) -> str:

@@ -31,19 +31,25 @@ def next_turn(
             a snapshot from this directory.
         exclusions: the paths that this directory leaves alone.
     """
-
-    def files(history: History, snapshot: Snapshot) -> Tree:
-        tree = history.tree(snapshot.position)
-        if history.exclude == exclusions.patterns:
-            return tree
-        return {path: node for path, node in tree.items() if not exclusions.covers(path)}
-
-    theirs, (oldest, _) = files(*earlier[0]), earlier[-1]
+    theirs = _files(*earlier[0], exclusions)
     if not current:
         return theirs, []
-    seen = [each for each in oldest.snapshots.values() if each.directory == directory]
-    base = files(oldest, seen[-1] if seen else next(iter(oldest.snapshots.values())))
+    base, seen = common_state(directory, earlier, exclusions), earlier[-1][0].was_in(directory)
     # Two clones of one repository differ in their .git directories, which cannot be merged file by file.
     if not seen and all(map(is_git_data, differing(base, current))):
         return theirs, []
     return merge(base, current, theirs)
+
+
+def common_state(directory: str, earlier: Sequence[tuple[History, Snapshot]], exclusions: Exclusions) -> Tree:
+    """Returns the files that a conversation has last seen in a directory, or else its first. See ``next_turn``."""
+    oldest = earlier[-1][0]
+    seen = [each for each in oldest.snapshots.values() if each.directory == directory]
+    return _files(oldest, seen[-1] if seen else next(iter(oldest.snapshots.values())), exclusions)
+
+
+def _files(history: History, snapshot: Snapshot, exclusions: Exclusions) -> Tree:
+    tree = history.tree(snapshot.position)
+    if history.exclude == exclusions.patterns:
+        return tree
+    return {path: node for path, node in tree.items() if not exclusions.covers(path)}

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from bridge.workspace.contexts import is_name
 from bridge.workspace.tree import Exclusions
 from sidecar.config.options import option
 from sidecar.errors import ConfigError
 
 CONTEXT = "{context}"
-_DIRECTORY_NAME = re.compile(r"[\w@+=:,-][\w@+=:,.-]{0,199}", re.ASCII)
 OWN_DIRECTORY = "give the agent a directory of its own"
 
 # The formatter is off to keep the table compact.
@@ -88,7 +87,7 @@ class WorkspaceOptions:
             ConfigError: the id is no plain name, or the directory must not be a workspace.
         """
         fixed, mark, rest = self.directory.partition(CONTEXT)
-        if mark and not _DIRECTORY_NAME.fullmatch(context):
+        if mark and not is_name(context):
             raise ConfigError("the contextId cannot name a directory", "use letters, digits, - and _")
         above, name = os.path.split(fixed) if mark else (fixed, "")
         path = Path(above).resolve() / (name + mark + rest).replace(CONTEXT, context)
@@ -104,4 +103,16 @@ class WorkspaceOptions:
             raise ConfigError(f"the workspace {path} is inside workspace.state_directory", OWN_DIRECTORY)
         if os.path.exists(path) and not os.path.isdir(path):  # noqa: PTH110, PTH112 - they do not raise
             raise ConfigError(f"the workspace {path} is not a directory", OWN_DIRECTORY)
+        if mark and _has_other_spelling(path, Path(above).resolve()):
+            raise ConfigError(f"the file system takes {path} for another conversation's", "use another contextId")
         return path
+
+
+def _has_other_spelling(path: Path, above: Path) -> bool:
+    """Returns whether a file system that ignores case has a part of a path below ``above`` under another name."""
+    for each in (path, *path.parents)[: len(path.parts) - len(above.parts)]:
+        with suppress(OSError):
+            other = each.with_name(each.name.swapcase())
+            if other != each and other.samefile(each) and each not in each.parent.iterdir():
+                return True
+    return False

@@ -1,8 +1,10 @@
 """The keeper: the parent of a launched agent, which ends all of the agent's processes when the sidecar is gone.
 
 Its standard input is a socket to the sidecar, with one JSON object per line. The sidecar sends ``command``,
-``env`` and ``mark`` to start the agent. The keeper answers with ``pid`` and ``adopts``, and later with ``status``;
-or at once with ``status`` and ``error``. The kernel closes the socket however the sidecar ends.
+``env``, ``mark`` and ``state`` to start the agent. The keeper answers with ``pid`` and ``adopts``, and later with
+``status``; or at once with ``status`` and ``error``. The kernel closes the socket however the sidecar ends.
+
+Only the keeper sees when the agent's last process ends, so it notes that time in the workspaces' ``state``.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from typing import Any
 
 from sidecar.launch.tree import MARK, ProcessTree
 from sidecar.util import host
+from sidecar.workspace.pulse import recent_pulses
 
 EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127  # as in a shell
 
@@ -31,6 +34,7 @@ class Keeper:
         self._adopts = host.adopt_orphans()
         self._agent: subprocess.Popen[bytes] | None = None
         self._tree: ProcessTree | None = None
+        self._state, self._parent = "", os.getppid()
 
     def run(self) -> None:
         """Serves the sidecar until it is gone, and then kills every process that is left."""
@@ -55,9 +59,10 @@ class Keeper:
                         return
         finally:
             if self._tree is not None:
-                self._tree.kill(relays=True, pause=self._reap)
+                self._tree.kill(relays=True, pause=self._killed)
 
-    def _start(self, command: list[str], env: dict[str, str], mark: str) -> None:
+    def _start(self, command: list[str], env: dict[str, str], mark: str, state: str) -> None:
+        self._state = state
         self._tree = ProcessTree(mark, os.getpid(), adopts=self._adopts)
         try:
             self._agent = subprocess.Popen(  # noqa: S603 - the operator's own command
@@ -70,14 +75,25 @@ class Keeper:
         else:
             self._send(pid=self._agent.pid, adopts=self._adopts)
 
-    def _reap(self, after_s: float = 0) -> None:
-        time.sleep(after_s)
-        with suppress(ChildProcessError):
+    def _killed(self, pause_s: float) -> None:
+        for pulse in recent_pulses(self._state, self._parent):
+            pulse.beat()
+            pulse.end()
+        time.sleep(pause_s)
+        self._reap()
+
+    def _reap(self) -> None:
+        for pulse in (pulses := recent_pulses(self._state, self._parent)):
+            pulse.beat()
+        try:
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 if self._agent is not None and ended[0] == self._agent.pid:
                     self._agent.returncode = os.waitstatus_to_exitcode(ended[1])
                     self._send(status=self._agent.returncode)
                     self._agent = None
+        except ChildProcessError:
+            for pulse in pulses:
+                pulse.end()
 
     def _send(self, **message: Any) -> None:
         with suppress(OSError):  # the sidecar is gone, which the next read reports

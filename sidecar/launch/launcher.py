@@ -7,7 +7,7 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
 import psutil
@@ -43,6 +43,7 @@ class Launcher:
         link: attached to the agent while it serves.
         exited: called when a serving agent has ended, with whether it failed by itself.
         serving: called with a line about the agent when it first serves.
+        before_start: awaited before each start, while none of the agent's processes is left.
     """
 
     def __init__(
@@ -52,11 +53,13 @@ class Launcher:
         link: LaunchedLink,
         exited: Callable[[bool], None],
         serving: Callable[[str], None],
+        before_start: Callable[[], Awaitable[None]],
     ) -> None:
         withheld = {RELAY, *(row.env for row in OPTIONS if row.secret)}
         env = {name: value for name, value in env.items() if name not in withheld}
         seat = f"{listener_name(config.host, config.port)}-{config.program}"
-        self._process = AgentProcess(config.command, env, seat)
+        state = str(config.workspace.state_path) if config.saves_files else ""
+        self._process, self._before_start = AgentProcess(config.command, env, seat, state), before_start
         hints = hinted_bases(config.command, config.agent.endpoint)
         self._discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints)
         self._program, self._link, self._exited, self._serving = config.command[0], link, exited, serving
@@ -97,6 +100,8 @@ class Launcher:
         await self._process.stop(STOP_GRACE_S, kill_now)
 
     async def _run_once(self) -> Exit:
+        await self._process.prepare()
+        await self._before_start()
         self._serving_since, began = None, time.monotonic()
         if failure := await self._process.start():
             return failure

@@ -66,19 +66,26 @@ class AgentProcess:
     Args:
         env: its complete environment.
         seat: a name that this launch shares only with earlier ones whose sidecar has ended.
+        state: the workspaces' state directory, or "" if no files are saved.
 
     Attributes:
         pid: the id of the process that was started last.
     """
 
-    def __init__(self, command: Sequence[str], env: Mapping[str, str], seat: str) -> None:
+    def __init__(self, command: Sequence[str], env: Mapping[str, str], seat: str, state: str = "") -> None:
         self._seat, self._mark = f"{seat}/", f"{seat}/{secrets.token_hex(8)}"
-        self._request = json.dumps({"command": [*command], "env": {**env}, "mark": self._mark}).encode() + b"\n"
+        request = {"command": [*command], "env": {**env}, "mark": self._mark, "state": state}
+        self._request = json.dumps(request).encode() + b"\n"
         self._keeper: subprocess.Popen[bytes] | None = None
         self._reader: asyncio.StreamReader
         self._writer: asyncio.StreamWriter
         self.pid = 0
         self.tree = ProcessTree(self._mark)
+
+    async def prepare(self) -> None:
+        """Ends the processes that an earlier sidecar has left, if that has not been done yet."""
+        if self._keeper is None:
+            await self._start_keeper()
 
     async def start(self) -> Exit | None:
         """Starts the command. Returns None, or the reason why it cannot be executed."""

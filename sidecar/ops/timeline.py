@@ -13,7 +13,7 @@ from itertools import groupby
 from typing import Any
 
 from bridge.a2a.protocol import dialect
-from bridge.a2a.protocol.extension import ASKED_AGAIN
+from bridge.a2a.protocol.extension import ASKED_AGAIN, DISPLACED_FILES
 from bridge.a2a.reconciliation.notices import describe_restored
 from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
 from bridge.calls.ledger import step_of
@@ -127,6 +127,11 @@ def _notices_in(entry: Entry) -> Iterator[tuple[Json, str]]:
     elif entry.kind is Kind.EVENT and entry.body and ASKED_AGAIN.encode() in entry.body:
         notice = dialect.body_of(parse_stored(entry.body)["event"])["metadata"][ASKED_AGAIN]
         yield notice, f"question asked again: {notice['message']}"
+    if entry.kind is not Kind.CALL and entry.body and DISPLACED_FILES.encode() in entry.body:
+        notice = dialect.body_of(parse_stored(entry.body)["event"])["metadata"][DISPLACED_FILES]
+        names = [each.get("copy") or f"{each['path']} (removed)" for each in notice["paths"]]
+        names += [each["ref"] for each in notice["commits"]]
+        yield notice, f"changes undone and not made again: {', '.join(names[:10])}{', …' * (len(names) > 10)}"
 
 
 def run_counts(entries: Iterable[Entry]) -> dict[int, int]:

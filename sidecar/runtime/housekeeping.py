@@ -12,7 +12,7 @@ from sidecar.ports import Cleanup, Gauge, Placement
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.ownership.owner import OwnerTable
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.workspace.marker import displaced
+from sidecar.workspace.marker import displaced_places
 
 log = logging.getLogger(__name__)
 
@@ -65,7 +65,7 @@ class Retention:
 
     def _log_displaced(self, tasks: Collection[str]) -> None:
         for task in tasks:
-            if kept := displaced(self._env.config.workspace.state_path, task):
+            if kept := displaced_places(self._env.config.workspace.state_path, task):
                 template = "task %s: deleted, but the files that its restores displaced stay in %s"
                 log.info(template, task, ", ".join(kept), extra={"task": task, "fence": 0})
 

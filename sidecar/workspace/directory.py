@@ -9,19 +9,22 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import filecmp
 import os
 import shutil
 import stat
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from hashlib import sha256
 from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
 
-from bridge.workspace.tree import Exclusions, Node, Tree, changes, escaped, is_directory, same
+from bridge.workspace.authors import NEW_DIRECTORY_MODE, NEW_FILE_MODE
+from bridge.workspace.excluded import is_cache
+from bridge.workspace.tree import Exclusions, Node, Tree, changes, escaped, is_directory, listed, same
 from sidecar.errors import WorkspaceError
 from sidecar.util.files import opened
 
@@ -72,6 +75,7 @@ class Directory:
     Attributes:
         root: its path, without links.
         exclusions: the paths that are left alone.
+        excluded: the ``excluded.Places`` of those that the last scan has met, except caches.
         was_torn: a file kept changing while the last scan read it.
         stopping: another thread may set it to end a scan or a restore early.
 
@@ -82,6 +86,7 @@ class Directory:
     def __init__(self, root: Path, exclusions: Exclusions) -> None:
         self.root, self.exclusions, self.was_torn = root, exclusions, False
         self.stopping = threading.Event()
+        self.excluded: dict[str, list[int]] = {}
         self._known: dict[str, tuple[Signature, Node]] = {}
         self._listings: dict[str, _Listing] = {}
         self._unsaved: set[str] = set()
@@ -120,7 +125,7 @@ class Directory:
         """
         tree: dict[str, Node] = {}
         stale: list[str] = []
-        self.was_torn, self._recent = False, {}
+        self.was_torn, self._recent, self.excluded = False, {}, {}
         while save is not None and self._unsaved:
             self._known.pop(path := self._unsaved.pop(), None)
             self._listings.pop(path[: path.rfind("/") + 1], None)
@@ -157,6 +162,25 @@ class Directory:
                 chunks = [file.read(CHUNK_BYTES) or b"" for _ in node.chunks]
         return b"".join(chunks) if [sha256(each).hexdigest() for each in chunks] == node.chunks else None
 
+    def change_times(self, paths: Iterable[str]) -> dict[str, int]:
+        """Returns the ``authors.Times`` of some paths."""
+        with self._translated("read"):
+            return {path: self._status(path).st_ctime_ns for path in sorted(paths)}
+
+    def places(self, paths: Iterable[str]) -> dict[str, list[int]]:
+        """Returns the ``excluded.Places`` of some paths."""
+        with self._translated("read"):
+            return {path: _place(self._status(path)) for path in paths}
+
+    def _status(self, path: str) -> os.stat_result:
+        """Returns the status of a path, or else of the nearest one above it."""
+        while path:
+            with suppress(OSError):
+                parent, name = self._locate(path)
+                return os.lstat(name, dir_fd=parent)
+            path = path.rpartition("/")[0]
+        return os.fstat(self._fd)
+
     def _follow_root(self) -> None:
         """Opens the root again if a tool has removed it or made a new one."""
         self.root.mkdir(parents=True, exist_ok=True)
@@ -178,6 +202,9 @@ class Directory:
                 if not self.exclusions.matches(path):
                     info = os.lstat(name, dir_fd=fd)
                     size += NODE_BYTES + self._visit(fd, path, info, tree, stale)
+                elif not is_cache(path):
+                    with suppress(OSError):
+                        self.excluded[path] = _place(os.lstat(name, dir_fd=fd))
             except OSError as error:
                 if error.errno not in _REPLACED:
                     error.filename = error.filename if "/" in str(error.filename) else f"./{path}"
@@ -297,6 +324,30 @@ class Directory:
             for path in sorted(modes, reverse=True):
                 os.fchmod(self._open_directory(path), stat.S_IMODE(modes[path]))
 
+    def move(self, moves: Mapping[str, str], aside: Path, announce: Callable[[], None]) -> None:
+        """Renames paths and creates their new parents. Whatever is in the way is displaced, as in ``restore``."""
+        left = dict(moves)
+        with self._translated("restore"):
+            while left:
+                if (path := next((each for each in left if left[each] not in left), None)) is None:
+                    raise WorkspaceError(f"excluded paths have changed places: {listed(sorted(left))}")
+                names = (home := left.pop(path)).split("/")
+                for above in ("/".join(names[:count]) for count in range(1, len(names))):
+                    parent, name = self._locate(above)
+                    if name not in os.listdir(parent) or not stat.S_ISDIR(self._status(above).st_mode):  # noqa: PTH208
+                        self._displace(above, aside, announce)
+                        os.mkdir(name, NEW_DIRECTORY_MODE, dir_fd=self._locate(above)[0])
+                self._displace(home, aside, announce)
+                with opened(".", _DIRECTORY, dir_fd=self._locate(home)[0]) as new_parent:
+                    parent, name = self._locate(path)
+                    os.rename(name, names[-1], src_dir_fd=parent, dst_dir_fd=new_parent)
+
+    def unlink(self, paths: Iterable[str]) -> None:
+        """Deletes files."""
+        with self._translated("delete from"):
+            for parent, name in map(self._locate, paths):
+                os.unlink(name, dir_fd=parent)
+
     def delete(self, is_saved: Callable[[str, Node], bool]) -> None:
         """Deletes the files and links that ``is_saved`` accepts, and all directories that are then empty."""
         found = self.scan()
@@ -360,12 +411,12 @@ class Directory:
     def _create(self, path: str, node: Node, load: LoadChunk, modes: dict[str, int]) -> None:
         parent, name = self._locate(path)
         if stat.S_ISDIR(node.mode):
-            os.mkdir(name, 0o700, dir_fd=parent)
+            os.mkdir(name, NEW_DIRECTORY_MODE, dir_fd=parent)
             modes[path] = node.mode
         elif stat.S_ISLNK(node.mode):
             os.symlink(node.content, name, dir_fd=parent)
         else:
-            with os.fdopen(os.open(name, _NEW_FILE, 0o600, dir_fd=parent), "wb") as file:
+            with os.fdopen(os.open(name, _NEW_FILE, NEW_FILE_MODE, dir_fd=parent), "wb") as file:
                 file.writelines(map(load, node.chunks))
                 file.flush()
                 os.fchmod(file.fileno(), stat.S_IMODE(node.mode))
@@ -414,6 +465,19 @@ class Directory:
             raise WorkspaceError(f"cannot {verb} {self.root}: its directories are nested too deeply") from None
         finally:
             self._close_parent()
+
+
+def is_copy(one: Path, other: Path) -> bool:
+    """Returns whether two paths are files with equal content, or directories with equal names in them."""
+    with suppress(OSError):
+        if one.is_dir():
+            return {each.name for each in one.iterdir()} == {each.name for each in other.iterdir()}
+        return filecmp.cmp(one, other, shallow=False)
+    return False
+
+
+def _place(info: os.stat_result) -> list[int]:
+    return [info.st_ino, 0 if stat.S_ISDIR(info.st_mode) else info.st_mtime_ns]
 
 
 def _has(parent: int, name: str, signature: Signature) -> bool:

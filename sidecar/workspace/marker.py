@@ -15,9 +15,12 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from hashlib import sha256
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
+from bridge.workspace.displaced import Change, Displaced
+from bridge.workspace.tree import Node
 from sidecar.errors import WorkspaceError
+from sidecar.workspace.pulse import Pulse
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,15 +31,15 @@ class Marker:
         inode: that of the directory. Another one at the same path has no past.
         id: names the directory in snapshots. It changes when the files are replaced by another directory's.
         task: the task that has used it last, or "".
-        state: ``idle`` once that task's turn has ended.
-        position: in the state ``restoring``, the snapshot that is being restored.
+        state: ``idle`` once that task's turn has ended; ``restored`` if no run has worked since a restore.
+        position: in the states ``restoring`` and ``restored``, the snapshot of that restore.
         began: when that task opened it, in seconds since 1970 UTC.
     """
 
     inode: int
     id: str = field(default_factory=lambda: secrets.token_hex(8))
     task: str = ""
-    state: Literal["idle", "restoring", "running"] = "idle"
+    state: Literal["idle", "restoring", "restored", "running"] = "idle"
     position: int = 0
     began: float = 0
 
@@ -45,16 +48,29 @@ class Marker:
         return replace(self, id=Marker(0).id)
 
 
-def displaced(state: Path, task: str) -> list[str]:
+def displaced_places(state: Path, task: str) -> list[str]:
     """Returns the directories that hold what a task's restores have displaced on this host."""
     return sorted(map(str, state.glob(f"*/displaced/*Z-{glob.escape(task[:8])}-*")))
 
 
+def forget_restores(state: Path, task: str) -> None:
+    """Deletes the lists of what a task's restores have undone on this host."""
+    for each in state.glob(f"*/restores/{glob.escape(task)}/*"):
+        with suppress(OSError):
+            each.unlink()
+            each.parent.rmdir()
+
+
 class Notes:
-    """The place in the state directory that belongs to one workspace directory."""
+    """The place in the state directory that belongs to one workspace directory.
+
+    Attributes:
+        pulse: the last sign of life of a run in that directory.
+    """
 
     def __init__(self, state: Path, root: Path) -> None:
         self._state, self._place = state, state / sha256(os.fsencode(root)).hexdigest()[:16]
+        self.pulse = Pulse(self._place)
 
     def read(self, inode: int) -> Marker:
         """Returns the marker, or a new one if none can be read."""
@@ -70,14 +86,35 @@ class Notes:
         Raises:
             WorkspaceError: the state directory cannot be written.
         """
+        self._write(self._place / "marker.json", asdict(marker))
+
+    def write_restore(self, task: str, displaced: Displaced) -> None:
+        """Notes what a restore is about to undo. Raises as ``write``."""
+        self._write(self._place / "restores" / task / f"{Path(displaced.place).name}.json", displaced)
+
+    def restores(self, task: str) -> list[Displaced]:
+        """Returns what a task's restores have undone here, oldest first.
+
+        Raises:
+            WorkspaceError: a note cannot be read.
+        """
+        try:
+            paths = sorted((self._place / "restores" / task).glob("*.json"))
+            found = [Displaced(*json.loads(each.read_bytes())) for each in paths]
+            return [each._replace(changes=[_change(*row) for row in each.changes]) for each in found]
+        except (OSError, ValueError, TypeError) as error:
+            raise WorkspaceError(f"cannot read the notes in {self._place}: {error}") from error
+
+    def _write(self, path: Path, value: object) -> None:
         try:
             self._state.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._place.mkdir(mode=0o700, exist_ok=True)
-            with (new := self._place / "marker.new").open("w", encoding="utf-8") as file:
-                json.dump(asdict(marker), file)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            with (new := path.with_suffix(".new")).open("w", encoding="utf-8") as file:
+                json.dump(value, file)
                 file.flush()
                 os.fsync(file.fileno())
-            new.replace(self._place / "marker.json")
+            new.replace(path)
         except OSError as error:
             raise WorkspaceError(
                 f"cannot write to {self._place}: {error.strerror}", "set workspace.state_directory"
@@ -87,3 +124,7 @@ class Notes:
         """Returns an unused path for the files that one restore displaces."""
         moment = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         return self._place / "displaced" / f"{moment}-{task[:8]}-{secrets.token_hex(3)}"
+
+
+def _change(path: str, *rows: Any) -> Change:
+    return Change(path, *(Node(*each) if each else None for each in rows))

@@ -16,6 +16,8 @@ from sidecar.util import host
 from sidecar.util.files import opened
 
 RUN_VARIABLE, RELAY_VARIABLE = "DHP_HOOK_RUN", "DHP_STDIO_RELAY"
+START_TICK_S = 0.05
+"""The start of a process is known no better than this."""
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh", "fish"})
 _HAS_PROC = sys.platform == "linux"
 
@@ -90,6 +92,29 @@ def leftovers(root: Path, since_s: float | None, tokens: Collection[str]) -> lis
             if process.environ().get(RUN_VARIABLE, "").partition(".")[0] in tokens and not _is_relayed(process):
                 found.add(process)
     return sorted(each.pid for each in found)
+
+
+def any_started_by(pids: Collection[int], moment_s: float) -> bool:
+    """Returns whether one of some processes was started by a time, or for a run."""
+    for pid in pids:
+        with suppress(OSError, psutil.Error):
+            process = psutil.Process(pid)
+            if _started_s(process) <= moment_s + START_TICK_S or RUN_VARIABLE in process.environ():
+                return True
+    return False
+
+
+def launched(pids: Collection[int]) -> list[psutil.Process]:
+    """Returns those of some processes that belong to the agent which this process has started."""
+    descendants = psutil.Process().children(recursive=True) if pids else []
+    return [each for each in descendants if each.pid in pids and not _is_relayed(each)]
+
+
+def kill(processes: Collection[psutil.Process]) -> None:
+    """Kills processes."""
+    for each in processes:
+        with suppress(psutil.Error):
+            each.kill()
 
 
 def _is_relayed(process: psutil.Process) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, INPUT_REQUIRED, kind_of, state_of
-from bridge.a2a.protocol.extension import ASKED_AGAIN, BOUND_NOTICES, UNREAD, UNSAVED_FILES
+from bridge.a2a.protocol.extension import ASKED_AGAIN, BOUND_NOTICES, DISPLACED_FILES, UNREAD, UNSAVED_FILES
 from bridge.a2a.reconciliation.outcomes import Finish, Outcome, Reply, Show
 from bridge.a2a.reconciliation.run_reconciler import RunReconciler
 from bridge.jsontext import Json
@@ -41,14 +41,17 @@ class Notices:
 
     Attributes:
         of_run: the current run's notices, as members of its ``bound`` entries.
+        displaced: the ``/displaced-files`` notice if the turn ended now. A client cannot be made to forget a
+            notice, so only the end of a stream carries it.
     """
 
-    __slots__ = ("_all", "_unsent", "of_run")
+    __slots__ = ("_all", "_unsent", "displaced", "of_run")
 
     def __init__(self, metadata: Json, bound: Json) -> None:
         self._all = {key: metadata[key] for key in (*BOUND_NOTICES.values(), ASKED_AGAIN) if key in metadata}
         self.of_run = {name: bound[name] for name in BOUND_NOTICES if name in bound}
         self._unsent = False
+        self.displaced: Json | None = None
 
     @property
     def forgotten(self) -> Json | None:
@@ -102,13 +105,14 @@ class Notices:
 
     def attach(self, outcomes: list[Outcome]) -> None:
         """Puts the notices on the first event that can carry them, and on each one that ends a stream."""
-        for at, outcome in enumerate(outcomes if self._all else ()):
+        for at, outcome in enumerate(outcomes if self._all or self.displaced else ()):
             if not isinstance(outcome, Show | Finish | Reply) or (event := outcome.event) is None:
                 continue
             kind = kind_of(event) or ""
-            if kind != "artifactUpdate" and (
-                self._unsent or kind != "statusUpdate" or state_of(event) in ENDS_STREAM
-            ):
+            ends = isinstance(outcome, Reply) or state_of(event) in ENDS_STREAM
+            if ends and self.displaced:
+                self._all[DISPLACED_FILES] = self.displaced
+            if self._all and kind != "artifactUpdate" and (self._unsent or kind != "statusUpdate" or ends):
                 metadata = {**(event[kind].get("metadata") or {}), **self._all}
                 outcomes[at] = replace(outcome, event={**event, kind: {**event[kind], "metadata": metadata}})
                 self._unsent = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -81,6 +81,7 @@ class AgentOperations:
         self._workspace = workspace
         if workspace is not None:
             workspace.on_unprotected = lambda reason: self.relay.note_unprotected(reason)  # noqa: PLW0108 - it changes
+            workspace.on_displaced = lambda notice: self.relay.note_displaced(notice)  # noqa: PLW0108
 
     # --- Before a request. ---------------------------------------------------------------------------------------
 
@@ -159,7 +160,10 @@ class AgentOperations:
             self.restorer.obstacle = self._workspace.obstacle_to_rehearsal if self._workspace else ""
             async with self.output.loaded(self.relay.run):
                 memory.current().release()
-                await self.restorer.restore(self.relay, earlier, lambda: request.headers or self.client.headers())
+                with self._run_lives() if self._env.config.conversation.restore == REPLAY else nullcontext():
+                    await self.restorer.restore(
+                        self.relay, earlier, lambda: request.headers or self.client.headers()
+                    )
             await self._restore_files(earlier)
         except FilesInDoubt:
             return on.CallUnsettled()
@@ -179,6 +183,10 @@ class AgentOperations:
             self.client.recorded_run.files = self._workspace.calls
 
     # --- The workspace. ------------------------------------------------------------------------------------------
+
+    def _run_lives(self) -> AbstractContextManager[None]:
+        """Returns the context of a wait that would end if the agent died."""
+        return self._workspace.heartbeat if self._workspace is not None else nullcontext()
 
     async def _prepare_files(self) -> None:
         if self._workspace is not None:
@@ -259,7 +267,8 @@ class AgentOperations:
         handoff, shown = self._journal.handoff, self.relay.run.shown
         is_placeholder = not (handoff.accepted or shown.statuses or shown.artifacts)  # such as the queue shows
         self._refused_at = self._agent.link.refused_at
-        run = await self.client.start(message, request, begun=shown.begun and not is_placeholder)
+        with self._run_lives():
+            run = await self.client.start(message, request, begun=shown.begun and not is_placeholder)
         del message  # it may be large, and the first event may be hours away
         return await self._follow(run, None)
 
@@ -296,7 +305,8 @@ class AgentOperations:
     async def read_stream(self) -> on.Input:
         """Carries out ``ReadStream``."""
         assert self._stream is not None
-        reply = await self._stream.read()
+        with self._run_lives():
+            reply = await self._stream.read()
         if not isinstance(reply, on.StreamEnded):
             self._agent.activity.note()
         # A subscription repeats the Task, so only new content counts as progress.

@@ -148,6 +148,10 @@ class Relay:
         """Notes that the task's files are no longer saved. Its next status carries the notice."""
         self._notices.warn_unsaved(reason)
 
+    def note_displaced(self, notice: Json | None) -> None:
+        """Notes the changes that restores have undone and the run has not made again, for the turn's end."""
+        self._notices.displaced = notice
+
     def note_restored(self, how: Json) -> None:
         """Notes that the agent is given the earlier turns. This is reported once it accepts the message."""
         self._notices.restore(how, self.journal.handoff.attempts)

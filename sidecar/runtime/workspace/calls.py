@@ -12,7 +12,7 @@ from bridge.calls.apis import MODELS, Api
 from bridge.calls.keys import FUNCTIONS, Call
 from bridge.workspace.history import MODEL, READ, TOOL, conversation_length
 from bridge.workspace.replay import TURN_END, FileReplay, Unused
-from bridge.workspace.tree import Tree, changes
+from bridge.workspace.tree import Tree, changes, escaped
 from sidecar.errors import WorkspaceError
 from sidecar.records import Json
 from sidecar.runtime.workspace.files import FileJournal, TaskFiles
@@ -41,10 +41,13 @@ class RunFiles:
         self._following: tuple[TaskFiles, FileReplay] | None = None
         self._began_s = time.time()
         self._open_calls = 0
+        self._reflogs: dict[str, int] = {}  # before the oldest open call
 
-    def follow(self, files: TaskFiles, at: int, *, from_checkpoint: bool = False) -> None:
-        """Begins to follow files that equal a snapshot."""
-        replay = FileReplay(self._journal.history, at, files.read)
+    def follow(
+        self, files: TaskFiles, at: int, extra: Collection[str] = (), *, from_checkpoint: bool = False
+    ) -> None:
+        """Begins to follow files that equal a snapshot, apart from the ``extra`` paths of ``FileReplay``."""
+        replay = FileReplay(self._journal.history, at, files.read, extra)
         if from_checkpoint:
             replay.watch_earlier_changes()
         self._following, self._began_s = (files, replay), time.time()
@@ -84,7 +87,8 @@ class RunFiles:
             quiet = not (is_busy or self._overlaps(call))
             request = "" if call.api in MODELS else str((call.address, call.body))
             at_call = partial(replay.at_call, point, current, self.frozen(unused), quiet=quiet, request=request)
-            await files.restore(current, await files.run(at_call), history, replay.at)
+            base = history.tree(replay.at)
+            await files.restore(current, await files.run(at_call), history, replay.at, base=base)
 
     async def before_replay(self, call: Call, recorded: int) -> Json:
         """See ``CallFiles.before_replay``."""
@@ -96,7 +100,8 @@ class RunFiles:
             elif point is not None and point.after not in (0, point.before):
                 open_files = await files.run(partial(writers.open_for_writing, files.root))
                 current = await files.scan()
-                await files.restore(current, replay.after_tool(point, current, open_files), history, replay.at)
+                target, homes = replay.after_tool(point, current, open_files), history.excluded(point.after)
+                await files.restore(current, target, history, replay.at, base=current, homes=homes)
             elif is_tool and recorded > history.valid_from and not (point and point.after):
                 self._check_unanswered(call, replay)
             return self._members(replay)
@@ -115,7 +120,12 @@ class RunFiles:
                 return {}
             paths = () if replay.at == old else self._journal.history.snapshots[replay.at].changes
             marks = {"messages": messages, "overlaps": overlaps, "busy": await self._is_busy(files, paths)}
-            return self._members(replay, role=role, **{name: value for name, value in marks.items() if value})
+            members: Json = {name: value for name, value in marks.items() if value}
+            if not overlaps:
+                self._reflogs = files.reflogs()
+            if role == MODEL and not (overlaps or marks["busy"]):
+                members |= await files.run(partial(self._idle_members, files))
+            return self._members(replay, role=role, **members)
 
     async def after_answer(self, call: Call) -> Json:
         """See ``CallFiles.after_answer``."""
@@ -132,7 +142,7 @@ class RunFiles:
                 return {}
             with suppress(WorkspaceError):  # the paths then stay unconfirmed
                 await files.run(partial(replay.after_live_tool, current))
-            return self._members(replay)
+            return self._members(replay, **({"committed": True} if files.reflogs() != self._reflogs else {}))
 
     async def save_boundary(self, files: TaskFiles, replay: FileReplay, unused: Unused, **turn: str) -> None:
         """Takes the snapshot that ``begins`` or ``ends`` a turn. The caller holds the lock.
@@ -143,7 +153,8 @@ class RunFiles:
         current = await self._save(files)
         await self._check(files, replay, current, unused, TURN_END, ends_tools=True)
         if current is not None:
-            self._commit(files, replay, current, **turn)
+            checkouts = await files.checkouts(current) if "begins" in turn else {}
+            self._commit(files, replay, current, **turn, **checkouts)
 
     def frozen(self, unused: Unused) -> Unused:
         """Returns ``unused`` as it is now, for the rules, which run in the directory's thread to read files."""
@@ -157,9 +168,9 @@ class RunFiles:
             self._journal.unprotect(error.message)
             return None
 
-    def _commit(self, files: TaskFiles, replay: FileReplay, current: Tree, **members: str) -> bool:
+    def _commit(self, files: TaskFiles, replay: FileReplay, current: Tree, **members: object) -> bool:
         try:
-            replay.at = files.commit(replay.at, current, **members)
+            replay.at = files.commit(replay.at, replay.to_save(current), **members)
         except WorkspaceError as error:
             self._journal.unprotect(error.message)
             return False
@@ -192,6 +203,13 @@ class RunFiles:
             return is_open or writers.is_busy(files.root, self._began_s)
 
         return files.was_torn or (bool(paths) and await files.run(has_writer))
+
+    def _idle_members(self, files: TaskFiles) -> Json:
+        """Returns the members that make a model call a ``history.Wait``, unless a program is at work."""
+        if writers.is_busy(files.root, self._began_s):
+            return {}
+        reflogs = {"reflogs": self._reflogs} if self._reflogs else {}
+        return {"idle": sorted(map(escaped, writers.open_for_writing(files.root))), **reflogs}
 
     def _members(self, replay: FileReplay, **more: object) -> Json:
         return {"files": {"at": replay.at, **more, **({"unconfirmed": True} if replay.is_unconfirmed else {})}}

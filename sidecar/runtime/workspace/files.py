@@ -22,19 +22,22 @@ from bridge.errors import MalformedJson
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.states import TRANSITIONS
-from bridge.workspace import content
+from bridge.workspace import content, excluded, git
+from bridge.workspace.displaced import Displaced, undone
+from bridge.workspace.excluded import PLACES_MAX, Places
 from bridge.workspace.history import History, chunks_of, content_body, ends_pack, snapshot_bodies
 from bridge.workspace.tree import Exclusions, Node, Tree, changes, escaped
 from sidecar.config.workspace import WorkspaceOptions
 from sidecar.errors import FilesInDoubt, StoreError, WorkspaceError
 from sidecar.failpoints import reach
 from sidecar.ports import EntryReader
-from sidecar.records import KeyRow
+from sidecar.records import Json, KeyRow
 from sidecar.resources import memory
 from sidecar.runtime.journal import OwnedJournal, entries_of
 from sidecar.workspace import writers
 from sidecar.workspace.directory import Directory
-from sidecar.workspace.marker import Marker, Notes, displaced
+from sidecar.workspace.marker import Marker, Notes, displaced_places, forget_restores
+from sidecar.workspace.repository import Repository, outer_repositories
 
 log = logging.getLogger(__name__)
 
@@ -74,16 +77,47 @@ async def erase_displaced(store: EntryReader, state: Path, task: str) -> list[st
             directory.delete(lambda path, node: (path, node.content) in saved)
             directory.root.rmdir()
 
-    if places := await asyncio.to_thread(displaced, state, task):
+    if places := await asyncio.to_thread(displaced_places, state, task):
         with suppress(WorkspaceError):
             snapshots = (await read_history(store, task)).snapshots.values()
             saved = {(path, node.content) for each in snapshots for path, node in each.changes.items() if node}
             for place in places:
                 await asyncio.to_thread(erase, place)
-    return await asyncio.to_thread(displaced, state, task)
+    await asyncio.to_thread(forget_restores, state, task)
+    return await asyncio.to_thread(displaced_places, state, task)
 
 
-class FileJournal:
+class FileSource:
+    """Reads one task's files from its journal, which this sidecar need not own.
+
+    Attributes:
+        history: the snapshots so far.
+    """
+
+    def __init__(self, task: str, store: EntryReader) -> None:
+        self.task, self.store, self.history = task, store, History(task)
+
+    async def written(self, position: int | None = None) -> None:
+        """Waits until the entries up to a position, or all of them, can be read."""
+
+    async def may_act(self) -> bool:
+        """Returns whether the directory may be changed for the task."""
+        return True
+
+    def append(self, bodies: Sequence[bytes]) -> int:  # noqa: ARG002
+        """Appends entries in one commit, and returns the position of the last.
+
+        Raises:
+            WorkspaceError: the run may not write.
+        """
+        raise WorkspaceError(f"this sidecar does not own task {self.task}")
+
+    def log(self, level: int, template: str, *arguments: object) -> None:
+        """Logs a line about the task."""
+        log.log(level, "task %s: %s", self.task, template % arguments, extra={"task": self.task})
+
+
+class FileJournal(FileSource):
     """Appends the entries about one task's files.
 
     Args:
@@ -91,14 +125,13 @@ class FileJournal:
         on_unprotected: called with the reason when snapshots stop.
 
     Attributes:
-        history: the snapshots so far. ``load`` reads those of earlier runs.
         keys: rows to commit with the next entry.
         is_closed: its run is no longer followed, though the task may have a new one.
     """
 
     def __init__(self, journal: OwnedJournal, store: EntryReader, on_unprotected: Callable[[str], None]) -> None:
-        self.owned, self.store, self._on_unprotected = journal, store, on_unprotected
-        self.history, self.is_closed = History(journal.task_id), False
+        super().__init__(journal.task_id, store)
+        self.owned, self._on_unprotected, self.is_closed = journal, on_unprotected, False
         self.keys: Sequence[KeyRow] = ()
 
     @property
@@ -107,18 +140,22 @@ class FileJournal:
         is_owned = not (self.is_closed or self.owned.lost.is_set())
         return is_owned and Kind.CALL in TRANSITIONS[self.owned.handoff.state]
 
+    async def written(self, position: int | None = None) -> None:
+        """See ``FileSource.written``."""
+        await self.owned.written(position)
+
+    async def may_act(self) -> bool:
+        """See ``FileSource.may_act``."""
+        return await self.owned.may_act()
+
     async def load(self) -> None:
-        """Reads the history. Raises the errors of ``read_history``."""
+        """Reads the history of earlier runs. Raises the errors of ``read_history``."""
         if self.owned.handoff.calls is not None or self.owned.handoff.attempts > 1:
             await self.owned.written()
             self.history = await read_history(self.store, self.owned.task_id)
 
-    def append(self, bodies: Sequence[bytes]) -> None:
-        """Appends entries in one commit, after one that keeps older sidecars from taking the task over.
-
-        Raises:
-            WorkspaceError: the run may no longer write.
-        """
+    def append(self, bodies: Sequence[bytes]) -> int:
+        """See ``FileSource.append``. A first entry keeps older sidecars from taking the task over."""
         if not self.is_writable:
             raise WorkspaceError("the run has been stopped")
         if (calls := self.owned.handoff.calls) is None or calls.format < FILES_FORMAT:
@@ -127,6 +164,7 @@ class FileJournal:
         last = self.owned.write([Draft(Kind.CALL, each) for each in bodies], keys=keys)
         for position, body in enumerate(bodies, last - len(bodies) + 1):
             self.history.apply(position, Kind.CALL, body, int(time.time() * 1000))
+        return last
 
     def unprotect(self, reason: str, *, reset: bool = False) -> None:
         """Ends the task's snapshots. It goes on, but is not run again without a review.
@@ -160,16 +198,23 @@ class TaskFiles:
 
     Attributes:
         root: the directory's path.
+        directory: its files. Use it in its thread, through ``run``.
+        notes: its place in the state directory.
         marker: the note of its last use, once ``try_lock`` has succeeded.
+        pulse: the last sign of life of a run in it.
+        was_restored: the running agent was started on files that had been restored for this run.
+        repositories: the outer ones, once ``checkouts`` has found them.
     """
 
-    def __init__(self, options: WorkspaceOptions, journal: FileJournal, root: Path) -> None:
+    def __init__(self, options: WorkspaceOptions, journal: FileSource, root: Path) -> None:
         self.root, self._journal, self._bytes_max = root, journal, options.bytes_max
         patterns = options.exclusions.patterns if journal.history.exclude is None else journal.history.exclude
         own_log = [f"/{glob.escape(each)}" for each in writers.own_output(root) if each == escaped(each)]
-        self._directory = Directory(root, Exclusions([*dict.fromkeys((*patterns, *own_log))]))
-        self._notes = Notes(options.state_path, root)
+        self.directory = Directory(root, Exclusions([*dict.fromkeys((*patterns, *own_log))]))
+        self.notes = Notes(options.state_path, root)
         self.marker, self._opened_s = Marker(0), time.time()
+        self.pulse, self.was_restored = self.notes.pulse, False
+        self.repositories: dict[str, Repository] = {}
         self._thread = ThreadPoolExecutor(1, "workspace")
         self._loop = asyncio.get_running_loop()
         self._pack: dict[str, bytes] = {}
@@ -181,34 +226,34 @@ class TaskFiles:
     @property
     def exclusions(self) -> Exclusions:
         """The paths that are left alone."""
-        return self._directory.exclusions
+        return self.directory.exclusions
 
     @property
     def was_torn(self) -> bool:
         """Whether the files changed during the last scan."""
-        return self._directory.was_torn
+        return self.directory.was_torn
 
     def try_lock(self) -> bool:
         """Keeps other tasks out until ``close``. Returns False if one of them holds the directory."""
-        if not self._directory.try_lock():
+        if not self.directory.try_lock():
             return False
-        self.marker = self._notes.read(self._directory.inode)
+        self.marker = self.notes.read(self.directory.inode)
         return True
 
     def holder(self) -> str:
         """Returns the id of the task that has the directory, after ``try_lock`` has failed, or ""."""
-        marker = self._notes.read(self._directory.inode)
+        marker = self.notes.read(self.directory.inode)
         return "" if marker.state == "idle" else marker.task
 
     def close(self) -> None:
         """Ends the current operation early, and then releases the directory."""
-        self._directory.stopping.set()
-        self._thread.submit(self._directory.close)
+        self.directory.stopping.set()
+        self._thread.submit(self.directory.close)
         self._thread.shutdown(wait=False)
 
     async def run(self, work: Callable[[], Result]) -> Result:
         """Runs a function in the directory's thread."""
-        if self._directory.stopping.is_set():
+        if self.directory.stopping.is_set():
             raise WorkspaceError("the run has been stopped")
         return await self._loop.run_in_executor(self._thread, work)
 
@@ -222,9 +267,9 @@ class TaskFiles:
         history = self._journal.history
         if node.size > content.BYTES_MAX:
             return None
-        found = self._directory.content(path, node)
+        found = self.directory.content(path, node)
         if found is None and all(digest in history.chunks for digest in node.chunks):
-            self._in_loop(self._journal.owned.written())
+            self._in_loop(self._journal.written())
             found = b"".join(map(self._load_own, node.chunks))
         return found
 
@@ -232,9 +277,12 @@ class TaskFiles:
         """Notes this task as the directory's last user, with the given members of ``Marker``."""
 
         def write_marker() -> None:
-            own = {"task": self._journal.owned.task_id, "inode": self._directory.inode, "began": self._opened_s}
+            own = {"task": self._journal.task, "inode": self.directory.inode, "began": self._opened_s}
             self.marker = replace(self.marker, **{**own, **members})
-            self._notes.write(self.marker)
+            self.notes.write(self.marker)
+            self.pulse.begin()
+            if self.marker.state in ("idle", "restored"):
+                self.pulse.end()
 
         await self.run(write_marker)
 
@@ -242,21 +290,35 @@ class TaskFiles:
 
     async def scan(self) -> Tree:
         """Returns the current files, and stores nothing."""
-        return await self.run(self._directory.scan)
+        return await self.run(self.directory.scan)
 
     async def is_being_written(self) -> bool:
         """Returns whether a file that was changed before the last scan has changed again."""
-        return await self.run(self._directory.is_being_written)
+        return await self.run(self.directory.is_being_written)
+
+    async def checkouts(self, tree: Tree) -> Json:
+        """Finds the outer repositories. Returns the member ``git`` of a snapshot that begins a run or a turn."""
+
+        def read() -> Json:
+            self.repositories = outer_repositories(self.root, tree)
+            states = {escaped(path): [*each.state()] for path, each in self.repositories.items()}
+            return {"git": states} if states else {}
+
+        return await self.run(read)
+
+    def reflogs(self) -> dict[str, int]:
+        """Returns the sizes of the outer repositories' reflogs."""
+        return {escaped(path): each.log()[0] for path, each in self.repositories.items()}
 
     async def is_empty(self) -> bool:
         """Returns whether the directory has nothing but excluded names."""
-        return await self.run(self._directory.is_empty)
+        return await self.run(self.directory.is_empty)
 
     async def save(self) -> Tree:
         """Returns the current files, whose content is then in the journal."""
 
         def scan() -> Tree:
-            tree = self._directory.scan(self._save_chunk, self._bytes_max)
+            tree = self.directory.scan(self._save_chunk, self._bytes_max)
             self._flush()
             return tree
 
@@ -281,6 +343,9 @@ class TaskFiles:
         if not ((found := changes(history.tree(base), tree)) or members):
             history.keep(base, tree)
             return base
+        known, places = history.excluded(base), dict(sorted(self.directory.excluded.items())[:PLACES_MAX])
+        if moved := [path for path in {**known, **places} if known.get(path) != places.get(path)]:
+            members["excluded"] = {escaped(path): places.get(path) for path in moved}
         self._append(snapshot_bodies(base, found, {"directory": self.marker.id, **members}))
         history.keep(history.at, tree)
         return history.at
@@ -304,50 +369,87 @@ class TaskFiles:
     def _flush(self) -> None:
         async def append() -> None:
             # One batch at a time, so that a slow store delays the snapshot and not the next call's commit.
-            await self._journal.owned.written(self._flushed_to)
-            self._append(bodies)
-            self._flushed_to = self._journal.owned.handoff.tip.seq
+            await self._journal.written(self._flushed_to)
+            self._flushed_to = self._append(bodies)
 
         self._end_pack()
         bodies, self._bodies, self._packed = self._bodies, [], set()
         if bodies:
             self._in_loop(append())
 
-    def _append(self, bodies: Sequence[bytes]) -> None:
-        if self._directory.stopping.is_set():
+    def _append(self, bodies: Sequence[bytes]) -> int:
+        if self.directory.stopping.is_set():
             raise WorkspaceError("the run has been stopped")
         if self._journal.history.stored_bytes + sum(map(len, bodies)) > self._bytes_max:
             raise WorkspaceError(f"its snapshots would exceed workspace.bytes_max ({self._bytes_max:,} bytes)")
-        self._journal.append(bodies)
+        return self._journal.append(bodies)
 
     # --- restoring --------------------------------------------------------------------------------------------
 
-    async def restore(self, current: Tree, target: Tree, source: History, position: int) -> None:
-        """Brings the files to a state.
+    async def restore(  # noqa: PLR0913
+        self, current: Tree, target: Tree, source: History, position: int, *, base: Tree | None = None,
+        homes: Places | None = None, state: str = "running",
+    ) -> None:  # fmt: skip
+        """Brings the files to a state. It notes the changes that it undoes, and keeps each commit reachable.
 
         Args:
             current: the last scan.
             target: the state to reach.
             source: the task whose journal has the content.
             position: the snapshot of that task with which another task may complete an interrupted restore.
+            base: the state from which ``current`` was reached, if that is not ``target``.
+            homes: the places of the excluded paths in ``target``, if they are not those of that snapshot.
+            state: the marker's afterwards.
         """
-        if current == target:
+        if current != target and current != (target := git.with_objects(current, target)):
+            if not await self._journal.may_act():
+                raise WorkspaceError("the run has been stopped")
+            await self.mark(task=source.task, state="restoring", position=position)
+            homes = source.excluded(position) if homes is None else homes
+            since = position if source is self._journal.history else 0
+            base = target if base is None else base
+            await self._transfer(partial(self._restore, current, target, source, base, homes, since))
+        elif state == "running":
             return
-        if not await self._journal.owned.may_act():
-            raise WorkspaceError("the run has been stopped")
-        await self.mark(task=source.task, state="restoring", position=position)
-        aside = self._notes.new_aside(self._journal.owned.task_id)
+        await self.mark(task=source.task, state=state, position=position)
+
+    def _restore(
+        self, current: Tree, target: Tree, source: History, base: Tree, homes: Places, since: int
+    ) -> None:
+        directory, aside, read = self.directory, self.notes.new_aside(self._journal.task), self._loader(source)
         announce = partial(
             self._journal.log, logging.INFO, "restoring %s; replaced files go to %s", self.root, aside
         )
-        read = self._loader(source)
+        moves = self.excluded_moves(current, target, homes)
+        noted = [each for each in undone(self.read, base, current, target) if each.path not in moves]
+        has_git = any(".git/" in each.path for each in noted)
+        pins = git.needed_pins(self.read, current, target) if has_git else []
+        lost = [
+            path for path in directory.excluded
+            if path not in moves and (path in moves.values() or not excluded.has_parent(path, target))
+        ]  # fmt: skip
+        if noted or lost:
+            self.notes.write_restore(self._journal.task, Displaced(str(aside), since, noted, pins, lost))
+        if pins:  # first, so that no commit is unreachable at any time
+            nodes, chunks = git.pin_files(pins)
+            pinned, target = {**current, **nodes}, {**target, **nodes}
+            directory.restore(current, pinned, chunks.__getitem__, aside, announce)
+            current = pinned
+        if moves:
+            directory.move(moves, aside, announce)
+            current = directory.scan()
 
         def load(digest: str) -> bytes:
             reach("workspace.restoring")
             return read(digest)
 
-        await self._transfer(partial(self._directory.restore, current, target, load, aside, announce))
-        await self.mark(task=source.task, state="running")
+        directory.restore(current, target, load, aside, announce)
+
+    def excluded_moves(self, current: Tree, target: Tree, homes: Places) -> dict[str, str]:
+        """Returns ``excluded.moves`` after the last scan. Call it in the directory's thread."""
+        times = {time for _, time in homes.values() if time}
+        leaving = [path for path in current.keys() - target.keys() if current[path].mtime_ns in times]
+        return excluded.moves(homes, self.directory.excluded, self.directory.places(leaving), target)
 
     def _loader(self, source: History) -> Callable[[str], bytes]:
         @lru_cache(PACKS_KEPT)
@@ -369,7 +471,7 @@ class TaskFiles:
         """Waits in the directory's thread for work of the event loop, which may end meanwhile."""
         future = asyncio.run_coroutine_threadsafe(work, self._loop)
         while not wait([future], 1).done:
-            if self._directory.stopping.is_set():
+            if self.directory.stopping.is_set():
                 future.cancel()
                 raise WorkspaceError("the run has been stopped")
         return future.result()

@@ -10,14 +10,17 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES, state_of
+from bridge.a2a.reconciliation.notices import REPLAY
 from bridge.a2a.task.journal_fold import message_of
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.states import State
 from bridge.review import DONE
-from bridge.workspace.history import History, Snapshot
+from bridge.workspace import git
+from bridge.workspace.contexts import directory_name
+from bridge.workspace.history import FIRST_TURN, History, Snapshot
 from bridge.workspace.replay import Unused
-from bridge.workspace.tree import Tree, differing, listed
-from bridge.workspace.turns import final_snapshot, is_related, next_turn
+from bridge.workspace.tree import Tree, differing, escaped, listed
+from bridge.workspace.turns import common_state, final_snapshot, is_related, next_turn
 from sidecar.config.workspace import OWN_DIRECTORY
 from sidecar.errors import AgentError, ConfigError, FilesInDoubt, WorkspaceError
 from sidecar.ports import AgentLink, EntryReader
@@ -28,15 +31,14 @@ from sidecar.runtime.lookups import ContextLookup
 from sidecar.runtime.runs import Runs, token_of_run
 from sidecar.runtime.views import ViewBuilder
 from sidecar.runtime.workspace.calls import RunFiles
+from sidecar.runtime.workspace.displaced import displaced_notice, drop_spare_pins
 from sidecar.runtime.workspace.files import FileJournal, TaskFiles, read_history
+from sidecar.runtime.workspace.heartbeat import Heartbeat
+from sidecar.runtime.workspace.restores import PROCESS_POLL_S, Restorer
 from sidecar.workspace import writers
 
-FIRST_TURN = ""
 POLL_S = 0.05
-PROCESS_POLL_S = 0.25
 AGENT_TIMEOUT_S = 2.0
-LAST_WRITES_S = 60
-"""A file that is this much newer than the takeover of a run was not written by that run."""
 
 
 class TaskWorkspace:
@@ -50,6 +52,8 @@ class TaskWorkspace:
         context: the id that names the conversation's own directory, or "".
         calls: follows the current run's calls.
         on_unprotected: called with the reason when snapshots stop.
+        on_displaced: called with the notice of the changes that restores have undone, or None.
+        heartbeat: notes until when the run is known to live.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
@@ -60,6 +64,8 @@ class TaskWorkspace:
         self._store, self._lookup, self._owned, self._viewer = store, lookup, journal, viewer
         self.context = ""
         self.on_unprotected: Callable[[str], None] = lambda _: None
+        self.on_displaced: Callable[[Json | None], None] = lambda _: None
+        self.heartbeat = Heartbeat(lambda: self._files.pulse.beat() if self._files else None)
         self._files: TaskFiles | None = None
         self._was_begun = False
         self._begin_run()
@@ -109,6 +115,20 @@ class TaskWorkspace:
                 await self._begin_turn(files, FIRST_TURN)
             elif answer and history.unsaved_turn and not await self._adopt_turn(files):
                 await self._begin_turn(files, answer)
+            elif files.marker.state == "restored" and files.marker.task == history.task:
+                await self._keep_changes(files)
+            elif self._config.conversation.restore == REPLAY and (user := await self._last_user(files)):
+                # The tools of a rehearsal would hide who has changed the files.
+                await self._restorer(files).check(user, history.tree(history.starts(FIRST_TURN)[-1].position))
+                files.pulse.begin()
+
+    async def _keep_changes(self, files: TaskFiles) -> None:
+        """Saves what the starting agent, or a person, has changed since ``restore_before_launch``."""
+        position, current = files.marker.position, await files.save()
+        held = await files.run(partial(writers.open_for_writing, files.root))
+        files.commit(position, current, kept=sorted(escaped(path) for path in held if path in current))
+        await files.mark(state="running")
+        files.was_restored = True
 
     async def start(self, turn: str, *, checkpoint: int, was_rehearsed: bool) -> None:
         """Gives a new run its files, after ``prepare``.
@@ -125,17 +145,62 @@ class TaskWorkspace:
             starts = history.starts(turn) or history.starts(FIRST_TURN)
             if not starts or not (was_rehearsed or (self._was_begun and not is_reset)):
                 return
-            position = starts[-1].position
-            if checkpoint > history.valid_from and not (
-                position := history.at_checkpoint(checkpoint, await files.scan())
-            ):
+            position, from_checkpoint = starts[-1].position, checkpoint > history.valid_from
+            if from_checkpoint and files.was_restored:
+                position = files.marker.position
+            elif from_checkpoint and not (position := history.at_checkpoint(checkpoint, await files.scan())):
                 self._journal.doubt("the run resumes from a checkpoint, and the files have changed around it")
             if history.unprotected and not history.decision:
                 self._journal.doubt(f"its files are not protected: {history.unprotected}")
-            await self._restore_whole(files, history, position)
-            files.commit(position, history.tree(position), restored=turn)
+            if not (was_rehearsed or files.was_restored):
+                files = await self._relaunch_if_needed(files, position)
+                history = self._journal.history
+            if was_rehearsed or not files.was_restored or position != files.marker.position:
+                last_user = None if was_rehearsed else await self._last_user(files)
+                await self._restorer(files).restore(history, position, last_user, starts[-1].begins)
+            files.was_restored, current = False, await files.scan()
+            files.commit(position, history.tree(position), restored=turn, **await files.checkouts(current))
             await files.mark(state="running")
-            self.calls.follow(files, position, from_checkpoint=checkpoint > history.valid_from)
+            extra = differing(history.tree(position), current)
+            self.calls.follow(files, position, extra, from_checkpoint=from_checkpoint)
+            self.on_displaced(await files.run(partial(displaced_notice, files, history)))
+
+    async def _relaunch_if_needed(self, files: TaskFiles, position: int) -> TaskFiles:
+        """Has a launched agent started again on the restored files, if it holds one of them open."""
+        if not self._config.command or self._options.per_context:
+            return files
+        target = (restorer := self._restorer(files)).target(self._journal.history, position)
+        paths, held = (
+            differing(await files.scan(), target),
+            await files.run(partial(writers.open_for_writing, files.root)),
+        )
+        if not (own := writers.launched({held[path] for path in paths if path in held})):
+            return files
+        await restorer.check(await self._last_user(files), target)
+        self._journal.log(logging.INFO, "restarting the agent, which has files open that must be restored")
+        await files.mark(state="running")
+        await self._owned.written()
+        self._files, deadline = None, time.monotonic() + self._options.wait_s
+        files.close()
+        writers.kill(own)
+        while not (self._link.ready and files.notes.read(files.marker.inode).state == "restored"):
+            if time.monotonic() > deadline:
+                raise WorkspaceError(f"the agent has not started again on the restored {listed(paths)}")
+            await asyncio.sleep(POLL_S)
+        await self._keep_changes(files := await self._open(lambda: False))
+        return files
+
+    async def _last_user(self, files: TaskFiles) -> History | None:
+        """Returns the task that has used the directory last, or None if an operator has asked for the restore."""
+        own, handoff = self._journal.history, self._owned.handoff
+        if own.decision or (handoff.fork and not own.was_in(files.marker.id) and handoff.attempts <= 1):
+            return None
+        return own if files.marker.task in ("", own.task) else await read_history(self._store, files.marker.task)
+
+    def _restorer(self, files: TaskFiles) -> Restorer:
+        handoff = self._owned.handoff
+        tokens = {token_of_run(handoff.task_id, each) for each in range(1, handoff.attempts)}
+        return Restorer(files, self._journal, tokens, self._options.wait_s, self._lost_run_at_work)
 
     def _obstacle_to_rerun(self, files: TaskFiles) -> str:
         history, marker = self._journal.history, files.marker
@@ -170,17 +235,17 @@ class TaskWorkspace:
                 self._journal.doubt("a restore was interrupted while the agent's run went on")
             if (target := replay.at_turn_start(starts, current := await files.scan())) is None:
                 self._journal.doubt("the edits that were made before this turn do not fit the re-run's files")
-            await files.restore(current, target, history, replay.at)
+            await files.restore(current, target, history, replay.at, base=current)
             await files.mark(state="running")
             if any(each.position == replay.at for each in starts):
-                files.commit(replay.at, target, restored=turn)
+                files.commit(replay.at, history.tree(replay.at), restored=turn)
             else:
                 await self.calls.save_boundary(files, replay, lambda _: False, begins=turn)
 
     async def reattach(self) -> None:
         """Takes the directory of a run that is at work, unless this owner has it already."""
-        async with self.calls.held():
-            pass
+        async with self.calls.held() as (files, _):
+            files.pulse.beat()
 
     async def end_turn(self, unused: Unused, reply_context: str = "") -> None:
         """Saves the files with which the agent has ended a turn. ``reply_context`` is that of a Message."""
@@ -197,12 +262,17 @@ class TaskWorkspace:
                     await self._lookup.reply_row(reply_context, history.task, self._viewer.caller)
                 ]
             if any(each.ends == history.turn for each in history.boundaries()) and files.marker.state != "idle":
-                current = await files.scan()
+                base, current = history.tree(replay.at), await files.scan()
                 target = await files.run(
                     partial(replay.at_turn_end, history.turn, current, self.calls.frozen(unused))
                 )
-                await files.restore(current, target, history, replay.at)
+                await files.restore(current, target, history, replay.at, base=base)
+            await files.run(partial(drop_spare_pins, files, history))
             await self.calls.save_boundary(files, replay, unused, ends=history.turn)
+            if notice := await files.run(partial(displaced_notice, files, history)):
+                names = [each["path"] for each in notice["paths"]] + [each["ref"] for each in notice["commits"]]
+                self._journal.log(logging.WARNING, "restores have undone changes that it lacks: %s", listed(names))
+            self.on_displaced(notice)
             with suppress(WorkspaceError):  # without the note, the next turn reads this task's journal
                 await files.mark(state="idle")
 
@@ -217,13 +287,15 @@ class TaskWorkspace:
             await self._save_start(files, turn, reset=reset)
         else:
             (source, final), current = earlier[0], await files.scan()
-            target = self._merged(files, current, earlier, is_decided=is_decided)
-            await self._await_writers(files, current, target)
+            target = await self._merged(files, current, earlier, is_decided=is_decided)
+            base, homes = common_state(files.marker.id, earlier, files.exclusions), source.excluded(final.position)
+            base = base if current else {}
+            await self._restorer(files).await_writers({*differing(current, target)})
             # The snapshot comes first, so that a crash cannot leave half a merge that looks like a person's edits.
             if await self._save_start(files, turn, (source, target)):
-                await files.restore(current, target, history, history.at)
+                await files.restore(current, target, history, history.at, base=base, homes=homes)
             else:
-                await files.restore(current, target, source, final.position)
+                await files.restore(current, target, source, final.position, base=base)
         await files.mark(state="running")
         self.calls.follow(files, history.at)
 
@@ -244,6 +316,7 @@ class TaskWorkspace:
                 source, tree = merged
                 await files.copy_content(source, tree)
             more: Json = {"reset": True} if reset else {}
+            more |= await files.checkouts(tree)
             more["place"] = self._options.place  # ``dhp-sidecar test`` puts the files where the agent looks
             files.commit(history.at, tree, begins=turn, exclude=files.exclusions.patterns, **more)
         except WorkspaceError as error:
@@ -251,13 +324,15 @@ class TaskWorkspace:
             return False
         return True
 
-    def _merged(
+    async def _merged(
         self, files: TaskFiles, current: Tree, earlier: Sequence[tuple[History, Snapshot]], *, is_decided: bool
     ) -> Tree:
         previous, final = earlier[0]
         if previous.unprotected and final.directory != files.marker.id and not is_decided:
             self._journal.doubt(f"the files of task {previous.task} were not saved: {previous.unprotected}")
         target, conflicts = next_turn(current, files.marker.id, earlier, files.exclusions)
+        if not (conflicts or earlier[-1][0].was_in(files.marker.id)):  # another clone may have commits of its own
+            conflicts = await files.run(partial(git.needed_pins, files.read, current, target))
         if conflicts and not is_decided:
             self._journal.doubt(f"files were changed both here and by task {previous.task}: {listed(conflicts)}")
         return next_turn({}, "", earlier, files.exclusions)[0] if conflicts else target
@@ -283,22 +358,15 @@ class TaskWorkspace:
         lost = own if marker.task == own.task else await read_history(self._store, marker.task)
         if lost.last is None or not lost.boundaries():
             return
+        restore, last_user = self._restorer(files).restore, None if is_decided else lost
         if marker.state == "restoring" and marker.position in lost.snapshots:
-            await self._restore_whole(files, lost, marker.position)
+            await restore(lost, marker.position, last_user)
         elif lost.last.directory != marker.id and lost.was_in(marker.id):
-            left_at = max(each.position for each in lost.snapshots.values() if each.directory == marker.id)
-            moved_ms = next(each.at for each in lost.snapshots.values() if each.position > left_at)
-            limit_ns = (moved_ms + LAST_WRITES_S * 1000) * 10**6
-            newer = [path for path, node in (await files.scan()).items() if node.mtime_ns > limit_ns]
-            if newer and not is_decided:
-                self._journal.doubt(
-                    f"task {lost.task} was lost here, and files were edited since: {listed(newer)}"
-                )
-            await self._restore_whole(files, lost, lost.boundaries()[-1].position)
+            await restore(lost, lost.boundaries()[-1].position, last_user)
         elif lost is not own and await self._is_unfinished(lost):
             if not is_decided:
                 self._journal.doubt(f"{files.root} holds the unfinished changes of task {lost.task}")
-            await self._restore_whole(files, lost, lost.boundaries()[-1].position)
+            await restore(lost, lost.boundaries()[-1].position, None)
 
     async def _is_unfinished(self, lost: History) -> bool:
         row = await self._store.handoff_row(lost.task)
@@ -312,7 +380,8 @@ class TaskWorkspace:
         """Loads the history, and waits until no other task uses the directory or is about to return to it."""
         journal, handoff = self._journal, self._owned.handoff
         if self._options.per_context:
-            self.context = await self._lookup.stable_context(handoff, self._viewer.context_id, self._viewer.caller)
+            context = await self._lookup.stable_context(handoff, self._viewer.context_id, self._viewer.caller)
+            self.context = directory_name(context)
         root = self._config.workspace_for(self.context)
         await journal.load()
         deadline, has_waited = time.monotonic() + self._options.wait_s, False
@@ -356,11 +425,14 @@ class TaskWorkspace:
         history, marker = journal.history, files.marker
         if history.unconfirmed or marker.state == "restoring":
             journal.doubt("the sidecar was restarted while it restored the files of a re-run")
+        if marker.state == "restored" and marker.task == history.task:
+            journal.doubt("the agent still has the run, but its files were restored when the agent died")
         if history.last is None:
             journal.unprotect("the run began without a snapshot")
         elif history.last.directory != marker.id and not is_related(history.tree(history.at), await files.scan()):
             journal.doubt(f"the agent still has the run, but {files.root} does not have its files")
         await self._adopt_turn(files)
+        await files.checkouts(history.tree(history.at))
         await files.mark(state="running", **({"began": marker.began} if marker.task == history.task else {}))
         self.calls.follow(files, history.at)
 
@@ -373,35 +445,6 @@ class TaskWorkspace:
         source = await read_history(self._store, other)
         starts = source.starts(FIRST_TURN)
         return bool(starts) and await self._save_start(files, turn, (source, source.tree(starts[0].position)))
-
-    async def _restore_whole(self, files: TaskFiles, source: History, position: int) -> None:
-        """Replaces the files with a snapshot's, once nothing writes to them any more."""
-        target = source.tree(position)
-        await self._await_writers(files, await files.scan(), target)
-        if source.last is not None and source.last.directory != files.marker.id:
-            files.marker = files.marker.renamed()
-        await files.restore(await files.scan(), target, source, position)
-
-    async def _await_writers(self, files: TaskFiles, current: Tree, target: Tree) -> None:
-        """Waits until a lost run has stopped, its programs have ended, and no file to replace is being written."""
-        marker, handoff, root = files.marker, self._owned.handoff, files.root
-        tokens = {token_of_run(handoff.task_id, each) for each in range(1, handoff.attempts)}
-        began_s = None if marker.state == "idle" else marker.began
-        paths, deadline = {*differing(current, target)}, time.monotonic() + self._options.wait_s
-
-        def find_writer() -> str:
-            if pids := writers.leftovers(root, began_s, tokens):
-                return f"the lost run's processes are still at work: {', '.join(map(str, pids))}"
-            held = [(path, pid) for path, pid in writers.open_for_writing(root).items() if path in paths]
-            return f"process {held[0][1]} has {listed([held[0][0]])} open for writing" if held else ""
-
-        logged = ""
-        while reason := await self._lost_run_at_work() or await files.run(find_writer):
-            if not logged:
-                self._journal.log(logging.INFO, "waiting to restore its files: %s", logged := reason)
-            if time.monotonic() > deadline:
-                self._journal.doubt(reason)
-            await asyncio.sleep(PROCESS_POLL_S)
 
     async def _lost_run_at_work(self) -> str:
         for zombie in [each for each in self._runs.zombies.values() if each.task == self._owned.task_id]:

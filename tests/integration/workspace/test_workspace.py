@@ -233,9 +233,22 @@ async def test_a_path_with_context_lets_conversations_run_side_by_side(stage, up
         assert sorted(each.name for each in files.iterdir()) == sorted(given)
         assert given[0] == "mine"
 
-        refused = stage.send(sidecar, "work", contextId="../outside")
-        await refused.answered()
-        assert "cannot name a directory" in f"{refused.said} {refused.error}"
+
+async def test_every_context_id_gets_a_directory_of_its_own_that_the_agent_can_find(stage, upstream):
+    plain = ["Chat", "chat", "auth0|123", "a b", "会話", "\u00e9"]
+    contexts = [*plain, "e\u0301", "a/b", "a_b", "..", ".", "../outside", ".git", "x" * 300, "x" * 301]
+    async with host(stage, upstream, path="files/{context}") as (puppet, sidecar, files):
+        given = []
+        for context in contexts:
+            seen, run = await begin(stage, puppet, sidecar, contextId=context)
+            given.append(run.streams[0].rpc["params"]["message"]["contextId"])
+            append(files / given[-1] / "notes", "first")
+            await finish(seen, run)
+            assert seen.completed
+            assert (await stage.task(sidecar, seen.task_id))["contextId"] == context
+        assert given[: len(plain)] == plain
+        assert lines(files) == {f"{each}/notes": ["first"] for each in given}
+        assert len({*given}) == len(contexts)
         assert not (files.parent / "outside").exists()
 
 

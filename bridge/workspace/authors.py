@@ -1,0 +1,93 @@
+"""Finds the changes that a lost run cannot have made. A restore must not undo them without a review.
+
+A file does not show who changed it, but its status time shows when, and no program can set that time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from stat import S_IMODE
+
+from bridge.workspace.git import is_bookkeeping, is_stored
+from bridge.workspace.history import TICK_MS, History, Wait
+from bridge.workspace.tree import Node, Tree, differing, escaped, is_directory, is_git_data, same
+
+Times = Mapping[str, int]
+"""When paths were last changed, in nanoseconds since 1970 UTC. A missing path has the time of its directory."""
+
+NEW_FILE_MODE, NEW_DIRECTORY_MODE = 0o600, 0o700
+"""The permissions of a node while a restore creates it."""
+
+
+def is_work(path: str, *nodes: Node | None) -> bool:
+    """Returns whether a change of a path, from and to some nodes, may be a person's work."""
+    return not (is_bookkeeping(path) or (is_git_data(path) and any(map(is_directory, nodes))))
+
+
+def last_seen(history: History, directory: str) -> Tree:
+    """Returns the files as a task has last seen them in a directory; none if it has never been there."""
+    seen = [each.position for each in history.snapshots.values() if each.directory == directory]
+    return history.tree(seen[-1] if seen else 0)
+
+
+def after_death(seen: Tree, current: Tree, times: Times, alive_ns: int) -> list[str]:
+    """Returns the paths that were changed after the last sign of a run's life.
+
+    Args:
+        seen: the files at the run's last snapshot.
+        current: the files now.
+        times: of the paths at which they differ.
+        alive_ns: the time of that sign.
+    """
+    late = [path for path in differing(seen, current) if times[path] > alive_ns]
+    has_objects = any(map(is_stored, late))
+
+    def is_staging(path: str) -> bool:  # git rewrites its index whenever it looks, but then keeps its size
+        is_index = path.endswith("/index") and path in seen and path in current
+        return is_index and (has_objects or seen[path].size != current[path].size)
+
+    return [path for path in late if is_work(path, seen.get(path), current.get(path)) or is_staging(path)]
+
+
+def is_being_restored(node: Node | None, target: Node | None) -> bool:
+    """Returns whether an interrupted restore may have left a path in this state."""
+    if node is None or same(node, target):
+        return True
+    if is_directory(node):
+        return S_IMODE(node.mode) == NEW_DIRECTORY_MODE
+    return S_IMODE(node.mode) == NEW_FILE_MODE and target is not None and node.size <= target.size
+
+
+def is_saved(history: History, path: str, node: Node | None) -> bool:
+    """Returns whether one of a task's snapshots has a path in this state."""
+    return any(path in each.changes and same(each.changes[path], node) for each in history.snapshots.values())
+
+
+def while_waiting(history: History, current: Tree, times: Times) -> list[str]:
+    """Returns the paths that were changed while the run did nothing but wait for a model.
+
+    A file that the run was writing just before such a call is left out, because its writer may have gone on.
+    ``times`` has the paths at which ``current`` differs from the snapshot before any of those calls.
+    """
+    found = set[str]()
+    for wait in history.waits.values():
+        snapshot, before = history.snapshots[wait.before], history.tree(wait.before)
+        recent = () if snapshot.begins is not None else snapshot.changes
+        found.update(
+            path
+            for path in differing(before, current)
+            if _is_within(wait, times[path])
+            if path not in wait.open_files and (path not in recent or is_git_data(path))
+            if is_work(path, before.get(path), current.get(path))
+        )
+    return sorted(found)
+
+
+def moved_while_waiting(history: History, repository: str, log_bytes: int, changed_ns: int) -> bool:
+    """Returns whether the reflog of an outer repository, given by its size and time, has grown in such a wait."""
+    earlier = (each for each in history.waits.values() if each.reflogs.get(escaped(repository)) != log_bytes)
+    return any(_is_within(each, changed_ns) for each in earlier)
+
+
+def _is_within(wait: Wait, changed_ns: int) -> bool:
+    return wait.until is None or changed_ns < (wait.until - TICK_MS) * 10**6

@@ -1,0 +1,106 @@
+"""Follows the changes that a restore has undone, to name those that the re-run did not make again.
+
+The lost run has made most of them, and the re-run repeats those. Any other may be a person's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from bridge.jsontext import Json
+from bridge.workspace.authors import is_work
+from bridge.workspace.content import Read, contains_change, likeness
+from bridge.workspace.git import PINS
+from bridge.workspace.history import History
+from bridge.workspace.tree import Node, Tree, differing, escaped, is_directory, is_git_data, same
+
+PATHS_MAX: Final = 100
+TEXT: Final = (
+    "A restore has undone these changes, and the task did not make them again. They may be a person's work. "
+    "Each copy is on the sidecar's host, and each commit is still in its repository."
+)
+
+
+class Change(NamedTuple):
+    """A change from ``base`` to ``node`` that a restore has undone. None stands for a missing path."""
+
+    path: str
+    base: Node | None
+    node: Node | None
+
+
+class Displaced(NamedTuple):
+    """What one restore has undone.
+
+    Attributes:
+        place: the directory that holds the copies.
+        since: the position after which the task's snapshots may have the changes again.
+        pins: the refs that keep commits reachable. In the directory, each is a path; otherwise an absolute one.
+        excluded: the excluded paths that were moved with their directories.
+    """
+
+    place: str
+    since: int
+    changes: Sequence[Change] = ()
+    pins: Sequence[str] = ()
+    excluded: Sequence[str] = ()
+
+
+def undone(read: Read, base: Tree, current: Tree, target: Tree) -> list[Change]:
+    """Returns the changes from ``base`` to ``current`` that ``target`` lacks."""
+    found = (Change(path, base.get(path), current.get(path)) for path in differing(current, target))
+    return [
+        each
+        for each in found
+        if is_work(*each) and not same(each.base, each.node) and not _has(read, each, target.get(each.path))
+    ]
+
+
+def _has(read: Read, change: Change, version: Node | None) -> bool:
+    """Returns whether a state of a path includes a change."""
+    if same(version, change.node):
+        return True
+    if version is None or change.node is None or same(version, change.base):
+        return False
+    return contains_change(read, change.path, change.base, change.node, version)
+
+
+def not_made_again(read: Read, history: History, displaced: Displaced) -> list[Change]:
+    """Returns the changes that no snapshot on the way to the task's newest files has."""
+    later = [*takewhile(lambda each: each.position > displaced.since, history.lineage(history.at))]
+    left = [
+        change
+        for change in displaced.changes
+        if not any(change.path in each.changes and _has(read, change, each.changes[change.path]) for each in later)
+    ]
+    if any(each.base is None for each in left):  # the re-run may have drawn another name for a new file
+        sizes, old = {each.node.size for each in left if each.node}, history.tree(displaced.since)
+        new = (item for each in later for item in each.changes.items() if item[0] not in old)
+        made = {likeness(read, path, node) for path, node in new if node and node.size in sizes}
+        left = [
+            each for each in left if each.base or not each.node or likeness(read, each.path, each.node) not in made
+        ]
+    return left
+
+
+def notice(restores: Iterable[Displaced]) -> Json | None:
+    """Returns the notice for the changes that are left of a task's restores, or None if there are none."""
+    rows, pins = list[tuple[bool, str, Json]](), list[str]()
+    for each in restores:
+        parents = {change.path.rpartition("/")[0] for change in each.changes}
+        for path, base, node in (*each.changes, *(Change(path, None, Node(0)) for path in each.excluded)):
+            if not (is_directory(node or base) and path in parents):
+                what = {"copy": escaped(f"{each.place}/{path}")} if node else {"removed": True}
+                rows.append((is_git_data(path), path, {"path": escaped(path), **what}))
+        pins += each.pins
+    if not (rows or pins):
+        return None
+    rows.sort(key=lambda row: row[:2])
+    commits = [
+        {"commit": commit, "ref": f"{PINS}/{commit}", "repository": escaped(repository.rstrip("/"))}
+        for repository, _, commit in (pin.rpartition(f"{PINS}/") for pin in dict.fromkeys(pins))
+    ]
+    found = {"paths": [row[2] for row in rows[:PATHS_MAX]], "commits": commits[:PATHS_MAX], "message": TEXT}
+    return found | ({"more": len(rows) - PATHS_MAX} if len(rows) > PATHS_MAX else {})
