@@ -670,7 +670,7 @@ def _launcher(
     if not isinstance(sidecar.link, LaunchedLink):
         return None
     env = proxy.agent_environment(os.environ) if proxy else os.environ
-    restore = partial(restore_before_launch, config, sidecar.store, sidecar.agent.endpoint)
+    restore = partial(restore_before_launch, config, sidecar.store, sidecar.runs, sidecar.agent.endpoint)
     launcher = Launcher(config, env, sidecar.link, sidecar.supervisor.crash_guard.agent_exited, serving, restore)
     if proxy is not None:
         proxy.processes.members = launcher.processes

@@ -129,9 +129,9 @@ def _notices_in(entry: Entry) -> Iterator[tuple[Json, str]]:
         yield notice, f"question asked again: {notice['message']}"
     if entry.kind is not Kind.CALL and entry.body and DISPLACED_FILES.encode() in entry.body:
         notice = dialect.body_of(parse_stored(entry.body)["event"])["metadata"][DISPLACED_FILES]
-        names = [each.get("copy") or f"{each['path']} (removed)" for each in notice["paths"]]
-        names += [each["ref"] for each in notice["commits"]]
-        yield notice, f"changes undone and not made again: {', '.join(names[:10])}{', …' * (len(names) > 10)}"
+        names = [each["path"] for each in notice["paths"]] + [each["ref"] for each in notice["commits"]]
+        text = f"{', '.join(names[:5])}{' and more' * (len(names) > 5)}; the task's metadata names their copies."
+        yield notice, f"changes undone and not made again: {text}"
 
 
 def run_counts(entries: Iterable[Entry]) -> dict[int, int]:

@@ -62,6 +62,10 @@ class CallFiles(Protocol):
         """Takes a snapshot after a tool."""
         ...
 
+    def let_go(self) -> None:
+        """Unlocks the directory of a dead run, unless a call other than to a model is still open."""
+        ...
+
 
 def token_of_run(task: str, number: int) -> str:
     """Returns the token of a task's run."""

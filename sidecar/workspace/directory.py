@@ -110,6 +110,11 @@ class Directory:
                 return False
         return True
 
+    def unlock(self) -> None:
+        """Gives up the lock."""
+        with self._translated("unlock"):
+            fcntl.flock(self._fd, fcntl.LOCK_UN)
+
     def close(self) -> None:
         """Releases the directory."""
         os.close(self._fd)

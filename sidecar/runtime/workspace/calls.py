@@ -13,7 +13,7 @@ from bridge.calls.keys import FUNCTIONS, Call
 from bridge.workspace.history import MODEL, READ, TOOL, conversation_length
 from bridge.workspace.replay import TURN_END, FileReplay, Unused
 from bridge.workspace.tree import Tree, changes, escaped
-from sidecar.errors import WorkspaceError
+from sidecar.errors import FilesInDoubt, WorkspaceError
 from sidecar.records import Json
 from sidecar.runtime.workspace.files import FileJournal, TaskFiles
 from sidecar.workspace import writers
@@ -41,6 +41,8 @@ class RunFiles:
         self._following: tuple[TaskFiles, FileReplay] | None = None
         self._began_s = time.time()
         self._open_calls = 0
+        self._asked: set[int] = set()  # the identities of the open model calls that have their snapshots
+        self._has_let_go = False
         self._reflogs: dict[str, int] = {}  # before the oldest open call
 
     def follow(
@@ -56,6 +58,8 @@ class RunFiles:
     async def held(self) -> AsyncIterator[tuple[TaskFiles, FileReplay]]:
         """Takes the lock, and turns a failure of the file system into a review."""
         async with self.lock:
+            if self._has_let_go:
+                raise FilesInDoubt("the run has been stopped")
             try:
                 if self._following is None:
                     await self._reattach()
@@ -73,6 +77,13 @@ class RunFiles:
             yield
         finally:
             self._open_calls -= counts
+            self._asked.discard(id(call))
+
+    def let_go(self) -> None:
+        """See ``CallFiles.let_go``."""
+        if self._following is not None and not self.lock.locked() and self._open_calls == len(self._asked):
+            self._has_let_go = True
+            self._following[0].unlock()
 
     async def before_match(self, call: Call, recorded: int, unused: Unused) -> None:
         """See ``CallFiles.before_match``."""
@@ -125,11 +136,12 @@ class RunFiles:
                 self._reflogs = files.reflogs()
             if role == MODEL and not (overlaps or marks["busy"]):
                 members |= await files.run(partial(self._idle_members, files))
+            self._asked.update([id(call)] if role == MODEL else ())
             return self._members(replay, role=role, **members)
 
     async def after_answer(self, call: Call) -> Json:
         """See ``CallFiles.after_answer``."""
-        if role_of(call) == READ or self._following is None:
+        if role_of(call) == READ or self._following is None or self._has_let_go:
             return {}
         if role_of(call) == MODEL:
             with suppress(WorkspaceError):

@@ -240,6 +240,11 @@ class TaskFiles:
         self.marker = self.notes.read(self.directory.inode)
         return True
 
+    def unlock(self) -> None:
+        """Lets others in before ``close``. The files must not be used afterwards."""
+        if not self.directory.stopping.is_set():
+            self.directory.unlock()
+
     def holder(self) -> str:
         """Returns the id of the task that has the directory, after ``try_lock`` has failed, or ""."""
         marker = self.notes.read(self.directory.inode)

@@ -21,19 +21,20 @@ from sidecar.config import Config
 from sidecar.errors import StoreError, WorkspaceError
 from sidecar.ports import EntryReader
 from sidecar.runtime.journal import entries_of
-from sidecar.runtime.runs import token_of_run
+from sidecar.runtime.runs import Runs, token_of_run
 from sidecar.runtime.workspace.files import FileSource, TaskFiles, read_history
 from sidecar.runtime.workspace.restores import Restorer
 
 POLL_S = 0.02
 
 
-async def restore_before_launch(config: Config, store: EntryReader, endpoint: str) -> None:
+async def restore_before_launch(config: Config, store: EntryReader, runs: Runs, endpoint: str) -> None:
     """Restores the directory if this sidecar's agent has lost a run in it. Otherwise it is left to the re-run.
 
     Args:
         config: a launching sidecar's.
         store: has the task's journal.
+        runs: may still have the lost run, whose open calls the sidecar finishes.
         endpoint: the agent's name in journals. Another agent may still be at work on its run.
     """
     if not config.saves_files or config.workspace.per_context:  # a starting agent knows of no conversation
@@ -53,6 +54,9 @@ async def restore_before_launch(config: Config, store: EntryReader, endpoint: st
                     task.task, task.history = holder, await read_history(store, holder)
                 elif not files.pulse.is_of(os.getpid()):  # this sidecar lets go when the run's calls have ended
                     return
+            for run in runs.active.values():
+                if run.task == holder and run.halting and run.files is not None:
+                    run.files.let_go()
             await asyncio.sleep(POLL_S)
     except (WorkspaceError, StoreError) as error:
         task.log(logging.WARNING, "its files are not restored before the agent starts: %s", error.message)

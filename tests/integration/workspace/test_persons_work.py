@@ -304,7 +304,7 @@ async def test_the_agent_is_restarted_for_a_restore_that_an_operator_asks_for(de
         ["Two", "One", "Begin"],
         "started started step step step",
     )
-    assert "/readme" in await command(stage, "show", desk.task)
+    assert "changes undone and not made again" in await command(stage, "show", desk.task)
 
 
 async def test_the_agent_is_restarted_while_a_model_call_of_its_lost_run_is_open(desk, model):

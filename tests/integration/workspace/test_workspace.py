@@ -8,7 +8,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from bridge.a2a.protocol.extension import UNSAVED_FILES
+from bridge.a2a.protocol.extension import DISPLACED_FILES, UNSAVED_FILES
 from tests.integration.support.puppet import command, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import WORKING
@@ -323,3 +323,66 @@ async def test_a_sidecar_without_the_option_does_not_run_the_task_again(stage, u
         await wait_for(in_review)
         assert "--workspace" in await command(stage, "review", "list")
         assert not second.runs
+
+
+async def test_a_replayed_tools_rename_takes_excluded_files_along(stage, upstream):
+    async with host(stage, upstream) as (puppet, sidecar, files):
+        (files / "app").mkdir()
+        append(files / "app/.env", "KEY=1")
+        seen, run = await begin(stage, puppet, sidecar)
+        slow = asyncio.ensure_future(run.call("/shop/move", body := {"do": ["hang"]}))
+        await wait_for(lambda: upstream.calls)
+        (files / "app").rename(files / "web")
+        upstream.go.set()
+        await slow
+        run = await rerun(puppet, run)
+        assert lines(files) == {"app/.env": ["KEY=1"]}
+        await run.call("/shop/move", body)
+        await finish(seen, run)
+        assert lines(files) == {"web/.env": ["KEY=1"]}
+        assert DISPLACED_FILES not in (await stage.task(sidecar, seen.task_id)).get("metadata", {})
+
+
+async def test_a_task_that_is_canceled_in_its_rerun_names_the_undone_changes(stage, upstream):
+    async with host(stage, upstream) as (puppet, sidecar, files):
+        seen, run = await begin(stage, puppet, sidecar)
+        append(files / "notes", "person")
+        await rerun(puppet, run)
+        await stage.rpc(sidecar, "CancelTask", {"id": seen.task_id})
+        await seen.ended()
+        [path] = (await stage.task(sidecar, seen.task_id))["metadata"][DISPLACED_FILES]["paths"]
+        assert (path["path"], Path(path["copy"]).read_text()) == ("notes", "person\n")
+
+
+async def test_a_takeover_asks_before_it_replaces_files_that_the_task_has_never_seen(stage, upstream):
+    async with host(stage, upstream) as (first, owner, here):
+        append(here / "notes", "first")
+        seen, _ = await begin(stage, first, owner)
+        await seen.reaches(WORKING)
+        async with host(stage, upstream, "b") as (second, standby, there):
+            append(there / "draft", "person")
+            owner.kill()
+            assert (await review_of(stage, seen.task_id)).endswith("by none of the task's runs: draft")
+            assert lines(there) == {"draft": ["person"]}
+            await resolve(stage, standby, seen.task_id, "--not-done")
+            await (await second.next_run()).finish()
+
+            async def notice():
+                return (await stage.task(standby, seen.task_id)).get("metadata", {}).get(DISPLACED_FILES)
+
+            assert [each["path"] for each in (await wait_for(notice))["paths"]] == ["draft"]
+
+
+async def test_an_edit_after_an_agent_of_its_own_has_died_causes_a_review(stage, upstream):
+    async with host(stage, upstream) as (puppet, sidecar, files):
+        seen, run = await begin(stage, puppet, sidecar)
+        await seen.reaches(WORKING)
+        await seen.close()
+        sidecar.kill()
+        run.crash()
+        [pulse] = files.parent.glob("state/*/alive")
+        await wait_for(
+            lambda: (files / "notes").touch() or (files / "notes").stat().st_ctime_ns > pulse.stat().st_mtime_ns
+        )
+        await stage.restart(sidecar)
+        assert (await review_of(stage, seen.task_id)).endswith("after the run had died: notes")

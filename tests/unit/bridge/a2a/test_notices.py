@@ -1,6 +1,6 @@
 """Notices reach clients on events that they merge into the task, and name only questions that were answered."""
 
-from bridge.a2a.protocol.extension import ASKED_AGAIN, FORGOTTEN, UNPROTECTED_FILES, UNREAD
+from bridge.a2a.protocol.extension import ASKED_AGAIN, DISPLACED_FILES, FORGOTTEN, UNPROTECTED_FILES, UNREAD
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, Notices
 from bridge.a2a.reconciliation.outcomes import Finish, Reply, Rewind, Show
 from bridge.a2a.task.journal_fold import refold
@@ -104,3 +104,13 @@ def test_an_unread_stored_task_is_noted_on_the_end():
     notices.attach(outcomes)
     working, end = (each.event["statusUpdate"] for each in outcomes)
     assert ("metadata" in working, end["metadata"][UNREAD]["attempt"]) == (False, 2)
+
+
+def test_only_the_end_of_a_stream_names_displaced_files():
+    notices = Notices({}, {})
+    notices.displaced = {"paths": []}
+    outcomes = [
+        Show({"task": {"status": {"state": each}}}) for each in ("TASK_STATE_WORKING", "TASK_STATE_INPUT_REQUIRED")
+    ]
+    notices.attach(outcomes)
+    assert [each.event["task"].get("metadata") for each in outcomes] == [None, {DISPLACED_FILES: {"paths": []}}]
