@@ -92,7 +92,7 @@ def unpinnable(current: Tree, target: Tree, bytes_max: int) -> list[str]:
 def spare_pins(read: Read, tree: Tree, pins: Iterable[str]) -> list[str]:
     """Returns those of some pins whose commits are in their repository's refs or reflogs again."""
     split = {pin: pin.rpartition(f"{PINS}/") for pin in pins if pin in tree}
-    named = {each: _named(read, tree, each, tree) for each in {parts[0] for parts in split.values()}}
+    named = {each: _named(read, tree, each, tree) for each in dict.fromkeys(parts[0] for parts in split.values())}
     return [pin for pin, (repository, _, commit) in split.items() if commit in named[repository]]
 
 

@@ -64,6 +64,8 @@ class Repository:
         """Returns the repository's state. Without a working git program, only its first two members are known."""
         known = Checkout(escaped(os.fsdecode(self._read("HEAD")).strip()), self.log()[0])
         with suppress(WorkspaceError):
+            if Path(self._git("rev-parse", "--absolute-git-dir")).resolve() != self.place:  # such as by GIT_DIR
+                return known
             entries = self._git("ls-files", "--stage", "-z")
             known = known._replace(staged=sha256(os.fsencode(entries)).hexdigest() if entries else "")
             commit = self._git("rev-parse", "--verify", "HEAD^{commit}")
@@ -126,10 +128,9 @@ class Repository:
         return 0
 
     def _git(self, *arguments: str) -> str:
-        env = {name: value for name, value in os.environ.items() if not name.startswith(("GIT_", "DHP_"))}
         try:
             done = subprocess.run(  # noqa: S603 - fixed arguments, and ids of commits
-                [*_GIT, *arguments], cwd=self._checkout, env=env, stdin=subprocess.DEVNULL, capture_output=True,
+                [*_GIT, *arguments], cwd=self._checkout, stdin=subprocess.DEVNULL, capture_output=True,
                 timeout=GIT_TIMEOUT_S, check=False,
             )  # fmt: skip
         except (OSError, subprocess.TimeoutExpired) as error:

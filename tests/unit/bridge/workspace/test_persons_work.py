@@ -128,11 +128,11 @@ def test_a_pin_is_spare_once_another_ref_has_its_commit():
 
 
 def test_refs_that_cannot_be_read_and_other_worktrees_are_found():
-    links = {".git/worktrees/in/gitdir": "/root/in/.git", ".git/worktrees/out/gitdir": "/other/.git"}
+    links = {".git/worktrees/in/gitdir": "/repo/in/.git", ".git/worktrees/out/gitdir": "/other/.git"}
     change = {".git/reftable/t": "", ".git/packed-refs": "long", ".git/worktrees/in/HEAD": A, "a": ""}
     current, target = tree(GIT | links | change | {".git/worktrees/out/HEAD": A}), tree(GIT | links)
     assert git.unpinnable(current, target, 3) == [".git/packed-refs", ".git/reftable/t"]
-    assert git.other_worktrees(read, current, target, "/root") == [".git/worktrees/out/HEAD"]
+    assert git.other_worktrees(read, current, target, "/repo") == [".git/worktrees/out/HEAD"]
 
 
 OLD = Checkout("ref: refs/heads/main", 100, A, "staged", is_clean=True)
