@@ -77,10 +77,12 @@ class Desk:
         self.files.mkdir()
         sh(self.files, REPOSITORY)
 
-    async def begin(self, task=TASK, workspace=None, **fields) -> None:
+    async def begin(self, task=TASK, workspace=None, *options, **fields) -> None:
         workspace, directory = workspace or self.files, self.stage.directory
         agent = [sys.executable, "-S", Path(__file__).with_name("shell_agent.py"), "--notes", directory]
-        self.sidecar = Launched(directory, "run", [*agent, "--directory", workspace], ["--workspace", workspace])
+        self.sidecar = Launched(
+            directory, "run", [*agent, "--directory", workspace], ["--workspace", workspace, *options]
+        )
         self.sidecar.control = f"http://127.0.0.1:{self.sidecar.control_port}"
         self.stage.processes.append(self.sidecar)
         await self.stage.ready(self.sidecar)
@@ -399,3 +401,34 @@ async def test_work_in_another_worktree_of_the_repository_causes_a_review(desk, 
     desk.kill_agent()
     assert "another git worktree" in await review_of(stage, desk.task)
     assert desk.log(other) == ["Mine", "Begin"]
+
+
+async def test_a_run_that_writes_until_its_sidecar_stops_it_runs_again_without_a_review(desk, stage):
+    (settings := stage.directory / "settings.toml").write_text("drain_s = 0")
+    await desk.begin("until [ -e ../go ]; do echo agent >> notes; done", None, "--config", settings)
+    await wait_for(lambda: "agent" in (desk.files / "notes").read_text())
+    await desk.seen.close()
+    desk.sidecar.signal(signal.SIGTERM)
+    await desk.sidecar.exited()
+    stage.go()
+    await stage.restart(desk.sidecar)
+    await desk.completed()
+    assert (desk.files / "notes").read_text() == "first\n"
+
+
+@pytest.mark.parametrize("victim", ["agent", "sidecar"])
+async def test_a_program_that_writes_until_it_is_killed_is_the_runs_own(desk, stage, victim):
+    await desk.begin("until [ -e ../go ]; do echo agent >> notes; done", None, "--conversation-restore", "replay")
+    await wait_for(lambda: "agent" in (desk.files / "notes").read_text())
+    (stage.directory / "importing").touch()
+    if victim == "agent":
+        desk.kill_agent()
+    else:
+        await desk.kill_sidecar()
+        desk.sidecar.start()
+    await desk.sidecar.noted("start", 2)
+    stage.go()
+    (stage.directory / "importing").unlink()
+    await stage.ready(desk.sidecar)
+    await desk.completed()
+    assert (desk.files / "notes").read_text() == "first\n"
