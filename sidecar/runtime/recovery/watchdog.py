@@ -58,7 +58,8 @@ class AgentWatchdog:
             self._alive_at = now()
         else:
             self._alive_at = max(self._alive_at, self._activity.last_at(self._responsive_at))
-            if now() - self._alive_at > self._env.config.agent.hang_limit_s:
+            # The probe says nothing about the time after it, and the search for a command may have been slow.
+            if began - self._alive_at > self._env.config.agent.hang_limit_s:
                 self._give_up()
                 self._alive_at = now()
 

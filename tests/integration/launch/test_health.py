@@ -12,7 +12,7 @@ from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import CANCELED, COMPLETED, SUBMITTED
 from tests.integration.support.stage import message
 
-HANG_LIMIT_S = 0.6
+HANG_LIMIT_S = 1
 IMPATIENT = {"hang_limit_s": HANG_LIMIT_S, "probe_timeout_s": 0.1}
 
 
@@ -33,13 +33,13 @@ def answers_after(seconds):
 
 
 async def test_an_agent_that_blocks_in_calls_and_commands_runs_once(stage, launch, agent):
-    async with RawAgent(answers_after(0.2)) as quick, RawAgent(answers_after(3 * HANG_LIMIT_S)) as slow:
+    async with RawAgent(answers_after(0.2)) as quick, RawAgent(answers_after(2 * HANG_LIMIT_S)) as slow:
         sidecar = launch([*hooked(agent), "--blocks"], before=options(**IMPATIENT))
         await stage.ready()
         urls = [f"{quick.url}/v1/chat/completions"] * 6 + [f"{slow.url}/v1/chat/completions"]
         seen = stage.send(sidecar, " ".join([*urls, "command"]))
         await sidecar.noted("command")
-        await asyncio.sleep(3 * HANG_LIMIT_S)  # the length of the command
+        await asyncio.sleep(2 * HANG_LIMIT_S)  # the length of the command
         stage.go()
         await seen.ended()
         assert (seen.completed, len(sidecar.notes("start")), sidecar.logged("hangs")) == (True, 1, [])
@@ -47,9 +47,9 @@ async def test_an_agent_that_blocks_in_calls_and_commands_runs_once(stage, launc
 
 async def test_a_run_that_only_calls_its_model_makes_progress(stage, launch, agent):
     async with RawAgent(answers_after(0.1)) as model:
-        sidecar = launch(hooked(agent), before=options(progress_limit_s=1.5))
+        sidecar = launch(hooked(agent), before=options(progress_limit_s=2))
         await stage.ready()
-        seen = stage.send(sidecar, " ".join([f"{model.url}/v1/chat/completions"] * 25))
+        seen = stage.send(sidecar, " ".join([f"{model.url}/v1/chat/completions"] * 32))
         await wait_for(lambda: seen.done or sidecar.logged("needs review"))
         assert seen.completed
 

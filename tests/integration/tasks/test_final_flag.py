@@ -128,6 +128,10 @@ async def test_a_question_that_is_not_flagged_as_final_is_answered(stage, ending
     async with RawAgent(play, **card_for("0.3")) as agent:
         sidecar = stage.sidecar(agent.url, **({"agent__progress_limit_s": 1} if ending == "stays silent" else {}))
         await stage.ready()
+        warm_up = {"jsonrpc": "2.0", "id": 1, "method": "tasks/get", "params": {"id": "none"}}
+        await stage.web.post(
+            f"{sidecar.url}/rpc", json=warm_up, timeout=30
+        )  # the first use of 0.3 imports the SDK
         seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
         await seen.reaches(INPUT_REQUIRED)
         shown.set()
