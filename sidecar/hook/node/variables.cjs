@@ -20,6 +20,8 @@ const CA_VARIABLES = [
 ];
 const CERTIFICATE = /-----BEGIN [A-Z0-9 ]*CERTIFICATE-----[^-]+-----END [A-Z0-9 ]*CERTIFICATE-----/g;
 
+const IS_PRIVATE = process.env.DHP_PROXY_HOSTS === '*';
+
 /** By name: the sidecar's value, the user's in the parent process, and the user's when the sidecar started. */
 const hidden = Object.entries(JSON.parse(process.env.DHP_PROXY_HIDDEN || '{}'));
 const [ours, first] = [0, 2].map((at) => Object.fromEntries(hidden.map(([name, values]) => [name, values[at]])));
@@ -65,6 +67,7 @@ function renewAgents() {
 
 /** Writes a user's file with the proxy's CA, which is the last one in the sidecar's file `beside`. */
 function writeBundle(file, beside) {
+  if (!IS_PRIVATE) throw new Error('only a sidecar that has started the agent can read the file');
   const [users, sidecars] = [file, beside].map((each) => readFileSync(each, 'latin1').match(CERTIFICATE) ?? []);
   const content = `${[...users, sidecars.at(-1)].join('\n')}\n`;
   const path = join(dirname(beside), `trust-${createHash('sha256').update(content).digest('hex').slice(0, 16)}.pem`);
