@@ -20,7 +20,6 @@ from sidecar.proxy.trust import Trust
 from sidecar.util.caches import BoundedDict
 
 CONNECT_HEADER = "dhp-connect"
-CONNECTED = ("DHP-Connected", "1")
 CA_TEXTS_MAX = 256
 CA_BYTES_MAX = 4 << 20
 
@@ -85,6 +84,12 @@ class ChangedSettings(msgspec.Struct, frozen=True):
 
     proxy: str | None = None
     own_cas: bool = False
+
+
+def connected(certificate: bytes) -> list[tuple[str, str]]:
+    """Returns the headers that accept a handshake. A client may want to inspect the server's certificate."""
+    shown = [("DHP-Certificate", base64.b64encode(certificate).decode())] if certificate else []
+    return [("DHP-Connected", "1"), *shown]
 
 
 def decode(value: str, kind: type[_Settings]) -> _Settings:

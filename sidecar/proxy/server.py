@@ -373,7 +373,7 @@ class _Session:
             listener = await self._listener(origin, is_open=True)
         if listener is Listener.SAME_COMMAND:
             raise Refusal(421, "proxy_connect_directly", "the server belongs to the client's own command")
-        await connection.accept_tunnel([handshake.CONNECTED])
+        await connection.accept_tunnel(handshake.connected(self._upstream.certificate() if settings.tls else b""))
         await connection.intercept(None)
         self._tunnel, self._client.dialer = origin, dialer
 

@@ -100,6 +100,11 @@ class UpstreamClient:
         link = _Link(await dialer.open(origin, origin.authority, within_s=None))
         self._keep((origin, dialer.trust, dialer.proxy_for(origin)), link)
 
+    def certificate(self) -> bytes:
+        """Returns the certificate, as DER, of the server that ``connect`` has reached over TLS, or nothing."""
+        sessions = (each.writer.get_extra_info("ssl_object") for each in self._idle)
+        return next((each.getpeercert(binary_form=True) or b"" for each in sessions if each), b"")
+
     def close(self) -> None:
         """Closes the idle connections."""
         for each in self._idle:

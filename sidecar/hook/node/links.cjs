@@ -119,13 +119,17 @@ class Link {
   /** Asks the proxy for a connection, and attaches it if there is one. */
   async #ask(run) {
     const [transport, { route }] = [this.#transport, this];
-    const { status, socket } = await proxy.open(route, route.tls && trust.describe(route.tls), run, (each) =>
-      transport.watch(each),
+    const { status, socket, certificate } = await proxy.open(
+      route,
+      route.tls && trust.describe(route.tls),
+      run,
+      (each) => transport.watch(each),
     );
     this.#attempts -= 1;
     this.isReleased = status === 421;
     if (!socket) return;
     if (!this.#connect) transport.retire();
+    else if (certificate) transport.showCertificate(Buffer.from(certificate, 'base64'));
     transport.attach(socket);
   }
 

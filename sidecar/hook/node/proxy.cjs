@@ -110,7 +110,8 @@ function headOn(socket) {
 
 /**
  * Asks the proxy to connect to a server in a client's place. Returns the status, 200, 421 or 502, and with 200 the
- * connection. `trust` is from trust.cjs, `server.via` is the user's proxy, and `onSocket` gets each connection that is opened.
+ * connection and any certificate. `trust` is from trust.cjs, `server.via` is the user's proxy, and `onSocket` gets each
+ * connection that is opened.
  */
 async function open(server, trust, run, onSocket) {
   const settings = { tls: trust?.settings, proxy: server.via, run: run?.token };
@@ -124,7 +125,8 @@ async function open(server, trust, run, onSocket) {
       onSocket(socket);
       const head = await headOn(socket);
       const status = Number(head.slice(9, 12));
-      if (status === 200 && /^dhp-connected: 1\r$/im.test(head)) return { status, socket };
+      const certificate = /^dhp-certificate: (\S+)/im.exec(head)?.[1];
+      if (status === 200 && /^dhp-connected: 1\r$/im.test(head)) return { status, socket, certificate };
       socket.destroy();
       if (status === 421 || status === 502) return { status };
       if (status !== 428 || !cas) throw new Error(`it answered ${status}`);

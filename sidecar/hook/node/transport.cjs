@@ -4,6 +4,7 @@
 'use strict';
 
 const { AsyncResource } = require('node:async_hooks');
+const { X509Certificate } = require('node:crypto');
 const { Socket } = require('node:net');
 const { replace, wrap } = require('./patching.cjs');
 const runs = require('./runs.cjs');
@@ -124,6 +125,12 @@ class Transport {
     if (this.carrier) this.carrier.end(() => done());
     else if (this.isRetired) done();
     else shutDown.call(this.#socket, done);
+  }
+
+  /** Gives a socket that makes no handshake of its own the certificate that the proxy has been shown. */
+  showCertificate(der) {
+    replace(this.#socket, 'getPeerX509Certificate', () => new X509Certificate(der));
+    replace(this.#socket, 'getPeerCertificate', () => new X509Certificate(der).toLegacyObject());
   }
 
   /** Tells the client that its socket has connected, in the steps that Node would take. */

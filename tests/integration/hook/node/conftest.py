@@ -103,10 +103,11 @@ class UsersProxy(Shop):
 
 @pytest.fixture(scope="session")
 def project(tmp_path_factory):
-    """A directory with the libraries, ``clients.mjs``, its minified ``bundle.cjs``, and certificates."""
+    """A directory with the libraries, certificates, the programs, and ``clients.mjs`` as ``bundle.cjs``."""
     directory = tmp_path_factory.mktemp("project")
     (directory / "node_modules").symlink_to(node_modules(HERE / "node_libraries"))
-    shutil.copy(HERE / "clients.mjs", directory)
+    for name in ("clients.mjs", "connections.mjs"):
+        shutil.copy(HERE / name, directory)
     bundle(directory, "clients.mjs", "bundle.cjs")
     authority = Authority.create("private")
     pair = authority.issue("server", ["127.0.0.1", "shop.test"])

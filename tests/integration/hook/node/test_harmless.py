@@ -22,6 +22,11 @@ server.listen(0, '127.0.0.1', () => {
 """
 
 
+@pytest.fixture(params=[min(runtimes.NODE_MAJORS), max(runtimes.NODE_MAJORS)], ids="node{}".format)
+def major(request):
+    return request.param
+
+
 @pytest.fixture
 def as_agent(project, major, hooked, proxy):
     """Returns a function that loads a file while an agent serves a run, and returns its output."""

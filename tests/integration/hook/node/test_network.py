@@ -141,6 +141,11 @@ def test_http2_and_socks_stay_direct_and_the_log_says_so(compare, script, net, t
     assert "because they use HTTP/2" in tools.protected.log()
 
 
+def test_unusual_uses_of_connections_work_as_alone_and_are_recorded(compare, net):
+    results, calls = compare("connections.mjs", net.http, net.https, NODE_EXTRA_CA_CERTS="ca.pem")
+    assert (results["aborted"], results["ownTlsSocket"], len(calls)) == ("ABORT_ERR", "o", 13)
+
+
 def test_large_bodies_timeouts_and_reused_connections_work_as_alone(compare, script, net):
     code = """
         import http from 'node:http';
