@@ -168,12 +168,11 @@ function parsedSiteOf(frame) {
   });
 }
 
-/** Returns what identifies a call in a large script: the text around it if that is unique, or else the whole script. */
+/** Returns what identifies a call in a large script: the text around it, or the whole script if its file has changed. */
 function excerptOf(frame, source) {
+  if (!source.isAsLoaded) return [frame.getScriptHash?.(), frame.getPosition()];
   const at = source.byteAt(frame.getPosition());
-  const text = source.bytes.subarray(Math.max(at - EXCERPT_BYTES, 0), at + EXCERPT_BYTES);
-  const isUnique = source.isAsLoaded && source.bytes.indexOf(text, source.bytes.indexOf(text) + 1) < 0;
-  return isUnique ? [text.toString('latin1'), Math.min(at, EXCERPT_BYTES)] : [frame.getScriptHash?.(), frame.getPosition()];
+  return [source.bytes(at - EXCERPT_BYTES, at + EXCERPT_BYTES).toString('latin1'), Math.min(at, EXCERPT_BYTES)];
 }
 
 /** Returns the name of a frame's call site. */

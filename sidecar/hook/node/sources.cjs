@@ -1,59 +1,68 @@
-// Reads the source around a position in a script's file. It decodes only that part, since a bundle may be very large.
+// Reads the source around a position in a script's file. It keeps only that part, since a bundle may be very large.
 'use strict';
 
 const { isAscii } = require('node:buffer');
-const { readFileSync, statSync } = require('node:fs');
+const { closeSync, openSync, readSync, statSync } = require('node:fs');
 
 const [FILES_MAX, TEXTS_MAX] = [64, 4096];
-const BLOCK_BYTES = 1 << 15;
+const BLOCK_BYTES = 1 << 16;
 const [BEFORE, AFTER] = [80, 200];
 const STARTED_MS = Date.now() - process.uptime() * 1000;
 
 class Source {
   #file;
-  #bytes;
   /** The start of each block that has been measured: in bytes, and in the UTF-16 units that V8 counts. */
   #blocks = [[0, 0]];
   #texts = new Map();
 
   constructor(file) {
-    const { size, ctimeMs } = statSync(file);
-    [this.#file, this.size, this.isAsLoaded] = [file, size, ctimeMs < STARTED_MS];
+    [this.#file, this.size] = [file, statSync(file).size];
   }
 
-  get bytes() {
-    return (this.#bytes ??= readFileSync(this.#file));
+  /** Whether the file is older than this process. */
+  get isAsLoaded() {
+    return statSync(this.#file, { throwIfNoEntry: false })?.ctimeMs < STARTED_MS;
   }
 
-  /** Returns the end of the block that begins at a byte, in both measures. */
-  #endOf([byte, unit]) {
-    const { bytes } = this;
-    let end = Math.min(byte + BLOCK_BYTES, bytes.length);
-    while ((bytes[end] & 0xc0) === 0x80) end += 1;
-    const block = bytes.subarray(byte, end);
-    return [end, unit + (isAscii?.(block) ? block.length : block.toString().length)];
+  #withFile(action) {
+    const file = openSync(this.#file, 'r');
+    try {
+      return action((buffer, start) => buffer.subarray(0, readSync(file, buffer, 0, buffer.length, start)));
+    } finally {
+      closeSync(file);
+    }
+  }
+
+  bytes(start, end) {
+    return this.#withFile((read) => read(Buffer.allocUnsafe(end - Math.max(start, 0)), Math.max(start, 0)));
   }
 
   /** Returns the byte at one of V8's positions. */
   byteAt(position) {
-    const blocks = this.#blocks;
-    while (blocks.at(-1)[1] <= position && blocks.at(-1)[0] < this.bytes.length)
-      blocks.push(this.#endOf(blocks.at(-1)));
-    const [byte, unit] = blocks.findLast((each) => each[1] <= position);
-    return (
-      byte + Buffer.byteLength(this.bytes.toString('utf8', byte, byte + BLOCK_BYTES + 4).slice(0, position - unit))
-    );
+    return this.#withFile((read) => {
+      const [blocks, buffer] = [this.#blocks, Buffer.allocUnsafe(BLOCK_BYTES + 4)];
+      for (let [byte, unit] = blocks.at(-1), block; unit <= position && (block = read(buffer, byte)).length;) {
+        let end = Math.min(BLOCK_BYTES, block.length);
+        while ((block[end] & 0xc0) === 0x80) end += 1; // within a character
+        byte += end;
+        unit += isAscii?.(block) ? end : block.toString('utf8', 0, end).length;
+        blocks.push([byte, unit]);
+      }
+      const [byte, unit] = blocks.findLast((each) => each[1] <= position);
+      return byte + Buffer.byteLength(`${read(buffer, byte)}`.slice(0, position - unit));
+    });
   }
 
   /** Returns the position of a line and column at or before a frame's call. */
   #positionOf(frame, line, column) {
-    const lineStart = frame.getPosition() - frame.getColumnNumber() + 1;
+    const [lineStart, count] = [frame.getPosition() - frame.getColumnNumber() + 1, frame.getLineNumber() - line];
+    if (count < 1) return lineStart + column - 1;
     const end = this.byteAt(lineStart);
-    let start = end;
-    for (let each = frame.getLineNumber(); each > line && start > 0; each -= 1) {
-      start = start < 2 ? 0 : this.bytes.lastIndexOf(10, start - 2) + 1;
+    for (let size = 100 * count; ; size *= 4) {
+      const lines = `${this.bytes(end - size, end)}`.split('\n');
+      if (lines.length > count + 1 || size >= end)
+        return lineStart - lines.slice(-count - 1).join('\n').length + column - 1;
     }
-    return lineStart - this.bytes.toString('utf8', start, end).length + column - 1;
   }
 
   around(frame, line, column) {
@@ -61,10 +70,7 @@ class Source {
     if (!this.#texts.has(key)) {
       if (this.#texts.size >= TEXTS_MAX) this.#texts.clear();
       const at = this.byteAt(Math.max(this.#positionOf(frame, line, column), 0));
-      const [before, after] = [
-        this.bytes.toString('utf8', Math.max(at - BEFORE, 0), at),
-        this.bytes.toString('utf8', at, at + AFTER),
-      ];
+      const [before, after] = [`${this.bytes(at - BEFORE, at)}`, `${this.bytes(at, at + AFTER)}`];
       this.#texts.set(key, [before.split('\n').at(-1), after.split('\n')[0]]);
     }
     return this.#texts.get(key);
