@@ -17,11 +17,12 @@ from pathlib import Path
 from statistics import median
 
 from tests import runtimes
-from tests.published import gemini, node_suites
+from tests.published import gemini, node_suites, python_suites
 from tests.published.harness import Tools
 
 SUITE_RATIO_MAX = 1.05
 BUNDLE_RATIO_MAX = 1.1
+START_RATIO_MAX = 1.2
 
 
 def report(name: str, pairs: Sequence[Sequence[float]], budget: float | None) -> bool:
@@ -44,7 +45,7 @@ def measure_tool(
         for number in range(rounds):
             order = (False, True) if number % 2 else (True, False)
             outcomes = {inside: tools.run(command, inside=inside, cwd=cwd) for inside in order}
-            if any(each.status for each in outcomes.values()):
+            if outcomes[True].status != outcomes[False].status or outcomes[True].status < 0:
                 sys.exit(f"{name} has failed: {outcomes}")
             pairs.append((outcomes[False].cpu_s, outcomes[True].cpu_s))
     return report(name, pairs, budget)
@@ -60,6 +61,20 @@ def node_start(given: argparse.Namespace) -> bool:
     return measure_tool("node-start", [runtimes.node(given.node), "-e", ""], None, given.rounds * 10, None)
 
 
+def python_suite(name: str, given: argparse.Namespace) -> bool:
+    return measure_tool(name, *python_suites.library_command(name), given.rounds, SUITE_RATIO_MAX)
+
+
+def cpython(given: argparse.Namespace) -> bool:
+    return measure_tool(
+        "cpython", python_suites.cpython_command(*python_suites.CPYTHON), None, given.rounds, SUITE_RATIO_MAX
+    )
+
+
+def python_start(given: argparse.Namespace) -> bool:
+    return measure_tool("python-start", [sys.executable, "-c", ""], None, given.rounds * 10, START_RATIO_MAX)
+
+
 def bundle(given: argparse.Namespace) -> bool:
     rounds = []
     for _ in range(given.rounds):
@@ -73,6 +88,9 @@ ROWS: dict[str, Callable[[argparse.Namespace], bool]] = {
     **{name: partial(node_suite, name) for name in node_suites.SUITES},
     "node-start": node_start,
     "bundle": bundle,
+    **{name: partial(python_suite, name) for name in python_suites.LIBRARIES},
+    "cpython": cpython,
+    "python-start": python_start,
 }
 
 

@@ -44,9 +44,9 @@ LIBRARIES = {
 }
 
 
-def cpython_command(name):
-    """Returns the command that runs a part of CPython's suite, on this Python or else on the system's."""
-    modules = (CPYTHON | CPYTHON_SLOW)[name]
+def cpython_command(*names):
+    """Returns the command that runs parts of CPython's suite, on this Python or else on the system's."""
+    modules = [each for name in names for each in (CPYTHON | CPYTHON_SLOW)[name]]
     check = f"import importlib.util as u; assert all(u.find_spec('test.' + each) for each in {modules})"
     for python in filter(shutil.which, (sys.executable, "/usr/bin/python3")):
         if not subprocess.run([python, "-c", check], capture_output=True, check=False).returncode:
