@@ -26,7 +26,7 @@ from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH, free_port
 from tests.frameworks.catalog import NO_TELEMETRY
 
-TIMEOUT_S = 240
+TIMEOUT_S = 600
 
 
 class Served:

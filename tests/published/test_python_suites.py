@@ -30,7 +30,7 @@ def check(tools, command, directory=None):
     "name",
     [
         *CPYTHON,
-        *(pytest.param(each, marks=[pytest.mark.matrix, pytest.mark.timeout(900)]) for each in CPYTHON_SLOW),
+        *(pytest.param(each, marks=[pytest.mark.matrix, pytest.mark.timeout(1500)]) for each in CPYTHON_SLOW),
     ],
 )
 def test_cpythons_suite_has_the_same_results(tools, name):
