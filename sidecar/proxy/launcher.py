@@ -99,6 +99,8 @@ def exec_environment(
         **env,
         **route_variables(record, env, fingerprints),
         **(proxy_variables(routes, credentials, env) if record.hosts else {}),
+        # For a Node that is started without the hook. ``run --`` leaves it out, because Node 22 warns of it.
+        **({"NODE_USE_ENV_PROXY": "1"} if record.hosts else {}),
         **hook.environment(env),
         **proxy_of_hook(routes, credentials),
     }
