@@ -361,8 +361,10 @@ class _Session:
         """Connects for a client with the hook, which then speaks plain HTTP. A replay needs no server."""
         proxy, connection = self._proxy, self._connection
         origin = origin._replace(scheme="https" if settings.tls else "http")
-        dialer = proxy.dialer.trusting(proxy.cas.trust_of(settings.tls) if settings.tls else None)
-        if settings.proxy or proxy.private:  # beside the agent, the sidecar may have a proxy of its own
+        trust = proxy.cas.trust_of(settings.tls) if settings.tls else None
+        # Beside the agent, the operator may have given a recorded host's CA, or a proxy, only to the sidecar.
+        dialer = proxy.dialer.trusting(trust if proxy.private or trust is None else trust.with_sidecars_cas())
+        if settings.proxy or proxy.private:
             dialer = dialer.through(settings.proxy.parsed() if settings.proxy else None)
         self._upstream.on_closed = connection.close_if_idle
         listener = await self._listener(origin)

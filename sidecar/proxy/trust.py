@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 VERIFY_NOTHING = "none"
+PUBLIC_CAS_MIN = 50
+"""The lists of public CAs have over a hundred."""
 
 
 class Trust(NamedTuple):
@@ -47,6 +49,11 @@ class Trust(NamedTuple):
             return cls(verify=False)
         path = Path(value)  # an agent under exec may be in another container
         return cls((value,), partial_chain=True) if path.is_absolute() and path.exists() else None
+
+    def with_sidecars_cas(self) -> Trust:
+        """Adds the sidecar's own CAs, unless the client has narrowed its trust to a few."""
+        is_general = any(each.count(b"-----BEGIN ") >= PUBLIC_CAS_MIN for each in self.texts)
+        return self._replace(system=True) if is_general else self
 
     def new_context(self) -> ssl.SSLContext:
         """Returns a client's TLS context. CAs that cannot be read are not trusted."""

@@ -48,7 +48,8 @@ def site(model, tmp_path_factory):
                 "XDG_STATE_HOME": str(home),
             }
             under = [sys.executable, "-m", "sidecar.cli", "exec", "--"]
-            launcher = stack.enter_context(closing(Launcher("model_clients", home, model, under=under, **record)))
+            own = {"NO_PROXY": "localhost,127.0.0.1", **record}  # the launcher's proxy refuses everything
+            launcher = stack.enter_context(closing(Launcher("model_clients", home, model, under=under, **own)))
             env = record | {"SSL_CERT_FILE": str(directory / "ca.pem")}
             hosts.append(SimpleNamespace(launcher=launcher, env=env, port=free_port()))
         yield SimpleNamespace(

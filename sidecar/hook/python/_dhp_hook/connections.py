@@ -27,7 +27,8 @@ HEAD_END = b"\r\n\r\n"
 WAIT_S = 60.0
 """The limit for the proxy's own work. The client's time limit counts only for the connection to the server."""
 
-_SOCKETS = ("socket", "gevent.", "eventlet.")
+_SOCKETS = ("socket", "gevent.", "eventlet.", "blockbuster.")
+"""The modules whose sockets connect as Python's do."""
 
 
 class TimedOut(Exception):
@@ -128,7 +129,13 @@ def _is_own_server(host: str, port: int) -> bool:
 
 def _has_real_sockets() -> bool:
     """Whether no mock, guard or SOCKS library has replaced the way in which Python connects."""
-    used = (socket.socket, socket.socket.connect, socket.create_connection, socket.getaddrinfo)
+    # A test's guard may wrap `connect`. In an agent, that is more likely to be instrumentation.
+    used = (
+        socket.socket,
+        socket.create_connection,
+        socket.getaddrinfo,
+        *[socket.socket.connect] * runs.IS_COMMAND,
+    )
     return all(str(getattr(each, "__module__", "socket")).lstrip("_").startswith(_SOCKETS) for each in used)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import posix  # a guard against blocking calls may replace the functions of ``os``
 from itertools import islice
 
 from . import runs
@@ -120,7 +121,7 @@ def _copy(value: Any, depth: int = 2) -> object:
 
 def _directory() -> str:
     try:
-        return os.getcwd().rstrip("/")
+        return posix.getcwd().rstrip("/")
     except OSError:
         return ""
 

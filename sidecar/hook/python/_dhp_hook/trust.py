@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import posix  # guards and fake file systems replace the functions of ``os``
 import sys
 from contextlib import suppress
 
@@ -26,7 +27,6 @@ _TLS_1_3 = 772
 _files: dict[tuple[object, ...], bytes] = {}
 _texts: dict[bytes, tuple[str, bytes]] = {}
 """By a file's content: the digest of its certificates, and those."""
-_stat, _open = os.stat, open
 
 
 def patch_ssl(module: Any) -> None:
@@ -47,8 +47,8 @@ def patch_ssl(module: Any) -> None:
     @wrap(kind, "set_default_verify_paths")
     def set_default_verify_paths(original: Function, context: Any, /) -> None:
         if "SSL_CERT_FILE" in variables.native:  # OpenSSL would read the sidecar's file
-            paths = module.get_default_verify_paths()
-            for each in (paths.cafile, None), (None, paths.capath):
+            cafile, capath = _default_paths()
+            for each in (cafile, None), (None, capath):
                 with suppress(OSError, TypeError):
                     module._SSLContext.load_verify_locations(context, *each)
         else:
@@ -61,15 +61,21 @@ def patch_ssl(module: Any) -> None:
         note(context, lambda: _sources(*args, **kwargs))
 
 
+def _default_paths() -> list[str | None]:
+    """Returns the file and the directory of CAs that OpenSSL would load without the sidecar, if they exist."""
+    names = sys.modules["_ssl"].get_default_verify_paths()
+    paths = (os.environ.get(variable, default) for variable, default in (names[:2], names[2:]))
+    return [each if posix.access(each, os.F_OK) else None for each in paths]
+
+
 def _default_sources() -> list[Source]:
-    paths = sys.modules["ssl"].get_default_verify_paths()
-    return _sources(paths.cafile, paths.capath)
+    return _sources(*_default_paths())
 
 
 def _sources(cafile: Any = None, capath: Any = None, cadata: Any = None) -> list[Source]:
     found: list[Source] = [_content(cafile)] if cafile else []
     if capath:
-        found.append(os.path.abspath(os.fsdecode(capath)))
+        found.append(os.path.join(posix.getcwd(), os.fsdecode(capath)))
     if cadata:
         found.append(cadata.encode() if isinstance(cadata, str) else None)
     return found
@@ -78,12 +84,15 @@ def _sources(cafile: Any = None, capath: Any = None, cadata: Any = None) -> list
 def _content(path: Any) -> bytes | None:
     """Reads a file now, since it may be temporary."""
     try:
-        status = _stat(path)
+        status = posix.stat(path)
         key = (status.st_dev, status.st_ino, status.st_ctime_ns, status.st_size)
         # A small file may be rewritten within one tick of the file system's clock.
         if status.st_mode & 0o170000 == 0o100000 and (key not in _files or status.st_size < 32_000):
-            with _open(path, "rb") as file:
-                _remember(_files, key, file.read())
+            descriptor = posix.open(path, os.O_RDONLY)
+            try:
+                _remember(_files, key, posix.read(descriptor, status.st_size))
+            finally:
+                posix.close(descriptor)
     except OSError:
         return None
     return _files.get(key)
