@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from http.client import responses
@@ -47,6 +48,13 @@ class Connection:
                 return
         if not self._reader._buffer:  # type: ignore[attr-defined]  # noqa: SLF001 - no public way tells this
             self._writer.close()
+
+    def reset(self) -> None:
+        """Ends the connection with a TCP reset."""
+        with suppress(OSError):
+            linger = struct.pack("ii", 1, 0)
+            self._writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+        self._transport.abort()
 
     async def read_head(self) -> h11.Request | None:
         """Returns the head of the next request, or None if no other request follows.

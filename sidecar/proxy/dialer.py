@@ -6,6 +6,7 @@ import asyncio
 import base64
 import copy
 import ipaddress
+import socket
 import ssl
 import urllib.request
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -15,6 +16,7 @@ from typing import NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 
 import h11
+from aiohappyeyeballs import start_connection
 
 from sidecar.config.options import is_loopback
 from sidecar.proxy.envelope import RawHeaders, Streams
@@ -23,6 +25,7 @@ from sidecar.proxy.routes import Origin, points_at
 from sidecar.proxy.trust import Trust
 
 CONNECT_WITHIN_S = 30.0
+NEXT_ADDRESS_S = 0.25  # RFC 8305, 5
 READ_BYTES = 256 << 10
 CONTEXTS_MAX = 32
 
@@ -82,19 +85,20 @@ class Dialer:
     Attributes:
         permits: if set, no other server is connected to than those that it accepts, and no proxy.
         trust: how servers are verified.
+        no_proxy: the hosts that are reached without a proxy, as in ``NO_PROXY``.
     """
 
     def __init__(self, own_port: int, ca_files: Sequence[str] = ()) -> None:
         found = urllib.request.getproxies()
-        self._direct = found.get("no", "").replace(",", " ").split()
+        self.no_proxy = found.get("no", "")
         self.proxies = {
             scheme: UserProxy.parse(url)
             for scheme in ("http", "https")
             if (url := found.get(scheme) or found.get("all")) and not points_at(url, own_port)
         }
-        self._own_port, self._has_exceptions, self._proxies_loopback = own_port, True, False
+        self._own_port, self._proxies_loopback = own_port, False
         self.permits: Callable[[Origin], Awaitable[bool]] | None = None
-        self.trust = self._usual_trust = Trust.usual(ca_files)
+        self.trust = Trust.usual(ca_files)
         self._context = lru_cache(CONTEXTS_MAX)(Trust.new_context)
 
     def trusting(self, trust: Trust | None) -> Dialer:
@@ -105,19 +109,19 @@ class Dialer:
         dialer.trust = trust
         return dialer
 
-    def through(self, proxy: UserProxy | None, *, exceptions: bool = False, loopback: bool = True) -> Dialer:
+    def through(self, proxy: UserProxy | None, *, no_proxy: str = "", loopback: bool = True) -> Dialer:
         """Returns a dialer that uses one client's proxy, or none.
 
         Args:
             proxy: ignored if it is the recording proxy itself, or in a test.
-            exceptions: the sidecar's ``NO_PROXY`` applies, because the client has not seen it.
+            no_proxy: the client's exceptions, unless it has applied them itself.
             loopback: servers on this machine are reached through it too.
         """
         if self.permits is not None or (proxy is not None and points_at(proxy.url.geturl(), self._own_port)):
             return self
         dialer = copy.copy(self)
         dialer.proxies = dict.fromkeys(("http", "https"), proxy) if proxy else {}
-        dialer._has_exceptions, dialer._proxies_loopback = exceptions, loopback  # noqa: SLF001
+        dialer.no_proxy, dialer._proxies_loopback = no_proxy, loopback  # noqa: SLF001
         return dialer
 
     def proxy_for(self, origin: Origin) -> UserProxy | None:
@@ -125,10 +129,9 @@ class Dialer:
         proxy = self.proxies.get(origin.scheme)
         if proxy is None or (is_loopback(origin.host) and not self._proxies_loopback):
             return None
-        is_excepted = self._has_exceptions and (
-            urllib.request.proxy_bypass(origin.address)
-            or any(_in_network(origin.host, each) for each in self._direct)
-        )
+        listed = self.no_proxy.replace(",", " ").split()
+        is_named = urllib.request.proxy_bypass_environment(origin.address, {"no": ",".join(listed)})  # type: ignore[attr-defined]
+        is_excepted = is_named or any(_in_network(origin.host, each) for each in listed)
         return None if is_excepted else proxy
 
     def forwarder(self, origin: Origin) -> UserProxy | None:
@@ -193,8 +196,7 @@ class Dialer:
         url = proxy.url
         if url.scheme not in ("http", "https"):
             raise ConnectionRefusedError(f"the sidecar cannot use a {url.scheme} proxy")
-        trust = self.trust if proxy.forwards_tls else self._usual_trust
-        tls = self._context(trust) if url.scheme == "https" else None
+        tls = self._context(self.trust) if url.scheme == "https" else None
         return await _connect(url.hostname or "", url.port or (443 if tls else 80), tls)
 
 
@@ -210,8 +212,14 @@ async def _accepted(reader: asyncio.StreamReader, proxy: SplitResult) -> None:
 
 async def _connect(host: str, port: int, tls: ssl.SSLContext | None = None) -> Streams:
     loop, reader = asyncio.get_running_loop(), Reader(READ_BYTES)
+    # A host's first address may hang, as IPv6 often does. Clients then go on to the next.
+    addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    connected = await start_connection(addresses, happy_eyeballs_delay=NEXT_ADDRESS_S, loop=loop)
     transport, protocol = await loop.create_connection(
-        lambda: asyncio.StreamReaderProtocol(reader), host, port, ssl=tls
+        lambda: asyncio.StreamReaderProtocol(reader),
+        sock=connected,
+        ssl=tls,
+        server_hostname=host if tls else None,
     )
     return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
@@ -224,7 +232,7 @@ async def _connect_errors(name: str, within_s: float | None) -> AsyncIterator[No
     except (OSError, ValueError) as error:
         reason = str(error) or type(error).__name__
         if isinstance(error, ssl.SSLCertVerificationError):
-            reason = f"{error.verify_message}; name its CA in the sidecar's SSL_CERT_FILE"
+            reason = f"{error.verify_message}; name its CA in SSL_CERT_FILE, unless the client has CAs of its own"
         raise UpstreamFailed(f"the upstream {name} cannot be reached: {reason}", sent=False) from None
 
 

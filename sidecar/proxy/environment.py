@@ -6,7 +6,9 @@ import json
 import re
 import secrets
 import ssl
+import subprocess
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
@@ -251,10 +253,29 @@ def proxy_variables(
     return found | {HIDDEN: json.dumps(hidden, separators=(",", ":"))}
 
 
+def users_value(env: Mapping[str, str], name: str) -> str:
+    """Returns the value that one of the agent's programs would have for a network variable without the sidecar."""
+    try:
+        _ours, users, _at_start = json.loads(env[HIDDEN])[name]
+    except (LookupError, TypeError, ValueError):
+        return ""
+    return str(users or "")
+
+
 def ca_files(variable: str, env: Mapping[str, str]) -> tuple[str, ...]:
     """Returns the files of the CAs that a program trusts if it reads this variable."""
     system = None if variable in _WITH_OWN_ROOTS else ssl.get_default_verify_paths().cafile
-    return (env.get(variable) or env.get("SSL_CERT_FILE") or system or certifi.where(),)
+    fallback = _configured_in_git(env) if variable == "GIT_SSL_CAINFO" else env.get("SSL_CERT_FILE")
+    return (env.get(variable) or fallback or system or certifi.where(),)
+
+
+def _configured_in_git(env: Mapping[str, str]) -> str:
+    """Returns git's own setting, which ``GIT_SSL_CAINFO`` overrides, or else the system's file."""
+    command, found = ["git", "config", "--path", "http.sslCAInfo"], ""
+    with suppress(OSError, subprocess.SubprocessError, ValueError):
+        found = subprocess.check_output(command, env=env, text=True, stderr=subprocess.DEVNULL, timeout=10)  # noqa: S603
+    candidates = (found.strip(), ssl.get_default_verify_paths().openssl_cafile)
+    return next((each for each in candidates if Path(each).is_file()), "")
 
 
 def trusted_files(env: Mapping[str, str]) -> Sequence[str]:

@@ -45,6 +45,8 @@ class Tls(msgspec.Struct, frozen=True):
     common_name: bool = True
     system: bool = False
     minimum_version: Literal[0, 771, 772] = 0
+    maximum_version: Literal[0, 771, 772] = 0
+    ciphers: str = ""
 
 
 class Proxy(msgspec.Struct, frozen=True):
@@ -78,11 +80,13 @@ class ChangedSettings(msgspec.Struct, frozen=True):
     """Follows the secret in the proxy's URL if the agent has changed a network variable of a program.
 
     Attributes:
-        proxy: the URL that the program would have had in place of ours, "" for none, or None if it is the same.
+        proxy: the URL that the program would have had in place of ours, or "" for none.
+        no_proxy: its own value of ``NO_PROXY``.
         own_cas: the program trusts other CAs than ours.
     """
 
-    proxy: str | None = None
+    proxy: str = ""
+    no_proxy: str | None = None
     own_cas: bool = False
 
 
@@ -126,4 +130,5 @@ class UploadedCas:
         return Trust(
             tls.files, texts, verify=tls.verify, check_name=tls.check_name, partial_chain=tls.partial_chain,
             strict=tls.strict, common_name=tls.common_name, system=tls.system, minimum_version=tls.minimum_version,
+            maximum_version=tls.maximum_version, ciphers=tls.ciphers,
         )  # fmt: skip

@@ -11,11 +11,14 @@ from typing import NamedTuple
 
 import psutil
 
+from sidecar.proxy.routes import Origin
+
 COMMAND, RUN = "DHP_HOOK_COMMAND", "DHP_HOOK_RUN"
 """The hook sets the first for each program that a task starts, and the second unless it can get work later."""
+_ANY, _LOCALHOST = ("0.0.0.0", "::"), ("127.0.0.1", "::1", "::ffff:127.0.0.1")  # noqa: S104
 
 
-class Listener(Enum):
+class ServerOwner(Enum):
     """Whose server listens on a loopback port."""
 
     FOREIGN = auto()  # or there is none
@@ -43,19 +46,19 @@ class AgentProcesses:
         self.members: Callable[[], Collection[psutil.Process]] = tuple
         self._foreign_ports: set[int] = set()
 
-    async def listener(self, port: int, client_port: int = 0, *, is_open: bool = False) -> Listener:
-        """Returns whose server is at a port, as seen from the process that calls the proxy from ``client_port``.
+    async def listener(self, server: Origin, client_port: int = 0, *, is_open: bool = False) -> ServerOwner:
+        """Returns whose server is at an address, as seen from the proxy's client at ``client_port``.
 
         Args:
-            port: the server's.
+            server: its address.
             client_port: the client's, or 0.
             is_open: a server has accepted a connection there, so none of the agent's can be about to listen.
         """
-        if port in self._foreign_ports:
-            return Listener.FOREIGN
-        found = await asyncio.to_thread(self._listener, port, client_port)
-        if is_open and found is Listener.FOREIGN:
-            self._foreign_ports.add(port)
+        if server.port in self._foreign_ports:
+            return ServerOwner.FOREIGN
+        found = await asyncio.to_thread(self._listener, server, client_port)
+        if is_open and found is ServerOwner.FOREIGN:
+            self._foreign_ports.add(server.port)
         return found
 
     def note_closed(self, port: int) -> None:
@@ -72,17 +75,17 @@ class AgentProcesses:
                 return Program(process.name(), process.cmdline(), process.environ())
         return None
 
-    def _listener(self, port: int, client_port: int) -> Listener:
+    def _listener(self, address: Origin, client_port: int) -> ServerOwner:
         members = self.members()
-        if (server := _with_socket(members, port, psutil.CONN_LISTEN)) is None:
-            return Listener.FOREIGN
+        if (server := _with_socket(members, address.port, psutil.CONN_LISTEN, address.host)) is None:
+            return ServerOwner.FOREIGN
         if not _variable(server, COMMAND):
-            return Listener.AGENT
+            return ServerOwner.AGENT
         with suppress(psutil.Error, OSError):
             client = _with_socket(members, client_port, psutil.CONN_ESTABLISHED)
             if client is not None and _share_command(client, server):
-                return Listener.SAME_COMMAND
-        return Listener.OTHER_COMMAND
+                return ServerOwner.SAME_COMMAND
+        return ServerOwner.OTHER_COMMAND
 
 
 def _share_command(client: psutil.Process, server: psutil.Process) -> bool:
@@ -98,11 +101,15 @@ def _share_command(client: psutil.Process, server: psutil.Process) -> bool:
     return len(shared) > 1 and is_related
 
 
-def _with_socket(processes: Collection[psutil.Process], port: int, status: str) -> psutil.Process | None:
+def _with_socket(
+    processes: Collection[psutil.Process], port: int, status: str, host: str = "localhost"
+) -> psutil.Process | None:
+    hosts = (host, *_ANY, *(_LOCALHOST if host.endswith("localhost") else ()))
     for process in sorted(processes, key=lambda each: each.pid, reverse=True):  # tools are newer than the agent
         with suppress(psutil.Error):
-            if any((each.laddr.port, each.status) == (port, status) for each in process.net_connections("tcp")):
-                return process
+            for each in process.net_connections("tcp"):
+                if (each.laddr.port, each.status) == (port, status) and each.laddr.ip in hosts:
+                    return process
     return None
 
 

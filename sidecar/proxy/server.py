@@ -40,7 +40,7 @@ from sidecar.proxy.messages import (
     forward,
     without,
 )
-from sidecar.proxy.processes import AgentProcesses, Listener
+from sidecar.proxy.processes import AgentProcesses, ServerOwner
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Refusal, Routes, refuse_web_pages, split_target
 from sidecar.proxy.stdio import StdioServers
 from sidecar.proxy.trust import Trust
@@ -57,7 +57,7 @@ _DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function", "/.d
 _ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected")
 """Refusals that clients answer by themselves."""
 NOTE_CHARACTERS_MAX = 500
-_UNRECORDED = (Listener.AGENT, Listener.SAME_COMMAND)
+_UNRECORDED = (ServerOwner.AGENT, ServerOwner.SAME_COMMAND)
 
 
 class ProxyServer:
@@ -127,7 +127,7 @@ class ProxyServer:
         }
 
     async def _is_agents_server(self, origin: Origin) -> bool:
-        return is_loopback(origin.host) and await self.processes.listener(origin.port) is not Listener.FOREIGN
+        return is_loopback(origin.host) and await self.processes.listener(origin) is not ServerOwner.FOREIGN
 
     async def run_forever(self, recorder: Recorder) -> None:
         """Serves until it is cancelled. ``recorder`` answers the calls."""
@@ -199,6 +199,8 @@ class _Session:
         except UpstreamFailed as error:
             # Closing the connection is the nearest to what the agent would have seen without the proxy.
             log.warning("recording proxy: %s", error, extra={"why": "proxy_upstream_failed"})
+            if self._upstream.was_reset and self._connection.may_respond:
+                self._connection.reset()
         except OSError:
             pass  # the agent has hung up, or has been silent for too long
         except Exception:
@@ -226,9 +228,8 @@ class _Session:
         headers = envelope.by_name
         if self._tunnel is None:
             self._client.identify(headers.get("proxy-authorization", ""))
-        if (
-            self._client.function and "dhp-run" not in headers
-        ):  # a program without the hook, which that function started
+        # A program without the hook, which a function has started, names that function in its credentials.
+        if self._client.function and "dhp-run" not in headers:
             envelope.request_headers.append(("dhp-run", self._client.function))
         if method == "CONNECT":
             await self._connect(Origin.parse("https", target), headers)
@@ -254,7 +255,8 @@ class _Session:
         else:
             destination = self._proxied(self._tunnel or named, path, envelope)
         trust = Trust.of_header(headers.get(TRUST_HEADER, "")) if self._client.admitted else None
-        dialer = self._client.dialer if destination.local_root else await self._client.dialer_for(named)
+        is_settled = destination.local_root or self._tunnel or named.scheme == "https"
+        dialer = self._client.dialer if is_settled else await self._client.program_dialer("http")
         await self._call(method, destination, envelope, dialer.trusting(trust))
 
     async def _answer_hooked(self, server: Origin, method: str, target: str, envelope: Envelope) -> None:
@@ -289,8 +291,8 @@ class _Session:
             raise Refusal(403, "proxy_foreign_host", text)
         return destination
 
-    async def _listener(self, origin: Origin, *, is_open: bool = False) -> Listener:
-        if (found := await self._client.listener(origin, is_open=is_open)) is Listener.AGENT:
+    async def _listener(self, origin: Origin, *, is_open: bool = False) -> ServerOwner:
+        if (found := await self._client.listener(origin, is_open=is_open)) is ServerOwner.AGENT:
             self._proxy.unprotected.note(origin, "the server is one of the agent's own processes")
         return found
 
@@ -340,7 +342,7 @@ class _Session:
             settings = handshake.decode(headers[handshake.CONNECT_HEADER], handshake.Handshake)
             await self._connect_hooked(origin, settings)
             return
-        await self._client.inspect()
+        self._client.dialer = await self._client.program_dialer("https")
         recorded = (
             self._routes.proxied(origin, "", may_pass=self._client.admitted).recorded and not self._client.direct
         )
@@ -368,12 +370,12 @@ class _Session:
             dialer = dialer.through(settings.proxy.parsed() if settings.proxy else None)
         self._upstream.on_closed = connection.close_if_idle
         listener = await self._listener(origin)
-        if listener is not Listener.SAME_COMMAND and not (
+        if listener is not ServerOwner.SAME_COMMAND and not (
             proxy.config.offline or await self._recorder.may_replay(settings.run, origin.authority)
         ):
             await self._dial(dialer, origin, settings.timeout)
             listener = await self._listener(origin, is_open=True)
-        if listener is Listener.SAME_COMMAND:
+        if listener is ServerOwner.SAME_COMMAND:
             raise Refusal(421, "proxy_connect_directly", "the server belongs to the client's own command")
         await connection.accept_tunnel(handshake.connected(self._upstream.certificate() if settings.tls else b""))
         await connection.intercept(None)
@@ -398,7 +400,7 @@ class _Session:
         )
         send: Send = partial(self._upstream.send, envelope=envelope, dialer=dialer)
         listener = await self._listener(origin) if destination.recorded and not self._client.direct else None
-        send = _adapted(send, request, listener)
+        send = _sender_for(send, request, listener)
         destination = replace(destination, recorded=listener not in (None, *_UNRECORDED))
         recorded = destination.recorded and await self._can_record(destination, envelope)
 
@@ -435,11 +437,16 @@ class _Session:
                 await cancel_and_wait(watcher)
 
     async def _reply(
-        self, request: Request, to: Destination, envelope: Envelope, listener: Listener | None, response: Response
+        self,
+        request: Request,
+        to: Destination,
+        envelope: Envelope,
+        listener: ServerOwner | None,
+        response: Response,
     ) -> None:
-        if listener is Listener.OTHER_COMMAND:
+        if listener is ServerOwner.OTHER_COMMAND:
             response = replace(response, headers=without(response.headers, OMITTED_HEADER))
-        elif listener is Listener.FOREIGN and envelope.is_answered:
+        elif listener is ServerOwner.FOREIGN and envelope.is_answered:
             await self._listener(to.origin, is_open=True)  # later connections need no lookup
         async with self._proxy.addresses.answer(request, to, response) as translated:
             await self._connection.stream(translated, envelope)
@@ -456,11 +463,11 @@ class _Session:
         return not await self._recorder.is_idle()
 
 
-def _adapted(send: Send, request: Request, listener: Listener | None) -> Send:
+def _sender_for(send: Send, request: Request, listener: ServerOwner | None) -> Send:
     """Returns how a call is sent to a server among the agent's processes."""
-    if listener is Listener.AGENT:  # the hook in that process takes the run from our headers, so they stay
+    if listener is ServerOwner.AGENT:  # the hook in that process takes the run from our headers, so they stay
         return lambda _stripped: send(request)
-    return partial(_send_to_command, send) if listener is Listener.OTHER_COMMAND else send
+    return partial(_send_to_command, send) if listener is ServerOwner.OTHER_COMMAND else send
 
 
 @asynccontextmanager

@@ -24,7 +24,8 @@ class Trust(NamedTuple):
         partial_chain: an intermediate CA may end the chain.
         strict: certificates must follow RFC 5280 to the letter.
         common_name: a certificate without alternative names is matched by its subject.
-        minimum_version: of TLS, as on the wire, or 0.
+        minimum_version, maximum_version: of TLS, as on the wire, or 0.
+        ciphers: in OpenSSL's notation, or "" for the default.
     """
 
     paths: tuple[str, ...] = ()
@@ -36,6 +37,8 @@ class Trust(NamedTuple):
     strict: bool = False
     common_name: bool = True
     minimum_version: int = 0
+    maximum_version: int = 0
+    ciphers: str = ""
 
     @classmethod
     def usual(cls, files: Sequence[str] = ()) -> Trust:
@@ -60,6 +63,10 @@ class Trust(NamedTuple):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.set_alpn_protocols(["http/1.1"])
         context.minimum_version = ssl.TLSVersion(max(context.minimum_version, self.minimum_version))
+        if self.maximum_version:
+            context.maximum_version = ssl.TLSVersion(self.maximum_version)
+        if self.ciphers:
+            context.set_ciphers(self.ciphers)
         context.check_hostname = self.verify and self.check_name
         context.hostname_checks_common_name = self.common_name
         if not self.verify:

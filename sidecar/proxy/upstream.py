@@ -36,6 +36,7 @@ class _Link:
         self.http = h11.Connection(h11.CLIENT, HEAD_BYTES_MAX)
         self.expiry: asyncio.Task[None] | None = None
         self.used_at: float | None = None
+        self.was_reset = False
 
     def write(self, *events: h11.Event) -> None:
         if self.writer.is_closing():
@@ -72,7 +73,11 @@ class _Link:
 
     async def _next_event(self) -> object:
         while (event := self.http.next_event()) is h11.NEED_DATA:
-            self.http.receive_data(await self.reader.read(READ_BYTES))
+            try:
+                self.http.receive_data(await self.reader.read(READ_BYTES))
+            except ConnectionResetError:
+                self.was_reset = True
+                raise
         return event
 
 
@@ -85,14 +90,16 @@ class UpstreamClient:
     Attributes:
         on_closed: set if the agent's connection stands for one connection to one server. It is called when the
             server closes that, so that the client connects again, and fails there if the server is gone.
+        was_reset: the server has ended the latest call with a TCP reset.
     """
 
     def __init__(self) -> None:
         self._idle: dict[_Link, _Server] = {}
         self.on_closed: Callable[[], None] | None = None
+        self.was_reset = False
 
     async def connect(self, dialer: Dialer, origin: Origin) -> None:
-        """Opens the connection for the first call. The client applies its own time limit.
+        """Opens the connection for the first call. The caller applies the client's time limit.
 
         Raises:
             UpstreamFailed: there is none.
@@ -144,6 +151,7 @@ class UpstreamClient:
             envelope.closes = self.on_closed is not None and _is_last(answer)
             yield Response(answer.status_code, envelope.answered(answer), link.body(request.target))
         finally:
+            self.was_reset = link.was_reset
             self._release(server, link)
             await cancel_and_wait(uploading)
 

@@ -48,7 +48,9 @@ def site(model, tmp_path_factory):
                 "XDG_STATE_HOME": str(home),
             }
             under = [sys.executable, "-m", "sidecar.cli", "exec", "--"]
-            own = {"NO_PROXY": "localhost,127.0.0.1", **record}  # the launcher's proxy refuses everything
+            # As without the sidecar, the agent needs the servers' CA and a way past the launcher's proxy.
+            own = {"NO_PROXY": "localhost,127.0.0.1", "SSL_CERT_FILE": str(directory / "ca.pem"), **record}
+            own["REQUESTS_CA_BUNDLE"] = own["AWS_CA_BUNDLE"] = own["SSL_CERT_FILE"]
             launcher = stack.enter_context(closing(Launcher("model_clients", home, model, under=under, **own)))
             env = record | {"SSL_CERT_FILE": str(directory / "ca.pem")}
             hosts.append(SimpleNamespace(launcher=launcher, env=env, port=free_port()))

@@ -28,7 +28,7 @@ def test_mocks_clocks_pickles_and_forks_work_as_they_do_alone(tools, version, ro
     assert (inside.status, inside.stderr) == (0, "")
     assert inside.stdout.splitlines() == alone.stdout.splitlines()
     assert not inside.calls
-    assert "the hook has met" not in tools.protected.log()
+    assert "the hook raised" not in tools.protected.log()
 
 
 SERVER = """

@@ -23,7 +23,7 @@ def check(tools, command, directory=None):
     alone, inside = (results_of(tools, command, directory, inside=each) for each in (False, True))
     assert sum(not verdicts for _, _, verdicts in alone) > 20, alone
     assert inside == alone
-    assert "the hook has met" not in tools.protected.log()
+    assert "the hook raised" not in tools.protected.log()
 
 
 @pytest.mark.parametrize(

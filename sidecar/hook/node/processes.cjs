@@ -16,6 +16,9 @@ const variables = require('./variables.cjs');
 
 /** TOKEN.RERUN.TRUST.SCOPE.FRESH, as in the Python hook's `processes`. */
 const VARIABLE = 'DHP_HOOK_RUN';
+const OWN_ENVIRONMENT =
+  'the calls of a program that the agent starts with an environment of its own are not protected; a re-run makes ' +
+  "them again. Pass it the agent's environment";
 
 function inherit() {
   if (!process.env[VARIABLE]) return;
@@ -29,7 +32,10 @@ function inherit() {
 
 /** Returns a child's environment. `trust` is 'own' or 'background', or undefined if the child gets no run. */
 function environmentOf(given, trust, words) {
-  if (given.DHP_PROXY !== proxy.URL_TEXT) return given;
+  if (given.DHP_PROXY !== proxy.URL_TEXT) {
+    if (runs.current() && !proxy.COMMAND && !given.DHP_STDIO_RELAY) proxy.note(OWN_ENVIRONMENT);
+    return given;
+  }
   const [env, run] = [{ ...variables.forChild(given) }, runs.current()];
   if (run) env.DHP_HOOK_COMMAND ||= proxy.COMMAND ?? randomBytes(8).toString('hex');
   if (!run || !trust || env[VARIABLE]) return env;

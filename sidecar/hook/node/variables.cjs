@@ -81,7 +81,7 @@ function writeBundle(file, beside) {
 
 /** Returns the files with the user's CAs and the proxy's, by variable, or undefined if they cannot be made. */
 function bundlesFor(own) {
-  const fileOf = (name, values) => values[name] || (name === ADDED_CAS ? null : values.SSL_CERT_FILE) || null;
+  const fileOf = (name, values) => values[name] || (/^(NODE|GIT)/.test(name) ? null : values.SSL_CERT_FILE) || null;
   const bundleOf = (name) =>
     fileOf(name, own) === fileOf(name, first) ? ours[name] : writeBundle(fileOf(name, own), ours[name]);
   try {
@@ -100,14 +100,14 @@ function forChild(env) {
   const own = { all_proxy: env.all_proxy, ALL_PROXY: env.ALL_PROXY };
   for (const [name, values] of hidden) own[name] = env[name] === values[0] ? values[1] : (env[name] ?? null);
   const exempts = ['NO_PROXY', 'no_proxy'].some((name) => own[name] !== first[name]);
-  const isKept = (name) =>
-    own[name] !== first[name] || CA_VARIABLES.includes(name) || (exempts && /^no_proxy$/i.test(name));
+  const isKept = (name) => (own[name] !== first[name] && !/^no_proxy$/i.test(name)) || CA_VARIABLES.includes(name);
   const bundles = bundlesFor(own);
   const chosen = { ...Object.fromEntries(Object.entries(ours).filter(([name]) => !isKept(name))), ...bundles };
   for (const scheme of ['http', 'https']) {
     const [names, users] = [[`${scheme}_proxy`, `${scheme.toUpperCase()}_PROXY`], proxyOf(scheme, own)];
-    const settings = Buffer.from(JSON.stringify({ proxy: users, own_cas: !bundles })).toString('base64url');
-    const suffix = bundles && users === proxyOf(scheme, first) ? '' : `.${settings}`;
+    const settings = JSON.stringify({ proxy: users, no_proxy: own.no_proxy || own.NO_PROXY || '', own_cas: !bundles });
+    const isSame = bundles && !exempts && users === proxyOf(scheme, first);
+    const suffix = isSame ? '' : `.${Buffer.from(settings).toString('base64url')}`;
     // The user in the URL may be the token of a @recorded function.
     const url = proxy.URL_TEXT.replace(/\/\/\w+:/, () => /\/\/\w+:/.exec(ours[names[0]])[0]).replace('@', `${suffix}@`);
     for (const name of names) chosen[name] = users.startsWith('socks') ? own[name] : url;
@@ -116,7 +116,9 @@ function forChild(env) {
   }
   const changed = { ...env };
   for (const [name, value] of Object.entries(chosen)) set(changed, name, value);
-  const listed = hidden.map(([name]) => [name, [chosen[name] ?? ours[name], own[name], first[name]]]);
+  // A proxy's URL may hold a password that the agent has removed for this child.
+  const atStart = (name) => (first[name]?.includes('@') && own[name] !== first[name] ? 'changed' : first[name]);
+  const listed = hidden.map(([name]) => [name, [chosen[name] ?? ours[name], own[name], atStart(name)]]);
   return { ...changed, DHP_PROXY_HIDDEN: JSON.stringify(Object.fromEntries(listed)) };
 }
 

@@ -115,7 +115,7 @@ def test_a_python_client_with_a_certificate_connects_itself(agent_of, proxy, pri
     agent("a1", "import requests\nrequests.get(URL, verify='ca.pem', cert='own.pem')")
 
     assert ([each.run for each in private.seen], proxy.seen) == ([None] * 5, [])
-    assert agent.log().count("calls to 127.0.0.1 are not protected") == 1
+    assert agent.log().count(f"calls to {private.at} are not protected") == 1
 
     code = f"""
         import http.client

@@ -21,6 +21,7 @@ CALLS = {
     "pip._vendor.urllib3.connection": "client_http.patch_urllib3",
     "ssl": "trust.patch_ssl",
     "urllib3.connection": "client_http.patch_urllib3",
+    "urllib3_future.connection": "client_http.patch_urllib3",
 }
 SERVERS = {
     "aiohttp.web_app": "servers.patch_aiohttp",

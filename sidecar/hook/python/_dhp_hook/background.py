@@ -16,7 +16,7 @@ from types import CoroutineType, FunctionType, MethodType
 from weakref import ref
 
 from . import runs
-from .patching import Harmless, caller, wrap
+from .patching import Harmless, caller, locals_of, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -179,7 +179,7 @@ def _is_task_group(frame: Any) -> bool:
 
 def _adds_to_foreign_group(frame: Any) -> bool:
     """Whether code outside the known frameworks adds to a task group that another asyncio task waits for."""
-    group = frame.f_locals.get("self")
+    group = locals_of(frame).get("self")
     host = getattr(group, "_parent_task", None) or getattr(
         getattr(group, "cancel_scope", None), "_host_task", None
     )
@@ -250,7 +250,7 @@ def _patch_loop(kind: Any) -> None:
     @wrap(kind, "create_task")
     def create_task(original: Function, loop: Any, coro: Any, **kwargs: Any) -> Any:
         frame = coro.cr_frame if runs.current() and type(coro) is CoroutineType else None
-        if frame is None or (start := start_of(frame.f_code, frame.f_locals.values())) is None:
+        if frame is None or (start := start_of(frame.f_code, locals_of(frame).values())) is None:
             return original(loop, coro, **kwargs)
         task = _call_within(start, original, loop, coro, **kwargs)
         with _harmless:

@@ -34,21 +34,24 @@ def network_variables(env: Mapping[str, str], function: str = "") -> dict[str, s
     own |= {name: each[1] for name, each in hidden.items() if env.get(name) == each[0]}  # added once already
     first = {name: each[2] for name, each in variables.at_start.items()}
     ours = {name: each[0] for name, each in variables.at_start.items()}
-    chosen = {name: value for name, value in ours.items() if own[name] == first[name]}
-    if any(own.get(each) != first.get(each) for each in _EXCEPTIONS):
-        _drop(chosen, *_EXCEPTIONS)
+    chosen = {name: value for name, value in ours.items() if own[name] == first[name] or name in _EXCEPTIONS}
     _drop(chosen, *_CA_VARIABLES)
+    has_new_exceptions = any(own.get(each) != first.get(each) for each in _EXCEPTIONS)
     bundles = _bundles(own, first, ours)
     chosen |= bundles or {}
     for scheme in ("http", "https"):
         names, users = (f"{scheme}_proxy", f"{scheme.upper()}_PROXY"), _proxy_of(scheme, own)
         url = proxy.URL.replace("//agent:", f"//{function}:") if function else _with_user_of(ours[names[0]])
-        if bundles is None or users != _proxy_of(scheme, first):
-            url = url.replace("@", f".{proxy.encoded({'proxy': users, 'own_cas': bundles is None})}@")
+        if bundles is None or has_new_exceptions or users != _proxy_of(scheme, first):
+            exceptions = own.get("no_proxy") or own.get("NO_PROXY") or ""
+            settings = {"proxy": users, "no_proxy": exceptions, "own_cas": bundles is None}
+            url = url.replace("@", f".{proxy.encoded(settings)}@")
         chosen |= dict.fromkeys(names, url)
         if users.startswith("socks") and not proxy.OFFLINE:
             log_once("the calls of programs without the hook are not protected, because they use a SOCKS proxy")
             _drop(chosen, *names)
+    # A proxy's URL may hold a password that the agent has removed for this child.
+    first |= {name: "changed" for name in first if "@" in (first[name] or "") and own[name] != first[name]}
     listed = {name: [chosen.get(name, ours[name]), own[name], first[name]] for name in ours}
     return chosen | {variables.HIDDEN: json.dumps(listed, separators=(",", ":"))}
 
@@ -69,7 +72,7 @@ def _proxy_of(scheme: str, values: Mapping[str, str | None]) -> str:
 
 
 def _ca_file(name: str, values: Mapping[str, str | None]) -> str | None:
-    return values.get(name) or (None if name.startswith("NODE") else values.get("SSL_CERT_FILE"))
+    return values.get(name) or (None if name.startswith(("NODE", "GIT")) else values.get("SSL_CERT_FILE"))
 
 
 def _bundles(

@@ -104,9 +104,9 @@ def _server(connector: Any, request: Any, timeout: Any) -> Server | None:
             headers.append(("Proxy-Authorization", proxy.basic(f"{via.user}:{via.password or ''}")))
         server.reach_through(via.scheme, via.raw_host, via.port, headers)
     parts = [getattr(connector, name) for name in _CONNECTING] + [type(connector._resolver)]
-    if getattr(connector, "_local_addr_infos", None) or not all(
-        str(getattr(each, "__module__", "")).startswith("aiohttp.") for each in parts
-    ):
+    is_stock = all(str(getattr(each, "__module__", "")).startswith("aiohttp.") for each in parts)
+    has_name_servers = getattr(connector._resolver, "_manager", True) is None
+    if getattr(connector, "_local_addr_infos", None) or has_name_servers or not is_stock:
         server.obstacle = connections.OWN_CONNECTION
     server.note_upgrade(request.headers)
     return server

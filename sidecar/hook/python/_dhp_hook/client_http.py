@@ -47,6 +47,9 @@ def patch_http_client(module: Any) -> None:
 
 def patch_urllib3(module: Any) -> None:
     """Covers urllib3, which has its own ``connect`` and sends the body after the head."""
+    if not issubclass(module.HTTPConnection, sys.modules["http.client"].HTTPConnection):
+        load("variables").show_sidecars_values()  # urllib3-future, below niquests, speaks HTTP itself
+        return
     wrap(module.HTTPConnection, "connect")(_connect)
     wrap(module.HTTPSConnection, "connect")(_connect)
 
@@ -191,13 +194,13 @@ def _server(connection: Any) -> Server | None:
     # A program that connects before it has a request does so to inspect the certificate.
     connects_first = is_tls and not (lines or urllib3 or hasattr(connection, "proxy_info"))
     is_http = not lines or (target.startswith(("/", "http://", "https://")) and not lines[0].startswith("CONNECT"))
-    if connects_first or not is_http or _has_own_way(connection, urllib3):
+    if connects_first or not is_http or _has_custom_connect(connection, urllib3):
         server.obstacle = connections.OWN_CONNECTION
     server.note_upgrade(each.partition(":")[0] for each in lines or ())
     return server
 
 
-def _has_own_way(connection: Any, urllib3: Any) -> bool:
+def _has_custom_connect(connection: Any, urllib3: Any) -> bool:
     """Whether the program has changed how a connection is made."""
     methods = [vars(kind)[name] for kind in type(connection).__mro__ for name in _CONNECTING if name in vars(kind)]
     if urllib3 and not urllib3.connection.create_connection.__module__.endswith("urllib3.util.connection"):

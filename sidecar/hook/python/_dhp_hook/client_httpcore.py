@@ -73,7 +73,7 @@ class _Opener:
 
     def _refuse(self, connection: Any, server: Server) -> None:
         try:
-            connections.allow_direct(server)
+            connections.report_unrecorded(server)
         except OSError as error:
             refusal = self._module.ConnectError(error)
 
@@ -95,6 +95,10 @@ class _Opener:
             server.verify_as(None if request.extensions.get("sni_hostname") else tls)
         if via is not None:
             server.reach_through(via.scheme.decode(), via.host.decode(), via.port, self._via_headers)
+            if (
+                via.scheme == b"https" and server.tls and not server.tls["verify"]
+            ):  # httpx verifies its proxy anyway
+                server.obstacle = connections.OWN_TLS
         is_own = "Mock" in type(backend).__name__ or not type(backend).__module__.startswith("httpcore")
         if pool._local_address or not pool._http1 or is_own:
             server.obstacle = connections.OWN_CONNECTION
@@ -102,19 +106,27 @@ class _Opener:
         return server
 
     async def _open(self, request: Any) -> Any:
-        inner, server = self._inner, None
-        del inner._connect  # a connection connects once, and this ends the cycle of references
+        stream = await self._connect(request)
+        # Not earlier: after a failure, an HTTP/2 request that has waited for this connection tries again.
+        del self._inner._connect
+        return stream
+
+    def _connect_alone(self, request: Any) -> Any:
+        return type(self._inner)._connect(self._inner, request)
+
+    async def _connect(self, request: Any) -> Any:
+        server = None
         with _harmless:
             is_route = self._via and not self._is_tunnel and proxy.is_at(self._via.host.decode(), self._via.port)
             server = None if is_route else self._server(request)
         if server is None:
-            return await result_of(inner._connect(request))
+            return await result_of(self._connect_alone(request))
         self._wait_s = server.wait_s()
         try:
             if self._is_tunnel:
                 return await self._open_tunnel(server, request)
             stream, _ = await connections.connect(
-                server, self._exchange, self._close, lambda: inner._connect(request)
+                server, self._exchange, self._close, lambda: self._connect_alone(request)
             )
         except connections.TimedOut:
             raise self._module.ConnectTimeout("" if self._is_async else "timed out") from None
@@ -124,16 +136,16 @@ class _Opener:
 
     async def _open_tunnel(self, server: Server, request: Any) -> Any:
         """The client is about to send ``CONNECT`` on the stream that this returns, and then to start TLS."""
-        answer = await connections.ask(server, self._exchange, self._close)
+        answer = await connections.request_tunnel(server, self._exchange, self._close)
         if answer is not DIRECT and answer is not FAILED:
             return _Accepted(answer, is_async=self._is_async)
-        stream = await result_of(self._inner._connect(request))
+        stream = await result_of(self._connect_alone(request))
 
         async def start_tls(*args: Any, **kwargs: Any) -> Any:
             del stream.start_tls
             own = await result_of(stream.start_tls(*args, **kwargs))
             try:
-                again = await connections.ask(server, self._exchange, self._close)
+                again = await connections.request_tunnel(server, self._exchange, self._close)
             except (OSError, connections.TimedOut):
                 again = FAILED
             if again is DIRECT or again is FAILED:

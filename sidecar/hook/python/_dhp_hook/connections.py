@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     Exchange = Callable[[bytes], Awaitable[tuple[Any, bytes]]]
     """Connects to the proxy, sends a request, and returns the connection with the head of the answer."""
 
-OWN_TLS, OWN_PROXY, OWN_CONNECTION = "TLS settings", "kind of proxy", "way to connect"
+OWN_TLS, OWN_PROXY, OWN_CONNECTION = "client certificate, pin or TLS library", "SOCKS proxy", "resolver or sockets"
 DIRECT, FAILED = "direct", "failed"
 HEAD_END = b"\r\n\r\n"
 WAIT_S = 60.0
@@ -67,7 +67,7 @@ class Server:
     def note_upgrade(self, names: Iterable[Any]) -> None:
         """Leaves the connection to the client if the headers of its first request ask for another protocol."""
         if any(text(each).lower() == "upgrade" for each in names):
-            self.obstacle = "protocol, such as WebSocket"
+            self.obstacle = "protocol after HTTP, such as WebSocket"
 
     def wait_s(self) -> float | None:
         """Returns how long to wait for the proxy's answer."""
@@ -118,7 +118,9 @@ def _is_own_server(host: str, port: int) -> bool:
         except OSError:
             continue
         try:
-            if found.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and found.getsockname()[1:2] == (port,):
+            address = found.getsockname()
+            is_there = address[1:2] == (port,) and address[0] in ("127.0.0.1", "::1", "0.0.0.0", "::")  # noqa: S104
+            if is_there and found.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
                 return True
         except OSError:
             pass
@@ -139,7 +141,7 @@ def _has_real_sockets() -> bool:
     return all(str(getattr(each, "__module__", "socket")).lstrip("_").startswith(_SOCKETS) for each in used)
 
 
-def allow_direct(server: Server, reason: str = "") -> None:
+def report_unrecorded(server: Server, reason: str = "") -> None:
     """Reports that a client connects to a recorded server by itself.
 
     Raises:
@@ -149,10 +151,12 @@ def allow_direct(server: Server, reason: str = "") -> None:
         log_once(refusal := f"a call to {server.host} was refused, because no call leaves a test")
         raise ConnectionRefusedError(refusal)
     reason = reason or f"the client has its own {server.obstacle}"
-    log_once(f"calls to {server.host} are not protected, because {reason}; a re-run makes them again")
+    log_once(
+        f"calls to {server.host}:{server.port} are not protected, because {reason}; a re-run makes them again"
+    )
 
 
-async def ask(server: Server, exchange: Exchange, close: Callable[[Any], Any]) -> Any:
+async def request_tunnel(server: Server, exchange: Exchange, close: Callable[[Any], Any]) -> Any:
     """Returns a connection to the proxy that leads to the server, or ``DIRECT``, or ``FAILED``.
 
     Raises:
@@ -160,7 +164,7 @@ async def ask(server: Server, exchange: Exchange, close: Callable[[Any], Any]) -
         OSError: the client may not connect.
     """
     if server.obstacle:
-        allow_direct(server)
+        report_unrecorded(server)
         return DIRECT
     status = b""
     for is_last in (False, True):
@@ -184,7 +188,7 @@ async def ask(server: Server, exchange: Exchange, close: Callable[[Any], Any]) -
 async def connect(
     server: Server, exchange: Exchange, close: Callable[[Any], Any], connect_alone: Callable[[], Any]
 ) -> tuple[Any, bool]:
-    """Returns a connection, and whether it leads through the proxy. It raises as ``ask`` and the client do.
+    """Returns a connection, and whether it leads through the proxy. It raises the client's own errors too.
 
     Args:
         server: where it shall lead.
@@ -192,10 +196,10 @@ async def connect(
         close: closes a connection of either kind.
         connect_alone: makes the client's own connection.
     """
-    answer = await ask(server, exchange, close)
+    answer = await request_tunnel(server, exchange, close)
     if answer is FAILED:
         await result_of(close(await result_of(connect_alone())))  # the server may have started just now
-        answer = await ask(server, exchange, close)
+        answer = await request_tunnel(server, exchange, close)
     if answer is not FAILED and answer is not DIRECT:
         return answer, True
     own = await result_of(connect_alone())
@@ -206,7 +210,7 @@ async def connect(
 
 def note_unreachable(server: Server) -> None:
     """Reports that the client has reached a server that the proxy could not."""
-    allow_direct(server, "the sidecar cannot connect to it as the client does")
+    report_unrecorded(server, "the sidecar cannot connect to it as the client does")
 
 
 async def result_of(value: Any) -> Any:

@@ -7,7 +7,7 @@ import posix  # a guard against blocking calls may replace the functions of ``os
 from itertools import islice
 
 from . import runs
-from .patching import Harmless, caller, load, wrap
+from .patching import Harmless, caller, load, locals_of, wrap
 from .runs import BY_SITE
 
 TYPE_CHECKING = False
@@ -56,7 +56,7 @@ def stable(value: Any, directory: str = "", depth: int = 2) -> object:
 def _arguments(frame: Any, directory: str = "") -> list[object]:
     code = frame.f_code
     count = code.co_argcount + code.co_kwonlyargcount + bool(code.co_flags & 4) + bool(code.co_flags & 8)
-    values = frame.f_locals if count else {}
+    values = locals_of(frame) if count else {}
     return [part for name in code.co_varnames[:count] if (part := stable(values.get(name), directory))]
 
 
@@ -85,7 +85,8 @@ def _sites(frames: list[Any], directory: str) -> list[object]:
         inner.append(frame)
         if frame.f_code.co_name not in _INLINED:
             name, variables = sites.of(inner[0])
-            values = (next((f.f_locals[each] for f in inner if each in f.f_locals), None) for each in variables)
+            scopes = [locals_of(each) for each in inner] if variables else []
+            values = (next((scope[each] for scope in scopes if each in scope), None) for each in variables)
             found.append((name, [stable(each, directory) for each in values], _arguments(frame, directory)))
             inner = []
     return found[:FRAMES_MAX]
@@ -96,7 +97,7 @@ class _Snapshot:
 
     def __init__(self, frame: Any, depth: int = 2 * FRAMES_MAX) -> None:
         self.f_code, self.f_lasti, self.f_lineno = frame.f_code, frame.f_lasti, frame.f_lineno
-        self.f_globals, variables = frame.f_globals, frame.f_locals
+        self.f_globals, variables = frame.f_globals, locals_of(frame)
         self.f_locals = {name: _copy(each) for name, each in variables.items() if type(each) in _PLAIN}
         # No caller of a function with a flag or a word among its arguments is part of a key.
         arguments = map(self.f_locals.get, self.f_code.co_varnames[: self.f_code.co_argcount])

@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 
     Function = Callable[..., Any]
 
-_COROUTINE = 0x80
-_Builtin, _Function = type(len), type(lambda: None)
+_OPTIMIZED, _COROUTINE = 0x1, 0x80
+_Builtin, _Function, _Frame = type(len), type(lambda: None), type(sys._getframe())
 _logged: "set[str]" = set()
 _unsigned: "list[Any]" = []
 before_import: "dict[str, Callable[[], None]]" = {}
@@ -62,7 +62,7 @@ class Harmless:
     def __exit__(self, kind: "type[BaseException] | None", *_: object) -> bool:
         if kind is None or not issubclass(kind, Exception):
             return False
-        log_once(f"{self._consequence}, because the hook has met a {kind.__name__}")
+        log_once(f"{self._consequence}, because the hook raised {kind.__name__}")
         return True
 
 
@@ -171,6 +171,23 @@ def caller() -> "Any":
     return frame
 
 
+def locals_of(frame: "Any") -> "dict[str, Any]":
+    """Returns a frame's variables.
+
+    Before Python 3.13, reading them leaves a copy in the frame, which would keep deleted objects alive.
+    """
+    kept = frame.f_locals
+    if type(kept) is not dict or type(frame) is not _Frame or not frame.f_code.co_flags & _OPTIMIZED:
+        return kept  # type: ignore[no-any-return]
+    found = kept.copy()
+    if sys.getrefcount(kept) == 3:  # the frame, this function and the argument
+        kept.clear()
+    else:  # the program has it from `locals()`, and has not put it into itself
+        for name in [name for name, value in found.items() if value is kept]:
+            del kept[name], found[name]
+    return found
+
+
 def on_import(*tables: "dict[str, str]") -> None:
     """Applies each patch to the module of its name, now or as soon as that has been imported.
 
@@ -194,6 +211,8 @@ def _apply(patch: str, module: "Any") -> None:
     except Exception as error:
         name = getattr(module, "__name__", "a library")
         log_once(f"this version of {name} is not supported, so its calls may not be protected: {error!r}")
+        if patch.startswith("client_"):
+            load("variables").show_sidecars_values()
 
 
 class _Finder:

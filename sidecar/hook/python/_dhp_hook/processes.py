@@ -11,7 +11,7 @@ import sys
 from functools import partial
 
 from . import runs, variables
-from .patching import Harmless, caller, load, wrap
+from .patching import Harmless, caller, load, locals_of, log_once, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,6 +25,10 @@ _DIRECTORY = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _PIPE = -1
 _BEFORE_EXEC, _ENV = 2, 6
 """Positions among the arguments of ``Popen._execute_child``."""
+_OWN_ENVIRONMENT = (
+    "the calls of a program that the agent starts with an environment of its own are not protected; a re-run "
+    "makes them again. Pass it the agent's environment"
+)
 _harmless = Harmless("a child process may not be protected")
 
 
@@ -44,9 +48,11 @@ def _simple(value: Any, depth: int = 2) -> object:
 
 def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[str, str]:
     """Returns the variables to add for a child. If the agent has removed the proxy, there are none."""
-    if env is getattr(os, "environb", None) or env.get("DHP_PROXY") != variables.HOOK["DHP_PROXY"]:
-        return {}
     run = runs.current()
+    if env.get("DHP_PROXY") != variables.HOOK["DHP_PROXY"]:
+        if run is not None and not runs.IS_COMMAND and "DHP_STDIO_RELAY" not in env:
+            log_once(_OWN_ENVIRONMENT)
+        return {}
     function = run.token if run is not None and run.token.startswith("fn") else ""
     added: dict[str, str] = _hook_first(env) | load("children").network_variables(env, function)
     if run is not None and runs.COMMAND not in env:
@@ -62,6 +68,8 @@ def _environment(original: Any, arguments: object, *, serves: bool, waits: bool 
         if original is None and runs.current() is None and not _hook_first(os.environ):
             return None
         env = variables.inherited() if original is None else original
+        if type(next(iter(env), "")) is bytes:
+            env = {os.fsdecode(name): os.fsdecode(value) for name, value in env.items()}
         if added := _added(env, arguments, serves=serves, waits=waits):
             return {**env, **added}
     return original
@@ -86,7 +94,7 @@ def patch_subprocess(module: Any) -> None:
             serves = process.stdin is not None
             waits = frame.f_globals is vars(module) and frame.f_code.co_name in ("run", "call")
             if serves and waits:
-                arguments, serves = (arguments, frame.f_locals.get("input")), False
+                arguments, serves = (arguments, locals_of(frame).get("input")), False
             env = _environment(given, arguments, serves=serves, waits=waits)
             if given is None and env is not None and before_exec:  # that function may change the environment
                 before_exec = partial(_put_then, env, before_exec)

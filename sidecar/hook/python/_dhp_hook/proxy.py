@@ -91,7 +91,7 @@ def request(path: str, token: str = "", version: str = "1.0", body: bytes = b"")
     ).encode() + body
 
 
-def ask(path: str, token: str = "", body: bytes = b"") -> bytes:
+def fetch(path: str, token: str = "", body: bytes = b"") -> bytes:
     """Returns the body of the proxy's answer at one of its own paths. It blocks.
 
     Raises:
@@ -116,4 +116,4 @@ def notify(path: str, name: str, text: str, token: str = "") -> None:
         OSError: the proxy has not answered.
     """
     quoted = "".join(f"%{each:02x}" for each in text.encode(errors="replace"))
-    ask(f"/.dhp/{path}?{name}={quoted}", token)
+    fetch(f"/.dhp/{path}?{name}={quoted}", token)

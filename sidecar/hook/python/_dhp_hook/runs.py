@@ -70,7 +70,7 @@ class Run:
     def fetch_ids(self) -> None:
         """Fetches the ids of earlier runs. Without them an effect diverges, which is safe. It blocks."""
         try:
-            ids = dict(load("variables").parse(load("proxy").ask("/.dhp/ids", self.token).decode())["ids"])
+            ids = dict(load("variables").parse(load("proxy").fetch("/.dhp/ids", self.token).decode())["ids"])
             # An edit may move another call to a line, so a line counts only for an id that has no other key.
             named = {each for key, each in ids.items() if key.startswith(BY_SITE)}
             self.recorded = {

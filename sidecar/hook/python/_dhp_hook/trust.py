@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 
 TEXTS_MAX = 64
 _CRL_CHECK, _STRICT, _PARTIAL_CHAIN = 0x4, 0x20, 0x80000
-_TLS_1_3 = 772
+_TLS_1_2, _TLS_1_3 = 771, 772
+_OPENSSL = ("ssl", "gevent.ssl", "gevent._ssl3", "eventlet.green.ssl")
+"""The modules whose contexts are the standard one, or only make it wait in another way."""
 
 _files: dict[tuple[object, ...], bytes] = {}
 _texts: dict[bytes, tuple[str, bytes]] = {}
@@ -43,6 +45,11 @@ def patch_ssl(module: Any) -> None:
     def load_cert_chain(original: Function, context: Any, /, *args: Any, **kwargs: Any) -> None:
         original(context, *args, **kwargs)
         context._dhp_identity = True
+
+    @wrap(kind, "set_ciphers")
+    def set_ciphers(original: Function, context: Any, ciphers: str, /) -> None:
+        original(context, ciphers)
+        context._dhp_ciphers = ciphers
 
     @wrap(kind, "set_default_verify_paths")
     def set_default_verify_paths(original: Function, context: Any, /) -> None:
@@ -119,7 +126,7 @@ def upload(tls: dict[str, Any] | None) -> None:
     """Sends the proxy the certificates that a description names by their digests. It blocks."""
     for digest, text in [*_texts.values()]:
         if tls is not None and digest in tls["digests"]:
-            load("proxy").ask("/.dhp/cas", body=text)
+            load("proxy").fetch("/.dhp/cas", body=text)
 
 
 def of_context(context: Any, more: Iterable[Source] = ()) -> dict[str, Any] | None:
@@ -133,7 +140,7 @@ def of_context(context: Any, more: Iterable[Source] = ()) -> dict[str, Any] | No
     if type(context).__module__.endswith("truststore._api"):
         context, defaults = context._ctx, _default_sources()
         sources, uses_system = [*sources, *defaults], sys.platform != "linux" or not defaults
-    if type(context).__module__ != "ssl" or getattr(context, "_dhp_identity", False):
+    if type(context).__module__ not in _OPENSSL or getattr(context, "_dhp_identity", False):
         return None
     sources = [*dict.fromkeys([*sources, *getattr(context, "_dhp_sources", ())])]
     if None in sources or context.verify_flags & _CRL_CHECK:
@@ -148,6 +155,8 @@ def of_context(context: Any, more: Iterable[Source] = ()) -> dict[str, Any] | No
         "partial_chain": bool(context.verify_flags & _PARTIAL_CHAIN),
         "strict": bool(context.verify_flags & _STRICT),
         "minimum_version": _TLS_1_3 if context.minimum_version == _TLS_1_3 else 0,
+        "maximum_version": _TLS_1_2 if context.maximum_version == _TLS_1_2 else 0,
+        "ciphers": getattr(context, "_dhp_ciphers", ""),
     }
 
 

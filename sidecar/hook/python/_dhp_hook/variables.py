@@ -28,7 +28,7 @@ at_start: "dict[str, list[Any]]" = {}
 """The value of ``HIDDEN`` when this process started."""
 native: "dict[str, str]" = {}
 """The sidecar's values in this process's real environment."""
-_put: "dict[str, str | None]" = {}
+_putenv_values: "dict[str, str | None]" = {}
 """The values that the program has put into the real environment, through ``os.environ`` or past it."""
 _WATCHED = ("DHP_PROXY", "ALL_PROXY", "all_proxy")
 
@@ -59,9 +59,15 @@ def show_users_values() -> None:
             env._data.pop(key) if own is None else env._data.update({key: os.fsencode(own)})
 
 
+def show_sidecars_values(_module: object = None) -> None:
+    """Undoes ``show_users_values``, for a client that the hook cannot patch but that follows the variables."""
+    data = os.environ._data  # type: ignore[attr-defined]
+    data.update({name.encode(): os.fsencode(value) for name, value in native.items()})
+
+
 def inherited() -> "dict[str, str]":
     """Returns the program's own view of the variables that a child process would inherit."""
-    return {name: value for name, value in {**os.environ, **_put}.items() if value is not None}
+    return {name: value for name, value in {**os.environ, **_putenv_values}.items() if value is not None}
 
 
 def patch_os(module: "Any") -> None:
@@ -70,10 +76,10 @@ def patch_os(module: "Any") -> None:
 
     def changed(name: "Any", value: "Any") -> None:
         name = os.fsdecode(name)
-        _put[name] = None if value is None else os.fsdecode(value)
+        _putenv_values[name] = None if value is None else os.fsdecode(value)
         if name in at_start or (at_start and name in _WATCHED):
             with Harmless("programs without the hook may not be protected"):
-                own = {each: _put.get(each, os.environ.get(each)) for each in (*at_start, *_WATCHED)}
+                own = {each: _putenv_values.get(each, os.environ.get(each)) for each in (*at_start, *_WATCHED)}
                 env: Mapping[str, str] = {each: text for each, text in own.items() if text is not None}
                 native.clear()
                 if own["DHP_PROXY"] == HOOK["DHP_PROXY"]:
