@@ -18,7 +18,7 @@ from tests.container import engine
 from tests.frameworks import environments
 from tests.integration.support import old_sdk, typescript
 from tests.overlay import ROOT, overlay
-from tests.published import gemini, node_suites
+from tests.published import gemini, node_suites, python_suites, pythons
 
 INTEGRATION = ROOT / "tests" / "integration"
 STEPS = {
@@ -30,6 +30,9 @@ STEPS = {
     **{f"Python {version}": partial(runtimes.python, version) for version in runtimes.PYTHON_VERSIONS},
     "Node libraries": partial(environments.node_modules, INTEGRATION / "hook" / "node" / "node_libraries"),
     "Node suites": partial(environments.node_modules, node_suites.PINS),
+    **{f"libraries of Python {each}": partial(pythons.with_libraries, each) for each in pythons.VERSIONS},
+    **{f"suite of {each}": partial(python_suites.library_command, each) for each in python_suites.LIBRARIES},
+    "coding agents": partial(environments.python_of, "coding_agents", pythons.PINS),
     "Gemini CLI": partial(environments.node_modules, gemini.PINS),
     "SDK before 1.0": old_sdk.packages,
     "lowest SDK": partial(overlay, INTEGRATION / "compat" / "lowest_sdk.txt"),

@@ -1,11 +1,14 @@
 """Python's clients, pip and curl reach their servers, or fail, inside a task as they do alone."""
 
 import json
+import os
 import shutil
 import socket
 import ssl
+import struct
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
+from textwrap import dedent
 from types import SimpleNamespace
 
 import pytest
@@ -160,6 +163,72 @@ def test_curl_keeps_the_users_settings_and_trusts_no_more(tmp_path, net):
             alone, inside = tools.both(["sh", "-c", script], cwd=net.directory, env=changed)
             assert (alone.status, inside.status, inside.stdout) == (status, status, alone.stdout), script
             assert len(inside.calls) == recorded, script
+
+
+PROGRAMS_BY_NAME = {
+    "gevent": """
+        from gevent import monkey
+        monkey.patch_all()
+        import requests
+        print(requests.post(URL, "a", verify="ca.pem").text)
+    """,
+    "a request that waits behind a canceled one": """
+        import asyncio, httpx, ssl
+        async def main():
+            async with httpx.AsyncClient(http2=True, verify=ssl.create_default_context(cafile="ca.pem")) as client:
+                connecting = asyncio.Event()
+                backend = client._transport._pool._network_backend
+                async def stall(*args, **kwargs):
+                    del backend.connect_tcp
+                    connecting.set()
+                    await asyncio.Future()
+                backend.connect_tcp = stall
+                first = asyncio.ensure_future(client.get(URL))
+                await connecting.wait()
+                second = asyncio.ensure_future(client.post(URL, content="a"))
+                while len(client._transport._pool._requests) < 2:
+                    await asyncio.sleep(0)
+                first.cancel()
+                print((await second).text)
+        asyncio.run(main())
+    """,
+    "a child after NO_PROXY has changed": """
+        import os, subprocess
+        os.environ.update(HTTPS_PROXY=CLOSED, NO_PROXY="127.0.0.1", CURL_CA_BUNDLE=os.path.abspath("ca.pem"))
+        subprocess.run(["curl", "-s", "-w", "\\n", "-d", "a", URL], env=os.environb)
+    """,
+}
+
+
+@pytest.mark.parametrize("name", PROGRAMS_BY_NAME)
+def test_a_call_is_recorded_also_in(tools, net, name):
+    code = f"URL, CLOSED = {net.urls['ca']!r}, 'http://127.0.0.1:{free_port()}'{dedent(PROGRAMS_BY_NAME[name])}"
+    alone, inside = tools.both([with_libraries(), "-c", code], cwd=net.directory)
+
+    assert (alone.stdout, inside.stdout, len(inside.calls)) == ("a\n", "a\n", 1), inside.stderr
+
+
+def test_a_proxys_password_stays_out_of_a_child_that_is_not_given_it(tmp_path, net):
+    with Tools(tmp_path, env={"HTTPS_PROXY": net.proxy}) as tools:
+        shown = tools.run(["env"], inside=True, env={"HTTPS_PROXY": ""}).stdout
+    assert "DHP_PROXY_HIDDEN" in shown
+    assert "ada:secret" not in shown
+
+
+def test_a_reset_reaches_the_client_as_one(tools):
+    class Resetting(Shop):
+        def do_POST(self):
+            self.body()
+            self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            self.close_connection = True
+            os.close(self.connection.detach())
+
+    with Server(Resetting) as server:
+        code = f"import httpx\ntry: httpx.post({server.url!r})\nexcept Exception as error: print(repr(error))"
+        alone, inside = tools.both([with_libraries(), "-c", code])
+
+    assert inside.stdout == alone.stdout
+    assert alone.stdout.startswith("ReadError")
 
 
 SERVER_GOES = """

@@ -24,6 +24,7 @@ import traceback
 import urllib.request
 import uuid
 import warnings
+import weakref
 from contextlib import contextmanager
 from pathlib import Path
 from unittest import mock
@@ -105,6 +106,26 @@ def sees_its_own_variables():
     return sorted(name for name in os.environ if name.upper().endswith(endings))
 
 
+def frees_what_it_deletes():
+    class Big:
+        pass
+
+    def with_locals(number):
+        own = locals()
+        uuid.uuid4()
+        return sorted(own)
+
+    def without_locals(number):
+        big = Big()
+        alive = weakref.ref(big)
+        uuid.uuid4()
+        subprocess.run(["true", str(number)], check=True)
+        del big
+        return alive() is None
+
+    return with_locals(1), without_locals(1)
+
+
 def mocks_httpx():
     import respx
 
@@ -184,7 +205,7 @@ def travels_in_time():
 HABITS = [
     pickles_clocks, inspects_functions, shows_warnings_and_tracebacks, sees_its_own_variables, mocks_httpx,
     mocks_requests, mocks_sockets, records_a_cassette, forks_beside_threads, uses_a_pool_of_processes,
-    freezes_the_clock, travels_in_time,
+    frees_what_it_deletes, freezes_the_clock, travels_in_time,
 ]  # fmt: skip
 
 

@@ -47,7 +47,7 @@ def patch_http_client(module: Any) -> None:
 
 def patch_urllib3(module: Any) -> None:
     """Covers urllib3, which has its own ``connect`` and sends the body after the head."""
-    if not issubclass(module.HTTPConnection, sys.modules["http.client"].HTTPConnection):
+    if all(each.__module__ != "http.client" for each in module.HTTPConnection.__mro__):
         load("variables").show_sidecars_values()  # urllib3-future, below niquests, speaks HTTP itself
         return
     wrap(module.HTTPConnection, "connect")(_connect)
