@@ -7,7 +7,6 @@ import errno
 import os
 import sqlite3
 import subprocess
-import time
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -26,7 +25,7 @@ from sidecar.errors import (
 )
 from sidecar.records import Caller, ListQuery
 from sidecar.store import grouping
-from sidecar.store.sqlite import writer
+from sidecar.store.sqlite import database, writer
 from sidecar.store.sqlite.connection import connect, translate, translate_errors
 from sidecar.store.sqlite.store import SqliteStore
 from tests.contract.support.journals import after, at, beginning, events, following
@@ -252,23 +251,27 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "-l", str(place)], check=False)
 
 
-async def test_a_full_disk_is_reported_at_once_and_writes_resume_when_there_is_room(small_disk: Path) -> None:
+async def test_a_full_disk_is_reported_at_once_and_writes_resume_when_there_is_room(
+    small_disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reached: list[str] = []
+    monkeypatch.setattr(writer, "reach", reached.append)
     store = await SqliteStore.open(small_disk / "journal.db")
     filler = small_disk / "filler"
     filler.write_bytes(b"\0" * (4 << 20))
     first = beginning("t", A)
     await store.voter.append_soon(first)
-    acknowledged, failure, took, more = after(first), None, 0.0, first
+    acknowledged, failure, more = after(first), None, first
     while failure is None:
         more = at("t", acknowledged, A, events(20, Kind.EVENT, b'{"x":"' + b"y" * 5000 + b'"}'))
-        began = time.monotonic()
+        reached.clear()
         try:
             assert isinstance(await store.voter.append_soon(more), Appended)
             acknowledged = after(more)
         except StoreError as error:
-            failure, took = error, time.monotonic() - began
-    assert isinstance(failure, StoreFull)
-    assert took < 5
+            failure = error
+    assert isinstance(failure, StoreFull)  # a writer that waited would be reported as stuck
+    assert 1 <= reached.count("store.before_begin") <= 2  # one retry, after making room
     assert verify("t", await store.entries("t", 0, 100_000)) == acknowledged
     with pytest.raises(StoreFull):
         await store.voter.append_soon(more)
@@ -278,14 +281,15 @@ async def test_a_full_disk_is_reported_at_once_and_writes_resume_when_there_is_r
     await store.close()
 
 
-async def test_a_store_on_a_read_only_file_system_is_refused_until_it_is_writable(small_disk: Path) -> None:
+async def test_a_store_on_a_read_only_file_system_is_refused_until_it_is_writable(
+    small_disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = small_disk / "journal.db"
     await (await SqliteStore.open(path)).close()
     subprocess.run(["mount", "-o", "remount,ro", str(small_disk)], check=True)
-    began = time.monotonic()
+    monkeypatch.setattr(database, "OPEN_WAIT_S", 600)  # retrying, as for a busy file, would outlast the test
     with pytest.raises(StoreReadOnly):
         await SqliteStore.open(path)
-    assert time.monotonic() - began < 5
     subprocess.run(["mount", "-o", "remount,rw", str(small_disk)], check=True)
     store = await SqliteStore.open(path)
     assert isinstance(await store.voter.append_soon(beginning("t", A)), Appended)

@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -29,12 +30,11 @@ async def other(url: str, store: SqliteStore) -> AsyncIterator[SqliteStore]:
     await other.close()
 
 
-async def until(condition: Callable[[], object], within_s: float = 5.0) -> float:
+async def until(condition: Callable[[], object], within_s: float = 5.0) -> None:
     began = time.monotonic()
     while not condition():
         assert time.monotonic() - began < within_s
         await asyncio.sleep(0.001)
-    return time.monotonic() - began
 
 
 def record_notifications(store: SqliteStore) -> list[tuple[frozenset[str] | None, bool]]:
@@ -73,15 +73,20 @@ async def test_a_commit_wakes_its_follower_at_once_and_no_other_sidecar(
 
 
 async def test_without_datagrams_the_poll_reports_only_the_watched_tasks_that_moved(
-    store: SqliteStore, other: SqliteStore
+    store: SqliteStore, other: SqliteStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    polls = Mock(wraps=other.wake.request_poll)
+    monkeypatch.setattr(other.wake, "request_poll", polls)
     await store.voter.append_soon(still := beginning("still", A))
     heard = record_notifications(other)
     with other.watch("t"), other.watch("still", after(still).seq):
-        await asyncio.sleep(0.05)
+        await until(lambda: polls.call_count > 1)  # the first poll also reads the positions
         await store.voter.append_soon(beginning("unwatched", A))
         await store.voter.append_soon(beginning("t", A))
-        assert await until(lambda: heard) < 1
+        await until(lambda: heard)
+        polls.reset_mock()
+        await asyncio.sleep(0.1)  # timers fire in order, however late
+        assert polls.called
     assert set(heard) == {(frozenset({"t"}), False)}
 
 

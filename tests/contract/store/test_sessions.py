@@ -12,21 +12,24 @@ from bridge.consensus.lease import Evidence
 from bridge.consensus.quorum import Claim, Granted, Refusal, Refused
 from bridge.journal import Fence
 from sidecar.records import RenewalResult
+from sidecar.store.sqlite import connection
 from sidecar.store.sqlite.blocking import SqliteMonitor
 from sidecar.store.sqlite.sessions import SessionFile
 from sidecar.store.sqlite.store import SqliteStore
+from sidecar.util.host import uptime_ms
 from tests.contract.support.journals import beginning
 from tests.contract.support.sessions import session_row
 
 
 async def test_a_session_is_registered_with_its_card(store: SqliteStore) -> None:
+    began_ms = uptime_ms()
     session = await store.sessions.register("a", group="census", role="sidecar", url="http://a")
     assert len(bytes.fromhex(session.session)) == 16
     (row,) = await store.sessions.list()
     assert (row.name, row.boot, row.group, row.role, row.url) == ("a", 1, "census", "sidecar", "http://a")
     assert row.address == store.wake.address
     assert row.evidence is None
-    assert row.age_ms < 1000
+    assert row.age_ms <= uptime_ms() - began_ms
     assert not row.ready
 
 
@@ -111,19 +114,24 @@ async def test_an_owner_that_hangs_keeps_its_handoffs_for_one_lease(url: str) ->
 
 
 @pytest.mark.parametrize("which", ["renew", "list"])
-async def test_sessions_do_not_wait_behind_a_writer_that_hangs(store: SqliteStore, which: str) -> None:
+async def test_sessions_do_not_wait_behind_a_writer_that_hangs(
+    url: str, which: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "BUSY_TIMEOUT_MS", 600_000)  # a wait for the writer would outlast the test
+    store = await SqliteStore.open(url)
     session = await store.sessions.register("a")
     stuck = sqlite3.connect(store.path, isolation_level=None)
     stuck.execute("BEGIN IMMEDIATE")
-    began = time.monotonic()
-    if which == "renew":
-        assert await store.sessions.renew(session) is RenewalResult.RENEWED
-    else:
-        assert len(await store.sessions.list()) == 1
-    assert await store.open_handoffs() == []
-    assert time.monotonic() - began < 1
-    stuck.execute("ROLLBACK")
-    stuck.close()
+    try:
+        async with asyncio.timeout(30):
+            if which == "renew":
+                assert await store.sessions.renew(session) is RenewalResult.RENEWED
+            else:
+                assert len(await store.sessions.list()) == 1
+            assert await store.open_handoffs() == []
+    finally:
+        stuck.close()
+        await store.close()
 
 
 async def test_a_death_is_detected_when_the_kernel_frees_the_lock(store: SqliteStore) -> None:

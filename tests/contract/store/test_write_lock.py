@@ -7,11 +7,14 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from sidecar.store.sqlite.locks import STALL_TIMEOUT_S, TicketLock
+from sidecar.store.sqlite import locks
+from sidecar.store.sqlite.locks import RECHECK_S, STALL_TIMEOUT_S, TicketLock
+from sidecar.util import host
 
 HOLDER = """
 import sys; from pathlib import Path; from sidecar.store.sqlite.locks import TicketLock
@@ -35,17 +38,39 @@ def holder(path: Path) -> subprocess.Popen[str]:
     return process
 
 
-def wait_s(turns: TicketLock) -> float:
-    began = time.monotonic()
-    with turns:
-        return time.monotonic() - began
+class SleepClock:
+    """The lock's clock. Only the lock's own sleeps advance it, so the machine's load does not."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.on_sleep: Callable[[], object] = lambda: None
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, _futex: object, _seen: int, timeout_s: float) -> None:
+        self.now += timeout_s
+        self.on_sleep()
+
+    def wait_s(self, turns: TicketLock) -> float:
+        began = self.now
+        with turns:
+            return self.now - began
 
 
-def test_alone_a_turn_costs_almost_nothing(path: Path) -> None:
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SleepClock:
+    clock = SleepClock()
+    monkeypatch.setattr(locks, "time", clock)
+    monkeypatch.setattr(host, "wait_for_change", clock.sleep)
+    return clock
+
+
+def test_alone_a_turn_costs_almost_nothing(path: Path, clock: SleepClock) -> None:
     turns = TicketLock(path)
     began = time.process_time()
     for _ in range(1000):
-        assert wait_s(turns) < STALL_TIMEOUT_S
+        assert clock.wait_s(turns) == 0
     assert time.process_time() - began < 0.2
     turns.close()
 
@@ -73,22 +98,22 @@ def test_turns_come_in_the_order_of_asking(path: Path) -> None:
         queue.close()
 
 
-def test_the_turn_of_a_killed_process_is_free(path: Path) -> None:
+def test_the_turn_of_a_killed_process_is_free(path: Path, clock: SleepClock) -> None:
     process = holder(path)
-    threading.Timer(0.1, process.kill).start()
+    clock.on_sleep = lambda: (process.kill(), process.wait())
     turns = TicketLock(path)
-    assert wait_s(turns) < STALL_TIMEOUT_S
+    assert clock.wait_s(turns) == RECHECK_S
     turns.close()
     process.communicate()
 
 
-def test_a_stopped_process_delays_others_once(path: Path) -> None:
+def test_a_stopped_process_delays_others_once(path: Path, clock: SleepClock) -> None:
     process = holder(path)
     process.send_signal(signal.SIGSTOP)
     turns = TicketLock(path)
-    assert STALL_TIMEOUT_S <= wait_s(turns) < STALL_TIMEOUT_S + 1
-    assert wait_s(turns) < STALL_TIMEOUT_S / 4
+    assert STALL_TIMEOUT_S <= clock.wait_s(turns) < STALL_TIMEOUT_S + 2 * RECHECK_S
+    assert clock.wait_s(turns) == 0
     process.send_signal(signal.SIGCONT)
     assert process.communicate("\n\n", timeout=10)[0] == "given\n"
-    assert wait_s(turns) < STALL_TIMEOUT_S / 4
+    assert clock.wait_s(turns) == 0
     turns.close()

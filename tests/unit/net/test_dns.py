@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import time
 
 import pytest
 from aiohttp.abc import AbstractResolver, ResolveResult
@@ -44,9 +43,12 @@ async def test_a_name_server_that_is_slow_or_away_costs_a_moment() -> None:
     resolver = FallbackResolver(server, fallback_after_s=0.05)
     assert await address(resolver) == "10.0.0.1"
     server.open.clear()
-    began = time.monotonic()
-    assert [await address(resolver) for _ in range(3)] == ["10.0.0.1"] * 3
-    assert time.monotonic() - began < 2
+    for _ in range(3):
+        asking = asyncio.ensure_future(address(resolver))
+        await asyncio.sleep(0)  # lets it set its timer
+        await asyncio.sleep(0.1)  # timers fire in order, however late
+        assert asking.done()
+        assert asking.result() == "10.0.0.1"
     assert server.asked == 2, "one question is under way, however many wait"
     server.address = "10.0.0.2"
     server.open.set()
