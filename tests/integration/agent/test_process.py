@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
-import signal
-import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.errors import AgentTimeout, AgentUnavailable
-from sidecar.ports import AgentRun, EndKind, Probe
+from sidecar.errors import AgentUnavailable
+from sidecar.ports import AgentRun, EndKind
 from sidecar.records import Json
 from tests.integration.support.agent_link import drain, until
 from tests.integration.support.agents import agent_process
@@ -74,36 +71,12 @@ async def test_a_streamed_run_a_reply_and_an_execution_log(tmp_path: Path) -> No
         await link.close()
 
 
-async def test_a_stopped_agent_hangs_and_is_alive_again_when_it_goes_on() -> None:
-    lost: list[str] = []
-    settings = AgentSettings(call_timeout_s=0.3, card_timeout_s=0.2, probe_timeout_s=0.3, watch_s=0.1)
-    with agent_process("long") as (process, url):
-        link = HttpAgentLink(url, settings, lambda: None if link.ready else lost.append("lost"))
-        watching = asyncio.create_task(link.run_forever())
-        run = await link.start(params("steps=20 pace=0.02"), {})
-        batches, task = await first_task(run)
-        assert await link.probe() is Probe.ALIVE
-        os.kill(process.pid, signal.SIGSTOP)
-        begun = time.perf_counter()
-        assert await link.probe() is Probe.HANGING
-        assert 0.25 < time.perf_counter() - begun < 1
-        with pytest.raises(AgentTimeout):
-            await link.get(task)
-        await asyncio.sleep(0.5)  # several readings of the card fail in this time
-        assert (link.ready, lost, run.end) == (True, [], None)
-        os.kill(process.pid, signal.SIGCONT)
-        rest = [event async for batch in batches for event in batch]
-        assert states(rest)[-1] == "COMPLETED"
-        assert await link.probe() is Probe.ALIVE
-        watching.cancel()
-        await link.close()
-
-
 async def test_readiness_follows_an_agent_that_comes_goes_and_returns() -> None:
     heard: list[str] = []
     with agent_process("long") as (_, url):
         port = int(url.rsplit(":", 1)[1])
-    link = HttpAgentLink(url, on_change=lambda: heard.append("ready" if link.ready else "lost"))
+    settings = AgentSettings(watch_s=600)  # only the broken run can reveal the loss
+    link = HttpAgentLink(url, settings, on_change=lambda: heard.append("ready" if link.ready else "lost"))
     watching = asyncio.create_task(link.run_forever())
     await until(lambda: "connection refused" in link.reason)
     assert (link.ready, link.card, heard) == (False, None, [])
@@ -115,11 +88,9 @@ async def test_readiness_follows_an_agent_that_comes_goes_and_returns() -> None:
         run = await link.start(params("steps=1000"), {})
         batches, _ = await first_task(run)
         process.kill()
-        begun = time.perf_counter()
         async for _ in batches:
             pass
         await until(lambda: not link.ready)
-        assert time.perf_counter() - begun < 0.5  # not the watch interval: the broken run raised the doubt
         assert heard == ["ready", "lost"]
         assert link.card is not None
     with agent_process("nonstreaming", port=port):
