@@ -17,7 +17,8 @@ TTL_MS, MARGIN_MS = 5_000, 500
 @pytest.mark.parametrize("proves", [False, True])
 async def test_a_host_that_is_destroyed_is_not_waited_for(stage: Stage, proves: bool) -> None:
     agents = [stage.agent("long") for _ in range(3)]
-    lease: dict[str, Any] = {"lease__ttl_ms": TTL_MS, "lease__margin_ms": MARGIN_MS}
+    ttl_ms = 600_000 if proves else TTL_MS  # waiting for ten minutes would fail the test
+    lease: dict[str, Any] = {"lease__ttl_ms": ttl_ms, "lease__margin_ms": MARGIN_MS}
     a, b, c = cluster(stage, agents, takeover__refused_is_dead=proves, **lease)
     await stage.ready()
     direct = stage.send(a, "steps=12 pace=0.01 hold=6")
@@ -31,7 +32,7 @@ async def test_a_host_that_is_destroyed_is_not_waited_for(stage: Stage, proves: 
     await beside.ended()
     waited_s = time.monotonic() - killed
     assert beside.completed
-    assert (waited_s < TTL_MS / 1000 / 2) == proves
+    assert proves or waited_s >= TTL_MS / 1000 / 2
     assert beside.text in whole(12)
     stage.store = stage.directory / "b.db"
     reasons = [each.body for each in await stage.journal(direct.task_id) if each.kind.value == "claimed"]

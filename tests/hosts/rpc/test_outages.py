@@ -40,11 +40,9 @@ async def test_requests_to_an_absent_peer_fail_fast() -> None:
         url = end.url
     async with link(url, up=False) as to:
         await until(lambda: "cannot be reached" in to.problem)
-        begin = time.monotonic()
         answered, failed = await outcomes(*(to.append_soon(append([each])) for each in entries(1000)))
         assert (answered, len(failed)) == (0, 1000)
-        assert time.monotonic() - begin < 10  # of the minute that an answer may take
-        assert "cannot be reached" in failed[0]
+        assert all("cannot be reached" in each for each in failed)  # none waited for its timeout
 
 
 async def test_a_peer_that_dials_in_is_dialled_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -64,7 +62,7 @@ async def test_a_peer_that_is_needed_is_dialled_soon_and_not_more_often_than_tha
     """Regression: a client got a no-majority error two seconds after the missing host had returned."""
     async with port() as end:
         at, url = end.listener.getsockname()[1], end.url
-    monkeypatch.setattr(client, "REDIAL_S", (60.0, 60.0))
+    monkeypatch.setattr(client, "REDIAL_S", (600.0, 600.0))  # only an urgent dial can find the peer
     dialled: list[float] = []
     connection = PeerLink._connection
 
@@ -80,10 +78,11 @@ async def test_a_peer_that_is_needed_is_dialled_soon_and_not_more_often_than_tha
             await outcomes(to.append_soon(append(entries(1))))
             await asyncio.sleep(0.01)
         assert 2 <= len(dialled) <= 1 + 1 / client.URGENT_REDIAL_S
-        async with port(at=at):
+        async with port(at=at), asyncio.timeout(30):
+            before = len(dialled)
             while (await outcomes(to.append_soon(append(entries(1)))))[0] == 0:
                 await asyncio.sleep(0.01)
-        assert time.monotonic() - begin < 3
+            assert len(dialled) <= before + 1  # the first dial after its return
 
 
 async def test_a_peer_that_comes_back_is_found() -> None:

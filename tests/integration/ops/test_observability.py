@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import time
 import uuid
 from typing import Any
 
@@ -40,6 +41,7 @@ async def test_an_agents_death_and_return_are_logged_once_and_the_takeover_is_ti
     agents = [stage.agent("long"), stage.agent("long")]
     a, b = (stage.sidecar(each) for each in agents)
     await stage.ready()
+    began = time.monotonic()
     assert await timed(stage, b, "takeover") == (0, 0)
     seen = stage.send(a, "steps=8 pace=0.01 hold=4")
     await seen.at_least(3)
@@ -64,10 +66,10 @@ async def test_an_agents_death_and_return_are_logged_once_and_the_takeover_is_ti
     assert await stage.metric(b, "takeovers") == 1
     count, seconds = await timed(stage, b, "takeover")
     assert count == 1
-    assert 0 < seconds < 2
+    assert 0 < seconds < time.monotonic() - began  # a wrong unit or start would exceed it
     count, seconds = await timed(stage, b, "append")
     assert count >= 4
-    assert 0 < seconds < 2 * count
+    assert 0 < seconds < (time.monotonic() - began) * count
 
     assert logged(a, "answers again") == []
     await stage.restart(agents[0])

@@ -15,8 +15,6 @@ from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED, NOT_FOUND, WORKING, Play, answer, in_turn, stream
 from tests.integration.support.stage import AgentProcess, Recording, Stage, message, wait_for
 
-RESUMED_WITHIN_S = 2.0  # from SIGKILL to the standby agent's execution, on loaded cores; expected: 0.1
-
 
 def steps(count: int) -> list[str]:
     return [f"step {step}/{count}" for step in range(1, count + 1)]
@@ -35,8 +33,9 @@ def as_if_nothing_had_happened(seen: Recording, said: list[str], text: str) -> N
 
 
 async def test_a_standby_finishes_everything_that_a_killed_agent_began(stage: Stage) -> None:
+    """A takeover that waited for a lease, a renewal or the agent's return would outlast the test."""
     agents = [stage.agent("long"), stage.agent("long")]
-    a, b = (stage.sidecar(each) for each in agents)
+    a, b = (stage.sidecar(each, lease__ttl_ms=600_000, agent__absent_timeout_s=600) for each in agents)
     await stage.ready()
     both = stage.send(a, "steps=20 pace=0.01 hold=9")
     statuses = stage.send(a, "steps=20 pace=0.01 art=0 hold=9")
@@ -44,8 +43,7 @@ async def test_a_standby_finishes_everything_that_a_killed_agent_began(stage: St
     at_the_end = stage.send(a, "steps=1 pace=0 hold=1")
     everything = (both, statuses, chunks, at_the_end)
     await wait_for(lambda: len(both.said) == len(statuses.said) == 8 and chunks.text == whole(50))
-    killed = agents[0].kill()
-    held = [len(each.frames) for each in everything]
+    agents[0].kill()
     stage.go()
     await asyncio.gather(*(each.ended() for each in everything))
 
@@ -54,8 +52,9 @@ async def test_a_standby_finishes_everything_that_a_killed_agent_began(stage: St
     as_if_nothing_had_happened(chunks, [], whole(100))
     as_if_nothing_had_happened(at_the_end, steps(1), whole(1))
     assert len(agents[1].journal()) == 4
-    first = min(frame.at for each in everything for frame in each.frames[held[everything.index(each)] :])
-    assert first - killed < RESUMED_WITHIN_S
+    for seen in everything:
+        (orphaned,) = (entry for entry in await stage.journal(seen.task_id) if entry.kind == "orphaned")
+        assert b'"agent_gone"' in (orphaned.body or b"")
     for sidecar in (a, b):  # there is nothing to subscribe to any more, on either side
         for seen in everything:
             late = stage.stream(sidecar, "SubscribeToTask", {"id": seen.task_id})

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import time
 from functools import partial
 from pathlib import Path
 
@@ -16,7 +15,6 @@ from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happen
 from tests.integration.tasks.test_gateway import owners
 
 TEXT = "steps=12 pace=0.01 hold=6"
-TOLD_WITHIN_S = 5.0
 OURS_WITHIN_S = 10.0  # what a stop takes of ours alone: nothing of it waits for an agent, a client or a clock
 
 
@@ -73,14 +71,12 @@ async def test_a_hundred_streams_hear_nothing_of_the_end_of_their_sidecar(stage:
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_without_a_standby_running_tasks_may_finish(stage: Stage, number: int) -> None:
     agent = stage.agent("long")
-    a = stage.sidecar(agent)
+    a = stage.sidecar(agent, drain_s=600, agent__absent_timeout_s=600)  # the refusal waits for neither
     await stage.ready()
     seen = stage.send(a, TEXT)
     await seen.at_least(5)
     await drains(stage, a, number)
-    began = time.monotonic()
     refused = await stage.rpc(a, "SendMessage", message(TEXT))
-    assert time.monotonic() - began < TOLD_WITHIN_S
     assert refused["error"]["code"] == -32603
     assert "another" in refused["error"]["message"]
     stage.go()

@@ -24,12 +24,19 @@ from tests.integration.tasks.test_subscribers import same
 
 BINDINGS = ["JSONRPC", "HTTP+JSON"]
 TOLD_WITHIN_S = 5.0
-AT_ONCE: dict[str, Any] = {"lease__ttl_ms": 60_000}  # so long that no death could be noticed by its expiry
+AT_ONCE: dict[str, Any] = {"lease__ttl_ms": 600_000}  # neither an expiry nor a renewal comes within a test
 
 
 async def owners(stage: Stage, task_id: str) -> list[str]:
     claims = [entry.body for entry in await stage.journal(task_id) if entry.kind == "claimed"]
     return [parse(body)["owner"] for body in claims if body is not None]
+
+
+async def last_claim_reason(stage: Stage, task_id: str) -> str:
+    *_, claim = (entry.body for entry in await stage.journal(task_id) if entry.kind == "claimed")
+    assert claim is not None
+    reason: str = parse(claim)["reason"]
+    return reason
 
 
 async def one_answer(client: Any, params: Json) -> Json:
@@ -153,13 +160,12 @@ async def test_streams_through_gateways_survive_the_death_of_any_other_process(s
     beside = [stage.stream(each, "SubscribeToTask", {"id": sender.task_id}) for each in (first, second)]
     await asyncio.gather(*(each.at_least(19) for each in beside))
     at = "ab".index((await owners(stage, sender.task_id))[-1])
-    began = time.monotonic()
     if killed != "agent":
         sidecars[at].kill()
     if killed != "sidecar":
         agents[at].kill()
     await wait_for(lambda: len(agents[1 - at].journal()) == 3)
-    assert time.monotonic() - began < AT_ONCE["lease__ttl_ms"] / 4000
+    assert await last_claim_reason(stage, sender.task_id) == ("released" if killed == "agent" else "lock")
     stage.go()
     await asyncio.gather(*(each.ended() for each in (sender, *clients, *beside)))
     for each in (sender, *clients):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import signal
 import sqlite3
-import time
 from typing import Any
 
 import pytest
@@ -13,11 +12,11 @@ import pytest
 from tests.integration.support.recording import Json, Recording
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
-from tests.integration.tasks.test_gateway import owners
+from tests.integration.tasks.test_gateway import AT_ONCE, last_claim_reason, owners
 
 BRIEF: dict[str, Any] = {"lease__ttl_ms": 800, "lease__margin_ms": 100}  # the defaults divided by 3.75
 LONG: dict[str, Any] = {"lease__ttl_ms": 60_000}  # no death is noticed by its expiry
-AT_ONCE_S = 15.0
+LOCK_FREED = ("lock", "inbox")  # the scanner or the inbox claims, whichever sees the free lock first
 
 
 async def question(stage: Stage, seen: Recording, number: int) -> None:
@@ -30,7 +29,7 @@ async def question(stage: Stage, seen: Recording, number: int) -> None:
 async def test_inbox_items_are_carried_out_at_once_when_their_owner_dies(stage: Stage, wish: str) -> None:
     """The owner is stopped first: what comes is left in the inbox, and it dies before it can look there."""
     agents = [stage.agent("input"), stage.agent("input")]
-    a, b = (stage.sidecar(each, name, **LONG) for each, name in zip(agents, "ab", strict=True))
+    a, b = (stage.sidecar(each, name, **AT_ONCE) for each, name in zip(agents, "ab", strict=True))
     await stage.ready()
     asked = stage.send(a, "questions=2")
     await question(stage, asked, 1)
@@ -40,7 +39,7 @@ async def test_inbox_items_are_carried_out_at_once_when_their_owner_dies(stage: 
     canceling = asyncio.ensure_future(_cancel(stage, b, task_id if wish == "cancel" else ""))
     await wait_for(lambda: waiting(stage), what="something waits in the inbox")
     agents[0].kill()
-    killed = a.kill()
+    a.kill()
     if wish == "answer":
         await question(stage, seen, 2)
         assert await owners(stage, asked.task_id) == ["a", "b"]
@@ -50,7 +49,7 @@ async def test_inbox_items_are_carried_out_at_once_when_their_owner_dies(stage: 
         await seen.ended()
         assert seen.state == "TASK_STATE_CANCELED"
         assert agents[1].journal() == []
-    assert time.monotonic() - killed < AT_ONCE_S
+    assert await last_claim_reason(stage, task_id) in LOCK_FREED
     await wait_for(lambda: not waiting(stage), what="the inbox is empty")
     await stage.verify()
 
@@ -102,7 +101,7 @@ def waiting(stage: Stage) -> int:
 
 async def test_a_message_to_a_run_whose_owner_dies_is_given_to_the_next_run(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
-    a, b = (stage.sidecar(each, name, **LONG) for each, name in zip(agents, "ab", strict=True))
+    a, b = (stage.sidecar(each, name, **AT_ONCE) for each, name in zip(agents, "ab", strict=True))
     await stage.ready()
     seen = stage.send(a, "steps=12 pace=0.01 hold=6")
     await seen.at_least(5)
@@ -112,9 +111,9 @@ async def test_a_message_to_a_run_whose_owner_dies_is_given_to_the_next_run(stag
     more = asyncio.ensure_future(stage.rpc(b, "SendMessage", message("more", taskId=seen.task_id)))
     await wait_for(lambda: waiting(stage), what="the message waits in the inbox")
     agents[0].kill()
-    killed = a.kill()
+    a.kill()
     await wait_for(lambda: _has_input(stage, seen.task_id))
-    assert time.monotonic() - killed < AT_ONCE_S
+    assert await last_claim_reason(stage, seen.task_id) in LOCK_FREED
     assert not more.done()
     stage.go()
     await beside.ended()
@@ -156,18 +155,18 @@ async def test_an_answer_that_wakes_with_a_sidecar_that_was_replaced_reaches_the
 
 
 async def test_sidecar_and_agent_die_together_and_the_standby_takes_over_at_once(stage: Stage) -> None:
-    """The kernel frees the dead one's lock: nobody waits for a lease of 60 s."""
+    """The kernel frees the dead one's lock: nobody waits for a lease of ten minutes."""
     agents = [stage.agent("long"), stage.agent("long")]
-    a, b = (stage.sidecar(each, name, **LONG) for each, name in zip(agents, "ab", strict=True))
+    a, b = (stage.sidecar(each, name, **AT_ONCE) for each, name in zip(agents, "ab", strict=True))
     await stage.ready()
     sent = [stage.send(a, "steps=12 pace=0.01 hold=6") for _ in range(3)]
     await asyncio.gather(*(each.at_least(5) for each in sent))
     beside = [stage.subscribe(b, each.task_id) for each in sent]
     await asyncio.gather(*(each.at_least(5) for each in beside))
     a.kill()
-    killed = agents[0].kill()
+    agents[0].kill()
     await wait_for(lambda: len(agents[1].journal()) == 3)
-    assert time.monotonic() - killed < AT_ONCE_S
+    assert [await last_claim_reason(stage, each.task_id) for each in sent] == ["lock"] * 3
     stage.go()
     await asyncio.gather(*(each.ended() for each in beside))
     for each in beside:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 
 import httpx
 import pytest
@@ -125,11 +124,11 @@ def dispatched(text: str) -> list[str]:
 
 
 async def test_events_pass_a_proxy_that_collects(stage: Stage) -> None:
-    play = Play(SendStreamingMessage=stream(task(WORKING), status(COMPLETED), pause_s=1.5))
+    play = Play(SendStreamingMessage=stream(task(WORKING), end=False))  # no end of the stream flushes the proxy
     headers = V1 | {"Accept-Encoding": "gzip, br"}
     body = {"jsonrpc": "2.0", "id": 1, "method": "SendStreamingMessage", "params": message("x")}
     async with RawAgent(play) as agent:
-        sidecar = stage.sidecar(agent.url)
+        sidecar = stage.sidecar(agent.url, front__keep_alive_s=600)  # nor does a keep-alive
         await stage.ready()
         async with Proxy(agent.url, collect_bytes=1 << 16) as proxy:  # what it does to an agent that says nothing
             directly = from_raw(f"{proxy.url}/rpc", "SendStreamingMessage", message("x"), V1)
@@ -139,12 +138,10 @@ async def test_events_pass_a_proxy_that_collects(stage: Stage) -> None:
             await directly.close()
         async with (
             Proxy(sidecar.url, collect_bytes=1 << 16) as proxy,
-            httpx.AsyncClient() as web,
+            httpx.AsyncClient(timeout=30) as web,
             web.stream("POST", f"{proxy.url}/rpc", json=body, headers=headers) as answer,
         ):
-            began = time.monotonic()
             first = await anext(answer.aiter_lines())
-            assert time.monotonic() - began < 1
             assert first.startswith("id:")
             assert answer.headers["content-type"] == "text/event-stream"
             assert answer.headers["cache-control"] == "no-cache"
