@@ -19,13 +19,13 @@ help: ## this list
 demo: $(READY) ## kill an agent in the middle of its work and watch the task finish (about a minute)
 	@$(BIN)/python -m examples.demo $(ARGS)
 
-test: $(READY) ## the quick suites: unit, contract and a few real kills (under 5 minutes)
+test: $(READY) ## the quick suites: unit tests, the SQLite store and a few real kills (about two minutes)
 	@$(BIN)/python tests/suites.py --quick
 
-test-rest: $(READY) ## the suites that `make test` leaves out
+test-rest: $(READY) ## the other suites as CI runs them, with a few cases of each large matrix
 	@$(BIN)/python tests/suites.py --rest
 
-test-all: $(READY) ## every suite; ARGS="hosts chaos" runs only these
+test-all: $(READY) ## every suite, with the full matrices; ARGS="hosts chaos" runs only these
 	@$(BIN)/python tests/suites.py $(ARGS)
 
 venv: $(READY) ## only the environment, .venv
@@ -45,7 +45,7 @@ simulate: $(READY) ## SEEDS=1000 worlds whose every fault follows from a seed; A
 mutations: $(READY) ## break each rule on purpose and see which checker notices; ARGS='--only pre-vote'
 	@$(BIN)/python -m tests.simulation.mutations $(ARGS)
 
-check: lint test-all ## everything that CI runs: format, lint, types, import contracts, every suite
+check: lint test-all ## format, lint, types, import contracts, every suite
 
 lint: docs ## format, lint, types, import contracts and the manual's links; changes no source
 	@$(BIN)/ruff format --quiet --check $(SOURCES) || { echo "format: run 'make format'"; exit 1; }

@@ -32,6 +32,20 @@ settings.register_profile("patient", deadline=None)
 settings.load_profile("patient")
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Adds the marks by which ``suites.py`` leaves tests of a quick suite to a slower one."""
+    for item in items:
+        is_random = hasattr(getattr(item, "obj", None), "hypothesis") or item.get_closest_marker("no_cover")
+        if item.nodeid.startswith("tests/unit/bridge/") and is_random:
+            item.add_marker("random")
+        parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
+        uses = [*getattr(item, "fixturenames", ()), *(each for each in parameters if isinstance(each, str))]
+        needs_postgres = any(each.startswith("postgres") for each in uses) or "postgres" in item.nodeid
+        if item.nodeid.startswith("tests/contract/store/") and not needs_postgres:
+            item.add_marker("sqlite")
+
+
 def pytest_collection_finish() -> None:
     """Spares every later garbage collection the modules and the collected tests."""
     gc.collect()

@@ -2,7 +2,7 @@
 
     .venv/bin/python tests/suites.py            every suite (make test-all)
     .venv/bin/python tests/suites.py --quick    the quick ones (make test)
-    .venv/bin/python tests/suites.py --rest     all others (make test-rest)
+    .venv/bin/python tests/suites.py --rest     all others, without the full matrices (make test-rest)
     .venv/bin/python tests/suites.py unit       the named ones
 
 A suite that exceeds its time budget is reported but passes, because machines differ; one that takes six times as
@@ -37,11 +37,13 @@ class Suite(NamedTuple):
     """One run of pytest.
 
     Attributes:
-        name: also its directory below ``tests``, unless it has ``tests``.
+        name: also its directory below ``tests``, unless it has ``tests`` or a ``directory``.
         budget_s: the seconds it should take on two idle cores.
         options: for pytest.
         quick: whether ``make test`` runs it.
         tests: node ids of the tests that it takes out of other suites' directories.
+        directory: below ``tests``, if it shares that with another suite.
+        marks: pytest's expression that selects its part of that directory.
         background: it only computes, so it may run at the lowest priority beside the suites after it.
     """
 
@@ -50,6 +52,8 @@ class Suite(NamedTuple):
     options: tuple[str, ...] = ()
     quick: bool = False
     tests: tuple[str, ...] = ()
+    directory: str = ""
+    marks: str = ""
     background: bool = False
 
 
@@ -68,12 +72,16 @@ KILLS = (
     "tests/integration/takeover/test_agent_crash.py::test_no_step_that_a_checkpoint_covers_is_done_again",
     "tests/integration/takeover/test_sidecar_crash.py::test_a_task_survives_when_sidecar_and_agent_are_killed_together",
     "tests/integration/takeover/test_sidecar_crash.py::test_everything_is_killed_at_once_and_started_again",
+    "tests/integration/launch/test_tasks.py::test_eight_tasks_outlast_more_kills_than_five_attempts",
+    "tests/integration/launch/test_tasks.py::test_after_both_were_killed_the_same_command_continues_the_tasks",
 )
 
 SUITES = (
-    Suite("unit", 180, (*BY_FILE, *COVERAGE), quick=True),
-    Suite("contract", 150, PER_CORE, quick=True),
+    Suite("unit", 75, BY_FILE, quick=True, marks="not random"),
+    Suite("store", 30, PER_CORE, quick=True, directory="contract/store", marks="sqlite"),
     Suite("kills", 30, PER_CORE, quick=True, tests=KILLS),
+    Suite("rules", 100, (*BY_FILE, *COVERAGE), directory="unit/bridge"),  # with the random tests
+    Suite("contract", 120, PER_CORE, marks="not sqlite"),
     Suite("conformance", 90, BY_FILE),  # what A2A demands, of an agent and through the sidecar
     Suite("malformed", 60, PARALLEL),  # nonsense at every endpoint
     Suite("integration", 840, ("-n", "4", "--dist", "worksteal")),
@@ -86,7 +94,7 @@ SUITES = (
     Suite("model", 120, background=True),  # skipped where spin or a C compiler is missing
     Suite("container", 480),  # includes building the images; skipped where no engine runs
     Suite("frameworks", 540, BY_GROUP),  # includes building their environments
-    Suite("published", 300, BY_FILE),  # other people's agents and test suites; includes installing them
+    Suite("published", 300, PARALLEL),  # other people's agents and test suites; includes installing them
     Suite("kubernetes", 60, ("-n", "3", "--dist", "loadgroup")),  # skipped where Helm or the API server is missing
     Suite("package", 180, BY_GROUP),  # includes installing into two clean environments
 )
@@ -111,15 +119,20 @@ def select(arguments: list[str]) -> list[Suite]:
     if unknown := sorted(set(given.names) - set(known)):
         parser.error(f"no such suite: {', '.join(unknown)}; there are {', '.join(known)}")
     if given.quick or given.rest:
-        return [suite for suite in SUITES if suite.quick == given.quick]
+        return [without_matrix(suite) for suite in SUITES if suite.quick == given.quick]
     return [suite for suite in SUITES if suite.name in (given.names or known)]
+
+
+def without_matrix(suite: Suite) -> Suite:
+    """The suite with only a few cases of each large matrix."""
+    return suite._replace(marks=f"{suite.marks} and not matrix".removeprefix(" and "))
 
 
 def targets(suite: Suite) -> list[str]:
     """The arguments that make pytest collect this suite's tests and no other's."""
     if suite.tests:
         return list(suite.tests)
-    directory = f"tests/{suite.name}"
+    directory = f"tests/{suite.directory or suite.name}"
     taken = [test for other in SUITES for test in other.tests if test.startswith(f"{directory}/")]
     return [directory, *(f"--deselect={test}" for test in taken)]
 
@@ -186,6 +199,7 @@ def run(suite: Suite) -> Result:
     report.unlink(missing_ok=True)
     REPORTS.mkdir(parents=True, exist_ok=True)
     command = [sys.executable, "-m", "pytest", "-q", *targets(suite), f"--junitxml={report}", *suite.options]
+    command += ["-m", suite.marks] if suite.marks else []
     # Hundreds of sidecars start in these tests: each would compile everything where Python may not keep it.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
     begin = time.monotonic()

@@ -60,6 +60,7 @@ def test_the_image_has_a_fixed_sqlite(project: Project) -> None:
 
 
 @on(PEERS)
+@pytest.mark.matrix
 def test_a_storm_blows_from_the_image(project: Project) -> None:
     storm = ("dhp-sidecar", "chaos", "--seconds", "4", "--clients", "2", "--seed", "1")
     assert "STORM: CLEAN" in project.run_in(project.stack.gateway, *storm, timeout_s=240)
@@ -90,6 +91,7 @@ def test_the_gateway_needs_tls_and_a_key(project: Project) -> None:
 
 
 @on(PEERS, SHARED)
+@pytest.mark.matrix
 def test_the_agents_container_is_killed(walk: Walk, capsys: pytest.CaptureFixture[str]) -> None:
     walk.begin()
     walk.wait_for_pages(KILL_AT)
@@ -125,6 +127,7 @@ def test_the_sidecars_container_is_killed(walk: Walk, capsys: pytest.CaptureFixt
 
 
 @on(PEERS)
+@pytest.mark.matrix
 def test_a_stopped_sidecar_hands_over(walk: Walk, capsys: pytest.CaptureFixture[str]) -> None:
     walk.begin()
     walk.wait_for_pages(KILL_AT)

@@ -146,15 +146,27 @@ CLIENTS = {
 """By name: the environment, the script and its options."""
 
 
-def _case(framework, *more):
+IN_CI = ("langgraph", "node")
+"""The frameworks that CI runs each test with. A test that has neither runs with its first."""
+
+
+def _cases(rows):
     """With ``--dist loadgroup``, one xdist worker runs all tests of a framework."""
-    marks = pytest.mark.xdist_group(framework.name)
-    return pytest.param(framework, *more, id="-".join([framework.name, *more]), marks=marks)
+    in_ci = [each for each in rows if each[0].name in IN_CI] or rows[:1]
+    return [
+        pytest.param(
+            *row,
+            id="-".join([row[0].name, *row[1:]]),
+            marks=[pytest.mark.xdist_group(row[0].name), *[pytest.mark.matrix] * (row not in in_ci)],
+        )
+        for row in rows
+    ]
 
 
 def frameworks(*names, among=FRAMEWORKS):
     """Parametrize a test with the frameworks of these names, or with all."""
-    return pytest.mark.parametrize("framework", [_case(each) for each in among if each.name in names or not names])
+    rows = [(each,) for each in among if each.name in names or not names]
+    return pytest.mark.parametrize("framework", _cases(rows))
 
 
 def servers():
@@ -168,6 +180,6 @@ def frameworks_and_clients():
     for each in FRAMEWORKS:
         for client in each.clients:
             if ON_DEMAND or client == each.clients[0] or client not in used:
-                cases.append(_case(each, client))
+                cases.append((each, client))
                 used.add(client)
-    return pytest.mark.parametrize(("framework", "client"), cases)
+    return pytest.mark.parametrize(("framework", "client"), _cases(cases))

@@ -147,6 +147,7 @@ def test_every_command_explains_itself_without_extras(user):
 
 
 @from_git
+@pytest.mark.matrix
 def test_the_demo_runs_from_a_git_url(git_user):
     said = git_user.run(".venv/bin/dhp-sidecar demo")
     assert "SIGKILL" in said
@@ -156,6 +157,7 @@ def test_the_demo_runs_from_a_git_url(git_user):
 
 
 @from_git
+@pytest.mark.matrix
 async def test_the_demo_serves_its_console_until_ctrl_c_whatever_the_shell_has_set(git_user):
     unrelated = {"HTTP_PROXY": f"http://127.0.0.1:{free_port()}", "DHP_SIDECAR_PORT": "not a port"}
     with git_user.started(".venv/bin/dhp-sidecar", "demo", "--console", **unrelated) as (demo, said):

@@ -1,17 +1,13 @@
 """Has Gemini CLI's A2A server do one task, alone and under a sidecar, and prints both outcomes as JSON.
 
-    python -m tests.published.gemini NODE NODE_MODULES DIRECTORY [isolated]
+    python -m tests.published.gemini NODE NODE_MODULES DIRECTORY
 
-It is a program so that it can run in a network namespace of its own, which ``isolated`` says it does.
+It is a program so that it can run in a network namespace of its own.
 """
 
-import fcntl
 import json
 import re
 import shutil
-import socket
-import struct
-import subprocess
 import sys
 import threading
 import uuid
@@ -21,7 +17,7 @@ from pathlib import Path
 import psutil
 
 from tests.frameworks.environments import node_modules
-from tests.overlay import ROOT
+from tests.published import isolation
 from tests.published.harness import Served
 
 PINS = Path(__file__).parent / "pins" / "gemini"
@@ -122,22 +118,11 @@ def _cpu_s(agent, command):
 
 def compare(node, directory):
     """Returns the outcomes of this program: alone, and under a sidecar. Where permitted, it has no network."""
-    command = [sys.executable, "-m", __name__, node, node_modules(PINS), directory]
-    unshare = ["unshare", "--map-root-user", "--net"]
-    if (
-        shutil.which("unshare")
-        and not subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode
-    ):
-        command = [*unshare, *command, "isolated"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
+    return isolation.output_of(__name__, node, node_modules(PINS), directory)
 
 
-def main(node, modules, directory, isolated=""):
-    if isolated:
-        with socket.socket() as any_socket:
-            fcntl.ioctl(any_socket, 0x8914, struct.pack("16sH14x", b"lo", 0x41))  # SIOCSIFFLAGS: up and running
+def main(node, modules, directory):
+    isolation.enable_loopback()
     # The usage statistics have no switch.
     source = Path(modules, "@google/gemini-cli-a2a-server/dist/a2a-server.mjs").read_bytes()
     assert source.count(STATISTICS) == 1

@@ -19,10 +19,10 @@ TIMED = ("test_monotonic", "test_process_time", "test_thread_time")
 CPYTHON = {
     "clocks and ids": ["test_datetime", "test_time", "test_uuid"],
     "HTTP": ["test_httplib", "test_httpservers", "test_urllib2_localnet"],
-    "work": ["test_queue", "test_asyncio.test_queues"],
     "os": ["test_os", "test_posix"],
 }
 CPYTHON_SLOW = {
+    "queues": ["test_queue", "test_asyncio.test_queues"],
     "TLS": ["test_ssl"],
     "subprocess": ["test_subprocess", "test_asyncio.test_subprocess"],
     "threads": ["test_threading", "test_asyncio.test_base_events"],

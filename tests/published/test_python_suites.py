@@ -37,6 +37,8 @@ def test_cpythons_suite_has_the_same_results(tools, name):
     check(tools, cpython_command(name))
 
 
-@pytest.mark.parametrize("name", LIBRARIES)
+@pytest.mark.parametrize(
+    "name", [pytest.param(each, marks=[pytest.mark.matrix] * (each == "requests")) for each in LIBRARIES]
+)
 def test_a_librarys_suite_has_the_same_results(tools, name):
     check(tools, *library_command(name))

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites import ROOT, SUITES, Result, failures, headline, judge, select, targets
+from tests.suites import ROOT, SUITES, Result, failures, headline, judge, select, targets, without_matrix
 
 
 def test_a_failure_is_repeated_with_its_location_and_error(tmp_path: Path) -> None:
@@ -74,7 +74,7 @@ def run_ci(tmp_path, failing=""):
     """Run .ci/run with a make that only records its target, and fails for one; the result and the targets."""
     (tmp_path / ".ci").mkdir()
     shutil.copy(ROOT / ".ci" / "run", tmp_path / ".ci")
-    (tmp_path / ".ci" / "setup").touch()
+    (tmp_path / ".ci" / "setup").write_text("echo setup >> made")
     make = tmp_path / "make"
     make.write_text(f'#!/bin/sh\necho "$*" >> made\n[ "$*" != "{failing}" ] || {{ echo "failed: $*"; exit 2; }}\n')
     make.chmod(0o755)
@@ -84,10 +84,11 @@ def run_ci(tmp_path, failing=""):
     return done, [each for each in (tmp_path / "made").read_text().split() if each not in ("venv", "prepare")]
 
 
-def test_ci_runs_lint_then_make_test_and_every_suite_once(tmp_path):
+def test_ci_runs_make_test_first_and_every_suite_once(tmp_path):
     done, commands = run_ci(tmp_path)
-    assert (done.returncode, commands[:2]) == (0, ["lint", "test"])
-    assert suites_run_by(*commands) == list(SUITES)
+    assert (done.returncode, commands[0]) == (0, "test")
+    assert sorted(commands[1:3]) == ["lint", "setup"]
+    assert suites_run_by("test", *commands[3:]) == [*map(without_matrix, SUITES)]
 
 
 @pytest.mark.parametrize("target", ["test-all", "check"])
@@ -95,7 +96,7 @@ def test_a_full_run_has_every_suite_once(target):
     assert suites_run_by(target) == list(SUITES)
 
 
-def test_every_test_belongs_to_exactly_one_suite():
+def test_every_test_belongs_to_a_suite():
     """Applies pytest's rules for paths, node ids and --deselect to the test functions in the sources."""
     everything = [
         f"{path.relative_to(ROOT)}::{name}"
@@ -103,7 +104,12 @@ def test_every_test_belongs_to_exactly_one_suite():
         for name in re.findall(r"^(?:async def|def|class) ([Tt]est\w+)", path.read_text("utf-8"), re.MULTILINE)
     ]
     found = []
-    for suite in SUITES:
+    shared = {suite.name: (suite.directory, suite.marks) for suite in SUITES if suite.directory or suite.marks}
+    assert shared == {  # each pair covers its directory
+        "unit": ("", "not random"), "rules": ("unit/bridge", ""),
+        "contract": ("", "not sqlite"), "store": ("contract/store", "sqlite"),
+    }  # fmt: skip
+    for suite in (each for each in SUITES if not each.directory):
         assert not [each for each in suite.options if each.startswith(("-k", "-m", "--deselect", "--ignore"))]
         paths = targets(suite)
         deselected = tuple(each.removeprefix("--deselect=") for each in paths if each.startswith("--"))
@@ -114,7 +120,7 @@ def test_every_test_belongs_to_exactly_one_suite():
     assert sorted(found) == sorted(everything)
 
 
-@pytest.mark.parametrize(("failing", "steps"), [("lint", 1), ("test", 3), ("test-rest", 3)])
+@pytest.mark.parametrize(("failing", "steps"), [("lint", 3), ("test", 4), ("test-rest", 4)])
 def test_ci_fails_with_any_step_and_goes_on_after_failed_tests(tmp_path, failing, steps):
     done, commands = run_ci(tmp_path, failing)
     assert (done.returncode, len(commands)) == (2, steps)

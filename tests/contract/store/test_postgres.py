@@ -354,7 +354,13 @@ async def test_only_a_follower_is_notified_of_a_commit_and_everyone_of_an_inbox_
 
 
 async def test_everything_works_through_pgbouncer_in_transaction_mode(open_store, server):
-    url = server.url(urlsplit(server.create_database()).path[1:], server.pgbouncer())
+    try:
+        port = server.pgbouncer()
+    except ConfigError as error:
+        if "not installed" not in str(error):
+            raise
+        pytest.skip(str(error))
+    url = server.url(urlsplit(server.create_database()).path[1:], port)
     *owners, follower = [await open_store(url) for _ in range(4)]
     heard = set()
     follower.on_change(lambda tasks, _: heard.update(tasks))

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from sidecar.testing.processes import free_port
-from tests.integration.hook.node.conftest import Server, Shop
+from tests.published.servers import Server, Shop
 
 TRUSTING = {"tls": {"ca": "ca.pem"}}
 
