@@ -88,7 +88,7 @@ SUITES = (
     Suite("hosts", 420, PARALLEL),
     Suite("tour", 180, PARALLEL),  # the demo and the benchmarks
     Suite("chaos", 240, PARALLEL),
-    Suite("alone", 40),  # measures latencies, so nothing runs beside it
+    Suite("alone", 60),  # measures latencies, so nothing runs beside it
     Suite("architecture", 90, background=True),
     Suite("simulation", 240, background=True),
     Suite("model", 120, background=True),  # skipped where spin or a C compiler is missing

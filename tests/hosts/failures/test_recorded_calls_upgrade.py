@@ -113,7 +113,7 @@ async def test_the_last_release_leaves_a_task_that_has_a_workspace(
         owner.kill()
         await wait_for(lambda: any("recovery failed" in line for line in old.lines()))
         assert ((await stage.kinds(seen.task_id)).count("claimed"), second.runs) == (1, {})
-        data.write_text("changed")
+        data.unlink()  # as on a new host; an edit after the kill would need a review
         first.runs.clear()
         owner.start()
         run = await first.next_run()

@@ -41,6 +41,8 @@ class Run:
         sent = child if headers is None else headers
         try:
             return await self.puppet.web.request(method, self.puppet.proxy + path, json=body, headers=sent)
+        except httpx.ReadError:  # the target has reset the connection
+            return httpx.Response(DROPPED)
         except httpx.RemoteProtocolError as error:
             if "without sending a response" not in str(error):
                 raise
