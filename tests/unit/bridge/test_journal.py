@@ -220,3 +220,8 @@ def test_an_older_fence_after_a_newer_one_is_found() -> None:
     (entry,) = chain(tip, Fence(2, "s"), 1, [Draft(Kind.EVENT, b"{}")])
     with pytest.raises(BrokenChain):
         check_link(tip, entry)
+
+
+def test_a_line_that_is_cut_off_in_its_body_is_no_entry() -> None:
+    with pytest.raises(BrokenChain, match="cut off"):
+        from_line(b'{"seq":1,"body":{"text":"a')
