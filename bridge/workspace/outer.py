@@ -70,7 +70,7 @@ def is_unaffected(old: Checkout, since: Since) -> bool:
 def obstacle(old: Checkout, since: Since, *, is_decided: bool) -> str:
     """Returns why the branch and the index must not be set back to their old state, or "".
 
-    With ``is_decided``, an operator has asked for the saved files, whoever has made the changes.
+    With ``is_decided``, an operator has asked for the saved files, whatever has changed.
     """
     now, moves = since.now, _moves(since)
     if not (old.commit and now.commit):

@@ -17,7 +17,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
-from bridge.calls.ledger import FILES_FORMAT, FORMAT_ENTRY, CallPhase
+from bridge.calls.ledger import FILES_FORMAT, FORMAT_ENTRY, KEPT_FORMAT, CallPhase
 from bridge.errors import MalformedJson
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
@@ -104,6 +104,9 @@ class FileSource:
         """Returns whether the directory may be changed for the task."""
         return True
 
+    def require_format(self, number: int) -> None:
+        """Keeps sidecars that cannot read a format from taking the task over, if this source writes at all."""
+
     def append(self, bodies: Sequence[bytes]) -> int:  # noqa: ARG002
         """Appends entries in one commit, and returns the position of the last.
 
@@ -154,12 +157,16 @@ class FileJournal(FileSource):
             await self.owned.written()
             self.history = await read_history(self.store, self.owned.task_id)
 
-    def append(self, bodies: Sequence[bytes]) -> int:
-        """See ``FileSource.append``. A first entry keeps older sidecars from taking the task over."""
+    def require_format(self, number: int) -> None:
+        """See ``FileSource.require_format``. Raises as ``append`` does."""
         if not self.is_writable:
             raise WorkspaceError("the run has been stopped")
-        if (calls := self.owned.handoff.calls) is None or calls.format < FILES_FORMAT:
-            self.owned.write([Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": FILES_FORMAT}))])
+        if (calls := self.owned.handoff.calls) is None or calls.format < number:
+            self.owned.write([Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": number}))])
+
+    def append(self, bodies: Sequence[bytes]) -> int:
+        """See ``FileSource.append``."""
+        self.require_format(FILES_FORMAT)
         keys, self.keys = self.keys, ()
         last = self.owned.write([Draft(Kind.CALL, each) for each in bodies], keys=keys)
         for position, body in enumerate(bodies, last - len(bodies) + 1):
@@ -351,6 +358,8 @@ class TaskFiles:
         known, places = history.excluded(base), dict(sorted(self.directory.excluded.items())[:PLACES_MAX])
         if moved := [path for path in {**known, **places} if known.get(path) != places.get(path)]:
             members["excluded"] = {escaped(path): places.get(path) for path in moved}
+        if "kept" in members:
+            self._journal.require_format(KEPT_FORMAT)
         self._append(snapshot_bodies(base, found, {"directory": self.marker.id, **members}))
         history.keep(history.at, tree)
         return history.at
