@@ -7,6 +7,7 @@ the sidecar is killed, drains, or has no agent or store for a while.
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -23,6 +24,8 @@ from sidecar.proxy.messages import Request, Response, Send, UpstreamFailed, with
 from sidecar.runtime.runs import Run
 from sidecar.util.background import backoff
 from sidecar.util.caches import BoundedDict
+
+log = logging.getLogger(__name__)
 
 RESUME_HEADER = "last-event-id"
 PROBE_S = 30.0
@@ -86,10 +89,7 @@ class ChildSidecars:
                 try:
                     response = await stack.enter_async_context(send(probe))
                 except UpstreamFailed as error:
-                    if server not in self._silent_since:
-                        self._silent_since[server] = time.monotonic()
-                    has_timed_out = time.monotonic() - self._silent_since[server] >= self._first_contact_s
-                    if has_timed_out or probe.hung_up.is_set() or (error.sent and was_cut):
+                    if not self.may_be_starting(server) or probe.hung_up.is_set() or (error.sent and was_cut):
                         raise
                     was_cut = error.sent  # a killed server cuts one probe off; one that dislikes them, all
                 else:
@@ -97,6 +97,13 @@ class ChildSidecars:
                     yield response
                     return
                 await asyncio.sleep(pause_s)
+
+    def may_be_starting(self, server: str) -> bool:
+        """Notes that a server does not answer, and returns whether to wait for it."""
+        if server not in self._silent_since:
+            self._silent_since[server] = time.monotonic()
+            log.info("waiting for the agent at %s, which may be restarting", server)
+        return time.monotonic() - self._silent_since[server] < self._first_contact_s
 
     def remember(self, url: str, group: str, probed_at: float = float("-inf")) -> None:
         """Notes an address's group. Without the time of a probe, it counts only while the address is silent."""

@@ -67,12 +67,14 @@ class Handshake(msgspec.Struct, frozen=True):
     Attributes:
         tls: None for plain HTTP.
         run: the token of the run that connects, or "".
+        a2a: the first request is one for an A2A agent.
         timeout: the seconds for which the client would wait for its connection.
     """
 
     tls: Tls | None = None
     proxy: Proxy | None = None
     run: str = ""
+    a2a: bool = False
     timeout: Annotated[float, msgspec.Meta(ge=0)] | None = None
 
 

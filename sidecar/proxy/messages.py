@@ -119,6 +119,9 @@ class Recorder(Protocol):
     async def may_replay(self, token: str, target: str) -> bool:
         """Whether a call of this run, or else of any, may be answered although its target cannot be reached."""
 
+    def may_be_starting(self, target: str) -> bool:
+        """Whether to wait for an agent that cannot be reached, because it may be behind a restarting sidecar."""
+
     async def is_idle(self) -> bool:
         """Whether no run is open or may still be at the agent, so that an upload may stream past the recorder."""
 

@@ -66,7 +66,7 @@ class JournalRecorder:
         journal_of: OwnedJournalOf, sender: PushSender, digest_keys: Sequence[bytes],
     ) -> None:  # fmt: skip
         self._env, self._lease, self._store, self._attribution = env, lease, store, attribution
-        children = Children(env.config.children, sender.cancel_child)
+        children = self._children = Children(env.config.children, sender.cancel_child)
         self._sealer, self._digest_keys, self._rules = sender, digest_keys, env.config.record.rules()
         self._shared = Exchanges(link, env.observer, env.config.record.answer_bytes_max, children)
         self._unattributed = UnattributedEffects(env, self._shared, store, sender, journal_of)
@@ -132,6 +132,8 @@ class JournalRecorder:
 
     async def may_replay(self, token: str, target: str) -> bool:
         """Returns whether a call may need no connection to its target; see ``Recorder.may_replay``."""
+        if self._children.sidecars.group_of_server(f"//{target}"):  # the call will wait for that sidecar
+            return True
         try:
             for run in self._attribution.runs_of(self.functions.get(token, token).removesuffix("?")):
                 journal = CallJournal(run, self._store, self._sealer)
@@ -140,6 +142,10 @@ class JournalRecorder:
         except (CallRefused, StoreError):  # the call itself will meet this
             return True
         return False
+
+    def may_be_starting(self, target: str) -> bool:
+        """Returns whether to wait for an agent that cannot be reached; see ``Recorder.may_be_starting``."""
+        return self._children.sidecars.may_be_starting(target)
 
     async def is_idle(self) -> bool:
         """Returns whether no run is open or may still be at work at the agent."""

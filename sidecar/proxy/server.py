@@ -57,6 +57,7 @@ _DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function", "/.d
 _ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected")
 """Refusals that clients answer by themselves."""
 NOTE_CHARACTERS_MAX = 500
+REDIAL_S = 0.1
 _UNRECORDED = (ServerOwner.AGENT, ServerOwner.SAME_COMMAND)
 
 
@@ -373,7 +374,7 @@ class _Session:
         if listener is not ServerOwner.SAME_COMMAND and not (
             proxy.config.offline or await self._recorder.may_replay(settings.run, origin.authority)
         ):
-            await self._dial(dialer, origin, settings.timeout)
+            await self._dial(dialer, origin, settings)
             listener = await self._listener(origin, is_open=True)
         if listener is ServerOwner.SAME_COMMAND:
             raise Refusal(421, "proxy_connect_directly", "the server belongs to the client's own command")
@@ -381,12 +382,20 @@ class _Session:
         await connection.intercept(None)
         self._tunnel, self._client.dialer = origin, dialer
 
-    async def _dial(self, dialer: Dialer, origin: Origin, within_s: float | None) -> None:
-        hung_up = self._connection.on_hang_up(lambda: None)
+    async def _dial(self, dialer: Dialer, origin: Origin, settings: handshake.Handshake) -> None:
+        async def connect() -> None:
+            while True:
+                try:
+                    async with asyncio.timeout(settings.timeout):
+                        return await self._upstream.connect(dialer, origin)
+                except UpstreamFailed:
+                    if not (settings.a2a and settings.run and self._recorder.may_be_starting(origin.authority)):
+                        raise
+                await asyncio.sleep(REDIAL_S)
+
         try:
-            async with asyncio.timeout(within_s):
-                if not await finishes_before(self._upstream.connect(dialer, origin), hung_up):
-                    raise ConnectionResetError("the agent has closed the connection")
+            if not await finishes_before(connect(), self._connection.on_hang_up(lambda: None)):
+                raise ConnectionResetError("the agent has closed the connection")
         except TimeoutError:
             raise Refusal(504, "proxy_not_connected", f"{origin.authority} has not answered in time") from None
         except UpstreamFailed as error:

@@ -18,4 +18,4 @@ def test_a_task_goes_as_it_does_alone_and_its_model_calls_are_recorded(tmp_path,
     assert "issue 7" in json.dumps(alone["seen"]["requests"][-1][1]["messages"][-1])
     assert inside["seen"] == alone["seen"]
     assert sum("/v1/" in each for each in inside["calls"]) == len(alone["seen"]["requests"]) == 4
-    assert "not protected" not in inside["log"]
+    assert "not protected, because" not in inside["log"]

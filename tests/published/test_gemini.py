@@ -15,4 +15,4 @@ def test_a_task_with_approvals_goes_as_it_does_alone_and_its_calls_are_recorded(
     assert ANSWER in json.dumps(alone["seen"]["turns"][-1])
     assert inside["seen"] == alone["seen"]
     assert len(inside["calls"]) == len(alone["seen"]["requests"]) == 5
-    assert "not protected" not in inside["log"]
+    assert "not protected, because" not in inside["log"]

@@ -6,6 +6,7 @@ import shutil
 import socket
 import ssl
 import struct
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from textwrap import dedent
@@ -229,6 +230,24 @@ def test_a_reset_reaches_the_client_as_one(tools):
 
     assert inside.stdout == alone.stdout
     assert alone.stdout.startswith("ReadError")
+
+
+@pytest.mark.parametrize("language", ["python", "node"])
+def test_a_call_to_an_agent_waits_for_its_sidecar_to_start(tools, language):
+    """Alone it is refused. A child's sidecar may be restarting, and that must not fail its parent."""
+    port = free_port()
+    url = f"http://127.0.0.1:{port}/.well-known/agent-card.json"
+    command = [with_libraries(), "-c", f"import httpx; print(httpx.get({url!r}).status_code)"]
+    if language == "node":
+        command = [runtimes.node(24), "-e", f"fetch({url!r}).then((each) => console.log(each.status))"]
+    with ThreadPoolExecutor(1) as pool:
+        called = pool.submit(tools.run, command, inside=True)
+        while not (
+            wait([called], 0.05).done or f"waiting for the agent at 127.0.0.1:{port}" in tools.protected.log()
+        ):
+            pass
+        with Server(Shop, port=port):
+            assert called.result().stdout == "200\n"
 
 
 SERVER_GOES = """

@@ -42,6 +42,14 @@ function purposeOf(options, { host, port }) {
   return upgrades || /^connect$/i.test(options.method) ? 'switching' : 'requests';
 }
 
+const A2A_MARKS = /\/\.well-known\/agent|message:s|a2a-version/i;
+/** The path and the headers of undici's latest request. */
+let latest = [];
+
+/** Whether the request for which a client opens a socket is for an A2A agent. */
+const isForAgent = (options) =>
+  A2A_MARKS.test(`${'_agentKey' in options ? [options.pathname, Object.keys(options.headers ?? {})] : latest}`);
+
 // A pool of undici's with no free connection queues a request, and makes it later in the context of another one.
 
 const covered = new WeakSet();
@@ -74,6 +82,7 @@ function cover(dispatcher) {
 
 function onRequest({ request }) {
   for (const version of [1, 2]) cover(globalThis[Symbol.for(`undici.globalDispatcher.${version}`)]);
+  latest = [request.path, request.headers];
   isSwitching = Boolean(request.upgrade) || request.method === 'CONNECT';
   // In a copy that is not covered, a queued request is made by a listener for 'drain'. Its run is not known.
   const wasQueued = () => runs.hasServed() && allFrames(10).some((frame) => frame.getFileName() === 'node:events');
@@ -114,4 +123,4 @@ function install() {
   });
 }
 
-module.exports = { install, purposeOf, originOn, isInUseOn };
+module.exports = { install, purposeOf, isForAgent, originOn, isInUseOn };

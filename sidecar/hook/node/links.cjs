@@ -5,7 +5,7 @@
 // first request, and the client's connection is closed unused. That also covers a tunnel through the user's proxy.
 'use strict';
 
-const { originOn } = require('./clients.cjs');
+const { isForAgent, originOn } = require('./clients.cjs');
 const { replace } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const { Request } = require('./requests.cjs');
@@ -80,6 +80,7 @@ class Link {
   constructor(socket, server, options, isForClient) {
     [this.#socket, this.#options, this.#transport] = [socket, options, new Transport(socket)];
     this.route = routeOf(server, options, socket.encrypted);
+    this.route.a2a = Boolean(isForClient) && isForAgent(options);
     this.isForClient = isForClient;
   }
 

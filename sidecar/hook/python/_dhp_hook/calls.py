@@ -28,24 +28,24 @@ def added_headers(target: str, body: Any, supplied: Iterable[tuple[str, str]]) -
                 added["DHP-Run"] = runs.token_of(run)
             # A token that the agent sets wins.
             if headers.get("dhp-run", run.token) == run.token and "dhp-fresh" not in headers:  # noqa: SIM102
-                if value := load("fresh").header(run, target, _content(body), str(headers)):
+                if value := load("fresh").header(run, target, content_of(body), str(headers)):
                     added["DHP-Fresh"] = value
     return added
 
 
-def _content(body: Any) -> bytes:
+def content_of(body: Any) -> bytes:
     """Returns as much of a body as can be read without consuming it."""
     if isinstance(body, (bytes, bytearray, memoryview)):
         return bytes(body[:BODY_BYTES_MAX])
     if isinstance(body, str):
         return body.encode(errors="replace")
     if isinstance(body, (list, tuple)):
-        return b"\0".join(map(_content, body))
+        return b"\0".join(map(content_of, body))
     if type(body).__name__ in ("BytesIO", "StringIO"):
-        return _content(body.getvalue())
+        return content_of(body.getvalue())
     if type(body).__module__.startswith(("httpx", "httpcore", "aiohttp.")):
         names = ("_stream", "_content", "_value", "_parts", "fields", "value", "filename", "file")
-        return _content([getattr(body, name) for name in names if hasattr(body, name)])
+        return content_of([getattr(body, name) for name in names if hasattr(body, name)])
     return b""
 
 

@@ -108,5 +108,5 @@ def _server(connector: Any, request: Any, timeout: Any) -> Server | None:
     has_name_servers = getattr(connector._resolver, "_manager", True) is None
     if getattr(connector, "_local_addr_infos", None) or has_name_servers or not is_stock:
         server.obstacle = connections.OWN_CONNECTION
-    server.note_upgrade(request.headers)
+    server.note_request(request.url.raw_path, request.headers, request.body)
     return server

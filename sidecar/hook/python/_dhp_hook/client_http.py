@@ -196,7 +196,7 @@ def _server(connection: Any) -> Server | None:
     is_http = not lines or (target.startswith(("/", "http://", "https://")) and not lines[0].startswith("CONNECT"))
     if connects_first or not is_http or _has_custom_connect(connection, urllib3):
         server.obstacle = connections.OWN_CONNECTION
-    server.note_upgrade(each.partition(":")[0] for each in lines or ())
+    server.note_request(target, (each.partition(":")[0] for each in lines or ()))
     return server
 
 

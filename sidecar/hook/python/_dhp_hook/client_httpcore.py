@@ -102,7 +102,7 @@ class _Opener:
         is_own = "Mock" in type(backend).__name__ or not type(backend).__module__.startswith("httpcore")
         if pool._local_address or not pool._http1 or is_own:
             server.obstacle = connections.OWN_CONNECTION
-        server.note_upgrade(name for name, _ in request.headers)
+        server.note_request(request.url.target, (name for name, _ in request.headers), request.stream)
         return server
 
     async def _open(self, request: Any) -> Any:

@@ -11,7 +11,7 @@ import socket
 import sys
 
 from . import proxy, runs, trust
-from .patching import log_once
+from .patching import load, log_once
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,6 +27,7 @@ HEAD_END = b"\r\n\r\n"
 WAIT_S = 60.0
 """The limit for the proxy's own work. The client's time limit counts only for the connection to the server."""
 
+_A2A_MARKS = ("/.well-known/agent", "message:s", "message/send", "message/stream")
 _SOCKETS = ("socket", "gevent.", "eventlet.", "blockbuster.")
 """The modules whose sockets connect as Python's do."""
 
@@ -50,6 +51,7 @@ class Server:
         self.timeout = float(timeout) if type(timeout) in (int, float) and 0 <= timeout < 1e9 else None
         self.tls: dict[str, Any] | None = None
         self.via, self.obstacle = "", "" if _has_real_sockets() else OWN_CONNECTION
+        self._is_a2a = False
         self.via_headers: list[tuple[str, str]] = []
 
     def verify_as(self, tls: dict[str, Any] | None) -> None:
@@ -64,10 +66,13 @@ class Server:
             self.via = proxy.origin(scheme, host, port)
             self.via_headers = [(text(name), text(value)) for name, value in headers]
 
-    def note_upgrade(self, names: Iterable[Any]) -> None:
-        """Leaves the connection to the client if the headers of its first request ask for another protocol."""
-        if any(text(each).lower() == "upgrade" for each in names):
+    def note_request(self, target: Any, names: Iterable[Any], body: Any = None) -> None:
+        """Takes the first request. If it asks for another protocol, the connection is left to the client."""
+        headers = {text(each).lower() for each in names}
+        if "upgrade" in headers:
             self.obstacle = "protocol after HTTP, such as WebSocket"
+        shown = text(target) + text(load("calls").content_of(body)[:1024])
+        self._is_a2a = "a2a-version" in headers or any(each in shown for each in _A2A_MARKS)
 
     def wait_s(self) -> float | None:
         """Returns how long to wait for the proxy's answer."""
@@ -76,7 +81,7 @@ class Server:
     def request(self) -> bytes:
         """Returns the request that asks the proxy to connect."""
         run = runs.current()
-        settings = {"tls": self.tls, "timeout": self.timeout, "run": run.token if run else ""}
+        settings = {"tls": self.tls, "timeout": self.timeout, "run": run.token if run else "", "a2a": self._is_a2a}
         if self.via:
             settings["proxy"] = {"url": self.via, "headers": self.via_headers}
         name = self.host if self.host.isascii() else self.host.encode("idna").decode()
