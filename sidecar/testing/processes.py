@@ -6,6 +6,7 @@ Only processes started by this module are ever signalled.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import functools
 import inspect
 import itertools
@@ -82,6 +83,12 @@ def free_port() -> int:
                 _reserved.popleft().close()
             return port
         reserved.close()
+
+
+@atexit.register
+def _release_ports() -> None:
+    while _reserved:
+        _reserved.pop().close()
 
 
 @functools.cache
