@@ -110,7 +110,7 @@ from sidecar.telemetry.logs import configure
 from sidecar.telemetry.metrics import Metrics
 from sidecar.telemetry.tracing import tracing_of
 from sidecar.util import background
-from sidecar.util.host import trim_allocator, tune_allocator
+from sidecar.util.host import disable_grpc_fork_handlers, trim_allocator, tune_allocator
 
 log = logging.getLogger(__name__)
 
@@ -536,6 +536,7 @@ async def serve(  # noqa: PLR0915
         The process's exit status.
     """
     log.info("sidecar %s is starting, store %s", config.name, config.store_shown)
+    disable_grpc_fork_handlers()
     signatures = signatures_of(config.front)  # first, so that a bad key leaves nothing open
     authenticator = authenticator_of(config.auth)
     operators = Operators(config.operator_token_file, [each.decode() for each in peer_secrets(config)])

@@ -24,9 +24,11 @@ from hypothesis import settings
 
 from sidecar.errors import ConfigError
 from sidecar.testing.postgres import PostgresServer, find_binaries, query
+from sidecar.util.host import disable_grpc_fork_handlers
 
 # The SDK's built-in tracing warns on import that it is deprecated, and warnings are errors here.
 os.environ["OTEL_INSTRUMENTATION_A2A_SDK_ENABLED"] = "false"
+disable_grpc_fork_handlers()  # some tests fork, in a worker that other tests have used for gRPC
 
 settings.register_profile("patient", deadline=None)
 settings.load_profile("patient")

@@ -12,6 +12,7 @@ import secrets
 import shutil
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping
@@ -23,6 +24,14 @@ from sidecar.errors import ConfigError
 from sidecar.testing.processes import DEADLINE_S, free_port
 
 USER = "dhp"
+_DROP_PRIVILEGES = """
+import os, sys
+_, user, group, *command = sys.argv
+os.setgroups([])
+os.setgid(int(group))
+os.setuid(int(user))
+os.execv(command[0], command)
+"""
 
 
 def find_binaries() -> Path:
@@ -62,7 +71,7 @@ class PostgresServer:
             self._directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="dhp-postgres-")))
             self._data, self.log = self._directory / "data", self._directory / "postgres.log"
             if account := _account():
-                os.chown(self._directory, account["user"], account["group"])
+                os.chown(self._directory, *account)
             self._create(primary)
             own = {"port": str(self.port), "listen_addresses": "127.0.0.1", "unix_socket_directories": ""}
             with (self._data / "postgresql.conf").open("a") as file:
@@ -151,7 +160,7 @@ class PostgresServer:
             f"auth_type = scram-sha-256\nauth_file = {users}\npool_mode = transaction\nmax_client_conn = 1000\n"
             f"logfile = {self._directory}/pgbouncer.log\n",
         )
-        process = subprocess.Popen([binary, "--quiet", settings], cwd=self._directory, **_account())  # noqa: S603
+        process = subprocess.Popen(_unprivileged(binary, "--quiet", settings), cwd=self._directory)  # noqa: S603
         self._cleanup.callback(process.wait)
         self._cleanup.callback(process.kill)
         _wait(lambda: _listens(port), "PgBouncer")
@@ -169,8 +178,8 @@ class PostgresServer:
     def _run(self, program: str, *arguments: str | Path) -> None:
         env = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
         done = subprocess.run(  # noqa: S603 - the server's own programs
-            [self._binaries / program, *arguments], stdin=subprocess.DEVNULL, capture_output=True, text=True,
-            cwd=self._directory, env=env, check=False, **_account(),
+            _unprivileged(self._binaries / program, *arguments), stdin=subprocess.DEVNULL, capture_output=True,
+            text=True, cwd=self._directory, env=env, check=False,
         )  # fmt: skip
         log = self.log.read_text("utf-8", "replace")[-2000:] if done.returncode and self.log.exists() else ""
         assert done.returncode == 0, f"{program} failed: {done.stderr}{log}"
@@ -185,12 +194,23 @@ def query(url: str, statement: str) -> list[tuple[Any, ...]]:
         return cursor.fetchall() if cursor.description else []
 
 
-def _account() -> dict[str, Any]:
-    """Returns the arguments that make ``subprocess`` drop root's privileges."""
+def _account() -> tuple[int, int] | None:
+    """Returns the user and group ids for the server's programs, or None if this process is not root."""
     if os.geteuid() != 0:
-        return {}
+        return None
     nobody = pwd.getpwnam("nobody")
-    return {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
+    return nobody.pw_uid, nobody.pw_gid
+
+
+def _unprivileged(*command: str | Path) -> list[str | Path]:
+    """Returns a command line that drops root's privileges and then becomes ``command``.
+
+    ``subprocess`` could drop them, but only after a real fork. That runs the fork handlers of the caller's
+    libraries, and gRPC's can crash the child.
+    """
+    if (account := _account()) is None:
+        return [*command]
+    return [sys.executable, "-I", "-S", "-c", _DROP_PRIVILEGES, *map(str, account), *command]
 
 
 def _listens(port: int) -> bool:

@@ -443,3 +443,17 @@ def die_with_parent() -> None:
     """Has the kernel kill this process when its parent ends, if that is possible."""
     if not PORTABLE:
         _LIBC.prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Starting programs. ``subprocess`` uses vfork on Linux, unless it has to change the user or call a function. In
+# those cases, and on macOS, it forks, which runs every library's fork handlers in the child.
+
+
+def disable_grpc_fork_handlers() -> None:
+    """Keeps gRPC from restarting its threads in a forked child, where they crash once its files are closed.
+
+    gRPC reads the variable at its first channel or server. It stays out of ``os.environ``, so that a launched
+    agent does not inherit it.
+    """
+    os.putenv("GRPC_ENABLE_FORK_SUPPORT", "0")

@@ -137,3 +137,26 @@ def test_tcp_options_go_by_the_systems_names(monkeypatch):
         SimpleNamespace(setsockopt=lambda *a: calls.append(a)), TCP_KEEPIDLE=2, TCP_USER_TIMEOUT=9
     )
     assert calls == [(socket.IPPROTO_TCP, 16, 2)]
+
+
+FORKS_BESIDE_GRPC = """
+import os, grpc
+from concurrent.futures import ThreadPoolExecutor
+from sidecar.util import host
+
+host.disable_grpc_fork_handlers()
+server = grpc.server(ThreadPoolExecutor(1))
+server.add_insecure_port("127.0.0.1:0")
+server.start()
+if not os.fork():
+    print(len(os.listdir("/proc/self/task")), "GRPC_ENABLE_FORK_SUPPORT" in os.environ, flush=True)
+    os._exit(0)
+os.wait()
+os._exit(0)
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="counts threads in /proc")
+def test_grpc_starts_no_threads_in_a_forked_child():
+    env = {name: value for name, value in os.environ.items() if not name.startswith("GRPC_")}
+    assert subprocess.check_output([sys.executable, "-c", FORKS_BESIDE_GRPC], env=env).split() == [b"1", b"False"]
