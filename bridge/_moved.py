@@ -102,6 +102,7 @@ MOVED = {
     "bridge.gossip.post": "bridge.gossip.message_builder",
     "bridge.gossip.roster": "bridge.gossip.member_table",
     "bridge.gossip.rumours": "bridge.gossip.broadcast_queue",
+    "sidecar.proxy.journal": "sidecar.recording.journal",
     "sidecar.background": "sidecar.util.background",
     "sidecar.files": "sidecar.util.files",
     "sidecar.reloading": "sidecar.util.reloading",

@@ -54,6 +54,8 @@ FORK_FORMAT: Final = 4
 """The format of a fork. A reader of format 3 would repeat the effects of its original."""
 KEPT_FORMAT: Final = 5
 """The format of a task with a ``kept`` snapshot. A reader of format 4 would undo the changes in it."""
+STEPS_FORMAT: Final = 6
+"""The format of a run that has gone on from a failure or a drawn value. A reader of format 5 would replay neither."""
 
 _KNOWN: Final = ("task", "state")
 _FORK_DIVERGED: Final = (
@@ -177,7 +179,7 @@ class CallLedger:
         phase, step = body.get("phase"), step_of(body.get("call", 0))
         used_in, used_out = body.get("usage") or (0, 0)
         if phase == CallPhase.FORMAT:
-            if body["format"] > KEPT_FORMAT:
+            if body["format"] > STEPS_FORMAT:
                 raise FormatNewer(f"its calls are recorded in format {body['format']}; upgrade this sidecar")
             self.format = body["format"]
         elif phase == CallPhase.FORK:

@@ -22,8 +22,8 @@ from sidecar.errors import FilesInDoubt, StoreError
 from sidecar.proxy import local_output
 from sidecar.proxy.children import ChildCall, with_aliases
 from sidecar.proxy.exchange import Exchange, Exchanges, SessionLost
-from sidecar.proxy.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.proxy.messages import AnswerUnusable, Reply, Request, Response, Send, single_chunk, without
+from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.records import Json
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.runs import CallFiles
@@ -209,6 +209,7 @@ class AttributedCall:
             return None
         paths, nearest = min(compared, key=lambda each: len(each[0]))
         self._playback.note_miss(nearest)
+        self._run.has_diverged = True
         miss, task = {"nearest": nearest, "paths": paths[:PATHS_MAX]}, self._run.task
         self._observer.count("calls.missed")
         log.warning("task %s: %r %s", task, call.label, _explained(miss), extra=self._extra())

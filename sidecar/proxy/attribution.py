@@ -26,7 +26,7 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from sidecar.errors import AgentError, StoreError
 from sidecar.ports import WorkScan
-from sidecar.proxy.journal import CallRefused, fenced
+from sidecar.recording.journal import CallRefused, fenced
 from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import StoredHeaders

@@ -43,7 +43,6 @@ from sidecar.proxy.child_sidecars import (
     events_of,
     value_of,
 )
-from sidecar.proxy.journal import CallJournal, CallRefused
 from sidecar.proxy.messages import (
     Reply,
     Request,
@@ -54,6 +53,7 @@ from sidecar.proxy.messages import (
     with_header,
     without,
 )
+from sidecar.recording.journal import CallJournal, CallRefused
 from sidecar.records import Json
 from sidecar.runtime.runs import Run
 from sidecar.util.encoding import Decoder, Undecodable

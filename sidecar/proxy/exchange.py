@@ -24,8 +24,8 @@ from sidecar.ports import AgentLink, Observer, Probe
 from sidecar.proxy.capture import EVENT_STREAM, Capture, Chunks
 from sidecar.proxy.child_sidecars import RESUME_HEADER
 from sidecar.proxy.children import ChildCall, Children
-from sidecar.proxy.journal import CallJournal, CallRefused, fenced
 from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, with_header, without
+from sidecar.recording.journal import CallJournal, CallRefused, fenced
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.runs import CALL_WAIT_S, POLL_S

@@ -9,7 +9,7 @@ from bridge.calls.keys import Call, key_without_fresh
 from bridge.calls.ledger import CallPhase, content_of
 from bridge.calls.playback import Playback
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
-from sidecar.proxy.journal import CallJournal
+from sidecar.recording.journal import CallJournal
 from sidecar.records import Json
 from sidecar.util.encoding import decoded
 

@@ -16,9 +16,9 @@ from bridge.calls.requests import StoredRequest, diff
 from bridge.forks.comparison import Tolerance
 from sidecar.proxy import local_output
 from sidecar.proxy.attributed import AttributedCall
-from sidecar.proxy.journal import CallJournal, CallRefused
 from sidecar.proxy.messages import Reply, Request, Response, Send, single_chunk
 from sidecar.proxy.recorder import JournalRecorder
+from sidecar.recording.journal import CallJournal, CallRefused
 from sidecar.records import Json
 from sidecar.util.encoding import decoded
 

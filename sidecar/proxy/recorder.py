@@ -27,7 +27,6 @@ from sidecar.proxy.attribution import Attribution, Origin
 from sidecar.proxy.child_sidecars import RESUME_HEADER
 from sidecar.proxy.children import Children
 from sidecar.proxy.exchange import Exchanges
-from sidecar.proxy.journal import CallJournal, CallRefused, fenced, journal_unavailable
 from sidecar.proxy.messages import (
     FUNCTION_TOKEN,
     OWN_HEADERS,
@@ -41,6 +40,7 @@ from sidecar.proxy.messages import (
     without,
 )
 from sidecar.proxy.unattributed import OwnedJournalOf, UnattributedEffects
+from sidecar.recording.journal import CallJournal, CallRefused, fenced, journal_unavailable
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.sessions import OwnLease
 from sidecar.util.caches import BoundedDict

@@ -22,8 +22,8 @@ from sidecar.errors import StoreError
 from sidecar.ports import EntryReader, Sealer
 from sidecar.proxy.attributed import POLL_S, AttributedCall
 from sidecar.proxy.exchange import Exchanges
-from sidecar.proxy.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, forward, with_header
+from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.records import Json
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journal import OwnedJournal

@@ -103,6 +103,7 @@ class Run:
         waited_at: the monotonic time at which the last of those ended, or another call showed progress.
         halting: the run is about to be given up, so no further call may be sent.
         token_is_shared: a call of another run has carried its token, which is therefore no evidence.
+        has_diverged: it has made another call in the place of a recorded one.
         detached: set when it is no longer active.
         recorded_only: a call without a recording is refused, because the run is repeating an earlier turn.
         missed, miss: such a call was made, and its description.
@@ -127,6 +128,7 @@ class Run:
     waited_at: float = float("-inf")
     halting: bool = False
     token_is_shared: bool = False
+    has_diverged: bool = False
     detached: asyncio.Event = field(default_factory=asyncio.Event)
     recorded_only: bool = False
     missed: asyncio.Event = field(default_factory=asyncio.Event)

@@ -5,8 +5,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from sidecar.proxy import journal
-from sidecar.proxy.journal import CallJournal, CallRefused
+from sidecar.recording import journal
+from sidecar.recording.journal import CallJournal, CallRefused
 
 
 def slow_journal(hung_up, tries):

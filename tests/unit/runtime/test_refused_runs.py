@@ -9,7 +9,7 @@ from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.recovery import BoundRun, Limits
 from sidecar.proxy import attribution
-from sidecar.proxy.journal import CallRefused
+from sidecar.recording.journal import CallRefused
 from sidecar.runtime.local_agent import LocalAgent
 from sidecar.runtime.recovery.scanner import SituationBuilder
 from sidecar.runtime.runs import Runs, token_of_run

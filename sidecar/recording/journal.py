@@ -177,10 +177,12 @@ class CallJournal:
             self.next_position, request, max(0, min(room, bytes_max) // _CHARACTER_BYTES)
         )
 
-    def require_format(self) -> int:
+    def require_format(self, number: int = FORMAT) -> int:
         """Keeps older sidecars from taking the task over. Returns the position of the entry, if one was needed."""
         ledger = self._writable().handoff.calls
-        return 0 if ledger is not None and ledger.format >= FORMAT else self.append(FORMAT_ENTRY)
+        return (
+            0 if ledger is not None and ledger.format >= number else self.append(FORMAT_ENTRY | {"format": number})
+        )
 
     async def committed(self, position: int | None = None) -> None:
         """Waits until a position (default: the newest) is committed, and the task's ownership is certain.
