@@ -10,13 +10,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.matrix import matrix
+
 ROOT = Path(__file__).parents[2]
 SECONDS = float(os.environ.get("FAIRNESS_SECONDS", "2"))
 LONGEST_MS = 500
 
 
 @pytest.mark.chaos
-@pytest.mark.parametrize("writers", [2, 8])
+@pytest.mark.parametrize("writers", matrix([2, 8], ci=[8]))
 def test_no_writer_waits_long_for_a_commit(tmp_path: Path, writers: int) -> None:
     url = f"sqlite:///{tmp_path / 'journal.db'}"
     processes = [

@@ -7,7 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.conftest import sidecars_load_one_public_ca
 from tests.integration.support.stage import Stage, staged
+
+__all__ = ["sidecars_load_one_public_ca"]
 
 
 @pytest.fixture

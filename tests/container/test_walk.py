@@ -16,6 +16,7 @@ import pytest
 
 from tests.container.engine import IMAGES, PEERS, POSTGRES, SHARED, Project, Stack, run_command
 from tests.container.walk import Walk, until
+from tests.matrix import matrix
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -24,8 +25,13 @@ READY_S = 60.0
 
 
 def on(*stacks: Stack) -> pytest.MarkDecorator:
-    """Runs a test on these stacks. Give each the same position in every call: pytest groups the tests by it."""
-    return pytest.mark.parametrize("project", stacks, ids=[stack.name for stack in stacks], indirect=True)
+    """Runs a test on these stacks, and in CI on the first.
+
+    Give each the same position in every call: pytest groups the tests by it.
+    """
+    return pytest.mark.parametrize(
+        "project", matrix([(each,) for each in stacks]), ids=[stack.name for stack in stacks], indirect=True
+    )
 
 
 def report(capsys: pytest.CaptureFixture[str], what: str) -> None:

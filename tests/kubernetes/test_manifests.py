@@ -14,6 +14,7 @@ import sidecar
 from sidecar.config import load
 from tests.architecture.sources import ROOT
 from tests.kubernetes.tools import CHART, EXAMPLE, api_server, named, workloads
+from tests.matrix import matrix
 
 pytestmark = pytest.mark.xdist_group("api-server")
 
@@ -70,7 +71,9 @@ def pods(objects):
 
 
 @pytest.mark.parametrize(
-    "values", [{}, POSTGRES, AUTOSCALED, EVERYTHING], ids=["peers", "postgres", "autoscaled", "everything"]
+    "values",
+    matrix([{}, POSTGRES, AUTOSCALED, EVERYTHING], ci=[{}, EVERYTHING]),
+    ids=["peers", "postgres", "autoscaled", "everything"],
 )
 def test_the_api_server_accepts_the_chart_and_its_pods_as_restricted(server, namespace, values):
     objects = server.template(values, namespace=namespace)

@@ -13,6 +13,7 @@ from sidecar.testing import Stage, message, wait_for
 from sidecar.tools.demo.slow_writer import STORY
 from tests.kubernetes.kubelet import pods_of, read_secret, secret
 from tests.kubernetes.tools import named
+from tests.matrix import matrix
 
 NAME = "writer-dhp-sidecar"
 AT_ONCE, FOR_MINUTES = ("--pace", "0"), ("--pace", "1")
@@ -43,7 +44,7 @@ async def assert_whole(seen):
     assert seen.text.split() == STORY.split()
 
 
-@pytest.mark.parametrize("shape", ["peers", "postgres"])
+@pytest.mark.parametrize("shape", matrix(["peers", "postgres"]))
 async def test_a_deleted_pod_hands_its_task_over_without_using_an_attempt(
     stage, tools, shape, request, monkeypatch
 ):

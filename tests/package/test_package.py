@@ -174,6 +174,7 @@ async def test_the_demo_serves_its_console_until_ctrl_c_whatever_the_shell_has_s
 
 
 @from_wheel
+@pytest.mark.matrix
 async def test_a_demo_that_is_stopped_while_it_starts_leaves_nothing(user):
     with user.started(".venv/bin/dhp-sidecar", "demo") as (demo, said):
         children = await wait_for(psutil.Process(demo.pid).children, 60)

@@ -42,6 +42,7 @@ LIBRARIES = {
     ],
     "vcrpy": ["tests/unit", "-m", "not online"],
 }
+LIBRARIES_IN_CI = ("vcrpy",)
 
 
 def cpython_command(*names):

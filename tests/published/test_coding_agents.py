@@ -5,11 +5,12 @@ import json
 import pytest
 
 from tests.frameworks.environments import python_of
+from tests.matrix import matrix
 from tests.published import coding_agents, isolation
 from tests.published.pythons import PINS
 
 
-@pytest.mark.parametrize("kind", ["claude", "deepagents"])
+@pytest.mark.parametrize("kind", matrix(["claude", "deepagents"], ci=["deepagents"]))
 def test_a_task_goes_as_it_does_alone_and_its_model_calls_are_recorded(tmp_path, kind):
     alone, inside = isolation.output_of(coding_agents.__name__, kind, python_of("coding_agents", PINS), tmp_path)
 

@@ -2,10 +2,13 @@
 
 import json
 
+import pytest
+
 from tests import runtimes
 from tests.published.gemini import ANSWER, compare
 
 
+@pytest.mark.matrix
 def test_a_task_with_approvals_goes_as_it_does_alone_and_its_calls_are_recorded(tmp_path):
     alone, inside = compare(runtimes.node(24), tmp_path)
 

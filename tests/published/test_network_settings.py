@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from sidecar.net.certs import Authority
 from sidecar.testing.processes import free_port
 from tests import runtimes
+from tests.matrix import matrix
 from tests.published.harness import Tools
 from tests.published.pythons import PROGRAMS, with_libraries
 from tests.published.servers import Server, Shop, UsersProxy
@@ -85,7 +86,7 @@ def compare(tools, net, version, cases):
     return {name: [*each.values()] for name, each in json.loads(alone.stdout).items()}, inside.calls
 
 
-@pytest.mark.parametrize("version", runtimes.PYTHON_VERSIONS)
+@pytest.mark.parametrize("version", matrix(runtimes.PYTHON_VERSIONS))
 def test_the_users_proxy_and_cas_are_used_and_the_calls_recorded(tools, net, version):
     variables = f"HTTP_PROXY={net.proxy}\nHTTPS_PROXY={net.proxy}\nSSL_CERT_FILE=ca.pem\nREQUESTS_CA_BUNDLE=ca.pem"
     cases = {
@@ -105,7 +106,7 @@ def test_the_users_proxy_and_cas_are_used_and_the_calls_recorded(tools, net, ver
     assert len(calls) == len(cases) * CLIENTS
 
 
-@pytest.mark.parametrize("version", runtimes.PYTHON_VERSIONS)
+@pytest.mark.parametrize("version", matrix(runtimes.PYTHON_VERSIONS, ci=runtimes.PYTHON_VERSIONS[-1:]))
 def test_a_failure_is_the_clients_own(tools, net, version):
     closed, wrong = f"127.0.0.1:{free_port()}", net.proxy.replace("secret", "wrong")
     cases = {

@@ -3,6 +3,7 @@
 import pytest
 
 from tests import runtimes
+from tests.matrix import matrix
 from tests.published.harness import Tools
 from tests.published.node_suites import SUITES, command_of, results_of
 
@@ -13,7 +14,9 @@ def tools(tmp_path_factory):
         yield started
 
 
-@pytest.mark.parametrize(("name", "major"), [*zip(SUITES, reversed(runtimes.NODE_MAJORS), strict=True)])
+@pytest.mark.parametrize(
+    ("name", "major"), matrix([*zip(SUITES, reversed(runtimes.NODE_MAJORS), strict=True)], ci=["qs"])
+)
 def test_a_librarys_suite_passes_inside_a_task_as_it_does_alone(tools, name, major):
     command, directory = command_of(name, runtimes.node(major))
     alone, inside = tools.both(command, cwd=directory)

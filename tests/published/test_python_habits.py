@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import pytest
 
 from sidecar.testing.processes import free_port
+from tests.matrix import matrix
 from tests.published.harness import Tools
 from tests.published.pythons import PROGRAMS, VERSIONS, with_libraries
 
@@ -20,7 +21,7 @@ def tools(tmp_path_factory):
 
 
 @pytest.mark.parametrize("role", ["tool", "served"])
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", matrix(VERSIONS, ci=["own"]))
 def test_mocks_clocks_pickles_and_forks_work_as_they_do_alone(tools, version, role):
     alone, inside = tools.both([with_libraries(version), PROGRAMS / "habits.py", role])
 

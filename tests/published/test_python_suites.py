@@ -2,11 +2,13 @@
 
 import pytest
 
+from tests.matrix import matrix
 from tests.published.harness import Tools
 from tests.published.python_suites import (
     CPYTHON,
     CPYTHON_SLOW,
     LIBRARIES,
+    LIBRARIES_IN_CI,
     cpython_command,
     library_command,
     results_of,
@@ -29,7 +31,7 @@ def check(tools, command, directory=None):
 @pytest.mark.parametrize(
     "name",
     [
-        *CPYTHON,
+        *matrix(CPYTHON, ci=["HTTP"]),
         *(pytest.param(each, marks=[pytest.mark.matrix, pytest.mark.timeout(1500)]) for each in CPYTHON_SLOW),
     ],
 )
@@ -37,8 +39,6 @@ def test_cpythons_suite_has_the_same_results(tools, name):
     check(tools, cpython_command(name))
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(each, marks=[pytest.mark.matrix] * (each == "requests")) for each in LIBRARIES]
-)
+@pytest.mark.parametrize("name", matrix(LIBRARIES, ci=LIBRARIES_IN_CI))
 def test_a_librarys_suite_has_the_same_results(tools, name):
     check(tools, *library_command(name))

@@ -16,6 +16,7 @@ from benchmarks.figures import Figures
 from benchmarks.plots import bars
 from benchmarks.scale import SMOKE
 from tests.integration.support import forking
+from tests.matrix import matrix
 
 KINDS = ("rate", "p50", "p99", "cpu")
 GROUPS = {
@@ -43,7 +44,7 @@ def forked(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(kind, "popen", staticmethod(forking.start))
 
 
-@pytest.mark.parametrize("name", GROUPS)
+@pytest.mark.parametrize("name", matrix(GROUPS, ci=["stream", "get", "gateway", "idle", "wire"]))
 async def test_each_part_reports_its_named_measurements(name: str, request: pytest.FixtureRequest) -> None:
     if name == "checkpoints":
         request.getfixturevalue("postgres_binaries")
@@ -68,11 +69,14 @@ async def measures(name: str, groups: set[str]) -> None:
 @pytest.mark.usefixtures("postgres_binaries")
 @pytest.mark.parametrize(
     ("part", "last_line"),
-    [
-        ("tasks", "a task at a gateway, all at once"),
-        ("fleet", "2 tasks completed by 2"),
-        ("growth", "SQLite, orphan"),
-    ],
+    matrix(
+        [
+            ("tasks", "a task at a gateway, all at once"),
+            ("fleet", "2 tasks completed by 2"),
+            ("growth", "SQLite, orphan"),
+        ],
+        ci=["fleet"],
+    ),
 )
 async def test_each_part_of_the_database_benchmark_runs(
     part: str, last_line: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch

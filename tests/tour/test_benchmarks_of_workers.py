@@ -9,6 +9,7 @@ import pytest
 from benchmarks import page, shipping, workers
 from benchmarks.__main__ import OF_WORKERS
 from benchmarks.figures import Figures
+from tests.matrix import matrix
 from tests.tour.test_benchmarks import measures
 
 ONE = {f"{call}.{unit}" for call in workers.CALLS for unit in ("rate", "cpu")}
@@ -30,7 +31,7 @@ def test_each_part_is_tried() -> None:
     assert set(OF_WORKERS) == set(GROUPS)
 
 
-@pytest.mark.parametrize("name", sorted(GROUPS))
+@pytest.mark.parametrize("name", matrix(sorted(GROUPS)))
 async def test_each_part_reports_its_named_measurements(name: str) -> None:
     await measures(name, GROUPS[name])
 

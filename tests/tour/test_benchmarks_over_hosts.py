@@ -15,6 +15,7 @@ import pytest
 
 from benchmarks.__main__ import NETWORKED, OVER_HOSTS
 from sidecar.tools.chaos.network import namespace_obstacle
+from tests.matrix import matrix
 from tests.tour.test_benchmarks import forked, measures
 
 __all__ = ["forked"]
@@ -34,7 +35,10 @@ def test_each_part_is_tried() -> None:
     assert set(OVER_HOSTS) == set(GROUPS)
 
 
-@pytest.mark.parametrize("name", [*sorted(set(GROUPS) - {"crowd"}), pytest.param("crowd", marks=on_demand)])
+@pytest.mark.parametrize(
+    "name",
+    [*matrix(sorted(set(GROUPS) - {"crowd"}), ci=["hosts", "loaded"]), pytest.param("crowd", marks=on_demand)],
+)
 async def test_each_part_reports_its_named_measurements(name: str) -> None:
     await measures(name, GROUPS[name])
 

@@ -141,6 +141,7 @@ async def lose_hosts(stage, model, clean_run: dict, hosts: list[Host]) -> None:
             lost.start()
 
 
+@pytest.mark.matrix
 async def test_a_standby_on_postgres_finishes_in_an_empty_directory(stage, model, clean_run, postgres_url):
     stage.store_url = postgres_url
     (key := stage.directory / "key").write_text("k" * 48)

@@ -21,6 +21,7 @@ from tests.hosts.support.release import run_from
 from tests.integration.support.scripted import COMPLETED, SUBMITTED, WORKING
 from tests.integration.support.stage import Recording, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
+from tests.matrix import matrix
 
 CLIENTS = int(os.environ.get("DHP_UPGRADE_CLIENTS", "6"))
 LEASE = {"lease__ttl_ms": 10_000}  # a handover does not wait for it, and a busy machine must not lose it
@@ -115,7 +116,9 @@ ON_DEMAND = [three_hosts_with_gateways] if "DHP_UPGRADE_CLIENTS" in os.environ e
 
 
 @pytest.mark.parametrize("deployment", [one_store_with_gateways, three_hosts, *ON_DEMAND])
-@pytest.mark.parametrize("release_fixture", ["release", "last_release"], ids=["0.1.0", "0.2.0"])
+@pytest.mark.parametrize(
+    "release_fixture", matrix(["release", "last_release"], ci=["last_release"]), ids=["0.1.0", "0.2.0"]
+)
 async def test_sidecars_are_replaced_one_by_one_without_a_client_error(
     stage, request, monkeypatch, deployment, release_fixture
 ):

@@ -24,6 +24,7 @@ from tests.integration.support.agents import free_port
 from tests.integration.support.processes import Process, wait_for
 from tests.integration.support.stage import message
 from tests.integration.support.tls import Certificates
+from tests.matrix import matrix
 
 
 def unmasked(stream: bytearray) -> bytes:
@@ -38,7 +39,7 @@ def unmasked(stream: bytearray) -> bytes:
     return plain
 
 
-@pytest.mark.parametrize("layout", ["peers", "pair"])
+@pytest.mark.parametrize("layout", matrix(["peers", "pair"], ci=["pair"]))
 async def test_a_running_cluster_switches_to_tls_and_to_a_new_secret(stage, release, monkeypatch, layout) -> None:  # noqa: C901
     certificates, agent = Certificates(stage.directory / "certs"), stage.agent("long")
     old, new = stage.directory / "old", stage.directory / "new"

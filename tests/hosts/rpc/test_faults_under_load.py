@@ -13,6 +13,7 @@ from bridge.journal import Entry
 from sidecar.errors import PeerUnavailable
 from tests.hosts.support.faulty_links import BadLine
 from tests.hosts.support.rpc_endpoint import append, entries, link, port, until
+from tests.matrix import matrix
 
 BLOWS = ("flip", "cut", "silent", "none")
 
@@ -30,7 +31,7 @@ async def _blow(line: BadLine, kind: str, rng: random.Random) -> None:
     await asyncio.sleep(rng.uniform(0.02, 0.15))
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", matrix([1, 2, 3]))
 async def test_every_delivered_message_was_sent_once_and_in_order(
     seed: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

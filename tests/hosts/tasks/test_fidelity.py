@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 
+import pytest
+
 from tests.hosts.membership.test_join import joined_gateway
 from tests.hosts.support.cluster import cluster, verify
 from tests.integration.support.raw_agent import Json
@@ -37,6 +39,7 @@ async def start_stream(
     return await start_stream(running, at, binding, sent, tries - 1)
 
 
+@pytest.mark.matrix
 async def test_everything_arrives_though_the_owners_host_dies(stage: Stage) -> None:
     """Client, joined gateway, owner, voters; the new owner gets the message only from journal replicas."""
     binding = "HTTP+JSON"  # peers carry every binding alike; test_fidelity_over_hops has the other

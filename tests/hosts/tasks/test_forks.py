@@ -12,6 +12,7 @@ from tests.integration.support.puppet import Upstream, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED, WORKING
 from tests.integration.support.stage import free_port, wait_for
+from tests.matrix import matrix
 
 
 @pytest.fixture
@@ -47,7 +48,7 @@ async def reaches(stage, sidecar, task, state):
     await wait_for(has_it)
 
 
-@pytest.mark.parametrize("deployment", ["cluster", "postgres"])
+@pytest.mark.parametrize("deployment", matrix(["cluster", "postgres"]))
 async def test_a_gateway_begins_a_fork_that_an_agents_sidecar_runs_with_its_files(
     stage, upstream, deployment, request
 ):

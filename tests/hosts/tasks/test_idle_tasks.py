@@ -9,9 +9,12 @@ import pytest
 from tests.hosts.support.cluster import cluster, pair, verify
 from tests.integration.ops.test_idle_tasks import LIMIT_S, idle_tasks_logged, shows
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
+from tests.matrix import matrix
 
 
-@pytest.mark.parametrize(("hosts_of", "count", "keep"), [(cluster, 3, 3), (pair, 2, 1)], ids=["three", "two"])
+@pytest.mark.parametrize(
+    ("hosts_of", "count", "keep"), matrix([(cluster, 3, 3), (pair, 2, 1)]), ids=["three", "two"]
+)
 async def test_one_host_reports_a_task_that_its_client_abandoned(
     stage: Stage, hosts_of: Callable[..., list[SidecarProcess]], count: int, keep: int
 ) -> None:

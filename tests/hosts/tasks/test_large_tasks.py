@@ -18,6 +18,7 @@ from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED, FAILED, WORKING
 from tests.integration.support.stage import Stage, message, wait_for
 from tests.integration.tasks.test_size_limits import FILE, started, task_when
+from tests.matrix import matrix
 
 
 async def test_the_view_of_a_task_of_any_size_reaches_its_voters() -> None:
@@ -51,7 +52,7 @@ async def test_nothing_of_a_tail_overtakes_a_large_entry() -> None:
         assert [each.seq async for piece in to.tail(TASK, 0) for each in piece] == [1, 2, 3, 4]
 
 
-@pytest.mark.parametrize("streaming", [True, False])
+@pytest.mark.parametrize("streaming", matrix([True, False]))
 async def test_a_large_request_with_a_large_result_outlives_its_host(stage: Stage, streaming: bool) -> None:
     options = {"agent__event_bytes_max": "16MiB", **LEASE}
     script = LargeAgent()

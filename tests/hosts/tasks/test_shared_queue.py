@@ -10,11 +10,14 @@ from tests.hosts.support.release import run_from
 from tests.integration.support.busy_agent import BusyAgent, all_complete, gauge_reaches, submit
 from tests.integration.support.scripted import CANCELED
 from tests.integration.support.stage import wait_for
+from tests.matrix import matrix
 
 ONE_SLOT = {"queue__running_max": 1, **LEASE}
 
 
-@pytest.mark.parametrize(("named", "voters", "joined"), [("pair", 2, 0), ("peers", 3, 1), ("peers", 4, 0)])
+@pytest.mark.parametrize(
+    ("named", "voters", "joined"), matrix([("pair", 2, 0), ("peers", 3, 1), ("peers", 4, 0)], ci=[("peers", 3, 1)])
+)
 async def test_every_host_takes_from_the_queue_which_outlives_the_host_that_filled_it(
     stage, named, voters, joined
 ):

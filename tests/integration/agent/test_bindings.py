@@ -21,6 +21,7 @@ from sidecar.ports import EndKind
 from tests.integration.support.agent_card import REST_PATH, RPC_PATH, card_of
 from tests.integration.support.agent_link import drain, until
 from tests.integration.support.agents import KINDS
+from tests.matrix import matrix
 
 Json = dict[str, Any]
 WAYS = [" ".join(way) for way in SUPPORTED_INTERFACES if way[0] != "GRPC"]
@@ -92,7 +93,7 @@ async def observe_run(offer: str, *, streaming: bool) -> list[Any]:
         ]
 
 
-@pytest.mark.parametrize("streaming", [True, False])
+@pytest.mark.parametrize("streaming", matrix([True, False]))
 @pytest.mark.parametrize("offer", WAYS[1:])
 async def test_a_run_is_the_same_over_every_binding(offer: str, streaming: bool) -> None:
     expected = await observe_run(WAYS[0], streaming=streaming)

@@ -19,6 +19,7 @@ from tests.integration.support.off_spec import (
     summary,
 )
 from tests.integration.support.raw_agent import RawAgent
+from tests.matrix import matrix
 
 SEEDS = int(os.environ.get("OFF_SPEC_SEEDS", "120"))
 AT_ONCE = 20
@@ -37,8 +38,9 @@ def carried(events):
     return list(dict.fromkeys(words))
 
 
+@pytest.mark.parametrize("seeds", matrix([range(SEEDS // 3), range(SEEDS // 3, SEEDS)]), ids=["first", "further"])
 @pytest.mark.parametrize("version", ["1.0", "0.3"])
-async def test_direct_and_proxied_answers_agree(stage, version):
+async def test_direct_and_proxied_answers_agree(stage, version, seeds):
     script = OffSpecAgent(version)
     async with RawAgent(script, **card_for(version)) as agent:
         # A sidecar that has seen its agent keep one result does not accept the loss of another.
@@ -73,8 +75,8 @@ async def test_direct_and_proxied_answers_agree(stage, version):
             assert proxied == direct, behaviour
             assert script.runs.count(seed) == 4, behaviour
 
-        for first in range(0, SEEDS, AT_ONCE):
-            await asyncio.gather(*map(compare, range(first, first + AT_ONCE)))
+        for first in range(0, len(seeds), AT_ONCE):
+            await asyncio.gather(*map(compare, seeds[first : first + AT_ONCE]))
         for each in (sidecar, storeless):
             assert await stage.metric(each, "owner_failures") == 0
             assert await stage.metric(each, "events_dropped") == 0

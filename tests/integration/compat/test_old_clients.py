@@ -13,13 +13,14 @@ from tests.integration.support.agents import free_port
 from tests.integration.support.front_clients import BINDINGS
 from tests.integration.support.old_sdk import OldClient, client_server
 from tests.integration.support.stage import AgentProcess, SidecarProcess, Stage, wait_for
+from tests.matrix import matrix
 
 WHOLE = "".join(f"[{step}]".ljust(16, "x") for step in range(1, 13))
 LONG = "steps=12 pace=0.01 hold=6"
 Ask = Callable[..., OldClient]
 
 
-@pytest.fixture(params=BINDINGS)
+@pytest.fixture(params=matrix(BINDINGS, ci=["JSONRPC", "GRPC"]))
 def ask(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Ask]:
     """Starts old clients, for each binding."""
     clients: list[OldClient] = []

@@ -21,9 +21,10 @@ from tests.integration.support.puppet import DROPPED, Upstream, command, puppet_
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import WORKING
 from tests.integration.support.stage import wait_for
+from tests.matrix import matrix
 
 
-@pytest.fixture(params=["sqlite", "postgres"])
+@pytest.fixture(params=matrix(["sqlite", "postgres"]))
 async def hosts(stage, request):
     """Two puppets with their sidecars, their upstream, and a visitor of the second sidecar's console."""
     if request.param == "postgres":

@@ -12,6 +12,7 @@ from a2a.utils import errors as sdk_errors
 from sidecar.errors import RpcError
 from sidecar.records import SendCall
 from tests.integration.support.front_clients import OVER_HTTP, ClientOf, message
+from tests.matrix import matrix
 from tests.unit.front.fake_tasks import FakeTask, FakeTasks, rpc_error, text_artifact
 from tests.unit.front.serving import serving, until
 
@@ -33,7 +34,7 @@ KEEP_ALIVE_S = 2.0 / FACTOR
 SILENCE_S = 12.0 / FACTOR
 
 
-@pytest.mark.parametrize("streaming", [True, False])
+@pytest.mark.parametrize("streaming", matrix([True, False]))
 async def test_a_stock_client_survives_a_silent_stream(client_of: ClientOf, streaming: bool) -> None:
     async with (
         serving(FakeTasks(silent), keep_alive_s=KEEP_ALIVE_S) as served,
@@ -46,7 +47,7 @@ async def test_a_stock_client_survives_a_silent_stream(client_of: ClientOf, stre
 
 
 @pytest.mark.parametrize("client_of", OVER_HTTP, indirect=True)
-@pytest.mark.parametrize("streaming", [True, False])
+@pytest.mark.parametrize("streaming", matrix([True, False]))
 async def test_and_dies_without_keep_alives(client_of: ClientOf, streaming: bool) -> None:
     """The other half of the proof: it is the keep-alives that keep it alive. The work goes on."""
     async with (

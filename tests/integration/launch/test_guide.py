@@ -17,6 +17,7 @@ import pytest
 from sidecar.testing import free_port
 from sidecar.tools.demo.provider import Provider
 from tests.integration.support.processes import ROOT
+from tests.matrix import matrix
 
 AGENT = """
 import sys
@@ -93,7 +94,10 @@ def test_a_task_is_recorded_inspected_forked_and_kept_as_a_test(follow, provider
 
 @pytest.mark.parametrize(
     ("page", "tasks"),
-    [("getting-started", 1), ("conversations", 2), ("children", 3), ("queue", 2), ("deployment", 1)],
+    matrix(
+        [("getting-started", 1), ("conversations", 2), ("children", 3), ("queue", 2), ("deployment", 1)],
+        ci=["getting-started", "children"],
+    ),
 )
 def test_the_tasks_complete(follow, provider, page, tasks):
     follow(page)

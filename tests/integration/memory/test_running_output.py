@@ -20,6 +20,7 @@ from tests.integration.support.overload import rpc
 from tests.integration.support.raw_agent import Exchange, Json, RawAgent
 from tests.integration.support.scripted import CANCELED, COMPLETED, WORKING, stream
 from tests.integration.support.stage import SidecarProcess, Stage, wait_for
+from tests.matrix import matrix
 
 pytestmark = pytest.mark.timeout(1800 if FULL else 300)
 TASKS, SIZE, BUDGET = (40, 25 * MIB, 512 * MIB) if FULL else (12, 5 * MIB, 32 * MIB)
@@ -129,7 +130,7 @@ async def takes_a_message_and_a_cancel(stage: Stage, at: SidecarProcess, task_id
     assert canceled["history"][1]["messageId"] == later["message"]["messageId"]
 
 
-@pytest.mark.parametrize("shape", ["chunks", "one event", "statuses", "polled"])
+@pytest.mark.parametrize("shape", matrix(["chunks", "one event", "statuses", "polled"]))
 async def test_tasks_that_stay_open(stage: Stage, shape: str) -> None:
     script = OutputAgent(SIZE if shape == "one event" else MIB // 8, statuses=shape == "statuses")
     async with RawAgent(script, streaming=shape != "polled") as agent:
@@ -196,7 +197,7 @@ async def test_a_standby_reruns_all_of_them_in_turn(stage: Stage) -> None:
     await stage.verify()
 
 
-@pytest.mark.parametrize("start", [cluster, pair])
+@pytest.mark.parametrize("start", matrix([cluster, pair], ci=[pair]))
 async def test_an_owner_among_hosts_unloads_its_copy_of_the_journal(
     stage: Stage, start: Callable[..., Any]
 ) -> None:

@@ -10,6 +10,7 @@ import pytest
 from sidecar.cli import main
 from sidecar.ops import inspect
 from sidecar.worker import Store, claim, dispatch, receive
+from tests.matrix import matrix
 from tests.unit.config.test_as_typed import SAVED
 from tests.unit.ops.test_inspect import screen, text
 
@@ -30,7 +31,7 @@ def command(tmp_path, capsys):
     return run
 
 
-@pytest.mark.parametrize("state", ["completed", "COMPLETED", "Completed"])
+@pytest.mark.parametrize("state", matrix(["completed", "COMPLETED", "Completed"], ci=["Completed"]))
 def test_every_form_of_an_id_finds_the_task(command, state) -> None:
     task = json.loads(command("tasks", "--json", "--state", state))["task"]
     shown = command("show", task)

@@ -14,6 +14,7 @@ from tests.integration.support.raw_agent import Exchange, RawAgent
 from tests.integration.support.scripted import COMPLETED, WORKING, Play, chunk, status, stream, task
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.support.webhook import Receiver, receiving
+from tests.matrix import matrix
 
 Json = dict[str, Any]
 LOCAL: Json = {"push__allow": "127.0.0.1"}
@@ -294,7 +295,7 @@ async def test_a_0_3_webhook_receives_the_task_after_each_event(stage: Stage) ->
     assert receiver.at("/newer")[-1].says == "completed"
 
 
-@pytest.mark.parametrize("pause_s", [0, 0.005])
+@pytest.mark.parametrize("pause_s", matrix([0, 0.005]))
 async def test_the_chunks_for_a_webhook_of_0_3_are_coalesced(stage: Stage, pause_s: float) -> None:
     places = [
         {"url": "http://agent.invalid/rpc", "protocolBinding": "JSONRPC", "protocolVersion": version}

@@ -16,6 +16,7 @@ from tests.integration.support.issuer import AUDIENCE, Issuer, bearer
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED
 from tests.integration.support.stage import V1, message, wait_for
+from tests.matrix import matrix
 
 CARD = "/.well-known/agent-card.json"
 
@@ -82,7 +83,7 @@ async def test_a_gateway_vouches_for_a_certificate_and_signs_the_scheme(stage):
                 assert '"mtls"' in alice.call(wire, "GetExtendedAgentCard").text, wire
 
 
-@pytest.mark.parametrize("disk", DISKS)
+@pytest.mark.parametrize("disk", matrix(DISKS))
 async def test_callers_are_kept_apart_in_bypass(stage, disk):
     mode = MODES["token"](stage.directory)
     with DISKS[disk](stage.directory / "disk") as broken:

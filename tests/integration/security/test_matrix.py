@@ -30,6 +30,7 @@ from tests.integration.support.callers import (
     start_sidecar,
 )
 from tests.integration.support.stage import wait_for
+from tests.matrix import matrix
 
 NEW_TASK, UNLISTED = "SendMessage without a task", "not listed"
 ORDER = ("Create", "Get", "List", "Subscribe", "Delete", "Send", "Cancel")
@@ -106,7 +107,7 @@ def faults(place, found, wanted):
             yield f"{place} | {wire} | {caller} | {operation}: {answer.verdict}, not {right}: {answer.text:.200}"
 
 
-@pytest.mark.parametrize("name", MODES)
+@pytest.mark.parametrize("name", matrix(MODES, ci=["agent", "jwt", "mtls"]))
 async def test_each_caller_gets_only_its_own_permissions(stage, name):
     mode = MODES[name](stage.directory)
     options = {"auth__mode": name, "push__allow": "127.0.0.1", **mode.options}

@@ -19,6 +19,7 @@ from tests.integration.support.auth_modes import MODES
 from tests.integration.support.issuer import serving_issuer
 from tests.integration.support.processes import ROOT
 from tests.integration.support.raw_agent import RawAgent
+from tests.matrix import matrix
 
 PAGE = "".join(
     (ROOT / "docs" / name).read_text("utf-8") for name in ("security.md", "reference/authentication.md")
@@ -33,7 +34,7 @@ curl() { for _ in $(seq 300); do command curl -sf "$@" && return; sleep 0.1; don
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="the recipes use curl")
-@pytest.mark.parametrize("mode", [each for each in MODES if each != "agent"])
+@pytest.mark.parametrize("mode", matrix([each for each in MODES if each != "agent"], ci=["token", "header"]))
 async def test_a_recipe_lists_tasks(mode, tmp_path):
     (recipe,) = (each for each in BLOCKS if f"--auth-mode {mode} " in each)
     async with RawAgent(_finishes) as agent, serving_issuer() as issuer:

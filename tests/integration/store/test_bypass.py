@@ -25,11 +25,12 @@ from tests.integration.support.scripted import (
 from tests.integration.support.stage import V1, SidecarProcess, Stage, message, wait_for
 from tests.integration.support.unstable_ids_agent import GRPC_TOO, MintingAgent
 from tests.integration.tasks.test_adoption import TEN, text_of
+from tests.matrix import matrix
 
 PAST = "dhp-unjournalled"
 
 
-@pytest.fixture(params=DISKS)
+@pytest.fixture(params=matrix(DISKS, ci=["read-only"]))
 def disk(request: pytest.FixtureRequest, stage: Stage, tmp_path: Path) -> Iterator[Disk]:
     """Where the stage's store is."""
     with DISKS[request.param](tmp_path / "disk") as disk:

@@ -17,6 +17,7 @@ from tests.integration.support.agents import free_port
 from tests.integration.support.grpc_client import GrpcClient
 from tests.integration.support.stage import AgentProcess, SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
+from tests.matrix import matrix
 
 GRPC = "GRPC"
 STOCK_CLIENT_WAITS_S = 20
@@ -136,7 +137,7 @@ async def test_a_stock_client_waits_while_there_is_no_agent(stage: Stage) -> Non
     await stage.verify()
 
 
-@pytest.mark.parametrize("operation", ["SendMessage", "SendStreamingMessage"])
+@pytest.mark.parametrize("operation", matrix(["SendMessage", "SendStreamingMessage"], ci=["SendStreamingMessage"]))
 @pytest.mark.parametrize("leaves", ["by deadline", "by cancelling", "with its connection"])
 async def test_leaving_is_not_canceling(stage: Stage, operation: str, leaves: str) -> None:
     """A message that was not answered is the same message when it is sent again."""

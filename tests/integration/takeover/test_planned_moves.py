@@ -11,6 +11,7 @@ from tests.integration.ops.test_admin_commands import order
 from tests.integration.support.scripted import COMPLETED, FAILED, INPUT_REQUIRED
 from tests.integration.support.stage import AgentProcess, Recording, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
+from tests.matrix import matrix
 
 TEXT = "steps=8 pace=0.01 hold=5"
 
@@ -64,7 +65,7 @@ async def test_deaths_between_moves_still_end_a_task(stage: Stage) -> None:
     assert "the agent died in 2 of them, an operator moved it in 1 of them" in seen.said[-1]
 
 
-@pytest.mark.parametrize("hosts", [1, 2])
+@pytest.mark.parametrize("hosts", matrix([1, 2], ci=[2]))
 async def test_a_rolling_restart_of_sidecars_with_their_agents_uses_no_attempt(stage: Stage, hosts: int) -> None:
     """With a standby the task is handed over; without one the next start finds that its agent has forgotten it."""
     agents = [stage.agent("long") for _ in range(hosts)]

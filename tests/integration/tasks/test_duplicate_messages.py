@@ -14,6 +14,7 @@ from tests.integration.support.processes import AgentProcess
 from tests.integration.support.raw_agent import Exchange, Json, RawAgent
 from tests.integration.support.stage import Recording, SidecarProcess, Stage, message, wait_for
 from tests.integration.tasks.test_inbox import LONG, question, waiting
+from tests.matrix import matrix
 
 WAITING = "TASK_STATE_INPUT_REQUIRED"
 
@@ -107,7 +108,7 @@ async def test_two_answers_under_one_id_at_three_fronts_are_each_delivered_or_re
     await stage.verify()
 
 
-@pytest.mark.parametrize("later", [False, True])
+@pytest.mark.parametrize("later", matrix([False, True], ci=[True]))
 async def test_a_repeat_attaches_though_another_has_had_its_id_since(stage: Stage, later: bool) -> None:
     heard: list[str] = []
     go = asyncio.Event()

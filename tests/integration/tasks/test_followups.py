@@ -14,6 +14,7 @@ import pytest
 from tests.integration.support.raw_agent import Exchange, Json, RawAgent
 from tests.integration.support.scripted import NOT_FOUND
 from tests.integration.support.stage import Recording, SidecarProcess, Stage, message, wait_for
+from tests.matrix import matrix
 
 BRIEF: dict[str, Any] = {"lease__ttl_ms": 800, "lease__margin_ms": 100}  # the defaults divided by 3.75
 
@@ -62,7 +63,7 @@ async def test_the_agent_dies_while_its_task_waits_for_the_client(stage: Stage, 
 
 
 @pytest.mark.parametrize("answered", [False, True], ids=["at the question", "at the answer"])
-@pytest.mark.parametrize("question", [1, 2, 3])
+@pytest.mark.parametrize("question", matrix([1, 2, 3], ci=[1, 3]))
 async def test_of_three_questions_each_may_be_its_agents_last(stage: Stage, question: int, answered: bool) -> None:
     """The agent is killed once, before or after that question is answered; nobody is asked or answers twice."""
     agent = stage.agent("input")

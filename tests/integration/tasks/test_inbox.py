@@ -13,6 +13,7 @@ from tests.integration.support.recording import Json, Recording
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 from tests.integration.tasks.test_gateway import AT_ONCE, last_claim_reason, owners
+from tests.matrix import matrix
 
 BRIEF: dict[str, Any] = {"lease__ttl_ms": 800, "lease__margin_ms": 100}  # the defaults divided by 3.75
 LONG: dict[str, Any] = {"lease__ttl_ms": 60_000}  # no death is noticed by its expiry
@@ -54,7 +55,7 @@ async def test_inbox_items_are_carried_out_at_once_when_their_owner_dies(stage: 
     await stage.verify()
 
 
-@pytest.mark.parametrize("at", ["the standby", "a gateway"])
+@pytest.mark.parametrize("at", matrix(["the standby", "a gateway"], ci=["a gateway"]))
 async def test_a_cancel_between_death_and_takeover_keeps_the_standby_from_resuming(stage: Stage, at: str) -> None:
     """The standby is of the same group and would take over at once, were its agent not away just then."""
     agents = [stage.agent("long"), stage.agent("long")]

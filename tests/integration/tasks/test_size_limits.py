@@ -18,6 +18,7 @@ from tests.integration.support.raw_agent import Json, RawAgent
 from tests.integration.support.scripted import COMPLETED, FAILED, WORKING
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_grpc_clients import address
+from tests.matrix import matrix
 
 FILE = 13_000_000
 SMALL_EVENTS: dict[str, Any] = {"agent__event_bytes_max": "64KiB"}
@@ -47,7 +48,7 @@ async def task_when(stage: Stage, at: SidecarProcess, task: str, state: str, siz
     return found
 
 
-@pytest.mark.parametrize("streaming", [True, False])
+@pytest.mark.parametrize("streaming", matrix([True, False]))
 async def test_a_large_file_is_echoed_in_the_history_and_as_an_artifact(stage: Stage, streaming: bool) -> None:
     async with RawAgent(LargeAgent(), streaming=streaming) as agent:
         stage.sidecar(agent.url)
@@ -79,7 +80,9 @@ async def test_a_restarted_sidecar_reattaches_to_a_task_above_the_event_limit(
         assert len(script.tasks) == 1
 
 
-@pytest.mark.parametrize("offer", ["HTTP+JSON 1.0", "JSONRPC 0.3", "HTTP+JSON 0.3", "GRPC"])
+@pytest.mark.parametrize(
+    "offer", matrix(["HTTP+JSON 1.0", "JSONRPC 0.3", "HTTP+JSON 0.3", "GRPC"], ci=["HTTP+JSON 1.0", "GRPC"])
+)
 async def test_the_event_limit_does_not_bound_a_whole_task(stage: Stage, offer: str) -> None:
     how = ("--grpc", f"127.0.0.1:{free_port()}", "--grpc-alone") if offer == "GRPC" else ("--offer", offer)
     agent = stage.agent("long", *how)

@@ -15,6 +15,7 @@ from tests.integration.support.puppet import Puppet, Upstream, puppet_behind_sid
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED, INPUT_REQUIRED, WORKING
 from tests.integration.support.stage import RAW_PATH, message, wait_for
+from tests.matrix import matrix
 
 TRACE, CLIENT_SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 TRACEPARENT = f"00-{TRACE}-{CLIENT_SPAN}-01"
@@ -248,7 +249,11 @@ async def test_a_task_that_a_sidecar_without_tracing_accepted_joins_its_clients_
 
 
 @pytest.mark.parametrize(
-    ("protocol", "listens"), [("http/protobuf", True), ("http/protobuf", False), ("grpc", True)]
+    ("protocol", "listens"),
+    matrix(
+        [("http/protobuf", True), ("http/protobuf", False), ("grpc", True)],
+        ci=[("http/protobuf", True), ("grpc", True)],
+    ),
 )
 async def test_a_dead_collector_delays_neither_tasks_nor_the_stop(stage, puppet, monkeypatch, protocol, listens):
     with socket.socket() as silent:

@@ -5,6 +5,8 @@ import json
 import pytest
 
 from sidecar.testing.processes import free_port
+from tests import runtimes
+from tests.matrix import matrix
 from tests.published.servers import Server, Shop
 
 TRUSTING = {"tls": {"ca": "ca.pem"}}
@@ -17,6 +19,14 @@ class Socks(Shop):
         self.rfile.read(9)
         self.wfile.write(b"\0\x5a" + bytes(6))
         super().handle()
+
+
+on_every_node = pytest.mark.parametrize("major", runtimes.NODE_MAJORS, ids="node{}".format)
+
+
+@pytest.fixture(params=matrix(runtimes.NODE_MAJORS, ci=[max(runtimes.NODE_MAJORS)]), ids="node{}".format)
+def major(request):
+    return request.param
 
 
 @pytest.fixture
@@ -36,6 +46,7 @@ def post(compare):
 ALL, NONE = (9, 0, 9), (0, 9, 0)
 
 
+@on_every_node
 def test_clients_are_recorded_as_they_are_published(post, net):
     assert post(net.https, program="clients.mjs", NODE_EXTRA_CA_CERTS="ca.pem") == ALL
 
@@ -96,7 +107,7 @@ def test_a_proxy_from_a_file_of_variables_is_used(post, net, project):
         assert post(net.hidden[scheme], settings, flags=flags, NODE_EXTRA_CA_CERTS="ca.pem") == (3, 0, 3)
 
 
-@pytest.mark.parametrize("major", [22, 24])
+@pytest.mark.parametrize("major", matrix([22, 24]))
 def test_nodes_own_support_for_proxies_uses_the_users(post, net):
     env = {"NODE_USE_ENV_PROXY": "1", "NODE_EXTRA_CA_CERTS": "ca.pem"}
     few = {"only": ["fetch", "request", "node-fetch"]}
@@ -141,6 +152,7 @@ def test_http2_and_socks_stay_direct_and_the_log_says_so(compare, script, net, t
     assert "because they use HTTP/2" in tools.protected.log()
 
 
+@on_every_node
 def test_unusual_uses_of_connections_work_as_alone_and_are_recorded(compare, net):
     results, calls = compare("connections.mjs", net.http, net.https, NODE_EXTRA_CA_CERTS="ca.pem")
     assert (results["aborted"], results["ownTlsSocket"], len(calls)) == ("ABORT_ERR", "o", 13)

@@ -1,0 +1,16 @@
+"""Selects the cases of a parametrised test that CI runs. ``make test-all`` runs the others too."""
+
+import pytest
+
+
+def matrix(cases, ci=None):
+    """Returns the cases for ``parametrize``, with the mark ``matrix`` on those that CI leaves out.
+
+    Args:
+        cases: values, or tuples if the test has several parameters.
+        ci: the cases that CI runs, by default the first. Its first value suffices to name a tuple.
+    """
+    rows = [each if isinstance(each, tuple) else (each,) for each in cases]
+    kept = rows[:1] if ci is None else [row for row in rows if row in ci or row[0] in ci]
+    assert len(kept) >= len(ci or ()), f"not all of {ci} are among the cases"
+    return [pytest.param(*row, marks=() if row in kept else pytest.mark.matrix) for row in rows]
