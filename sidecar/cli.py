@@ -187,7 +187,7 @@ def dispatch(arguments: Sequence[str], env: Mapping[str, str]) -> int:
     Raises:
         SidecarError: the command failed.
     """
-    parser = build()
+    parser = build(only_run=[*arguments[:1]] == ["run"])
     if arguments and not arguments[0].startswith("-") and arguments[0] not in COMMANDS:
         raise ConfigError(f"unknown command {arguments[0]!r}", f"the nearest is {nearest(arguments[0], COMMANDS)}")
     arguments, command = _split_command(arguments)
@@ -197,7 +197,7 @@ def dispatch(arguments: Sequence[str], env: Mapping[str, str]) -> int:
     if unknown and args.command == "run" and not unknown[0].startswith("-"):
         raise ConfigError(f"unrecognized argument {unknown[0]}", f"the agent's command follows --: {_RUN_EXAMPLE}")
     if unknown:
-        raise ConfigError(f"unrecognized argument {unknown[0]}", _suggest(unknown[0], parser))
+        raise ConfigError(f"unrecognized argument {unknown[0]}", _suggest(unknown[0], build()))
     if args.command == "version" or args.version:
         print(f"dhp-sidecar {sidecar.__version__}")
         return 0
@@ -348,13 +348,15 @@ def drain(args: argparse.Namespace, config: Config) -> int:
     return 0
 
 
-def build() -> Parser:
-    """Builds the parser for all commands."""
+def build(*, only_run: bool = False) -> Parser:
+    """Builds the parser for all commands, or only for ``run``: the others would delay every sidecar's start."""
     parser = _MainParser("dhp-sidecar")
     parser.add_argument("--version", action="store_true", help="print the version")
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", parser_class=CommandParser)
-    _demo_parser(commands)
     _run_parser(commands)
+    if only_run:
+        return parser
+    _demo_parser(commands)
     _send_parser(commands)
     _test_parser(commands)
     add_drain(commands)
