@@ -30,8 +30,8 @@ test-all: $(READY) ## every suite, with the full matrices; ARGS="hosts chaos" ru
 
 venv: $(READY) ## only the environment, .venv
 
-prepare: $(READY) ## install and build now what the slow suites would on first use
-	@nice -n 19 $(BIN)/python -m tests.prepare
+prepare: $(READY) ## install and build now what the slow suites would on first use; ARGS="images packages" suffices for CI
+	@nice -n 19 $(BIN)/python -m tests.prepare $(ARGS)
 
 bench: $(READY) ## measure on this machine, beside the direct agent; ARGS=--quick takes a minute
 	@$(BIN)/python -m benchmarks $(ARGS)

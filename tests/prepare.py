@@ -1,13 +1,17 @@
 """Installs and builds what the suites would otherwise wait for on first use (``make prepare``).
 
-CI runs this beside the lint and the quick suites. A step that fails here is tried again by the tests that need it,
-which then skip or fail with the reason.
+    python -m tests.prepare [images] [packages] [matrix]
+
+Without arguments it prepares all three groups. Only ``images`` needs ``.ci/setup``, and only ``make test-all``
+uses ``matrix``. A step that fails here is tried again by the tests that need it, which then skip or fail with the
+reason.
 """
 
 from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -21,29 +25,37 @@ from tests.overlay import ROOT, overlay
 from tests.published import gemini, node_suites, python_suites, pythons
 
 INTEGRATION = ROOT / "tests" / "integration"
-STEPS = {
-    "images": lambda: engine.find().build(),
-    "MCP client in Node": partial(typescript.installed, INTEGRATION / "proxy" / "stdio"),
-    "TypeScript example": partial(typescript.installed, typescript.EXAMPLE),
-    "agent in Node": environments.node_modules,
-    **{f"Node {major}": partial(runtimes.node, major) for major in runtimes.NODE_MAJORS},
-    **{f"Python {version}": partial(runtimes.python, version) for version in runtimes.PYTHON_VERSIONS},
-    "Node libraries": partial(environments.node_modules, INTEGRATION / "hook" / "node" / "node_libraries"),
-    "Node suites": partial(environments.node_modules, node_suites.PINS),
-    **{f"libraries of Python {each}": partial(pythons.with_libraries, each) for each in pythons.VERSIONS},
-    **{f"suite of {each}": partial(python_suites.library_command, each) for each in python_suites.LIBRARIES},
-    "coding agents": partial(environments.python_of, "coding_agents", pythons.PINS),
-    "Gemini CLI": partial(environments.node_modules, gemini.PINS),
-    "SDK before 1.0": old_sdk.packages,
-    "lowest SDK": partial(overlay, INTEGRATION / "compat" / "lowest_sdk.txt"),
-    **{pins.stem: partial(environments.python_of, pins.stem) for pins in sorted(environments.PINS.glob("*.in"))},
+FRAMEWORKS_IN_CI = ("adk", "langgraph", "langgraph_server", "model_clients", "openai_agents", "dhp_protocol")
+FRAMEWORKS = {pins.stem: partial(environments.python_of, pins.stem) for pins in environments.PINS.glob("*.in")}
+SUITES = {each: partial(python_suites.library_command, each) for each in python_suites.LIBRARIES}
+GROUPS = {
+    "images": {"images": lambda: engine.find().build()},
+    "packages": {
+        **{name: FRAMEWORKS[name] for name in FRAMEWORKS_IN_CI},
+        "MCP client in Node": partial(typescript.installed, INTEGRATION / "proxy" / "stdio"),
+        "TypeScript example": partial(typescript.installed, typescript.EXAMPLE),
+        "agent in Node": environments.node_modules,
+        **{f"Node {major}": partial(runtimes.node, major) for major in runtimes.NODE_MAJORS},
+        "Node libraries": partial(environments.node_modules, INTEGRATION / "hook" / "node" / "node_libraries"),
+        "Node suites": partial(environments.node_modules, node_suites.PINS),
+        **{f"Python {each} with libraries": partial(pythons.with_libraries, each) for each in pythons.VERSIONS},
+        **{f"suite of {each}": SUITES[each] for each in python_suites.LIBRARIES_IN_CI},
+        "coding agents": partial(environments.python_of, "coding_agents", pythons.PINS),
+        "SDK before 1.0": old_sdk.packages,
+        "lowest SDK": partial(overlay, INTEGRATION / "compat" / "lowest_sdk.txt"),
+    },
+    "matrix": {
+        **{name: step for name, step in FRAMEWORKS.items() if name not in FRAMEWORKS_IN_CI},
+        **{f"suite of {name}": step for name, step in SUITES.items() if name not in python_suites.LIBRARIES_IN_CI},
+        "Gemini CLI": partial(environments.node_modules, gemini.PINS),
+    },
 }
 
 
-def prepare(name: str) -> None:
+def prepare(name: str, step: Callable[[], object]) -> None:
     began = time.monotonic()
     try:
-        STEPS[name]()
+        step()
         outcome = f"ready after {time.monotonic() - began:.0f} s"
     except (Exception, pytest.skip.Exception) as error:  # noqa: BLE001 - the tests report it
         outcome = f"not available: {str(error)[-200:]}"
@@ -51,5 +63,8 @@ def prepare(name: str) -> None:
 
 
 if __name__ == "__main__":
+    if unknown := set(sys.argv[1:]) - set(GROUPS):
+        sys.exit(f"no such group: {', '.join(sorted(unknown))}; there are {', '.join(GROUPS)}")
+    steps = {name: step for group in sys.argv[1:] or GROUPS for name, step in GROUPS[group].items()}
     with ThreadPoolExecutor(5) as pool:  # most of them wait for downloads
-        pool.map(prepare, STEPS)
+        pool.map(prepare, steps, steps.values())

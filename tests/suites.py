@@ -31,6 +31,8 @@ ROOT = Path(__file__).resolve().parent.parent
 REPORTS = ROOT / "build" / "tests"
 LINES_RETOLD = 20
 HANGS = 6
+MATRIX_FACTOR = 3
+"""How many times its budget a suite may take with its full matrices."""
 
 
 class Suite(NamedTuple):
@@ -38,7 +40,7 @@ class Suite(NamedTuple):
 
     Attributes:
         name: also its directory below ``tests``, unless it has ``tests`` or a ``directory``.
-        budget_s: the seconds it should take on two idle cores.
+        budget_s: the seconds it should take on two idle cores, after ``make prepare`` and without ``matrix``.
         options: for pytest.
         quick: whether ``make test`` runs it.
         tests: node ids of the tests that it takes out of other suites' directories.
@@ -80,23 +82,24 @@ SUITES = (
     Suite("unit", 75, BY_FILE, quick=True, marks="not random"),
     Suite("store", 30, PER_CORE, quick=True, directory="contract/store", marks="sqlite"),
     Suite("kills", 30, PER_CORE, quick=True, tests=KILLS),
-    Suite("rules", 100, (*BY_FILE, *COVERAGE), directory="unit/bridge"),  # with the random tests
-    Suite("contract", 120, PER_CORE, marks="not sqlite"),
-    Suite("conformance", 90, BY_FILE),  # what A2A demands, of an agent and through the sidecar
-    Suite("malformed", 60, PARALLEL),  # nonsense at every endpoint
-    Suite("integration", 840, ("-n", "4", "--dist", "worksteal")),
-    Suite("hosts", 420, PARALLEL),
-    Suite("tour", 180, PARALLEL),  # the demo and the benchmarks
-    Suite("chaos", 240, PARALLEL),
+    Suite("integration", 720, ("-n", "4", "--dist", "worksteal")),
+    Suite("hosts", 330, PARALLEL),
+    Suite("chaos", 150, PARALLEL),
     Suite("alone", 60),  # measures latencies, so nothing runs beside it
-    Suite("architecture", 90, background=True),
+    # Each suite after the background ones leaves much of a core idle.
     Suite("simulation", 240, background=True),
-    Suite("model", 120, background=True),  # skipped where spin or a C compiler is missing
-    Suite("container", 480),  # includes building the images; skipped where no engine runs
-    Suite("frameworks", 540, BY_GROUP),  # includes building their environments
-    Suite("published", 300, PARALLEL),  # other people's agents and test suites; includes installing them
+    Suite("model", 150, background=True),  # skipped where spin or a C compiler is missing
+    Suite("rules", 240, (*BY_FILE, *COVERAGE), directory="unit/bridge", background=True),  # with the random tests
+    Suite("architecture", 90, background=True),
+    Suite("container", 240),  # skipped where no engine runs
+    Suite("contract", 120, PER_CORE, marks="not sqlite"),
+    Suite("package", 120, BY_GROUP),  # includes installing into a clean environment
     Suite("kubernetes", 60, ("-n", "3", "--dist", "loadgroup")),  # skipped where Helm or the API server is missing
-    Suite("package", 180, BY_GROUP),  # includes installing into two clean environments
+    Suite("conformance", 60, BY_FILE),  # what A2A demands, of an agent and through the sidecar
+    Suite("malformed", 60, PARALLEL),  # nonsense at every endpoint
+    Suite("frameworks", 300, BY_GROUP),
+    Suite("tour", 120, PARALLEL),  # the demo and the benchmarks
+    Suite("published", 150, PARALLEL),  # other people's agents and test suites
 )
 
 
@@ -202,24 +205,25 @@ def run(suite: Suite) -> Result:
     command += ["-m", suite.marks] if suite.marks else []
     # Hundreds of sidecars start in these tests: each would compile everything where Python may not keep it.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
+    budget_s = suite.budget_s * (1 if "not matrix" in suite.marks else MATRIX_FACTOR)
     begin = time.monotonic()
     log = REPORTS / f"{suite.name}.log"
     with log.open("w") as file:
         command, output = (["nice", "-n", "19", *command], file) if suite.background else (command, None)
         process = subprocess.Popen(command, cwd=ROOT, env=environment, stdout=output)
     with process:
-        stopping = threading.Timer(suite.budget_s * HANGS, process.kill)
+        stopping = threading.Timer(budget_s * HANGS, process.kill)
         stopping.daemon = True
         stopping.start()
         _, status, usage = os.wait4(process.pid, 0)  # other load changes CPU time less than elapsed time
         process.returncode = os.waitstatus_to_exitcode(status)
         stopping.cancel()
     seconds = time.monotonic() - begin
-    hangs = seconds >= suite.budget_s * HANGS
+    hangs = seconds >= budget_s * HANGS
     state, words = ("failed", "stopped: it hangs") if hangs else judge(process.returncode, report)
-    if state == "ok" and seconds > suite.budget_s:
+    if state == "ok" and seconds > budget_s:
         words += ", but OVER ITS BUDGET"
-    cost = f"{seconds:6.1f} s of {suite.budget_s:3} s, CPU {usage.ru_utime + usage.ru_stime:4.0f} s"
+    cost = f"{seconds:6.1f} s of {budget_s:4} s, CPU {usage.ru_utime + usage.ru_stime:4.0f} s"
     result = Result(state, f"{suite.name:<14}{cost}  {words}")
     sys.stdout.write(f"{log.read_text()}== {result.line}\n")
     sys.stdout.flush()
