@@ -43,6 +43,10 @@ PRELOADED = {
         "alembic.config",
         "encodings.idna",
         "zoneinfo",
+        "uvicorn.lifespan.off",
+        "importlib.readers",
+        "sidecar.store.sqlite.watch",
+        f"{SUPPORT}.warm_sidecar",
     ),
     **{
         f"{SUPPORT}.{name}": SDK_AGENT
