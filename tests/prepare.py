@@ -25,7 +25,7 @@ from tests.overlay import ROOT, overlay
 from tests.published import gemini, node_suites, python_suites, pythons
 
 INTEGRATION = ROOT / "tests" / "integration"
-FRAMEWORKS_IN_CI = ("adk", "langgraph", "langgraph_server", "model_clients", "openai_agents", "dhp_protocol")
+FRAMEWORKS_IN_CI = ("langgraph", "langgraph_server", "model_clients", "openai_agents", "dhp_protocol")
 FRAMEWORKS = {pins.stem: partial(environments.python_of, pins.stem) for pins in environments.PINS.glob("*.in")}
 SUITES = {each: partial(python_suites.library_command, each) for each in python_suites.LIBRARIES}
 GROUPS = {

@@ -6,9 +6,9 @@
     .venv/bin/python tests/suites.py unit       the named ones
 
 A suite that exceeds its time budget is reported but passes, because machines differ; one that takes six times as
-long is stopped. Suites run one after the other, except that those which measure no time use the idle CPU of the
-last ones. A failed suite does not stop the run. The summary repeats each failure, since often only the end
-of a long log is kept. JUnit reports are written to build/tests.
+long is stopped. Suites run one after the other, except for those marked ``background`` or ``paired``. A failed
+suite does not stop the run. The summary repeats each failure, since often only the end of a long log is kept.
+JUnit reports are written to build/tests.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 from xml.etree import ElementTree as ET
@@ -47,6 +47,7 @@ class Suite(NamedTuple):
         directory: below ``tests``, if it shares that with another suite.
         marks: pytest's expression that selects its part of that directory.
         background: it only computes, so it may run at the lowest priority beside the suites after it.
+        paired: it and the next suite use one core each, so they run together.
     """
 
     name: str
@@ -57,6 +58,7 @@ class Suite(NamedTuple):
     directory: str = ""
     marks: str = ""
     background: bool = False
+    paired: bool = False
 
 
 # For tests that mostly wait for processes.
@@ -91,9 +93,9 @@ SUITES = (
     Suite("model", 150, background=True),  # skipped where spin or a C compiler is missing
     Suite("rules", 240, (*BY_FILE, *COVERAGE), directory="unit/bridge", background=True),  # with the random tests
     Suite("architecture", 90, background=True),
-    Suite("container", 240),  # skipped where no engine runs
     Suite("contract", 120, PER_CORE, marks="not sqlite"),
-    Suite("package", 120, BY_GROUP),  # includes installing into a clean environment
+    Suite("package", 120, paired=True),  # includes installing into a clean environment
+    Suite("container", 240),  # skipped where no engine runs
     Suite("kubernetes", 60, ("-n", "3", "--dist", "loadgroup")),  # skipped where Helm or the API server is missing
     Suite("conformance", 60, BY_FILE),  # what A2A demands, of an agent and through the sidecar
     Suite("malformed", 60, PARALLEL),  # nonsense at every endpoint
@@ -142,15 +144,24 @@ def targets(suite: Suite) -> list[str]:
 
 def main(arguments: list[str]) -> int:
     """Run the selected suites and print the summary; 1 if one failed."""
-    with ThreadPoolExecutor(1) as background:
-        begun = {
-            each.name: background.submit(run, each) if each.background else run(each) for each in select(arguments)
-        }
-    results = {name: each if isinstance(each, Result) else each.result() for name, each in begun.items()}
+    results = run_all(select(arguments))
     failed = [name for name, result in results.items() if result.state == "failed"]
     retold = [line for name in failed for line in failures(REPORTS / f"{name}.xml")]
     sys.stdout.write("\n".join(["", headline(results), *(each.line for each in results.values()), *retold, ""]))
     return int(bool(failed))
+
+
+def run_all(suites: list[Suite]) -> dict[str, Result]:
+    """Run suites in their order, some of them beside the next ones."""
+    begun: dict[str, Result | Future[Result]] = {}
+    with ThreadPoolExecutor(1) as background, ThreadPoolExecutor(1) as second_core:
+        for suite in suites:
+            if suite.background or suite.paired:
+                begun[suite.name] = (background if suite.background else second_core).submit(run, suite)
+            else:
+                begun[suite.name] = run(suite)
+                second_core.submit(int).result()  # waits for a paired suite
+    return {name: each if isinstance(each, Result) else each.result() for name, each in begun.items()}
 
 
 def headline(results: dict[str, Result]) -> str:
@@ -209,7 +220,8 @@ def run(suite: Suite) -> Result:
     begin = time.monotonic()
     log = REPORTS / f"{suite.name}.log"
     with log.open("w") as file:
-        command, output = (["nice", "-n", "19", *command], file) if suite.background else (command, None)
+        command = ["nice", "-n", "19", *command] if suite.background else command
+        output = file if suite.background or suite.paired else None
         process = subprocess.Popen(command, cwd=ROOT, env=environment, stdout=output)
     with process:
         stopping = threading.Timer(budget_s * HANGS, process.kill)

@@ -18,6 +18,7 @@ FENCES = [1, 1, 1, 2, 2, 2, 2]
 
 
 @pytest.mark.slow
+@pytest.mark.matrix
 async def test_a_short_storm_over_hosts_breaks_no_promise(tmp_path: Path) -> None:
     plan = Plan(15, 6.0, clients=6, topology=Topology(PEERS, 3, 1), pace=0.8, hold=0.3, steps=(3, 10))
     result = await storm(plan, tmp_path)

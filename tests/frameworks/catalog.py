@@ -121,7 +121,7 @@ FRAMEWORKS = (
     Framework(
         "strands_chunks", "strands", _script("strands_agent.py", "--chunks"), ("sdk", "strands"), version="0.3"
     ),
-    Framework("langgraph", "langgraph", _script("langgraph_agent.py"), ("adk", "sdk")),
+    Framework("langgraph", "langgraph", _script("langgraph_agent.py"), ("sdk", "adk")),
     Framework(
         "langgraph_server", "langgraph_server", _LANGGRAPH_DEV, ("strands",), base_path=f"/a2a/{ASSISTANT_ID}"
     ),
@@ -147,26 +147,25 @@ CLIENTS = {
 
 
 IN_CI = ("langgraph", "node")
-"""The frameworks that CI runs each test with. A test that has neither runs with its first."""
+"""The frameworks that CI runs a test with, unless the test names others."""
 
 
-def _cases(rows):
+def _cases(rows, ci=IN_CI):
     """With ``--dist loadgroup``, one xdist worker runs all tests of a framework."""
-    in_ci = [each for each in rows if each[0].name in IN_CI] or rows[:1]
     return [
         pytest.param(
             *row,
             id="-".join([row[0].name, *row[1:]]),
-            marks=[pytest.mark.xdist_group(row[0].name), *[pytest.mark.matrix] * (row not in in_ci)],
+            marks=[pytest.mark.xdist_group(row[0].name), *[pytest.mark.matrix] * (row[0].name not in ci)],
         )
         for row in rows
     ]
 
 
-def frameworks(*names, among=FRAMEWORKS):
+def frameworks(*names, among=FRAMEWORKS, ci=IN_CI):
     """Parametrize a test with the frameworks of these names, or with all."""
     rows = [(each,) for each in among if each.name in names or not names]
-    return pytest.mark.parametrize("framework", _cases(rows))
+    return pytest.mark.parametrize("framework", _cases(rows, ci))
 
 
 def servers():

@@ -1,7 +1,5 @@
 """The frameworks' own A2A clients get through the sidecar, also when the agent is killed."""
 
-import pytest
-
 from sidecar.testing.processes import CARD_PATH
 from tests.frameworks.catalog import ASSISTANT_ID, frameworks, frameworks_and_clients
 from tests.frameworks.fake_model import CALL_AT_70_PERCENT, REPORT, TOOLS
@@ -34,7 +32,6 @@ async def test_a_client_ends_with_the_same_answer_even_after_a_kill(deployment, 
 
 
 @frameworks("pydantic_ai", "langgraph_server")
-@pytest.mark.matrix
 async def test_the_sdk_client_reads_agents_that_are_too_loose_for_it_directly(deployment):
     """fasta2a's timestamps have no zone, and LangGraph's server does not wrap its 1.0 events."""
     text = await deployment.kill_during(CALL_AT_70_PERCENT, deployment.ask("sdk", deployment.proxied, REPORT))
@@ -42,7 +39,6 @@ async def test_the_sdk_client_reads_agents_that_are_too_loose_for_it_directly(de
 
 
 @frameworks("langgraph_server")
-@pytest.mark.matrix
 async def test_an_assistant_is_found_by_the_query_of_its_card(deployment):
     card = f"{CARD_PATH}?assistant_id={ASSISTANT_ID}"
     sidecar = await deployment.add_sidecar(deployment.direct.removesuffix(deployment.framework.base_path) + card)

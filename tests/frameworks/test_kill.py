@@ -1,7 +1,5 @@
 """An agent is killed in mid-report. The standby finishes it, and the client ends with a clean answer."""
 
-import pytest
-
 from tests.frameworks.catalog import ON_DEMAND, frameworks
 from tests.frameworks.fake_model import CALL_AT_70_PERCENT, REPORT, TOOLS, WORD
 from tests.frameworks.wire import answer, normal, state, tags
@@ -14,7 +12,6 @@ async def test_the_standby_completes_a_stream_with_a_clean_answer(deployment):
 
 # test_clients.py kills every framework at this point, under its own client.
 @frameworks(*(() if ON_DEMAND else ("pydantic_ai", "strands")))
-@pytest.mark.matrix
 async def test_the_standby_completes_a_blocking_call_with_a_clean_answer(deployment):
     await killed_and_completed(deployment, "send", CALL_AT_70_PERCENT)
 

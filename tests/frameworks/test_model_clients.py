@@ -20,6 +20,7 @@ from tests.frameworks.processes import Launcher
 from tests.integration.support.origin import origin
 from tests.integration.support.puppet import command
 from tests.integration.support.stage import SidecarProcess, Stage
+from tests.matrix import matrix
 
 pytestmark = pytest.mark.xdist_group("model_clients")
 
@@ -204,7 +205,7 @@ async def test_a_rerun_gets_the_answer_of_the_retry_and_not_the_late_one(trial):
     assert trial.given == tries
 
 
-@pytest.mark.parametrize("standby", [False, True])
+@pytest.mark.parametrize("standby", matrix([False, True], ci=[True]))
 @pytest.mark.parametrize("scenario", ["slow_effect", "slow_stream"])
 async def test_a_call_in_flight_when_the_agent_dies_is_finished_for_the_rerun(trial, scenario, standby):
     await trial.begin(scenario, standby=standby)

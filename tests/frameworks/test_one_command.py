@@ -158,7 +158,7 @@ async def test_a_kill_of_the_agent_costs_nothing(framework, model, tmp_path, rec
     record_property("row", row(framework, "agent", results))
 
 
-@frameworks("langgraph_server", among=LAUNCHED)
+@frameworks("langgraph_server", among=LAUNCHED, ci=["langgraph_server"])
 async def test_a_run_that_the_server_resumes_by_itself_costs_nothing(framework, model, tmp_path):
     """``langgraph dev`` saves its open runs every ten seconds."""
     released = threading.Event()

@@ -24,8 +24,6 @@ from sidecar.testing import free_port, wait_for
 from sidecar.tools.demo.slow_writer import STORY
 
 pytestmark = pytest.mark.timeout(900)  # it includes downloads
-# Each group has one installation, and about half of the work.
-from_wheel, from_git = pytest.mark.xdist_group("wheel"), pytest.mark.xdist_group("git")
 
 ROOT = Path(__file__).resolve().parents[2]
 STRAYS = ("notes.txt", "cluster.secret", "certs/ca.key", "sidecar/journal.db", "examples/node_modules/a.js")
@@ -125,7 +123,6 @@ def git_user(clone, tmp_path_factory):
     return User(tmp_path_factory.mktemp("git_user"), f"git+file://{clone}")
 
 
-@from_wheel
 def test_the_sdist_has_the_sources_and_no_stray_file(clone, sdist):
     with tarfile.open(sdist) as archive:
         files = {name.partition("/")[2] for name in archive.getnames()}
@@ -133,20 +130,17 @@ def test_the_sdist_has_the_sources_and_no_stray_file(clone, sdist):
     assert {"LICENSE", "docs/kubernetes.md", "deploy/helm/dhp-sidecar/Chart.yaml"} <= files
 
 
-@from_wheel
 def test_the_wheel_has_every_file_of_the_packages_and_nothing_else(clone, wheel):
     with zipfile.ZipFile(wheel) as archive:
         files = {name for name in archive.namelist() if ".dist-info/" not in name}
     assert files == set(run("git ls-files bridge sidecar", clone).splitlines())
 
 
-@from_wheel
 def test_every_command_explains_itself_without_extras(user):
     for script in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]:
         assert f"usage: {script}" in user.run(f".venv/bin/{script} --help")
 
 
-@from_git
 @pytest.mark.matrix
 def test_the_demo_runs_from_a_git_url(git_user):
     said = git_user.run(".venv/bin/dhp-sidecar demo")
@@ -156,7 +150,6 @@ def test_the_demo_runs_from_a_git_url(git_user):
     assert not [*git_user.temporary.iterdir()]
 
 
-@from_git
 @pytest.mark.matrix
 async def test_the_demo_serves_its_console_until_ctrl_c_whatever_the_shell_has_set(git_user):
     unrelated = {"HTTP_PROXY": f"http://127.0.0.1:{free_port()}", "DHP_SIDECAR_PORT": "not a port"}
@@ -173,7 +166,6 @@ async def test_the_demo_serves_its_console_until_ctrl_c_whatever_the_shell_has_s
         assert not [*git_user.temporary.iterdir()]
 
 
-@from_wheel
 @pytest.mark.matrix
 async def test_a_demo_that_is_stopped_while_it_starts_leaves_nothing(user):
     with user.started(".venv/bin/dhp-sidecar", "demo") as (demo, said):
@@ -185,7 +177,6 @@ async def test_a_demo_that_is_stopped_while_it_starts_leaves_nothing(user):
         assert not [*user.temporary.iterdir()]
 
 
-@from_wheel
 async def test_the_readme_leads_to_a_rescue_beside_an_own_agent(user):
     """Types the section into one shell. Only the ports, the pid file's directory and the kill's timer differ."""
     ports = {f"DHP_SIDECAR_{name}PORT": str(free_port()) for name in ("", "CONTROL_", "GRPC_", "RECORD_")}

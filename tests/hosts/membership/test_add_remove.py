@@ -6,6 +6,8 @@ import asyncio
 from functools import partial
 from typing import Any
 
+import httpx
+
 from tests.hosts.membership.test_cluster_show import report
 from tests.hosts.membership.test_logs import address
 from tests.hosts.support.cluster import another, cluster, command, completed, verify, voters
@@ -20,7 +22,9 @@ TEXT = "steps=12 pace=0.01 hold=6"
 
 
 async def settled(*hosts: SidecarProcess) -> bool:
-    seen = [(await report(each))[1] for each in hosts]
+    """Asks the control ports: ``cluster show`` would start an interpreter for each poll."""
+    async with httpx.AsyncClient(timeout=30) as web:
+        seen = [(await web.get(f"{each.control}/cluster")).json() for each in hosts]
     return all(each["well"] and each["change"] == DONE for each in seen)
 
 

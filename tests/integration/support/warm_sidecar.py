@@ -16,7 +16,9 @@ _migrate = database._upgrade
 
 def _record_migration():
     statements, engine = [], create_engine("sqlite://")
-    event.listen(engine, "before_cursor_execute", lambda _, __, sql, values, *___: statements.append((sql, values)))
+    event.listen(
+        engine, "before_cursor_execute", lambda _, __, sql, values, *___: statements.append((sql, values))
+    )
     with engine.begin() as connection:
         _migrate(connection)
     engine.dispose()

@@ -117,6 +117,7 @@ async def test_an_agent_that_has_grpc_alone_dies_unnoticed_too(stage: Stage) -> 
 
 
 @pytest.mark.slow
+@pytest.mark.matrix
 async def test_a_stock_client_waits_while_there_is_no_agent(stage: Stage) -> None:
     only = agent(stage, "long")
     a = sidecar(stage, only)
