@@ -32,17 +32,18 @@ function install() {
   const isTool = process.env.DHP_HOOK_COMMAND || process.env.DHP_HOOK_RUN;
   const always = load([
     'variables',
-    'servers',
-    'sockets',
-    'clients',
+    'libraries/http_server',
+    'libraries/net',
+    'libraries/http_clients',
     'background',
-    'processes',
-    'stdio',
-    'ids',
-    'clocks',
+    'libraries/child_process',
+    'libraries/mcp',
+    'libraries/crypto',
+    'libraries/uuid',
+    'libraries/date',
   ]);
   // A tool works for one run, which has reported the tool's start. It needs these only if it is sent messages.
-  const forAgents = load(['queues', 'changes']);
+  const forAgents = load(['libraries/array', 'libraries/fs']);
   installAll(isTool ? always : [...always, ...forAgents]);
   if (isTool) runs.beforeFirstMessage(() => installAll(forAgents));
 }

@@ -2,7 +2,7 @@
 'use strict';
 
 const crypto = require('node:crypto');
-const { guarded, onLoad, stack, wrap } = require('./patching.cjs');
+const { guarded, stack } = require('./patching.cjs');
 const runs = require('./runs.cjs');
 const sites = require('./sites.cjs');
 
@@ -66,11 +66,4 @@ function generate(original, args) {
   }
 }
 
-function install() {
-  wrap(crypto, 'randomUUID', generate);
-  wrap(Object.getPrototypeOf(crypto.webcrypto), 'randomUUID', generate);
-  // From version 9, the uuid package calls one of these.
-  onLoad('uuid/dist', 'v4.js', (exports) => exports.default && wrap(exports, 'default', generate));
-}
-
-module.exports = { install, nextKeys };
+module.exports = { generate, nextKeys };

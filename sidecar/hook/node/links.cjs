@@ -5,12 +5,12 @@
 // first request, and the client's connection is closed unused. That also covers a tunnel through the user's proxy.
 'use strict';
 
-const { isForAgent, originOn } = require('./clients.cjs');
+const { isForAgent, originOn } = require('./libraries/http_clients.cjs');
 const { replace } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const { Request } = require('./requests.cjs');
 const runs = require('./runs.cjs');
-const { listensAt } = require('./servers.cjs');
+const { listensAt } = require('./libraries/http_server.cjs');
 const { Transport } = require('./transport.cjs');
 const trust = require('./trust.cjs');
 

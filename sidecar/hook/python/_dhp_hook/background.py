@@ -16,7 +16,7 @@ from types import CoroutineType, FunctionType, MethodType
 from weakref import ref
 
 from . import runs
-from .patching import Harmless, caller, locals_of, wrap
+from .patching import PACKAGES, Harmless, caller, locals_of, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -204,7 +204,7 @@ def _is_library(frame: Any) -> bool:
 def _is_plumbing(frame: Any) -> bool:
     """Whether a frame is the hook's or the standard library's."""
     is_standard = frame.f_code.co_filename.startswith((_STANDARD_LIBRARY, "<frozen")) and not _is_library(frame)
-    return bool(is_standard or frame.f_globals.get("__package__") == __package__)
+    return bool(is_standard or frame.f_globals.get("__package__") in PACKAGES)
 
 
 @functools.lru_cache(maxsize=1024)
@@ -246,7 +246,7 @@ def _frames_of_task(task: ref[Any], ident: int) -> list[Any]:
     return frames
 
 
-def _patch_loop(kind: Any) -> None:
+def patch_loop(kind: Any) -> None:
     @wrap(kind, "create_task")
     def create_task(original: Function, loop: Any, coro: Any, **kwargs: Any) -> Any:
         frame = coro.cr_frame if runs.current() and type(coro) is CoroutineType else None
@@ -274,13 +274,3 @@ def _call_within(start: Start | None, schedule: Function, *args: Any, **kwargs: 
             pass
     with runs.using(runs.current(), starts_with(start)):
         return schedule(*args, **kwargs)
-
-
-def patch_asyncio(module: Any) -> None:
-    """Covers the tasks and timers of asyncio's event loops."""
-    _patch_loop(module.BaseEventLoop)
-
-
-def patch_uvloop(module: Any) -> None:
-    """Covers the tasks and timers of uvloop."""
-    _patch_loop(module.Loop)

@@ -1,18 +1,15 @@
-"""The headers that tell the proxy a call's run and fresh values, and two small patches for particular clients."""
+"""The headers that tell the proxy a call's run and fresh values."""
 
 from __future__ import annotations
 
-import os
-
-from . import runs, variables
-from .patching import Harmless, load, wrap
+from . import runs
+from .patching import Harmless, load
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from typing import Any
 
-    from .patching import Function
 
 BODY_BYTES_MAX = 16 << 20
 
@@ -47,29 +44,3 @@ def content_of(body: Any) -> bytes:
         names = ("_stream", "_content", "_value", "_parts", "fields", "value", "filename", "file")
         return content_of([getattr(body, name) for name in names if hasattr(body, name)])
     return b""
-
-
-def patch_curl_cffi(module: Any) -> None:
-    """Its libcurl finds the proxy in the real environment, but it looks for CAs in ``os.environ``."""
-
-    @wrap(module.Curl, "setopt")
-    def setopt(original: Function, curl: Any, option: Any, value: Any) -> Any:
-        if option == module.CurlOpt.CAINFO:
-            named = [each for each in variables.native if os.environ.get(each) == value]
-            default = ["REQUESTS_CA_BUNDLE"] * (value == module.DEFAULT_CACERT)
-            value = variables.native.get(next(iter(named + default), ""), value)
-        return original(curl, option, value)
-
-
-def patch_google_genai(module: Any) -> None:
-    """Makes a client for which a variable selects Vertex take Vertex's address. It would take Gemini's."""
-
-    @wrap(module.Client, "__init__")
-    def _(original: Function, self: Any, *args: Any, **kwargs: Any) -> None:
-        env = os.environ.get
-        selects_vertex = env("GOOGLE_GENAI_USE_ENTERPRISE", env("GOOGLE_GENAI_USE_VERTEXAI", "")).lower()
-        is_open = kwargs.get("vertexai") is None and kwargs.get("enterprise") is None
-        has_own_address = env("GOOGLE_GEMINI_BASE_URL", "") not in ("", env("DHP_PROXY_GEMINI"))
-        if selects_vertex in ("true", "1") and is_open and not has_own_address:
-            kwargs["vertexai"] = True
-        original(self, *args, **kwargs)

@@ -9,7 +9,7 @@ import os
 import sys
 
 from . import proxy, runs
-from .patching import log_once
+from .patching import PACKAGES, log_once
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ def _has_harmless_caller() -> bool:
     frame: Any = sys._getframe(1)
     library, depth = os.path.dirname(os.__file__), _FRAMES_MAX
     while frame is not None and depth:
-        if frame.f_globals.get("__package__") != __package__:
+        if frame.f_globals.get("__package__") not in PACKAGES:
             file, module = frame.f_code.co_filename, frame.f_globals.get("__name__")
             if "-packages/" in file or not file.startswith((library, "<frozen ")):
                 return False

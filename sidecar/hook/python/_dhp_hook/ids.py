@@ -7,7 +7,7 @@ import posix  # a guard against blocking calls may replace the functions of ``os
 from itertools import islice
 
 from . import runs
-from .patching import Harmless, caller, load, locals_of, wrap
+from .patching import PACKAGES, caller, load, locals_of
 from .runs import BY_SITE
 
 TYPE_CHECKING = False
@@ -15,12 +15,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from typing import Any
 
-    from .patching import Function
 
 FRAMES_MAX = 4
 UNNAMED_MAX = 50_000
 _PLAIN = frozenset((str, int, float, bool, list, tuple, dict))
-_urandom = os.urandom
+urandom = os.urandom
 _SERVERS = ("a2a.server.", "fasta2a.task_manager", "fasta2a.storage", "langgraph_api.", "langgraph_runtime")
 """The modules that name an A2A server's own tasks and contexts. A second task must not get the same id."""
 _SCHEDULERS = ("asyncio.", "concurrent.", "threading", "anyio.", "multiprocessing.", "runpy")
@@ -68,7 +67,7 @@ def _callers(frame: Any) -> Iterator[Any]:
         in_library = _is_library(frame)
         if module.startswith(_SCHEDULERS) or (in_agent and in_library):  # a framework's arguments may vary
             return
-        if frame.f_globals.get("__package__") != __package__ and module != "subprocess":
+        if frame.f_globals.get("__package__") not in PACKAGES and module != "subprocess":
             yield frame
             in_agent = not in_library
             if _arguments(frame):
@@ -174,7 +173,7 @@ def _keys(run: runs.Run, frame: Any, directory: str) -> list[str]:
         return [f"{each}-{run.counters[each]}" for each in places]
 
 
-def _replayed(run: runs.Run, new: str) -> str:
+def replayed(run: runs.Run, new: str) -> str:
     frame = caller()
     module, function = (str(frame.f_globals.get("__name__")), frame.f_code.co_name) if frame else ("", "")
     if module.startswith(_SERVERS) or (module.startswith("a2a.") and function.startswith("new_task")):
@@ -200,17 +199,3 @@ def _replayed(run: runs.Run, new: str) -> str:
     for key in reversed(keys):
         run.remember(run.ids, key, chosen)
     return chosen
-
-
-def patch_uuid(module: Any) -> None:
-    """Covers ``uuid.uuid4``."""
-
-    @wrap(module, "uuid4")
-    def uuid4(original: Function) -> Any:
-        new = original()
-        if (run := runs.current()) is not None:
-            # A test may have seeded or replaced the source of randomness, and then expects its own ids.
-            with Harmless("an id cannot be replayed"):
-                if os.urandom is _urandom and (chosen := _replayed(run, text := str(new))) != text:
-                    return module.UUID(chosen)
-        return new

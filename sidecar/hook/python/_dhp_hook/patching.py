@@ -13,6 +13,9 @@ if TYPE_CHECKING:
 
     Function = Callable[..., Any]
 
+PACKAGES = (__package__, f"{__package__}.libraries")
+"""Those of the hook's own frames."""
+_CLIENTS = ("aiohttp.patch_connector", "aiohttp.patch_writer", "http_client.", "httpcore.")
 _OPTIMIZED, _COROUTINE = 0x1, 0x80
 _Builtin, _Function, _Frame = type(len), type(lambda: None), type(sys._getframe())
 _logged: "set[str]" = set()
@@ -69,7 +72,7 @@ class Harmless:
 def without_own_frames(error: BaseException) -> None:
     """Removes the hook's frames from the top of a traceback."""
     trace = error.__traceback__
-    while trace is not None and trace.tb_frame.f_globals.get("__package__") == __package__:
+    while trace is not None and trace.tb_frame.f_globals.get("__package__") in PACKAGES:
         trace = trace.tb_next
     BaseException.with_traceback(error, trace)
 
@@ -166,7 +169,7 @@ def sign(inspect: "Any") -> None:
 def caller() -> "Any":
     """Returns the innermost frame that is not the hook's, or None."""
     frame: Any = sys._getframe(1)
-    while frame is not None and frame.f_globals.get("__package__") == __package__:
+    while frame is not None and frame.f_globals.get("__package__") in PACKAGES:
         frame = frame.f_back
     return frame
 
@@ -192,7 +195,7 @@ def on_import(*tables: "dict[str, str]") -> None:
     """Applies each patch to the module of its name, now or as soon as that has been imported.
 
     Args:
-        tables: each patch in them is named ``MODULE.FUNCTION``.
+        tables: each patch in them is named ``MODULE.FUNCTION``, after a module of ``libraries``.
     """
     patches = [each for table in tables for each in table.items()]
     loaded = [(patch, module) for name, patch in patches if (module := sys.modules.get(name)) is not None]
@@ -207,17 +210,17 @@ def on_import(*tables: "dict[str, str]") -> None:
 def _apply(patch: str, module: "Any") -> None:
     try:
         home, _, function = patch.partition(".")
-        getattr(load(home), function)(module)
+        getattr(load(f"libraries.{home}"), function)(module)
     except Exception as error:
         name = getattr(module, "__name__", "a library")
         log_once(f"this version of {name} is not supported, so its calls may not be protected: {error!r}")
-        if patch.startswith("client_"):
+        if patch.startswith(_CLIENTS):
             load("variables").show_sidecars_values()
 
 
 class _Finder:
     def __init__(self) -> None:
-        self.patches: dict[str, tuple[str, ...]] = {"inspect": ("patching.sign",)}
+        self.patches: dict[str, tuple[str, ...]] = {"inspect": ("inspect.patch",)}
         self._searching: set[tuple[int, str]] = set()
 
     def find_spec(self, name: str, path: "Any" = None, target: "Any" = None) -> "Any":

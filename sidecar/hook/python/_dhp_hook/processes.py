@@ -7,11 +7,9 @@ open pipe, and one that receives from a queue or pipe of ``multiprocessing``.
 from __future__ import annotations
 
 import os
-import sys
-from functools import partial
 
 from . import runs, variables
-from .patching import Harmless, caller, load, locals_of, log_once, wrap
+from .patching import Harmless, caller, load, log_once
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,17 +20,15 @@ if TYPE_CHECKING:
     Call = tuple[Function, tuple[Any, ...]]
 
 _DIRECTORY = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-_PIPE = -1
-_BEFORE_EXEC, _ENV = 2, 6
-"""Positions among the arguments of ``Popen._execute_child``."""
+PIPE = -1
 _OWN_ENVIRONMENT = (
     "the calls of a program that the agent starts with an environment of its own are not protected; a re-run "
     "makes them again. Pass it the agent's environment"
 )
-_harmless = Harmless("a child process may not be protected")
+harmless = Harmless("a child process may not be protected")
 
 
-def _describe(run: runs.Run, arguments: object, *, waits: bool = True) -> str:
+def description_of(run: runs.Run, arguments: object, *, waits: bool = True) -> str:
     trust = "doubtful" if runs.is_in_doubt() else "own" if waits else "background"
     values = load("fresh").header(run, "", repr(_simple(arguments)).encode(errors="replace"))
     return f"{run.token}.{int(run.rerun)}.{trust}.{load('ids').next_scope(run)}.{values}"
@@ -58,13 +54,13 @@ def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[st
     if run is not None and runs.COMMAND not in env:
         added[runs.COMMAND] = os.urandom(8).hex()
     if run is not None and not serves and runs.VARIABLE not in env:
-        added[runs.VARIABLE] = _describe(run, arguments, waits=waits)
+        added[runs.VARIABLE] = description_of(run, arguments, waits=waits)
     return added
 
 
-def _environment(original: Any, arguments: object, *, serves: bool, waits: bool = False) -> Any:
+def environment_of(original: Any, arguments: object, *, serves: bool, waits: bool = False) -> Any:
     """Returns a child's environment, or None if it can inherit this process's."""
-    with _harmless:
+    with harmless:
         if original is None and runs.current() is None and not _hook_first(os.environ):
             return None
         env = variables.inherited() if original is None else original
@@ -83,61 +79,11 @@ def _hook_first(env: Any) -> dict[str, str]:
     return {"PYTHONPATH": os.pathsep.join([_DIRECTORY, *(each for each in paths if each != _DIRECTORY)])}
 
 
-def patch_subprocess(module: Any) -> None:
-    """Covers ``subprocess``."""
-
-    @wrap(module.Popen, "_execute_child")
-    def start(original: Function, process: Any, /, *args: Any) -> None:
-        with _harmless:
-            arguments, before_exec, given = args[0], args[_BEFORE_EXEC], args[_ENV]
-            frame = caller().f_back  # that of the code which has called `Popen`
-            serves = process.stdin is not None
-            waits = frame.f_globals is vars(module) and frame.f_code.co_name in ("run", "call")
-            if serves and waits:
-                arguments, serves = (arguments, locals_of(frame).get("input")), False
-            env = _environment(given, arguments, serves=serves, waits=waits)
-            if given is None and env is not None and before_exec:  # that function may change the environment
-                before_exec = partial(_put_then, env, before_exec)
-                env = None
-            args = (*args[:_BEFORE_EXEC], before_exec, *args[_BEFORE_EXEC + 1 : _ENV], env, *args[_ENV + 1 :])
-        original(process, *args)
-
-
-def _put_then(env: dict[str, str], function: Function) -> None:
-    for name in (runs.VARIABLE, runs.COMMAND, "PYTHONPATH"):
-        if name in env:
-            os.putenv(name, env[name])
-    function()
-
-
-def patch_asyncio(module: Any) -> None:
-    """Covers asyncio's functions, where the code that starts a process is still on the stack."""
-
-    async def start(original: Function, /, *args: Any, **kwargs: Any) -> Any:
-        kwargs = _options(original, args, kwargs, serves=kwargs.get("stdin") == _PIPE)
-        with runs.using(None):
-            return await original(*args, **kwargs)
-
-    wrap(module, "create_subprocess_exec")(start)
-    wrap(module, "create_subprocess_shell")(start)
-
-
-def patch_uvloop(module: Any) -> None:
-    """Covers uvloop, which starts processes without ``subprocess``."""
-
-    async def start(original: Function, /, *args: Any, **kwargs: Any) -> Any:
-        kwargs = _options(original, args[2:], kwargs, serves=kwargs.get("stdin", _PIPE) == _PIPE)
-        return await original(*args, **kwargs)
-
-    wrap(module.Loop, "subprocess_exec")(start)
-    wrap(module.Loop, "subprocess_shell")(start)
-
-
-def _options(function: Function, command: Any, options: dict[str, Any], *, serves: bool) -> dict[str, Any]:
+def options_of(function: Function, command: Any, options: dict[str, Any], *, serves: bool) -> dict[str, Any]:
     """Reports that an event loop starts a program, and returns the options with the child's environment."""
-    with _harmless:
+    with harmless:
         load("changes").note_program(command[0] if command and function.__name__.endswith("exec") else "sh")
-    env = _environment(options.get("env"), command, serves=serves)
+    env = environment_of(options.get("env"), command, serves=serves)
     return options if env is None else {**options, "env": env}
 
 
@@ -146,7 +92,7 @@ def _options(function: Function, command: Any, options: dict[str, Any], *, serve
 
 def prepare_execv(original: Function, /, *args: Any) -> Call:
     """For ``os.execv``."""
-    env = _environment(None, args[1:], serves=False)
+    env = environment_of(None, args[1:], serves=False)
     return (original, args) if env is None or len(args) != 2 else (os.execve, (*args, env))
 
 
@@ -156,7 +102,7 @@ def prepare_execve(original: Function, /, *args: Any, **_: Any) -> Call:
         return original, args
     return original, (
         *args[:2],
-        _environment(args[2], args[1], serves=caller().f_globals.get("__name__") == "subprocess"),
+        environment_of(args[2], args[1], serves=caller().f_globals.get("__name__") == "subprocess"),
     )
 
 
@@ -176,39 +122,6 @@ def prepare_system(original: Function, /, *args: Any, **_: Any) -> Call:
     return original, args
 
 
-def patch_multiprocessing(module: Any) -> None:
-    """Covers ``multiprocessing.Process``, with any start method."""
-
-    @wrap(module.BaseProcess, "start")
-    def start(original: Function, process: Any) -> None:
-        if (run := runs.current()) is not None:
-            with _harmless:
-                process._dhp_run = _describe(run, getattr(process, "_args", ()), waits=False)
-        with runs.using(None):
-            original(process)
-
-    @wrap(module.BaseProcess, "_bootstrap")
-    def bootstrap(original: Function, process: Any, *args: Any, **kwargs: Any) -> Any:
-        if hasattr(process, "_dhp_run"):
-            with _harmless:
-                runs.enter_process(process._dhp_run)
-                if not runs.IS_COMMAND:
-                    load("changes").watch()
-        return original(process, *args, **kwargs)
-
-
-def patch_connection(module: Any) -> None:
-    """Ends a child's work for its first run when it receives anything."""
-
-    def receive(original: Function, *args: Any, **kwargs: Any) -> Any:
-        if runs.current() in runs.inherited and sys.modules["multiprocessing"].parent_process() is not None:
-            runs.enter_process("")
-        return original(*args, **kwargs)
-
-    wrap(module._ConnectionBase, "recv")(receive)
-    wrap(module._ConnectionBase, "recv_bytes")(receive)
-
-
 class _Job:
     """A function that works for a run in a pool's process."""
 
@@ -217,7 +130,7 @@ class _Job:
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         run, starts = None, ()
-        with _harmless:
+        with harmless:
             ids = load("ids")
             job = ids.digest(ids.stable(args))  # a map sends one job with many arguments
             run, starts = runs.described(self._description)
@@ -237,6 +150,6 @@ def portable(function: Function, arguments: tuple[object, ...]) -> Function:
         or _DIRECTORY not in os.environ.get("PYTHONPATH", "")
     ):
         return function  # a new process could not unpickle the job
-    with _harmless:
-        return _Job(function, _describe(run, arguments))
+    with harmless:
+        return _Job(function, description_of(run, arguments))
     return function

@@ -28,7 +28,7 @@ QUEUES_MAX = 16
 ITEMS_MAX = 65536
 """How many items a queue remembers. The oldest may have been removed in a way that the hook does not see."""
 
-_blocking_gets: list[Function] = []
+blocking_gets: list[Function] = []
 _harmless = Harmless("a call's task may not be known")
 
 
@@ -125,28 +125,28 @@ def _with(marks: tuple[object, ...], mark: object) -> tuple[object, ...]:
     return marks if mark in marks else (*marks[1 - QUEUES_MAX :], mark)
 
 
-def _channel(queue: Any, creator: runs.Run | None = None) -> _Channel:
+def channel_of(queue: Any, creator: runs.Run | None = None) -> _Channel:
     members = getattr(queue, "__dict__", {})
     shared = members.get("_state")  # by both ends of an anyio stream
     holder = getattr(shared, "__dict__", members) if type(shared).__module__.startswith("anyio.") else members
     return holder.get("_dhp_channel") or holder.setdefault("_dhp_channel", _Channel(creator))  # type: ignore[no-any-return]
 
 
-def _note_creator(kind: Any, method: str = "__init__") -> None:
+def note_creator(kind: Any, method: str = "__init__") -> None:
     @wrap(kind, method)
     def create(original: Function, queue: Any, *args: Any, **kwargs: Any) -> None:
         original(queue, *args, **kwargs)
         if (run := runs.current()) is not None:
-            _channel(queue, run)
+            channel_of(queue, run)
 
 
-def _patch_put(kind: Any, name: str, unless_from: Any = None) -> None:
+def patch_put(kind: Any, name: str, unless_from: Any = None) -> None:
     original = getattr(kind, name)
 
     def put(queue: Any, item: Any, *args: Any, **kwargs: Any) -> Any:
         if unless_from is not None and sys._getframe(1).f_code is unless_from:
             return original(queue, item, *args, **kwargs)
-        channel = _channel(queue)
+        channel = channel_of(queue)
         channel.put(item)
         try:
             return original(queue, item, *args, **kwargs)
@@ -158,14 +158,14 @@ def _patch_put(kind: Any, name: str, unless_from: Any = None) -> None:
     setattr(kind, name, like(original, put))
 
 
-def _patch_get(kind: Any, name: str, unless_from: Any = None) -> None:
+def patch_get(kind: Any, name: str, unless_from: Any = None) -> None:
     original = getattr(kind, name)
 
     def get(queue: Any, *args: Any, **kwargs: Any) -> Any:
         if unless_from is not None and sys._getframe(1).f_code is unless_from:
             return original(queue, *args, **kwargs)
         waits = name == "get" and (args[0] if args else kwargs.get("block", True))
-        got = _delegated.pop(get_ident(), None) or _channel(queue).before_get(waits=waits)
+        got = _delegated.pop(get_ident(), None) or channel_of(queue).before_get(waits=waits)
         item = original(queue, *args, **kwargs)
         got(item)
         return item
@@ -183,9 +183,9 @@ def on_behalf(job: Function) -> Function:
     while type(target) is functools.partial:
         is_run = type(target.func) is BuiltinMethodType and type(target.func.__self__) is Context
         target = target.args[0] if is_run and target.args else target.func
-    if type(target) is not MethodType or target.__func__ not in _blocking_gets:
+    if type(target) is not MethodType or target.__func__ not in blocking_gets:
         return job
-    got = _channel(target.__self__).before_get(waits=True)
+    got = channel_of(target.__self__).before_get(waits=True)
 
     def take(*args: Any, **kwargs: Any) -> Any:
         _delegated[get_ident()] = got
@@ -194,7 +194,7 @@ def on_behalf(job: Function) -> Function:
     return take
 
 
-def _patch_async_get(kind: Any, name: str) -> None:
+def patch_async_get(kind: Any, name: str) -> None:
     original = getattr(kind, name)
 
     @functools.wraps(original)
@@ -205,57 +205,10 @@ def _patch_async_get(kind: Any, name: str) -> None:
 
     # Not a coroutine function: it must see the caller's context, and ``wait_for`` awaits in another task.
     def get(queue: Any, *args: Any, **kwargs: Any) -> Any:
-        return receive(queue, _channel(queue).before_get(waits=True), *args, **kwargs)
+        return receive(queue, channel_of(queue).before_get(waits=True), *args, **kwargs)
 
     import asyncio.coroutines
     import inspect
 
     vars(get)["_is_coroutine"] = getattr(asyncio.coroutines, "_is_coroutine", None)
     setattr(kind, name, getattr(inspect, "markcoroutinefunction", lambda same: same)(like(original, get)))
-
-
-def patch_queue(module: Any) -> None:
-    """Covers ``queue.Queue``, its subclasses and ``SimpleQueue``."""
-
-    class SimpleQueue(module.SimpleQueue):  # type: ignore[misc]  # the original is written in C
-        __module__, __qualname__ = "queue", "SimpleQueue"
-
-        def put_nowait(self, item: object) -> None:
-            self.put(item)
-
-        def get_nowait(self) -> object:
-            return self.get(block=False)
-
-    for kind in (module.Queue, SimpleQueue):
-        _note_creator(kind)
-        _patch_put(kind, "put")
-        _patch_get(kind, "get")
-        _blocking_gets.append(kind.get)
-    module.SimpleQueue = SimpleQueue
-
-
-def patch_asyncio(module: Any) -> None:
-    """Covers ``asyncio.Queue`` and its subclasses. ``put`` and ``get`` call their ``nowait`` forms."""
-    _note_creator(module.Queue)
-    _patch_put(module.Queue, "put_nowait")
-    _patch_get(module.Queue, "get_nowait", unless_from=module.Queue.get.__code__)
-    _patch_async_get(module.Queue, "get")
-
-
-def patch_anyio(module: Any) -> None:
-    """Covers anyio's memory streams, on which fasta2a's broker and MCP's sessions are built."""
-    sender, receiver = module.MemoryObjectSendStream, module.MemoryObjectReceiveStream
-    _note_creator(receiver, "__post_init__")
-    _patch_put(sender, "send_nowait", unless_from=sender.send.__code__)
-    _patch_get(receiver, "receive_nowait", unless_from=receiver.receive.__code__)
-    _patch_async_get(receiver, "receive")
-
-    @wrap(sender, "send")
-    async def send(original: Function, stream: Any, item: Any) -> None:
-        channel = _channel(stream)
-        channel.put(item)
-        try:
-            await original(stream, item)
-        except BaseException:
-            channel.remove(item)
-            raise

@@ -5,17 +5,13 @@ from __future__ import annotations
 import os
 import posix  # guards and fake file systems replace the functions of ``os``
 import sys
-from contextlib import suppress
 
-from . import variables
-from .patching import Harmless, load, wrap
+from .patching import load
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from typing import Any
-
-    from .patching import Function
 
     Source = bytes | str | None
     """The content of a file of CAs, the path of a directory of them, or None for any other kind."""
@@ -31,55 +27,18 @@ _texts: dict[bytes, tuple[str, bytes]] = {}
 """By a file's content: the digest of its certificates, and those."""
 
 
-def patch_ssl(module: Any) -> None:
-    """Notes on each context what it has loaded, which a context does not reveal afterwards."""
-    kind = module.SSLContext  # truststore may replace the module's attribute
-
-    def note(context: Any, find: Function, *args: Any) -> None:
-        found: Iterable[Source] = [None]
-        with Harmless("calls with their own CAs may not be protected"):
-            found = find(*args)
-        context._dhp_sources = (*getattr(context, "_dhp_sources", ()), *found)
-
-    @wrap(kind, "load_cert_chain")
-    def load_cert_chain(original: Function, context: Any, /, *args: Any, **kwargs: Any) -> None:
-        original(context, *args, **kwargs)
-        context._dhp_identity = True
-
-    @wrap(kind, "set_ciphers")
-    def set_ciphers(original: Function, context: Any, ciphers: str, /) -> None:
-        original(context, ciphers)
-        context._dhp_ciphers = ciphers
-
-    @wrap(kind, "set_default_verify_paths")
-    def set_default_verify_paths(original: Function, context: Any, /) -> None:
-        if "SSL_CERT_FILE" in variables.native:  # OpenSSL would read the sidecar's file
-            cafile, capath = _default_paths()
-            for each in (cafile, None), (None, capath):
-                with suppress(OSError, TypeError):
-                    module._SSLContext.load_verify_locations(context, *each)
-        else:
-            original(context)
-        note(context, _default_sources)
-
-    @wrap(kind, "load_verify_locations")
-    def load_verify_locations(original: Function, context: Any, /, *args: Any, **kwargs: Any) -> None:
-        original(context, *args, **kwargs)
-        note(context, lambda: _sources(*args, **kwargs))
-
-
-def _default_paths() -> list[str | None]:
+def default_paths() -> list[str | None]:
     """Returns the file and the directory of CAs that OpenSSL would load without the sidecar, if they exist."""
     names = sys.modules["_ssl"].get_default_verify_paths()
     paths = (os.environ.get(variable, default) for variable, default in (names[:2], names[2:]))
     return [each if posix.access(each, os.F_OK) else None for each in paths]
 
 
-def _default_sources() -> list[Source]:
-    return _sources(*_default_paths())
+def default_sources() -> list[Source]:
+    return sources_of(*default_paths())
 
 
-def _sources(cafile: Any = None, capath: Any = None, cadata: Any = None) -> list[Source]:
+def sources_of(cafile: Any = None, capath: Any = None, cadata: Any = None) -> list[Source]:
     found: list[Source] = [_content(cafile)] if cafile else []
     if capath:
         found.append(os.path.join(posix.getcwd(), os.fsdecode(capath)))
@@ -138,7 +97,7 @@ def of_context(context: Any, more: Iterable[Source] = ()) -> dict[str, Any] | No
     """
     sources, uses_system = [*more], False
     if type(context).__module__.endswith("truststore._api"):
-        context, defaults = context._ctx, _default_sources()
+        context, defaults = context._ctx, default_sources()
         sources, uses_system = [*sources, *defaults], sys.platform != "linux" or not defaults
     if type(context).__module__ not in _OPENSSL or getattr(context, "_dhp_identity", False):
         return None
@@ -169,12 +128,12 @@ def of_urllib3(connection: Any, module: Any, host: str) -> dict[str, Any] | None
     if settings("cert_file") or settings("assert_fingerprint") or has_other_name:
         return None
     context = settings("ssl_context")
-    sources = _sources(settings("ca_certs"), settings("ca_cert_dir"), settings("ca_cert_data"))
+    sources = sources_of(settings("ca_certs"), settings("ca_cert_dir"), settings("ca_cert_data"))
     if context is None:
         minimum = (
             {"ssl_minimum_version": settings("ssl_minimum_version")} if settings("ssl_minimum_version") else {}
         )
-        context, sources = module.create_urllib3_context(**minimum), sources or _default_sources()
+        context, sources = module.create_urllib3_context(**minimum), sources or default_sources()
     if (found := of_context(context, sources)) is not None:
         found["verify"] = bool(module.resolve_cert_reqs(settings("cert_reqs")))
         found["check_name"] = settings("assert_hostname") is not False

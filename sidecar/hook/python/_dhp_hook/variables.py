@@ -6,15 +6,10 @@ tests see what they see alone, and native libraries and child processes still re
 
 import os
 
-from . import runs
-from .patching import Harmless, load, wrap
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
     from typing import Any
 
-    from .patching import Function
 
 HIDDEN = "DHP_PROXY_HIDDEN"
 """JSON: by variable, the sidecar's value, the user's, and the user's at the sidecar's start."""
@@ -28,9 +23,9 @@ at_start: "dict[str, list[Any]]" = {}
 """The value of ``HIDDEN`` when this process started."""
 native: "dict[str, str]" = {}
 """The sidecar's values in this process's real environment."""
-_putenv_values: "dict[str, str | None]" = {}
+putenv_values: "dict[str, str | None]" = {}
 """The values that the program has put into the real environment, through ``os.environ`` or past it."""
-_WATCHED = ("DHP_PROXY", "ALL_PROXY", "all_proxy")
+WATCHED = ("DHP_PROXY", "ALL_PROXY", "all_proxy")
 
 
 class _JsonOptions:
@@ -67,44 +62,4 @@ def show_sidecars_values(_module: object = None) -> None:
 
 def inherited() -> "dict[str, str]":
     """Returns the program's own view of the variables that a child process would inherit."""
-    return {name: value for name, value in {**os.environ, **_putenv_values}.items() if value is not None}
-
-
-def patch_os(module: "Any") -> None:
-    """Covers the functions of ``os`` that change the environment or start a program."""
-    putenv, unsetenv = module.putenv, module.unsetenv
-
-    def changed(name: "Any", value: "Any") -> None:
-        name = os.fsdecode(name)
-        _putenv_values[name] = None if value is None else os.fsdecode(value)
-        if name in at_start or (at_start and name in _WATCHED):
-            with Harmless("programs without the hook may not be protected"):
-                own = {each: _putenv_values.get(each, os.environ.get(each)) for each in (*at_start, *_WATCHED)}
-                env: Mapping[str, str] = {each: text for each, text in own.items() if text is not None}
-                native.clear()
-                if own["DHP_PROXY"] == HOOK["DHP_PROXY"]:
-                    native.update(load("children").network_variables(env))
-                for each, text in (own | native).items():
-                    unsetenv(each) if text is None else putenv(each, text)
-
-    @wrap(module, "putenv")
-    def put(original: "Function", name: "Any", value: "Any", /) -> None:
-        original(name, value)
-        changed(name, value)
-
-    @wrap(module, "unsetenv")
-    def unset(original: "Function", name: "Any", /) -> None:
-        original(name)
-        changed(name, None)
-
-    def patch_start(name: str) -> None:
-        @wrap(module, name)
-        def start(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
-            with Harmless("a child process may not be protected"):
-                original, args = getattr(load("processes"), f"prepare_{name}")(original, *args, **kwargs)
-            return original(*args, **kwargs)
-
-    for each in ("execv", "execve", "posix_spawn", "posix_spawnp", "system"):
-        if hasattr(module, each):
-            patch_start(each)
-    module.register_at_fork(after_in_child=runs.after_fork)
+    return {name: value for name, value in {**os.environ, **putenv_values}.items() if value is not None}

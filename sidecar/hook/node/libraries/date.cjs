@@ -1,9 +1,9 @@
 // Notes the clock readings of a run and their renderings. Every function returns what it would without the hook.
 'use strict';
 
-const { noteText } = require('./fresh.cjs');
-const { guarded, replace, stack, wrap } = require('./patching.cjs');
-const runs = require('./runs.cjs');
+const { noteText } = require('../fresh.cjs');
+const { guarded, replace, stack, wrap } = require('../patching.cjs');
+const runs = require('../runs.cjs');
 
 const RENDERINGS = [
   'toISOString', 'toString', 'toUTCString', 'toDateString', 'toTimeString',

@@ -5,14 +5,14 @@
 
 const childProcess = require('node:child_process');
 const { randomBytes } = require('node:crypto');
-const background = require('./background.cjs');
-const { noteProgram } = require('./changes.cjs');
-const fresh = require('./fresh.cjs');
-const { nextKeys } = require('./ids.cjs');
-const { allFrames, guarded, wrap } = require('./patching.cjs');
-const proxy = require('./proxy.cjs');
-const runs = require('./runs.cjs');
-const variables = require('./variables.cjs');
+const background = require('../background.cjs');
+const { noteProgram } = require('./fs.cjs');
+const fresh = require('../fresh.cjs');
+const { nextKeys } = require('../ids.cjs');
+const { allFrames, guarded, wrap } = require('../patching.cjs');
+const proxy = require('../proxy.cjs');
+const runs = require('../runs.cjs');
+const variables = require('../variables.cjs');
 
 /** TOKEN.RERUN.TRUST.SCOPE.FRESH, as in the Python hook's `processes`. */
 const VARIABLE = 'DHP_HOOK_RUN';

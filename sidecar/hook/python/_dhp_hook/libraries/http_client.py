@@ -6,15 +6,15 @@ import socket
 import sys
 from functools import partial
 
-from . import connections, proxy, trust
-from .connections import HEAD_END, Server
-from .patching import Harmless, load, wrap
+from .. import connections, proxy, trust
+from ..connections import HEAD_END, Server
+from ..patching import Harmless, load, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from .patching import Function
+    from ..patching import Function
 
 _CONNECTING = ("connect", "_new_conn")
 _KNOWN = ("http.client", "urllib3.connection", "pip._vendor.urllib3.connection", "httplib2")
@@ -23,7 +23,7 @@ _HTTP_PROXY = 3  # as PySocks numbers it
 _harmless = Harmless("calls of http.client may not be protected")
 
 
-def patch_http_client(module: Any) -> None:
+def patch(module: Any) -> None:
     """Covers ``http.client``."""
     wrap(module.HTTPConnection, "connect")(_connect)
     if hasattr(module, "HTTPSConnection"):

@@ -5,10 +5,10 @@
 
 const diagnostics = require('node:diagnostics_channel');
 const EventEmitter = require('node:events');
-const background = require('./background.cjs');
-const { allFrames, guarded, onLoad, wrap } = require('./patching.cjs');
-const proxy = require('./proxy.cjs');
-const runs = require('./runs.cjs');
+const background = require('../background.cjs');
+const { allFrames, guarded, onLoad, wrap } = require('../patching.cjs');
+const proxy = require('../proxy.cjs');
+const runs = require('../runs.cjs');
 
 const { nextTick } = process; // fake timers may replace it
 

@@ -2,9 +2,9 @@
 'use strict';
 
 const net = require('node:net');
-const { replace, wrap } = require('./patching.cjs');
-const proxy = require('./proxy.cjs');
-const runs = require('./runs.cjs');
+const { replace, wrap } = require('../patching.cjs');
+const proxy = require('../proxy.cjs');
+const runs = require('../runs.cjs');
 
 const LOOPBACK = /^(localhost|127\.[\d.]+|::1?|0\.0\.0\.0)$/;
 

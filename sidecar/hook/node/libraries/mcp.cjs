@@ -4,12 +4,12 @@
 const childProcess = require('node:child_process');
 const { accessSync, constants } = require('node:fs');
 const { basename, join, resolve } = require('node:path');
-const background = require('./background.cjs');
-const fresh = require('./fresh.cjs');
-const { allFrames, guarded, wrap } = require('./patching.cjs');
-const { note } = require('./proxy.cjs');
-const runs = require('./runs.cjs');
-const sources = require('./sources.cjs');
+const background = require('../background.cjs');
+const fresh = require('../fresh.cjs');
+const { allFrames, guarded, wrap } = require('../patching.cjs');
+const { note } = require('../proxy.cjs');
+const runs = require('../runs.cjs');
+const sources = require('../sources.cjs');
 
 const { DHP_PROXY: PROXY, DHP_RELAY_PYTHON: PYTHON } = process.env;
 const TAG = 'dhp-sidecar/run';
@@ -74,7 +74,7 @@ function throughRelay([command, args, options]) {
     identity: [args, own, String(options.cwd ?? '')],
     restore: Object.fromEntries(restored.map((name) => [name, env[name] ?? null])),
   };
-  const relay = join(__dirname, '..', 'relay.py');
+  const relay = join(__dirname, '..', '..', 'relay.py');
   const changed = { ...env, ...added, DHP_STDIO_SETTINGS: JSON.stringify(settings) };
   return [PYTHON, ['-I', '-S', relay, command, ...args], { ...options, env: changed }];
 }

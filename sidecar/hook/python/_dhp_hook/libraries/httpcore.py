@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from . import calls, connections, proxy, trust
-from .connections import DIRECT, FAILED, HEAD_END, Server, result_of, text
-from .patching import Harmless, wrap
+from .. import calls, connections, proxy, trust
+from ..connections import DIRECT, FAILED, HEAD_END, Server, result_of, text
+from ..patching import Harmless, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from .patching import Function
+    from ..patching import Function
 
 _harmless = Harmless("calls of httpx may not be protected")
 

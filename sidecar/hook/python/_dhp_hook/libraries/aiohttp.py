@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import socket
 
-from . import connections, proxy, trust
-from .connections import HEAD_END, Server
-from .patching import Harmless, load, wrap
+from .. import connections, proxy, runs, trust
+from ..connections import HEAD_END, Server
+from ..patching import Harmless, load, wrap
+from ..servers import run_of_async
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from .patching import Function
+    from ..patching import Function
 
 _CONNECTING = ("_create_direct_connection", "_create_proxy_connection", "_wrap_create_connection", "_resolve_host")
 _harmless = Harmless("calls of aiohttp may not be protected")
@@ -110,3 +111,12 @@ def _server(connector: Any, request: Any, timeout: Any) -> Server | None:
         server.obstacle = connections.OWN_CONNECTION
     server.note_request(request.url.raw_path, request.headers, request.body)
     return server
+
+
+def patch_server(module: Any) -> None:
+    """Covers aiohttp's server."""
+
+    @wrap(module.Application, "_handle")
+    async def handle(original: Function, app: Any, request: Any) -> Any:
+        with runs.using(await run_of_async(request.headers)):
+            return await original(app, request)

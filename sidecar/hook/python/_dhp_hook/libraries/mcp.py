@@ -4,23 +4,23 @@ from __future__ import annotations
 
 import os
 
-from . import fresh, proxy, runs, variables
-from .patching import wrap
+from .. import fresh, proxy, runs, variables
+from ..patching import wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from typing import Any
 
-    from .patching import Function
+    from ..patching import Function
 
 _PYTHON = variables.HOOK["DHP_RELAY_PYTHON"]
-_RELAY = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)))), "relay.py")
+_RELAY = os.path.abspath(os.path.join(__file__, "..", "..", "..", "..", "relay.py"))
 _TAG = "dhp-sidecar/run"
 _TAGGED = ("tools/call", "resources/read", "prompts/get")
 
 
-def patch_mcp(module: Any) -> None:
+def patch(module: Any) -> None:
     """Covers ``mcp.client.stdio``, which the frameworks' MCP clients use too."""
     import json
     import shutil

@@ -3,9 +3,9 @@
 
 const fs = require('node:fs');
 const path = require('node:path');
-const { guarded, wrap } = require('./patching.cjs');
-const proxy = require('./proxy.cjs');
-const runs = require('./runs.cjs');
+const { guarded, wrap } = require('../patching.cjs');
+const proxy = require('../proxy.cjs');
+const runs = require('../runs.cjs');
 
 /** By function, the position of the argument that names the changed file. Streams call open(). */
 const WRITERS = {

@@ -5,11 +5,11 @@
 'use strict';
 
 const { Socket } = require('node:net');
-const clients = require('./clients.cjs');
-const { Link, namedIn, refusal, unprotected } = require('./links.cjs');
-const { guarded, hiddenIn, wrap } = require('./patching.cjs');
-const proxy = require('./proxy.cjs');
-const { listensAt } = require('./servers.cjs');
+const clients = require('./http_clients.cjs');
+const { Link, namedIn, refusal, unprotected } = require('../links.cjs');
+const { guarded, hiddenIn, wrap } = require('../patching.cjs');
+const proxy = require('../proxy.cjs');
+const { listensAt } = require('./http_server.cjs');
 
 const REQUEST_LINE = /^([A-Z-]+) (\S+)( HTTP\/1\.[01]\r\n|$)/;
 const START_BYTES = 2048;

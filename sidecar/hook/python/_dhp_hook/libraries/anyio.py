@@ -1,0 +1,31 @@
+"""Covers anyio's streams."""
+
+from __future__ import annotations
+
+from ..patching import wrap
+from ..queues import channel_of, note_creator, patch_async_get, patch_get, patch_put
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+
+def patch(module: Any) -> None:
+    """Covers anyio's memory streams, on which fasta2a's broker and MCP's sessions are built."""
+    sender, receiver = module.MemoryObjectSendStream, module.MemoryObjectReceiveStream
+    note_creator(receiver, "__post_init__")
+    patch_put(sender, "send_nowait", unless_from=sender.send.__code__)
+    patch_get(receiver, "receive_nowait", unless_from=receiver.receive.__code__)
+    patch_async_get(receiver, "receive")
+
+    @wrap(sender, "send")
+    async def send(original: Function, stream: Any, item: Any) -> None:
+        channel = channel_of(stream)
+        channel.put(item)
+        try:
+            await original(stream, item)
+        except BaseException:
+            channel.remove(item)
+            raise

@@ -1,0 +1,40 @@
+"""Covers asyncio: its tasks, timers, queues and child processes."""
+
+from __future__ import annotations
+
+from .. import runs
+from ..background import patch_loop
+from ..patching import wrap
+from ..processes import PIPE, options_of
+from ..queues import note_creator, patch_async_get, patch_get, patch_put
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+
+def patch_loops(module: Any) -> None:
+    """Covers the tasks and timers of asyncio's event loops."""
+    patch_loop(module.BaseEventLoop)
+
+
+def patch_queues(module: Any) -> None:
+    """Covers ``asyncio.Queue`` and its subclasses. ``put`` and ``get`` call their ``nowait`` forms."""
+    note_creator(module.Queue)
+    patch_put(module.Queue, "put_nowait")
+    patch_get(module.Queue, "get_nowait", unless_from=module.Queue.get.__code__)
+    patch_async_get(module.Queue, "get")
+
+
+def patch_subprocess(module: Any) -> None:
+    """Covers asyncio's functions, where the code that starts a process is still on the stack."""
+
+    async def start(original: Function, /, *args: Any, **kwargs: Any) -> Any:
+        kwargs = options_of(original, args, kwargs, serves=kwargs.get("stdin") == PIPE)
+        with runs.using(None):
+            return await original(*args, **kwargs)
+
+    wrap(module, "create_subprocess_exec")(start)
+    wrap(module, "create_subprocess_shell")(start)

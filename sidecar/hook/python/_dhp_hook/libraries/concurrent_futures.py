@@ -1,0 +1,35 @@
+"""Covers the executors of ``concurrent.futures``."""
+
+from __future__ import annotations
+
+from .. import background, processes, runs
+from ..patching import load, wrap
+from ..workers import bound
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+
+def patch_thread_executor(module: Any) -> None:
+    """A job works for the run that submitted it. The pool's threads belong to no run."""
+
+    @wrap(module.ThreadPoolExecutor, "submit")
+    def submit(original: Function, pool: Any, function: Function, /, *args: Any, **kwargs: Any) -> Any:
+        if type(pool).__name__ != "InterpreterPoolExecutor":  # that pool pickles its jobs
+            start = background.start_of_call(function, [*args, *kwargs.values()]) if runs.current() else None
+            function = bound(load("queues").on_behalf(function), start)
+        with runs.using(None):
+            return original(pool, function, *args, **kwargs)
+
+
+def patch_process_executor(module: Any) -> None:
+    """As for threads."""
+
+    @wrap(module.ProcessPoolExecutor, "submit")
+    def submit(original: Function, pool: Any, function: Function, /, *args: Any, **kwargs: Any) -> Any:
+        job = processes.portable(function, args)
+        with runs.using(None):
+            return original(pool, job, *args, **kwargs)

@@ -1,0 +1,26 @@
+"""Covers curl_cffi."""
+
+from __future__ import annotations
+
+import os
+
+from .. import variables
+from ..patching import wrap
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+
+def patch(module: Any) -> None:
+    """Its libcurl finds the proxy in the real environment, but it looks for CAs in ``os.environ``."""
+
+    @wrap(module.Curl, "setopt")
+    def setopt(original: Function, curl: Any, option: Any, value: Any) -> Any:
+        if option == module.CurlOpt.CAINFO:
+            named = [each for each in variables.native if os.environ.get(each) == value]
+            default = ["REQUESTS_CA_BUNDLE"] * (value == module.DEFAULT_CACERT)
+            value = variables.native.get(next(iter(named + default), ""), value)
+        return original(curl, option, value)

@@ -1,0 +1,85 @@
+"""Covers the wall clocks of ``datetime``."""
+
+import sys
+
+from .. import runs
+from ..clocks import (
+    ISOFORMAT,
+    clear_method_cache,
+    derived,
+    is_left_alone,
+    is_now,
+    note_reading,
+    observed,
+    rendered,
+    replace_entry,
+    replaced,
+    timestamp,
+    work,
+)
+from ..patching import StandIn
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..clocks import Observer
+
+
+class _Method(StandIn):
+    """Replaces a method of a class in ``datetime``. An object that is no reading gets the original."""
+
+    __slots__ = ()
+
+    def __get__(self, instance: "Any", owner: "Any" = None) -> "Any":
+        if instance is None:
+            return self
+        bound = self._original.__get__(instance, owner)
+        if (run := work().run) is None or id(instance) not in run.dates:
+            return bound
+        return StandIn(bound, _Bound(self._call, instance))
+
+
+class _Constructor(StandIn):
+    """Replaces a class method in ``datetime``. Its ``_call`` is the observer."""
+
+    __slots__ = ()
+
+    def __get__(self, instance: "Any", owner: "Any" = None) -> "Any":
+        bound, observer = self._original.__get__(instance, owner), self._call
+        if bound.__name__ != "utcnow":
+            return StandIn(bound, observed(bound, observer))
+        # Python warns of this one. With no frame of ours below it, the warning names the program's line.
+        return StandIn(bound, map(observed(lambda value: value, observer), iter(bound, None)).__next__)
+
+
+_Bound: "Any" = type(runs.Run("").remember)
+
+
+def patch(module: "Any") -> None:
+    """Covers ``datetime``. Its classes stay the same objects: only entries of their dictionaries are replaced."""
+    import gc
+
+    is_native = type(vars(module.date).get("isoformat")) is type(str.join)
+    if sys.implementation.name != "cpython" or not is_native or is_left_alone():
+        return
+
+    def from_seconds(run: runs.Run, value: "Any", args: "tuple[Any, ...]", _: object) -> None:
+        if args and is_now(run, args):
+            note_reading(run, value)
+
+    constructors: dict[str, Observer] = dict.fromkeys(("now", "utcnow", "today"), note_reading)
+    constructors["fromtimestamp"] = from_seconds
+    if sys.version_info < (3, 12):  # later ones warn of it
+        constructors["utcfromtimestamp"] = from_seconds
+    methods: dict[str, Observer] = {"timestamp": timestamp, "replace": replaced}
+    methods |= dict.fromkeys(("isoformat", "strftime", "ctime"), rendered)  # str() and format() call these
+    methods |= dict.fromkeys(("astimezone", "date", "time", "timetz", "timetuple"), derived)
+    for kind in (module.date, module.datetime, module.time):
+        (namespace,) = gc.get_referents(vars(kind))
+        ISOFORMAT[kind] = namespace["isoformat"]
+        for name in filter(namespace.__contains__, constructors):
+            replace_entry(namespace, name, _Constructor(namespace[name], constructors[name]))
+        for name in filter(namespace.__contains__, methods):
+            replace_entry(namespace, name, _Method(namespace[name], observed(namespace[name], methods[name])))
+    clear_method_cache()

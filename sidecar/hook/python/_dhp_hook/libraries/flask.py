@@ -1,0 +1,24 @@
+"""Covers Flask."""
+
+from __future__ import annotations
+
+from .. import runs
+from ..patching import wrap
+from ..servers import run_of
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+
+def patch(module: Any) -> None:
+    """Covers Flask on any other server. The run outlasts the call, because a streamed body is produced later."""
+
+    @wrap(module.Flask, "wsgi_app")
+    def wsgi_app(original: Function, app: Any, environ: Any, start_response: Any) -> Any:
+        run = runs.current()
+        if run is None or run.token != environ.get("HTTP_DHP_RUN"):
+            runs.enter(run_of(environ, "HTTP_DHP_RUN", "HTTP_DHP_RERUN"))
+        return original(app, environ, start_response)

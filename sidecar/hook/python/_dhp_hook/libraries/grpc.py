@@ -1,0 +1,40 @@
+"""Covers gRPC's servers."""
+
+from __future__ import annotations
+
+from .. import runs
+from ..patching import wrap
+from ..servers import run_of, run_of_async
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+
+def patch(module: Any) -> None:
+    """Adds an interceptor to gRPC's servers. A handler runs in the context of its interceptors."""
+
+    class Interceptor(module.ServerInterceptor):  # type: ignore[misc]
+        def intercept_service(self, continuation: Function, details: Any) -> Any:
+            runs.enter(run_of(dict(details.invocation_metadata or ())))
+            return continuation(details)
+
+    class AsyncInterceptor(module.aio.ServerInterceptor):  # type: ignore[misc]
+        async def intercept_service(self, continuation: Function, details: Any) -> Any:
+            runs.enter(await run_of_async(dict(details.invocation_metadata or ())))
+            return await continuation(details)
+
+    def intercept(owner: Any, interceptor: object) -> None:
+        @wrap(owner, "server")
+        def server(original: Function, *args: Any, **kwargs: Any) -> Any:
+            if len(args) > 2:
+                return original(*args[:2], [interceptor, *(args[2] or ())], *args[3:], **kwargs)
+            kwargs["interceptors"] = [interceptor, *(kwargs.get("interceptors") or ())]
+            return original(*args, **kwargs)
+
+    intercept(module.aio, AsyncInterceptor())
+    # Before 1.56, a blocking server ran its interceptors in the thread that accepts all calls.
+    if tuple(map(int, module.__version__.split(".")[:2])) >= (1, 56):
+        intercept(module, Interceptor())

@@ -1,0 +1,5 @@
+"""Covers ``inspect``, which is needed to give the hook's replacements their signatures."""
+
+from ..patching import sign
+
+patch = sign

@@ -1,0 +1,67 @@
+"""Covers ``multiprocessing``."""
+
+from __future__ import annotations
+
+import sys
+
+from .. import background, processes, runs
+from ..patching import load, wrap
+from ..processes import description_of, harmless
+from ..workers import bound
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+
+def patch_process(module: Any) -> None:
+    """Covers ``multiprocessing.Process``, with any start method."""
+
+    @wrap(module.BaseProcess, "start")
+    def start(original: Function, process: Any) -> None:
+        if (run := runs.current()) is not None:
+            with harmless:
+                process._dhp_run = description_of(run, getattr(process, "_args", ()), waits=False)
+        with runs.using(None):
+            original(process)
+
+    @wrap(module.BaseProcess, "_bootstrap")
+    def bootstrap(original: Function, process: Any, *args: Any, **kwargs: Any) -> Any:
+        if hasattr(process, "_dhp_run"):
+            with harmless:
+                runs.enter_process(process._dhp_run)
+                if not runs.IS_COMMAND:
+                    load("changes").watch()
+        return original(process, *args, **kwargs)
+
+
+def patch_connection(module: Any) -> None:
+    """Ends a child's work for its first run when it receives anything."""
+
+    def receive(original: Function, *args: Any, **kwargs: Any) -> Any:
+        if runs.current() in runs.inherited and sys.modules["multiprocessing"].parent_process() is not None:
+            runs.enter_process("")
+        return original(*args, **kwargs)
+
+    wrap(module._ConnectionBase, "recv")(receive)
+    wrap(module._ConnectionBase, "recv_bytes")(receive)
+
+
+def patch_pool(module: Any) -> None:
+    """As for executors, in the pools of ``multiprocessing``."""
+
+    @wrap(module.Pool, "__init__")
+    def create(original: Function, *args: Any, **kwargs: Any) -> None:
+        with runs.using(None):
+            original(*args, **kwargs)
+
+    def submit(original: Function, pool: Any, func: Function, *args: Any, **kwargs: Any) -> Any:
+        in_thread = isinstance(pool, module.ThreadPool)
+        job = bound(func, background.start_of_call(func, args)) if in_thread else processes.portable(func, ())
+        with runs.using(None):
+            return original(pool, job, *args, **kwargs)
+
+    for name in ("apply_async", "_map_async", "imap", "imap_unordered"):
+        wrap(module.Pool, name)(submit)

@@ -1,0 +1,54 @@
+"""Covers ``os``."""
+
+import os
+
+from .. import runs
+from ..patching import Harmless, load, wrap
+from ..variables import HOOK, WATCHED, at_start, native, putenv_values
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+    from ..patching import Function
+
+
+def patch(module: "Any") -> None:
+    """Covers the functions of ``os`` that change the environment or start a program."""
+    putenv, unsetenv = module.putenv, module.unsetenv
+
+    def changed(name: "Any", value: "Any") -> None:
+        name = os.fsdecode(name)
+        putenv_values[name] = None if value is None else os.fsdecode(value)
+        if name in at_start or (at_start and name in WATCHED):
+            with Harmless("programs without the hook may not be protected"):
+                own = {each: putenv_values.get(each, os.environ.get(each)) for each in (*at_start, *WATCHED)}
+                env: Mapping[str, str] = {each: text for each, text in own.items() if text is not None}
+                native.clear()
+                if own["DHP_PROXY"] == HOOK["DHP_PROXY"]:
+                    native.update(load("children").network_variables(env))
+                for each, text in (own | native).items():
+                    unsetenv(each) if text is None else putenv(each, text)
+
+    @wrap(module, "putenv")
+    def put(original: "Function", name: "Any", value: "Any", /) -> None:
+        original(name, value)
+        changed(name, value)
+
+    @wrap(module, "unsetenv")
+    def unset(original: "Function", name: "Any", /) -> None:
+        original(name)
+        changed(name, None)
+
+    def patch_start(name: str) -> None:
+        @wrap(module, name)
+        def start(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
+            with Harmless("a child process may not be protected"):
+                original, args = getattr(load("processes"), f"prepare_{name}")(original, *args, **kwargs)
+            return original(*args, **kwargs)
+
+    for each in ("execv", "execve", "posix_spawn", "posix_spawnp", "system"):
+        if hasattr(module, each):
+            patch_start(each)
+    module.register_at_fork(after_in_child=runs.after_fork)
