@@ -332,6 +332,7 @@ class Sidecar:
         if not self.bypass.reason:  # still ready in bypass mode; ``warnings`` reports it
             lapsed = "it has lapsed, because this process or its store was too slow" if lease.lapsed else ""
             now = now._replace(renewal=self.lease_renewer.problem or lapsed, store=self.store_watch.problem)
+            now = now._replace(counting=self.dequeuer.is_starting)
             if cluster is not None:
                 now = now._replace(cluster=cluster.problem, peers=cluster.peers.remedies())
         return readiness.reasons(now)
@@ -482,6 +483,7 @@ class Sidecar:
             self.exposure.agent_changed()
         if self.link.ready:
             self.jobs.start(self._keep_card())
+            self.scheduler.slots.changed.set()
         self.lease_renewer.renew_now()
         self.supervisor.scan_all()
         self.scheduler.slots.changed.set()

@@ -21,6 +21,7 @@ class Conditions(NamedTuple):
         draining: the sidecar is handing its tasks over.
         replaced: its name, if a newer process has taken it.
         renewal, cluster, store: of the parts that make tasks durable.
+        counting: the sidecar has yet to find out whether its agent has a free slot.
         peers: what to do about the peers that are not connected, or None without a cluster.
     """
 
@@ -35,6 +36,7 @@ class Conditions(NamedTuple):
     renewal: str = ""
     cluster: str = ""
     store: str = ""
+    counting: bool = False
     peers: str | None = None
 
 
@@ -53,6 +55,9 @@ _DRAINING = "wait until it has stopped; after dhp-sidecar drain, restart it"
 _REPLACED = "stop this process, or restart it with another --name"
 _STORE = "check the store's disk or database server and the log; the sidecar continues by itself once it can write"
 _CLUSTER = "dhp-sidecar cluster show lists the members and their problems"
+_COUNTING = NotReady(
+    "the agent's running tasks and the queue are being counted", "wait; if this lasts, the log says what fails"
+)
 
 
 def reasons(now: Conditions) -> list[NotReady]:
@@ -70,4 +75,5 @@ def reasons(now: Conditions) -> list[NotReady]:
         (now.store, f"the store cannot be written: {now.store}", _STORE),
         (not now.replaced and now.renewal, f"the session cannot be renewed: {now.renewal}", of_store),
     )
-    return [NotReady(cause, step) for applies, cause, step in candidates if applies]
+    found = [NotReady(cause, step) for applies, cause, step in candidates if applies]
+    return [_COUNTING] if now.counting and not found else found  # the others hold the count up

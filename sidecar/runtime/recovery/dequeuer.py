@@ -63,6 +63,12 @@ class Dequeuer:
         self._taking: set[str] = set()
         self._retry_at: dict[str, float] = {}
         self._failure_log, self._wait_log, self._holder = LogThrottle(), LogThrottle(), ""
+        self._has_filled_slots = False
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether a new task would be queued only because the slots and the queue have yet to be looked at."""
+        return self._slots.is_limited and self._is_able and not self._has_filled_slots
 
     async def run_forever(self) -> None:
         """Takes tasks whenever a slot is free, until cancelled."""
@@ -93,18 +99,22 @@ class Dequeuer:
         return True
 
     async def _round(self) -> None:
-        backlog, lease, config = self._backlog, self._lease, self._env.config
-        if not lease.group:
+        if not self._lease.group:
             return
         await self._count()
-        is_able = self._link.ready and not (
-            lease.draining or lease.superseded or config.gateway or config.observes
-        )
-        if not is_able or not (self._slots.is_limited or backlog.size.length):
-            return
-        await self._survivors.count()
-        self._warn_of_wait()
-        depth = self._slots.least_depth
+        if self._is_able and (self._slots.is_limited or self._backlog.size.length):
+            await self._survivors.count()
+            self._warn_of_wait()
+            await self._fill_slots()
+            self._has_filled_slots = True
+
+    @property
+    def _is_able(self) -> bool:
+        lease, config = self._lease, self._env.config
+        return self._link.ready and not (lease.draining or lease.superseded or config.gateway or config.observes)
+
+    async def _fill_slots(self) -> None:
+        backlog, depth = self._backlog, self._slots.least_depth
         if depth or not self._room(depth):
             backlog.is_drained = backlog.is_drained and not backlog.size.length
         if not self._room(depth):

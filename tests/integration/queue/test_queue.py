@@ -400,3 +400,11 @@ async def test_the_id_of_a_queued_message_leads_to_the_task_that_it_has_answered
         await agent.finish_all()
         await all_complete(stage, sidecar, [answer])
         assert (await stage.task(sidecar, answer))["id"] == asking != answer
+
+
+async def test_the_first_message_after_readiness_is_not_queued(stage):
+    async with BusyAgent(turn_s=0) as agent:
+        sidecar = stage.sidecar(agent.url, queue__running_max=1)
+        await stage.ready()
+        await all_complete(stage, sidecar, await submit(stage, sidecar, "first"))
+        assert await stage.metric(sidecar, "queue_added") == 0

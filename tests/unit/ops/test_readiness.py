@@ -5,7 +5,7 @@ import pytest
 from sidecar.ops.readiness import Conditions, reasons
 
 
-@pytest.mark.parametrize("field", sorted({*Conditions._fields} - {"role", "peers"}))
+@pytest.mark.parametrize("field", sorted({*Conditions._fields} - {"role", "peers", "counting"}))
 def test_every_problem_has_a_next_step(field):
     ((cause, step),) = reasons(Conditions()._replace(**{field: "draining"}))
     assert "draining" in cause
@@ -16,3 +16,8 @@ def test_a_restored_host_names_the_restore_first_and_the_peers_remedy():
     found = reasons(Conditions(renewal="1 of 3", cluster="restored", peers="run restore"))
     assert "restored" in found[0].cause
     assert [each.step for each in found] == ["run restore"] * 2
+
+
+def test_the_count_of_the_slots_is_a_reason_only_if_nothing_holds_it_up():
+    assert ["counted" in each.cause for each in reasons(Conditions(counting=True))] == [True]
+    assert reasons(Conditions(counting=True, store="full")) == reasons(Conditions(store="full"))

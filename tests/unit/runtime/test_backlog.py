@@ -14,6 +14,7 @@ from sidecar.errors import RpcError
 from sidecar.records import Caller
 from sidecar.runtime.backlog import CHILDREN_EXTRA
 from sidecar.runtime.recovery.dequeuer import Dequeuer
+from sidecar.runtime.scheduler import AgentSlots
 from tests.unit.runtime.parts import Parts
 
 FULL = Config().queue.waiting_max
@@ -71,5 +72,30 @@ async def test_a_task_is_taken_while_the_queue_is_being_counted():
     async with asyncio.timeout(30):
         await counting.wait()
         assert await taken.get() == "t"
+    loop.cancel()
+    await asyncio.wait([loop])
+
+
+async def test_a_limited_sidecar_is_starting_until_a_new_task_can_pass_the_queue():
+    parts, counting, counted = parts_with(0), asyncio.Event(), asyncio.Event()
+    backlog, parts.lease.group = parts.ownership.backlog, "g"
+    backlog.slots = AgentSlots(1)
+
+    async def count():
+        counting.set()
+        await counted.wait()
+        backlog.slots.is_counted = True
+
+    parts.store.queue_page = AsyncMock(return_value=QueuePage([], []))
+    survivors = MagicMock(count=count)
+    dequeuer = Dequeuer(parts.env, parts.lease, parts.peers, parts.link, parts.store, backlog, survivors, None)
+    loop = asyncio.create_task(dequeuer.run_forever())
+    async with asyncio.timeout(30):
+        await counting.wait()
+        assert dequeuer.is_starting
+        counted.set()
+        while dequeuer.is_starting:
+            await asyncio.sleep(0)
+    assert backlog.may_start("t", "c")
     loop.cancel()
     await asyncio.wait([loop])
