@@ -8,7 +8,7 @@ from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.states import State
 from bridge.run.inputs import Answer, ReadError, ResultUnread, TaskMissing, TurnEnding
-from bridge.run.state import Facts, Request, RequestKind, Run, RunPhase, StreamEnd, TurnShape
+from bridge.run.state import Facts, Request, RequestKind, Run, RunPhase, StreamEnd, ToOrphan, TurnShape
 
 CANCEL_GRACE_MS = 2_000
 """How long the agent has to answer a cancel, and then again to end the task."""
@@ -73,11 +73,14 @@ def may_remake_result(unread: ResultUnread, run: Run, facts: Facts) -> bool:
     """Returns whether a task that its agent has completed may run again, for want of the stored Task.
 
     It may if that repeats no effect. After the agent's exit it also may if the client would otherwise have
-    nothing, or if the agent saves checkpoints and so expects the work after the last one to be repeated.
+    nothing, if the agent saves checkpoints and so expects the work after the last one to be repeated, or if the
+    agent is being stopped with its sidecar, which makes all its other open tasks run again too.
     """
     has_exited = ReadError.UNAVAILABLE in run.read_errors | {unread.error}
     is_empty = not (facts.has_output or unread.has_result)
-    return facts.may_rerun and (facts.has_recorded_calls or (has_exited and (is_empty or facts.has_checkpoint)))
+    is_planned = facts.draining and run.pause_ms < POLL_MAX_MS  # after a longer wait, the exit was a crash
+    is_expected = is_empty or facts.has_checkpoint or is_planned
+    return facts.may_rerun and (facts.has_recorded_calls or (has_exited and is_expected))
 
 
 def read_is_futile(unread: ResultUnread, run: Run, facts: Facts) -> bool:
@@ -87,6 +90,13 @@ def read_is_futile(unread: ResultUnread, run: Run, facts: Facts) -> bool:
     if unread.error is ReadError.UNAVAILABLE:
         return facts.draining or may_remake_result(unread, run, facts)
     return unread.error is ReadError.TOO_LARGE
+
+
+def handover_awaits_result(unread: ResultUnread, run: Run, facts: Facts) -> bool:
+    """Returns whether a handover waits for another read of the stored Task, which no other sidecar can read."""
+    is_handover = isinstance(run.exit, ToOrphan) and run.exit.planned
+    may_succeed = unread.error is not ReadError.REFUSED and not read_is_futile(unread, run, facts)
+    return is_handover and may_succeed and run.pause_ms < POLL_MAX_MS
 
 
 def turn_is_complete(shape: TurnShape, missing: TaskMissing, run: Run, facts: Facts) -> bool:

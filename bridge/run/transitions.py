@@ -279,11 +279,13 @@ def result_unread(run: Run, reply: on.ResultUnread, facts: Facts) -> Step:
     if is_following and reply.error is on.ReadError.REFUSED:
         return _suspend(run, do.AskForCredentials())
     if is_following and not rules.read_is_futile(reply, run, facts):
+        return _await_result(run, reply)
+    if rules.handover_awaits_result(reply, run, facts):
         return _read_result_again(run, reply)
     exit_: Exit = ToReview(UNREAD_RESULT)
     actions: list[do.Action] = [do.Warn("results_unread", reply.detail)]
     if reply.error is not on.ReadError.TOO_LARGE and rules.may_remake_result(reply, run, facts):
-        exit_ = run.exit or ToOrphan("agent_gone", alive=True)
+        exit_ = run.exit or ToOrphan("drain" if facts.draining else "agent_gone", alive=True)
     elif run.phase is not RunPhase.CANCELLING:
         actions += [do.KeepResult(), do.ReleaseClients()]
     if is_following:
@@ -304,15 +306,17 @@ def _finish_unread(run: Run, reply: on.ResultUnread) -> Step:
     return run, [*warning, do.FinishTurn(read_task=False)]
 
 
+def _await_result(run: Run, reply: on.ResultUnread) -> Step:
+    actions: list[do.Action] = [] if run.pause_ms else [do.SetTimer(rules.UNREAD_MS, on.QuietTimeout())]
+    if run.pause_ms < rules.POLL_MAX_MS == rules.poll_pause_ms(run.pause_ms):
+        actions.append(do.Warn("result_awaited", reply.detail))
+    run = run._replace(phase=RunPhase.FINISHING, quiet=run.quiet or not run.pause_ms)
+    return _after(actions, _read_result_again(run, reply))
+
+
 def _read_result_again(run: Run, reply: on.ResultUnread) -> Step:
     pause = rules.poll_pause_ms(run.pause_ms)
-    actions: list[do.Action] = [] if run.pause_ms else [do.SetTimer(rules.UNREAD_MS, on.QuietTimeout())]
-    if run.pause_ms < rules.POLL_MAX_MS == pause:
-        actions.append(do.Warn("result_awaited", reply.detail))
-    run = run._replace(
-        pause_ms=pause, read_errors=run.read_errors | {reply.error}, quiet=run.quiet or not run.pause_ms
-    )
-    return _enter(run, RunPhase.FINISHING, *actions, do.FinishTurn(True, pause))
+    return run._replace(pause_ms=pause, read_errors=run.read_errors | {reply.error}), [do.FinishTurn(True, pause)]
 
 
 def _too_large(run: Run, excess: str) -> Step:

@@ -67,9 +67,7 @@ class Load:
 async def test_tasks_survive_a_rolling_restart_under_load(stage: Stage) -> None:
     """First the sidecars one by one, then each together with its agent, as when a pod is replaced."""
     agents = [stage.agent("long"), stage.agent("long")]
-    # An agent that stops between its last event and the read of its Task would send that task to review.
-    options = {"agent__streams_everything": True}
-    sidecars = [stage.sidecar(each, name, **options) for each, name in zip(agents, "ab", strict=True)]
+    sidecars = [stage.sidecar(each, name) for each, name in zip(agents, "ab", strict=True)]
     gateway = stage.gateway("g")
     await stage.ready()
     load = Load(stage, gateway)

@@ -1,6 +1,7 @@
 """A turn's result depends neither on simultaneous clients, nor on other tasks, nor on a guess."""
 
 import asyncio
+import signal
 import socket
 import sys
 
@@ -321,4 +322,35 @@ async def test_an_agent_that_exits_after_its_last_event_is_waited_for(stage, has
         done = await stage.task(sidecar, seen.task_id)
         assert (done["status"]["state"], all_text(done["artifacts"])) == (COMPLETED, "ab" if has_task else "a")
         assert (UNREAD in done.get("metadata", {}), play.sent) == (not has_task, [])
+    await stage.verify()
+
+
+@pytest.mark.parametrize("agent_stops", [False, True], ids=["its store lags", "it stops too"])
+async def test_a_stop_between_the_last_event_and_the_read_needs_no_review(stage, agent_stops):
+    asked, draining = asyncio.Event(), asyncio.Event()
+
+    async def held(exchange):
+        asked.set()
+        await draining.wait()
+        if agent_stops:
+            agent._server.close()
+            for connection in agent._connections:
+                connection.cancel()
+        else:
+            await LAGS(exchange)
+
+    play = Play(SendStreamingMessage=STREAMS_A, GetTask=in_turn(held, LAGS, LAGS, STORES_AB))
+    other = Play(SendStreamingMessage=STREAMS_A, GetTask=STORES_AB)
+    async with RawAgent(play) as agent, RawAgent(other) as other_agent:
+        owner, standby = (stage.sidecar(each.url, group="g") for each in (agent, other_agent))
+        await stage.ready()
+        seen = stage.stream(owner, "SendStreamingMessage", message("go"))
+        await wait_for(asked.is_set)
+        owner.signal(signal.SIGTERM)
+        await wait_for(lambda: stage.reasons(owner))
+        draining.set()
+        await seen.ended()
+        done = await stage.task(standby, seen.task_id)
+        assert (done["status"]["state"], all_text(done["artifacts"])) == (COMPLETED, "ab")
+        assert (len(play.sent), len(other.sent)) == (1, agent_stops)
     await stage.verify()

@@ -145,6 +145,7 @@ WARNS = do.Warn("results_unread", "")
 KEEPS = (WARNS, do.KeepResult(), do.ReleaseClients())
 NO_STORE = ("finishing", do.NoteNoStore(), do.FinishTurn(False))
 REVIEWS_UNREAD = (on.CallsHeld(), "review", do.Review(UNREAD_RESULT), ZOMBIE)
+READ_PAUSES = (20, 40, 80, 160, 320, 640, 1_280, 2_000)
 
 
 def unread(error, **fields):
@@ -153,8 +154,7 @@ def unread(error, **fields):
 
 def reads_again(reply, count):
     extras = {20: [do.SetTimer(10_000, on.QuietTimeout())], 2_000: [do.Warn("result_awaited", "")]}
-    pauses = (20, 40, 80, 160, 320, 640, 1_280, 2_000)[:count]
-    return [(reply, "finishing", *extras.get(ms, ()), do.FinishTurn(True, ms)) for ms in pauses]
+    return [(reply, "finishing", *extras.get(ms, ()), do.FinishTurn(True, ms)) for ms in READ_PAUSES[:count]]
 
 
 FORGOTTEN = (on.TaskMissing(), "holding", *HOLD)
@@ -392,9 +392,22 @@ TRANSCRIPTS = {
         *reads_again(unread("OTHER"), 4),
         (unread("MISSING", same_process=True), "finishing", do.FinishTurn(True, 320)),
     ],
-    "a sidecar that is shutting down does not wait for its agent": [
+    "a task whose agent is stopped with its sidecar runs again, like the agent's other tasks": [
         *FINISHING,
+        *reads_again(unread("UNAVAILABLE"), 1),
         {"draining": True},
+        (unread("UNAVAILABLE"), "holding", WARNS, *HOLD),
+        orphans("drain", detach=ZOMBIE),
+    ],
+    "a sidecar that is shutting down does not wait for an agent that had crashed before": [
+        *FINISHING,
+        *reads_again(unread("UNAVAILABLE"), 8),
+        {"draining": True},
+        (unread("UNAVAILABLE"), "holding", *KEEPS, *HOLD),
+    ],
+    "a stop with the agent does not repeat a task that may not run again": [
+        *FINISHING,
+        {"draining": True, "may_rerun": False},
         (unread("UNAVAILABLE"), "holding", *KEEPS, *HOLD),
     ],
     "a question or a failure waits for one more read": [
@@ -430,9 +443,21 @@ TRANSCRIPTS = {
     ],
     "a handover does not repeat a completed run that may have had effects": [
         *HANDING_OVER,
+        *[(unread("OTHER"), "holding", do.FinishTurn(True, ms)) for ms in READ_PAUSES],
         (unread("OTHER"), "holding", *KEEPS, do.Deliver(ends(Close.BROKEN))),
         (ends(Close.BROKEN), "holding"),
         REVIEWS_UNREAD,
+    ],
+    "a handover waits for a stored Task that lags": [
+        *FINISHING,
+        *reads_again(unread("LAGGING"), 1),
+        (on.HandOver("drain"), "holding", do.HoldCalls()),
+        CLOSES,
+        (unread("LAGGING"), "closing", do.FinishTurn(True, 40)),
+    ],
+    "a handover does not repeat a read that the agent has refused": [
+        *HANDING_OVER,
+        (unread("REFUSED"), "holding", *KEEPS, do.Deliver(ends(Close.BROKEN))),
     ],
     "a cancel ends the wait for the stored Task": [
         *CANCELLING,
