@@ -30,7 +30,7 @@ from sidecar.testing.nursery import ForkedProcess
 from sidecar.util.host import VARIABLE
 
 DEADLINE_S = 30.0
-"""The default timeout, meant to detect hangs. Tests assert their own latency bounds."""
+"""The default timeout, meant only to detect hangs."""
 POLL_S, POLL_MAX_S = 0.01, 0.05
 CARD_PATH = "/.well-known/agent-card.json"
 PORTS = range(12_000, 32_000)
@@ -142,16 +142,19 @@ class Process:
         """Whether the process has not exited; a stopped process counts as alive."""
         return self._process is not None and self._process.poll() is None
 
+    @property
+    def environment(self) -> dict[str, str]:
+        """The process's variables. Sidecar settings in the developer's shell must not affect a test."""
+        inherited = {name: value for name, value in os.environ.items() if name == VARIABLE or name[:4] != "DHP_"}
+        return inherited | self._env
+
     def start(self, failpoints: str = "") -> None:
         """Starts or restarts the process, with failpoints (``sidecar.failpoints``) for this start only."""
         assert not self.alive, f"{self.name} is already running"
-        # Sidecar settings in the developer's shell must not affect a test.
-        env = {name: value for name, value in os.environ.items() if name == VARIABLE or name[:4] != "DHP_"}
-        if failpoints:
-            env |= {"DHP_FAILPOINTS": failpoints, "DHP_FAILPOINTS_OK": "1"}
+        env = ({"DHP_FAILPOINTS": failpoints, "DHP_FAILPOINTS_OK": "1"} if failpoints else {}) | self.environment
         with self.log.open("ab") as log:
             self._process = type(self).popen(
-                self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.cwd, env=env | self._env
+                self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.cwd, env=env
             )
 
     def signal(self, number: int) -> None:

@@ -222,3 +222,21 @@ def test_a_full_disk_makes_the_processs_writes_fail(tmp_path: Path) -> None:
         assert write() == "5000"
     finally:
         process.communicate()
+
+
+@pytest.mark.parametrize(
+    ("reason", "killed", "is_right"),
+    [
+        ("unread_result", "agent-a", True),
+        ("released", "agent-a", True),
+        ("unread_result", "agent-b", False),
+        ("unread_result", "sidecar-a", False),
+        ("unproven_end", "agent-a", False),
+    ],
+)
+def test_the_only_right_review_is_of_a_task_that_died_with_its_agent(reason, killed, is_right):
+    lines = [
+        {"t": 5.0, "what": "fault", "action": "kill", "targets": [killed], "hold": 3.0},
+        {"t": 20.0, "what": "held", "task": "t", "owner": "sidecar-a", "reason": reason},
+    ]
+    assert bool(checker.reviews_follow_an_agents_fault(Record(lines))) is not is_right

@@ -10,6 +10,7 @@ none of the product's rules, stores or servers. Heavy imports wait until a storm
     injector    fault injection and restarts; network: the simulated network; clocks: clock jumps
     workload    the clients' workload; client: one SDK client and the capture of its responses
     agent       the agent; script: its deterministic output and its payment service; slots: its count of turns
+    reviews     the operator, who accepts the output of tasks whose agent died before their Task was read
     history     the log of all operations, events and faults
     checks      the invariants of the history and of the databases, and leak detection
     report      the statistics

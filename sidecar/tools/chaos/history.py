@@ -72,6 +72,8 @@ def read(path: Path) -> list[Json]:
 
 
 FOREVER = float("inf")
+UNREAD, RELEASED = "unread_result", "released"
+"""Why a turn was held: the reason of a review, and the release of clients that waited for the agent's Task."""
 STREAMS = frozenset({"SendStreamingMessage", "SubscribeToTask"})
 
 
@@ -140,6 +142,7 @@ class Record:
         first_sent: the time of each message's first send, by message id.
         paid: the payment keys, by script nonce and step.
         answers: the client's follow-up messages in order, by task.
+        held: the owner and the reason of each turn that the journals show as held, by task.
         recovered_at: the time at which all processes had recovered from the last fault.
         topology: the hosts and processes.
     """
@@ -151,6 +154,7 @@ class Record:
         self.recovered_at = FOREVER
         self.topology = Topology()
         self.paid: dict[tuple[str, int], list[str]] = {}
+        self.held: dict[str, list[tuple[str, str]]] = {}
         for line in lines:
             match line["what"]:
                 case "begin":
@@ -172,6 +176,8 @@ class Record:
                     self.recovered_at = line["t"]
                 case "paid":
                     self.paid.setdefault((line["nonce"], line["step"]), []).append(line["key"])
+                case "held":
+                    self.held.setdefault(line["task"], []).append((line["owner"], line["reason"]))
                 case "topology":
                     self.topology = Topology(line["kind"], line["size"], line["gateways"])
                 case _:

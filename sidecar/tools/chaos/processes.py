@@ -5,6 +5,7 @@ Agents are forked, because they restart often. Sidecars are started from the com
 
 from __future__ import annotations
 
+import secrets
 import sys
 from pathlib import Path
 
@@ -53,7 +54,10 @@ class ProcessGroup:
         self._clocks = clocks.variables(plan.clocks, directory, topology.sidecars) if plan.clocks else {}
         spaces = {name: hosts.namespaces[topology.host_of(name)] for name in topology.agents} if hosts else {}
         self._nursery = ForkServer([ACTOR, "uvicorn", "uvicorn.lifespan.on"], spaces)
+        self._token_file = directory / "operator.token"
         if hosts is not None:
+            self._token_file.touch(0o600)
+            self._token_file.write_text(secrets.token_hex(16))
             StormSidecar.popen = staticmethod(hosts.popen)
         StormAgent.popen = staticmethod(self._nursery.popen)
         separate_hosts = topology.hosts if topology.has_separate_stores else ()
@@ -68,8 +72,6 @@ class ProcessGroup:
             port, routes = free_port(), f"model={upstreams},bank={upstreams},group={group}"
             record = {"record": routes, "record_port": port, "record__idempotent": "bank"} if plan.recorded else {}
             options = record | ({"queue__running_max": plan.max_running} if plan.max_running else {})
-            # Otherwise a kill between the agent's last event and the read of its Task needs an operator's review.
-            options |= {"agent__streams_everything": True}
             self.processes[agent] = actor = self._agent(agent, port)
             self.processes[sidecar] = self._sidecar(sidecar, agent=actor.url, drain_s=DRAIN_S, **options)
         for gate in topology.gates:
@@ -113,6 +115,7 @@ class ProcessGroup:
             defaults["peer_port"] = self._peer_ports[name]
         if self.hosts is not None:
             defaults |= {"host": self.hosts.addresses[name], "insecure": True}
+            defaults["operator_token_file"] = self._token_file  # an order from another host needs a token
         if self.hosts is not None or (self._peer_ports and plan.recorded):  # a child's ids are encrypted
             defaults["cluster_secret"] = "of this storm alone"  # noqa: S105
         settings = {key: str(value) for key, value in defaults.items()}

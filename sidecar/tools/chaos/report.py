@@ -11,7 +11,7 @@ from typing import Any
 
 from sidecar.tools.chaos.checks import checker
 from sidecar.tools.chaos.checks.checker import effects_count_once, final_task
-from sidecar.tools.chaos.history import Record
+from sidecar.tools.chaos.history import RELEASED, Record
 from sidecar.tools.chaos.rounds import Json, verdict
 
 _CLAIMED = re.compile(r"claimed under fence \d+ \((\w+)\)")
@@ -63,6 +63,7 @@ def figures(lines: Sequence[Json], directory: Path) -> Json:
         "errors": dict(Counter(checker.kind(record, op) for op in record.ops if op.error)),
         "takeovers": dict(claims),
         "dequeued": dequeued,
+        "reviews": sum(any(reason != RELEASED for _, reason in holds) for holds in record.held.values()),
         "longest_gaps_s": gaps[-3:],
         "longest_gap_by_kind_s": longest,
         "gap_p99_s": gaps[int(len(gaps) * 0.99)][0] if gaps else 0.0,
@@ -97,6 +98,7 @@ def text(report: Json, *, colour: bool = False) -> str:
         f"  clocks      {_clocks(plan)}",
         f"  frames      {_format_counts(report['frames']) or 'over loopback, whose network does not fail'}",
         f"  takeovers   {sum(report['takeovers'].values())}: {_format_counts(report['takeovers'])}",
+        f"  reviews     {report['reviews']} tasks, whose agent died before their Task was read",
         f"  errors      {_format_counts(report['errors']) or 'none'}",
         f"  gaps        longest between events {_longest(report['longest_gaps_s'])}, p99 {report['gap_p99_s']} s",
         f"  silence     longest without a byte from a healthy gateway {silences}",

@@ -16,7 +16,7 @@ from typing import Any
 
 from sidecar.tools.chaos import report
 from sidecar.tools.chaos.checks.checker import BOUND_S, FINAL, damaged_tasks, find_violations
-from sidecar.tools.chaos.checks.databases import disagreements, name_of
+from sidecar.tools.chaos.checks.databases import disagreements, held_turns, name_of
 from sidecar.tools.chaos.client import GatewayClient
 from sidecar.tools.chaos.database import ReplicatedDatabase
 from sidecar.tools.chaos.history import History, Record, read
@@ -24,6 +24,7 @@ from sidecar.tools.chaos.injector import World
 from sidecar.tools.chaos.network import HERE_ADDRESS, Hosts
 from sidecar.tools.chaos.plan import Plan
 from sidecar.tools.chaos.processes import BANK, ProcessGroup
+from sidecar.tools.chaos.reviews import accept_reviews
 from sidecar.tools.chaos.rounds import Json, Progress, verify_store
 from sidecar.tools.chaos.script import payments
 from sidecar.tools.chaos.slots import TOO_MANY
@@ -61,6 +62,8 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
     upstreams = Upstreams(HERE_ADDRESS if hosts else "127.0.0.1", history)
     world = World(ProcessGroup(plan, directory, hosts, upstreams.url, database), history)
     board = SharedClientState(world.gates, history, plan)
+    stores: Sequence[Path | str] = [database.url] if database else world.stores
+    sidecars = [world.processes[name] for name in plan.topology.sidecars]
     problems: list[str] = []
     background: list[asyncio.Task[None]] = []
     running: dict[asyncio.Task[None], StormClient] = {}
@@ -69,7 +72,7 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         await world.ready()
         history.restart()
         history.note("topology", **asdict(plan.topology))
-        background.append(asyncio.create_task(world.sample()))
+        background += map(asyncio.create_task, (world.sample(), accept_reviews(sidecars, stores)))
         if verbose:
             background.append(asyncio.create_task(_print_progress(board, world)))
         clients = [StormClient(number, board) for number in range(plan.clients)]
@@ -88,6 +91,8 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         await world.stop()
         for key, nonce, step in payments(directory / BANK):
             history.note("paid", key=key, nonce=nonce, step=step)
+        for task_id, owner, reason in sorted(await asyncio.to_thread(held_turns, stores)):
+            history.note("held", task=task_id, owner=owner, reason=reason)
     finally:
         # Cancel before the event loop closes, or a connection that is just being opened emits a warning.
         await cancel_and_wait(*running, *background)
@@ -96,7 +101,6 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         history.close()
         if hosts is not None:
             hosts.close()
-    stores: Sequence[Path | str] = [database.url] if database else world.stores
     for store in stores:
         url = f"sqlite:///{store}" if isinstance(store, Path) else store
         problems += await asyncio.to_thread(verify_store, url, name_of(store))
@@ -134,8 +138,8 @@ def _build_report(plan: Plan, world: World, problems: list[str], differ: list[st
     }  # fmt: skip
 
 
-async def _await_children(board: SharedClientState) -> None:
-    """Waits for the tasks that no client follows: a cancel reaches a task's children after its own end."""
+async def _await_open_tasks(board: SharedClientState) -> None:
+    """Waits for the tasks that no client follows: those in review, and the children of a canceled task."""
     gate, url = next(iter(board.gates.items()))
     wire = GatewayClient("waiter", gate, url, board.history, streaming=False)
 
@@ -152,8 +156,7 @@ async def _await_children(board: SharedClientState) -> None:
 
 async def _read_all_tasks(board: SharedClientState) -> None:
     """Reads every task with GetTask, and all pages of ListTasks, at every gateway."""
-    if board.plan.recorded:
-        await _await_children(board)
+    await _await_open_tasks(board)
     for gate, url in board.gates.items():
         wire = GatewayClient(FINAL, gate, url, board.history, streaming=False)
         for task in sorted(board.task_ids):

@@ -25,7 +25,7 @@ from sidecar.tools.chaos.checks.observations import (
     text_of,
     view_from_task,
 )
-from sidecar.tools.chaos.history import Json, Op, Record, read
+from sidecar.tools.chaos.history import FOREVER, RELEASED, UNREAD, Json, Op, Record, read
 from sidecar.tools.chaos.script import PAYING, Script, outcome, parse
 from sidecar.tools.chaos.topology import DATABASE
 
@@ -175,7 +175,7 @@ def streams_agree(record: Record) -> list[str]:
 
 
 def one_terminal(record: Record) -> list[str]:
-    """Checks that a task's only terminal event is last and error-free streams end there or at a question."""
+    """Checks that a task's only terminal event is last and error-free streams end there, or where it waits."""
     problems = []
     for task, ops in record.streams.items():
         ends = {number: terminal(event) for op in ops for _, number, event in op.events if terminal(event)}
@@ -186,7 +186,7 @@ def one_terminal(record: Record) -> list[str]:
             event = op.frames[-1][2]
             needs_input = "INPUT_REQUIRED" in json.dumps(event) and op.method == "SendStreamingMessage"
             closed = not op.error and not op.end["left"]
-            if closed and not (terminal(event) or needs_input or "message" in event):
+            if closed and not (terminal(event) or needs_input or "message" in event or task in record.held):
                 problems.append(f"{_name(op)}: closed at {event}")
             if closed and op.end["events"] != op.end["frames"]:
                 problems.append(f"{_name(op)}: {op.end['frames']} frames, the SDK's client saw {op.end['events']}")
@@ -381,6 +381,20 @@ def messages_count_once(record: Record) -> list[str]:
     return problems
 
 
+def reviews_follow_an_agents_fault(record: Record) -> list[str]:
+    """Checks that a turn was held only for want of its stored Task, after a fault of the agent that ran it."""
+    problems, ended = [], terminals(record)
+    agents = {sidecar: agent for agent, sidecar in record.topology.pairs}
+    began = {op.task: record.first_sent[op.note["message"]] for op in record.ops if op.first}
+    for task, holds in record.held.items():
+        for owner, reason in holds:
+            if reason not in (UNREAD, RELEASED):
+                problems.append(f"task {task}: was in review at {owner} for {reason}")
+            elif not record.was_faulty(agents.get(owner, ""), began.get(task, 0.0), ended.get(task, FOREVER)):
+                problems.append(f"task {task}: {reason} at {owner}, whose agent had no fault")
+    return problems
+
+
 def errors_are_foreseen(record: Record) -> list[str]:
     """Checks that every error that a client saw is explained by the conditions at the time (see ``kind``)."""
     return [
@@ -393,7 +407,7 @@ def errors_are_foreseen(record: Record) -> list[str]:
 PROMISES: list[Callable[[Record], list[str]]] = [
     every_task_ends, ids_grow, streams_agree, one_terminal, reads_agree, reads_never_go_back, texts_are_the_agents,
     echoes_are_right, effects_count_once, cancels_hold, messages_count_once, errors_are_foreseen,
-    children_run_once, cancels_reach_children,
+    children_run_once, cancels_reach_children, reviews_follow_an_agents_fault,
 ]  # fmt: skip
 
 

@@ -7,18 +7,28 @@ of a task has its terminal entry.
 
 from __future__ import annotations
 
+import json
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import pairwise
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from sidecar.testing.postgres import query
+from sidecar.tools.chaos.history import RELEASED
 
 TERMINAL = {"completed", "failed", "canceled", "rejected", "reply", "expired"}
 AFTER_THE_END = {"claimed", "voters", "answered", "push", "pushed"}
 MEMBERS = "members"
+_HELD_IN_SQLITE = """
+SELECT task, kind, body FROM handoffs JOIN entries ON position BETWEEN (id << 32) + 1 AND (id << 32) + committed
+WHERE kind IN ('claimed', 'review', 'answered') ORDER BY position
+"""
+_HELD_IN_POSTGRES = """
+SELECT task, kind, body FROM dhp.handoffs JOIN dhp.entries ON handoffs.id = entries.handoff
+WHERE kind IN ('claimed', 'review', 'answered') ORDER BY seq
+"""
 
 
 class StoredEntry(NamedTuple):
@@ -63,6 +73,35 @@ def disagreements(stores: Sequence[Path | str], voters: int) -> list[str]:
 def name_of(store: Path | str) -> str:
     """Returns a store's name for a report, without the password of a URL."""
     return store.name if isinstance(store, Path) else "postgres"
+
+
+def tasks_in_review(store: Path | str) -> list[str]:
+    """Returns the tasks that wait for an operator; none while a fault keeps the store from being read."""
+    with suppress(Exception):
+        table = "handoffs" if isinstance(store, Path) else "dhp.handoffs"
+        return [task for (task,) in _rows(store, f"SELECT task FROM {table} WHERE state = 'review'")]  # noqa: S608
+    return []
+
+
+def held_turns(stores: Sequence[Path | str]) -> set[tuple[str, str, str]]:
+    """Returns the task, its owner and the reason for each review, and for each release of waiting clients."""
+    found = set()
+    for store in stores:
+        owners: dict[str, str] = {}
+        for task, kind, text in _rows(store, _HELD_IN_SQLITE if isinstance(store, Path) else _HELD_IN_POSTGRES):
+            body = json.loads(text or "{}")
+            if kind == "claimed":
+                owners[task] = body.get("owner", "")
+            elif kind == "review" or body.get("paused"):
+                found.add((task, owners[task], body.get("reason", "") if kind == "review" else RELEASED))
+    return found
+
+
+def _rows(store: Path | str, statement: str) -> list[tuple[Any, ...]]:
+    if isinstance(store, str):
+        return query(store, statement)
+    with closing(sqlite3.connect(f"file:{store}?mode=ro", uri=True)) as file:
+        return file.execute(statement).fetchall()
 
 
 def _in_postgres(url: str) -> dict[str, list[StoredEntry]]:
