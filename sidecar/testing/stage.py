@@ -34,7 +34,15 @@ from a2a.client import Client, create_client
 from bridge.journal import Entry
 from sidecar.ops import inspect
 from sidecar.ops.readonly import open_journals
-from sidecar.testing.processes import CARD_PATH, AgentProcess, Process, SidecarProcess, free_port, wait_for
+from sidecar.testing.processes import (
+    CARD_PATH,
+    DEADLINE_S,
+    AgentProcess,
+    Process,
+    SidecarProcess,
+    free_port,
+    wait_for,
+)
 from sidecar.testing.recording import Json, Recording, from_raw, from_sdk
 
 T = TypeVar("T")
@@ -74,7 +82,7 @@ class Stage:
         self.store = directory / "journal.db"
         self._store_url = store_url
         self.processes: list[Process] = []
-        self.web = httpx.AsyncClient(timeout=5)
+        self.web = httpx.AsyncClient(timeout=DEADLINE_S)
         self._clients: list[Client] = []
         self._recordings: list[Recording] = []
         self._closed = False

@@ -1,13 +1,15 @@
-"""CPU contention delays hosts but causes no false takeover."""
+"""CPU contention delays hosts but causes no false takeover, and a stopped host delays no other."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
 
 import pytest
 
+from tests.hosts.rpc.test_misconfiguration import done
 from tests.hosts.support.cluster import LEASE, cluster, verify
 from tests.integration.conftest import stage
 from tests.integration.support.stage import Stage
@@ -42,3 +44,12 @@ async def test_a_host_under_full_load_is_not_replaced(stage: Stage) -> None:
     assert [len(each.journal()) for each in agents] == [1, 1, 1]
     assert [await stage.metric(host, "lapses") for host in hosts] == [0, 0, 0]
     await verify(stage, hosts)
+
+
+async def test_a_stopped_host_delays_no_other(stage: Stage) -> None:
+    a, b, c = cluster(stage, [stage.agent("long") for _ in range(3)], **LEASE)
+    await stage.ready()
+    c.signal(signal.SIGSTOP)
+    async with asyncio.timeout(4):  # its silence is noticed only after six seconds
+        for host in (a, b, a, b):
+            await done(stage, host)

@@ -1,4 +1,4 @@
-"""Without an agent, a message is refused before a stock client gives up.
+"""Without an agent or a store, a message is refused before a stock client gives up.
 
 The default wait for an agent is 4 s and such a client waits 5 s. Only a clock shows that this margin suffices.
 """
@@ -128,3 +128,15 @@ async def test_an_agent_that_shows_its_card_and_takes_no_connections_is_none(sta
                 answer = await ask("SendMessage", message("hello"))
                 assert answer["task"]["status"]["state"] == "TASK_STATE_COMPLETED"
     await stage.verify()
+
+
+async def test_a_stalled_store_and_a_deaf_agent_are_reported_in_time(stage: Stage) -> None:
+    frozen = stage.directory / "frozen"
+    sidecar = stage.sidecar(stage.agent("deaf"), failpoints=f"store.before_begin=hold-while:{frozen}")
+    await stage.ready()
+    seen = stage.send(sidecar, "seconds=60")
+    await wait_for(lambda: seen.text)
+    assert "error" not in await stage.rpc(sidecar, "CancelTask", {"id": seen.task_id}, TOLD_WITHIN_S)
+    frozen.touch()
+    assert "error" in await stage.rpc(sidecar, "SendMessage", message("seconds=1"), TOLD_WITHIN_S)
+    frozen.unlink()

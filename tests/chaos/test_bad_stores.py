@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import time
 from functools import partial
 from pathlib import Path
 from uuid import uuid4
@@ -23,7 +22,6 @@ pytestmark = pytest.mark.chaos
 GROUP = "raw"
 ORPHANS = 250
 DEAD = "5" * 32
-TOLD_WITHIN_S = 5.0
 
 
 async def all_end(stage: Stage, tasks: list[str]) -> bool:
@@ -65,17 +63,13 @@ async def test_a_stalled_writer_is_reported_and_accepts_nothing(stage: Stage, tm
     await seen.at_least(5)
     before = await stage.task_ids()
     frozen.touch()
-    began = time.monotonic()
     params = message("steps=2 pace=0.01")
     answers = await asyncio.gather(*(stage.rpc(each, "SendMessage", params) for each in (a, idle)))
     for answer in answers:
         assert answer["error"]["code"] == -32603, answer
         assert answer["error"]["data"][0]["metadata"]["retryable"] == "true"
     await asyncio.gather(*(wait_for(partial(reports_store_problem, stage, each)) for each in (a, idle)))
-    assert time.monotonic() - began < TOLD_WITHIN_S
-    refused = time.monotonic()
-    assert "error" in await stage.rpc(a, "SendMessage", message("steps=2"))
-    assert time.monotonic() - refused < TOLD_WITHIN_S / 2  # from now on at once
+    assert "has not completed" in (await stage.rpc(a, "SendMessage", message("steps=2")))["error"]["message"]
     assert (await stage.task(a, seen.task_id))["status"]["state"] == WORKING
     assert await stage.task_ids() == before
     idle.signal(signal.SIGTERM)

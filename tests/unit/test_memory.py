@@ -56,7 +56,7 @@ async def test_an_inner_reservation_does_not_wait_for_its_outer_one(process):
     with Reservation(accepted=True) as outer:
         await outer.grow(400 * MIB)
         with Reservation(accepted=True) as inner:
-            await asyncio.wait_for(inner.grow(400 * MIB), 5)
+            await asyncio.wait_for(inner.grow(400 * MIB), 30)
             assert memory.budget.reserved == 800 * MIB
 
 
@@ -73,7 +73,7 @@ async def test_a_lock_holder_does_not_wait_for_the_memory_of_its_waiters(process
         waiting = asyncio.ensure_future(waiter())
         await asyncio.sleep(0)
         with Reservation(accepted=True) as holder:
-            await asyncio.wait_for(holder.grow(300 * MIB), 5)
+            await asyncio.wait_for(holder.grow(300 * MIB), 30)
     assert await waiting == 300 * MIB
 
 

@@ -234,7 +234,7 @@ async def test_an_idle_handoff_is_evicted_and_reclaimed_by_its_own_session(clust
 
 
 async def until(true: Callable[[], bool]) -> None:
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while not true():
             await asyncio.sleep(0.01)
 
@@ -470,7 +470,7 @@ async def test_a_gap_reported_before_an_older_reply_is_still_filled(cluster: Clu
     second.wires[2].delay_s = (0.0, 0.0)  # its answers to the candidacy are still on their way
     assert isinstance(await second.write(Kind.CLAIMED), Appended)
     second.quorum.let_go(TASK)
-    await cluster.agree(3, within_s=2)
+    await cluster.agree(3)
     await until(lambda: not second.quorum.replicators)
 
 
@@ -487,7 +487,7 @@ def event(owner: Candidate) -> Append:
 
 
 async def until_shown(cluster: Cluster, state: str, hosts: tuple[int, ...] = (0, 1, 2)) -> None:
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         for host in hosts:
             while (view := await cluster.stores[host].view(TASK)) is None or view.task_state != state:
                 await asyncio.sleep(0.01)
@@ -600,7 +600,7 @@ async def test_inbox_rows_are_deleted_after_their_commit_and_only_at_their_own_h
     for wire in owner.wires[1:]:
         wire.hanging = False
     await waiting
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while await cluster.stores[0].inbox_take(TASK):
             await asyncio.sleep(0.01)
     assert len(await cluster.stores[1].inbox_take(TASK)) == 1

@@ -79,7 +79,7 @@ async def test_ten_that_want_it_at_once_have_exactly_one_winner_each_time(cluste
             return not isinstance(granted, Refused) and isinstance(await rival.write(Kind.CLAIMED), Appended)
 
         n = 2 + round_ * 20
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             while True:
                 owns = await asyncio.gather(*(stand(rival, n) for rival in rivals), return_exceptions=True)
                 if any(won is True for won in owns):

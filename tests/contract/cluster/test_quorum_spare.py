@@ -24,7 +24,7 @@ async def with_a_spare(cluster: Cluster) -> Candidate:
 
 
 async def quiet(owner: Candidate) -> None:
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while (owned := owner.quorum.owned_replicator("t")) is None or not owned.complete:
             await asyncio.sleep(0.01)
     for wire in owner.wires:

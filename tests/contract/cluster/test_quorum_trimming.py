@@ -19,7 +19,7 @@ CALL = json.dumps({"answer": "x" * 100_000}).encode()
 
 
 async def until(condition):
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(30):
         while not condition():
             await asyncio.sleep(0.005)
 

@@ -54,7 +54,7 @@ def add_finished(path: Path, first: int, last: int) -> None:
 
 async def costs(store: SqliteStore) -> dict[str, int]:
     steps: list[None] = []
-    everybody = threading.Barrier(READERS, timeout=10)
+    everybody = threading.Barrier(READERS, timeout=30)
 
     def count_steps(connection: Connection) -> None:
         driver(connection).execute("SELECT 1 FROM tasks LIMIT 1").fetchall()  # loads the schema

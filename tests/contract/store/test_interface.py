@@ -197,7 +197,7 @@ async def test_a_watcher_is_notified_of_another_sidecars_append(store: Store, op
     other.on_change(lambda tasks, _: heard.set() if tasks is None or "t" in tasks else None)
     with other.watch("t"):
         first = await begin(store)
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(30):
             await heard.wait()
     assert await other.cached_entries("t", 0, 10, 1 << 20) == first.entries
 
@@ -228,7 +228,7 @@ async def test_a_live_owner_blocks_a_claim_until_it_releases_its_session(open_st
     await begin(store, by=Fence(1, owner.session))
     assert isinstance(await other.voter.claim(Claim("t", B, "bb")), Refused)
     await store.sessions.release(owner)
-    await asyncio.wait_for(died.wait(), 10)
+    await asyncio.wait_for(died.wait(), 30)
     assert isinstance(await other.voter.claim(Claim("t", B, "bb")), Granted)
     assert await store.sessions.renew(owner) is RenewalResult.FENCED
 

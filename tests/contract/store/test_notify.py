@@ -30,7 +30,7 @@ async def other(url: str, store: SqliteStore) -> AsyncIterator[SqliteStore]:
     await other.close()
 
 
-async def until(condition: Callable[[], object], within_s: float = 5.0) -> None:
+async def until(condition: Callable[[], object], within_s: float = 30) -> None:
     began = time.monotonic()
     while not condition():
         assert time.monotonic() - began < within_s

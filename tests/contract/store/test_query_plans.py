@@ -25,7 +25,7 @@ ME = Caller()
 async def plans_of(store: SqliteStore, reading: Callable[[], Awaitable[object]]) -> list[str]:
     """How SQLite goes about each statement of a read, as the driver was given it."""
     asked: list[str] = []
-    everybody = threading.Barrier(READERS, timeout=10)
+    everybody = threading.Barrier(READERS, timeout=30)
 
     def listen(connection: Connection) -> None:
         driver(connection).set_trace_callback(asked.append)

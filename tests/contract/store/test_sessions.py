@@ -107,7 +107,7 @@ async def test_an_owner_that_hangs_keeps_its_handoffs_for_one_lease(url: str) ->
     mine = await store.sessions.register("a")
     claim = Claim("t", Fence(2, mine.session), mine.session)
     while isinstance(await store.voter.claim(claim), Refused):
-        assert time.monotonic() - began < 5
+        assert time.monotonic() - began < 30
         await asyncio.sleep(0.01)
     assert time.monotonic() - began > 0.15
     await store.close()
@@ -147,7 +147,7 @@ async def test_a_death_is_detected_when_the_kernel_frees_the_lock(store: SqliteS
     began = time.monotonic()
     await other.sessions.release(session)
     while not died:
-        assert time.monotonic() - began < 5
+        assert time.monotonic() - began < 30
         await asyncio.sleep(0.001)
     rows = [row for row in await store.sessions.list() if row.session == session.session]
     assert rows[0].evidence is not None

@@ -67,7 +67,7 @@ async def test_a_thread_that_hangs_is_left_behind(url: str, moving: threading.Ev
     moving.clear()
     lost = asyncio.ensure_future(store.voter.append_soon(beginning("t", A)))
     await asyncio.sleep(0)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         await store.close()
     with pytest.raises(StoreUnavailable):
         await lost

@@ -114,6 +114,6 @@ def test_a_stopped_process_delays_others_once(path: Path, clock: SleepClock) -> 
     assert STALL_TIMEOUT_S <= clock.wait_s(turns) < STALL_TIMEOUT_S + 2 * RECHECK_S
     assert clock.wait_s(turns) == 0
     process.send_signal(signal.SIGCONT)
-    assert process.communicate("\n\n", timeout=10)[0] == "given\n"
+    assert process.communicate("\n\n", timeout=30)[0] == "given\n"
     assert clock.wait_s(turns) == 0
     turns.close()

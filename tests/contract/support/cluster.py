@@ -187,7 +187,7 @@ class Cluster:
         """What a host knows to be committed."""
         return await self.stores[host].entries(task, 0, 1_000_000)
 
-    async def agree(self, count: int, task: str = TASK, within_s: float = 5.0) -> list[Entry]:
+    async def agree(self, count: int, task: str = TASK, within_s: float = 30) -> list[Entry]:
         """Wait until every host knows that so many entries are committed; they are the same everywhere."""
         async with asyncio.timeout(within_s):
             while True:

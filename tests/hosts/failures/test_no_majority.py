@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import time
+import re
 from functools import partial
 from typing import Any
 
@@ -19,23 +19,24 @@ from tests.integration.support.stage import V1, SidecarProcess, Stage, message, 
 from tests.integration.takeover.test_grpc_clients import asking
 from tests.integration.tasks.test_followups import assert_question
 
-AT_ONCE_S = 1.0
-"""An HTTP+JSON client gets an error status only if the response has not begun (decision 0005)."""
+UNTRIED = "no majority of its voters is reachable"
+"""The refusal of a sidecar that has not tried to write.
+
+An HTTP+JSON client gets an error status only if the response has not begun (decision 0005).
+"""
+REFUSAL = re.compile(f"{UNTRIED}|is stored on the other host")
+"""In a pair, the read that comes before a write may fail first."""
 
 
 async def _refuses_at_once(stage: Stage, at: SidecarProcess) -> bool:
     """Whether it refuses without trying: not before a lease has passed, until then it may be a blip."""
-    began = time.monotonic()
     answer = await stage.web.post(f"{at.url}{REST_PATH}/message:send", json=message("steps=1"), headers=V1)
     assert (answer.status_code, answer.headers["retry-after"]) == (503, "1")
-    return time.monotonic() - began < AT_ONCE_S
+    return UNTRIED in answer.text
 
 
 async def _rest(stage: Stage, at: SidecarProcess, path: str, params: Any) -> httpx.Response:
-    began = time.monotonic()
-    answer = await stage.web.post(f"{at.url}{REST_PATH}{path}", json=params, headers=V1, timeout=30)
-    assert time.monotonic() - began < AT_ONCE_S, path
-    return answer
+    return await stage.web.post(f"{at.url}{REST_PATH}{path}", json=params, headers=V1)
 
 
 async def _refuses(stage: Stage, at: SidecarProcess, task: str) -> None:
@@ -49,6 +50,7 @@ async def _refuses(stage: Stage, at: SidecarProcess, task: str) -> None:
         assert answer.headers["retry-after"] == "1"
         error = answer.json()["error"]
         assert error["code"] == 503
+        assert REFUSAL.search(error["message"]), path
         assert error["details"][0]["metadata"]["retryable"] == "true"
     calls = (
         ("SendMessage", new),
@@ -58,17 +60,15 @@ async def _refuses(stage: Stage, at: SidecarProcess, task: str) -> None:
     )
     async with asking(stage, at) as ask:
         for method, params in calls:
-            began = time.monotonic()
-            code, _, details = await ask(method, params)
-            assert time.monotonic() - began < AT_ONCE_S, method
+            code, text, details = await ask(method, params)
             assert code == "UNAVAILABLE", method
+            assert REFUSAL.search(text), method
             assert details["details"][0]["metadata"]["retryable"] == "true"
     for method, params in calls:
         if method != "SendStreamingMessage":
-            began = time.monotonic()
             error = (await stage.rpc(at, method, params))["error"]
-            assert time.monotonic() - began < AT_ONCE_S, method
             assert (error["code"], error["data"][0]["metadata"]["retryable"]) == (-32603, "true"), method
+            assert REFUSAL.search(error["message"]), method
 
 
 def _agents(stage: Stage, count: int) -> list[AgentProcess]:

@@ -42,7 +42,7 @@ async def test_the_whole_cluster_is_restarted_and_the_run_that_lived_through_it_
     runs = Counter(str(line["text"]) for agent in agents for line in agent.journal())
     assert (len(runs), {*runs.values()}) == (1 + len(fresh), {1})
     for each in hosts:
-        await wait_for(partial(alive, stage, each, 3), 10)
+        await wait_for(partial(alive, stage, each, 3))
     final = await stage.task(hosts[1], seen.task_id)
     assert "".join(part["text"] for part in final["artifacts"][0]["parts"]) == whole(12)
     await verify(stage, hosts)
@@ -57,7 +57,7 @@ async def test_a_rolling_restart_of_the_hosts_is_not_noticed_at_the_third(stage:
         await each.at_least(3)
     for host in (a, b):
         host.signal(signal.SIGTERM)
-        assert await host.exited(10) == 0
+        assert await host.exited() == 0
         await stage.restart(host)
     await asyncio.gather(*(each.ended(30) for each in streams))
     for each in streams:
@@ -80,9 +80,9 @@ async def test_a_newer_host_of_the_same_name_can_start_while_the_older_one_drain
     await asyncio.gather(*(each.ended() for each in streams))
     for each in streams:
         as_if_nothing_had_happened(each, steps(12), whole(12))
-    assert await older.exited(10) == 0
+    assert await older.exited() == 0
     assert [len(each.journal()) for each in agents] == [len(streams)] * 2
-    await wait_for(partial(well, stage, newer), 10)
+    await wait_for(partial(well, stage, newer))
     await verify(stage, hosts[1:])
     assert b.alive
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import time
 import uuid
 from functools import partial
 
 from tests.hosts.support.cluster import BRIEF, completed, lose_disk, pair, verify
 from tests.integration.agent.test_unavailable import no_agent
+from tests.integration.ops.test_observability import logged
 from tests.integration.support import scripted
 from tests.integration.support.raw_agent import Exchange, RawAgent
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
@@ -280,10 +280,8 @@ async def test_a_host_that_stood_still_is_replaced_and_its_clients_stream_goes_o
     direct = stage.stream(a, "SendStreamingMessage", message("steps=12 pace=0.01 hold=6"))
     await direct.at_least(5)
     a.signal(signal.SIGSTOP)
-    stopped = time.monotonic()
     await wait_for(agents[1].journal, what="the other host takes over")
-    # Its lease, and one look that met its silence: nobody waits until the line to it is given up.
-    assert time.monotonic() - stopped < STILL_S + 2
+    await wait_for(lambda: logged(b, direct.task_id, "claimed", "expired"), what="the lease was the reason")
     stage.go()
     await wait_for(partial(completed, stage, b, direct.task_id))
     a.signal(signal.SIGCONT)

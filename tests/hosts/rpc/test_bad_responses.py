@@ -201,5 +201,5 @@ async def test_sending_on_a_closed_connection_is_no_internal_error() -> None:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         async with session.ws_connect(url) as ws:
             assert (await ws.receive()).type is aiohttp.WSMsgType.CLOSE
-    assert isinstance(await asyncio.wait_for(ended, 5), Broken)
+    assert isinstance(await asyncio.wait_for(ended, 30), Broken)
     server.close()

@@ -44,7 +44,7 @@ async def test_a_refused_connection_is_reported_at_once(monkeypatch: pytest.Monk
     listener.close()
     visits, refused = visiting(), asyncio.Event()
     visits.send_to(nobody, lambda _: None, refused.set)
-    await asyncio.wait_for(refused.wait(), 5)
+    await asyncio.wait_for(refused.wait(), 30)
     for number in range(3):
         visits.send_to(f"{nobody}/{number}", lambda _: None, lambda: None)
     await until(lambda: len(visits) == 2)

@@ -137,7 +137,7 @@ async def test_a_long_entry_does_not_keep_renewals_waiting() -> None:
         await asyncio.sleep(0)
         renewed = 0
         while not long.done():
-            async with asyncio.timeout(4):
+            async with asyncio.timeout(30):
                 assert await to.renew(LIFE, CARD)
             renewed += not long.done()
         assert renewed >= 3

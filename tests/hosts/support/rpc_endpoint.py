@@ -54,7 +54,7 @@ def append(some: Sequence[Entry], committed: int = 0) -> Append:
     return Append(TASK, FENCE, some[0].seq - 1, some[0].prev, some, committed)
 
 
-async def until(true: Callable[[], bool], within_s: float = 20) -> None:
+async def until(true: Callable[[], bool], within_s: float = 30) -> None:
     """Wait for something that another task does."""
     async with asyncio.timeout(within_s):
         while not true():

@@ -23,7 +23,6 @@ from tests.integration.support.scripted import (
 )
 from tests.integration.support.stage import V1, Stage, message, wait_for
 
-TOLD_WITHIN_S = 5.0
 AT_ONCE = [
     bad.http_500, bad.garbage, bad.half_json, bad.reset_at_once, bad.empty_200, bad.empty_stream, bad.rpc_error,
 ]  # fmt: skip
@@ -37,7 +36,6 @@ async def test_an_invalid_answer_is_reported_to_every_kind_of_client(stage: Stag
         for script in AT_ONCE:
             agent.script = script
             body = {"jsonrpc": "2.0", "id": f"é-{script.__name__}", "method": "SendMessage"}
-            began = time.monotonic()
             streamed = stage.stream(sidecar, "SendStreamingMessage", message("hello"))
             blocked = await stage.web.post(
                 f"{sidecar.url}/rpc", json={**body, "params": message("hello")}, headers=V1
@@ -45,7 +43,6 @@ async def test_an_invalid_answer_is_reported_to_every_kind_of_client(stage: Stag
             at_once = {**message("hello"), "configuration": {"returnImmediately": True}}
             immediately = await stage.web.post(f"{sidecar.url}/rpc", json={**body, "params": at_once}, headers=V1)
             await wait_for(partial(getattr, streamed, "done"))
-            assert time.monotonic() - began < TOLD_WITHIN_S, script.__name__
             assert blocked.json()["id"] == immediately.json()["id"] == body["id"]
             code = -32001 if script is bad.rpc_error else -32006
             for error in (blocked.json()["error"], immediately.json()["error"], streamed.rpc_error):

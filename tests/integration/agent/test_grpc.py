@@ -101,10 +101,10 @@ async def test_an_agent_that_is_away_has_seen_nothing_and_is_found_when_it_is_ba
         assert isinstance(answer, RunEnd)
         assert answer.kind is EndKind.REFUSED
     async with serving(port, GetTask=get):
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             while isinstance(await asked.call("GetTask", {"id": "t"}, {}), RunEnd):
                 pass
-    async with asyncio.timeout(5):  # a call that meets the end of the old connection may have been seen
+    async with asyncio.timeout(30):  # a call that meets the end of the old connection may have been seen
         while cast("RunEnd", await asked.call("GetTask", {"id": "t"}, {})).kind is not EndKind.REFUSED:
             pass
     run = asked.stream("SubscribeToTask", {"id": "t"}, {}, lambda _: None)

@@ -111,7 +111,7 @@ async def test_close_ends_a_polled_run_during_a_pause_or_a_request(script: Scrip
         await until(lambda: agent.requests)
         await asyncio.sleep(0.02)
         await run.close()
-        await asyncio.wait_for(reading, 1)
+        await asyncio.wait_for(reading, 30)
         assert run.end is not None
         assert run.end.kind is EndKind.CLOSED
 

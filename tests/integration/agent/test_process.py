@@ -170,7 +170,7 @@ async def test_a_polled_agent_that_is_killed_has_broken_the_run() -> None:
         run = await link.start(params("x"), {})
         batches, _ = await first_task(run)
         process.kill()
-        async with asyncio.timeout(2):
+        async with asyncio.timeout(30):
             async for _ in batches:
                 pass
         assert run.end is not None

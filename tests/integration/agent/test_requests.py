@@ -71,7 +71,7 @@ async def test_close_ends_a_run_that_is_silent_and_one_that_was_never_answered(s
         await until(lambda: agent.requests)
         await run.close()
         await run.close()
-        await asyncio.wait_for(reading, 1)
+        await asyncio.wait_for(reading, 30)
         assert run.end is not None
         assert run.end.kind is EndKind.CLOSED
         await until(lambda: agent.open == 0)

@@ -111,7 +111,7 @@ async def test_subscribing_to_a_task_in_each_state(client_of: ClientOf, state: s
         await until(lambda: served.tasks.followers == 1)
         await task.say("TASK_STATE_COMPLETED")
         assert (await anext(stream)).status_update.status.state == COMPLETED
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             assert [event async for event in stream] == []
 
 

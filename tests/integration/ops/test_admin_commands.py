@@ -154,7 +154,7 @@ async def test_a_task_is_failed_with_a_reason_for_its_client(stage: Stage) -> No
     task_status = (await stage.task(a, seen.task_id))["status"]
     assert task_status["state"] == "TASK_STATE_FAILED"
     assert task_status["message"]["parts"] == [{"text": "the order was withdrawn"}]
-    await wait_for(lambda: len(agent.journal("cancel")) == 1, 10, "its run was stopped")
+    await wait_for(lambda: len(agent.journal("cancel")) == 1, what="its run was stopped")
     for words, code in ((("fail", seen.task_id, "--why", "x"), 1), (("release", "f" * 32), 4)):
         status, out = await order(stage, a, *words)
         assert status == code, out

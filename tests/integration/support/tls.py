@@ -41,7 +41,7 @@ class Certificates:
     async def trusted_by(self, stage: Stage, client: Certificates | None = None) -> None:
         """Makes the stage's HTTP client trust this CA."""
         await stage.web.aclose()
-        stage.web = httpx.AsyncClient(timeout=5, verify=self.context(client))
+        stage.web = httpx.AsyncClient(timeout=30, verify=self.context(client))
 
 
 async def command(*arguments: object) -> tuple[int, str]:

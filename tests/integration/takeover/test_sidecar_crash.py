@@ -185,7 +185,7 @@ async def test_a_stopping_sidecar_hands_its_tasks_to_a_standby(stage: Stage) -> 
     as_if_nothing_had_happened(seen, steps(20), whole(20))
     assert await a.exited() == 0
     assert len(agents[1].journal()) == 1
-    await asyncio.wait_for(wait_for(lambda: agents[0].journal("cancel")), 5)
+    await wait_for(lambda: agents[0].journal("cancel"))
     assert await stage.reasons(b) == []
     await stage.verify()
 

@@ -195,7 +195,7 @@ async def test_a_proxied_request_to_a_silent_agent_ends_with_its_client(stage: S
         await wait_for(lambda: [each.path for each in agent.requests] == ["/own/page"])
         assert await gauge(stage, sidecar, "in_use") == 1
         hang_up(writer, reset=False)
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             while await gauge(stage, sidecar, "in_use"):
                 await asyncio.sleep(0.05)
 
@@ -218,7 +218,7 @@ async def test_a_disconnect_after_pipelined_bytes_ends_the_first_request(behind:
     writer.write(b"POST /first HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}" + behind)
     await writer.drain()
     writer.close()
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(30):
         assert await ended.get() == "/first"
     server.should_exit = True
     await serving

@@ -124,13 +124,13 @@ async def test_the_task_state_decides_whether_a_subscription_stays_open(stage: S
             sender = stage.stream(a, "SendStreamingMessage", message(state))
             await sender.reaches(f"TASK_STATE_{state}")
             if state not in ("SUBMITTED", "WORKING", "AUTH_REQUIRED"):
-                await sender.ended(5)
+                await sender.ended()
             late = stage.stream(a, "SubscribeToTask", {"id": sender.task_id})
             if stays_open:
-                await late.reaches(f"TASK_STATE_{state}", 5)
+                await late.reaches(f"TASK_STATE_{state}")
                 assert not late.done
             else:
-                await late.answered(5)
+                await late.answered()
                 assert late.rpc_error is not None
                 assert late.rpc_error["code"] == -32004
             await late.close()

@@ -29,7 +29,7 @@ async def test_a_store_that_cannot_be_read_does_not_end_the_gateway() -> None:
 
     link = GroupLink(look, AgentSettings(), lambda: changes.put_nowait(None))
     running = asyncio.create_task(link.run_forever())
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         await changes.get()
         await changes.get()
     assert found[:3] == ["no sidecar of the group has been seen", "", ""]

@@ -240,7 +240,7 @@ async def test_a_suspects_tasks_are_swept_when_its_lease_expires_and_not_before(
         "a": "alive",
         "b": "suspect",
     }
-    await asyncio.wait_for(looked.wait(), 5)
+    await asyncio.wait_for(looked.wait(), 30)
     assert asyncio.get_running_loop().time() - begun >= 0.1
     values = {gauge.name: gauge.value() for gauge in hints.gauges()}
     assert (values["gossip_alive"], values["gossip_suspect"], values["gossip_dead"]) == (1, 1, 0)

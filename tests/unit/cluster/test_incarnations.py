@@ -58,7 +58,7 @@ async def test_incarnations_are_remembered_despite_store_failures(monkeypatch: p
     lives.record(peer(5, "s5"))
     await asyncio.sleep(0)
     lives.record(peer(6, "s6"))
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while store.values.get("life of v1") != "6 s6":
             await asyncio.sleep(0.001)
     keeping.cancel()

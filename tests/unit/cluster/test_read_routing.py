@@ -299,7 +299,7 @@ async def test_it_is_asked_without_waiting_for_the_one_that_hangs() -> None:
     hanging, back = voters["v2"], voters["v3"]
     hanging.slow, back.connected, back.has = True, False, "it"
     asyncio.get_running_loop().call_later(0.1, setattr, back, "connected", True)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         said = await others.every("it", lambda peer: Voter.tell(cast("Any", peer)), missing=1)
     assert said == {"v3": "it"}
     assert (hanging.asked, back.asked) == (1, 1)

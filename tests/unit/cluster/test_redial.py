@@ -39,7 +39,7 @@ async def test_a_recently_connected_peer_is_redialled_soon_after_any_outage(
     monkeypatch.setattr(RpcClient, "_connection", connection)
     nobody: Any = None
     dialling = asyncio.ensure_future(RpcClient("http://127.0.0.1:1", nobody, nobody).run_forever())
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while len(paused) < 9:
             await asyncio.sleep(0.01)
     dialling.cancel()

@@ -13,7 +13,7 @@ async def test_two_stalled_voters_do_not_exhaust_a_clients_timeout() -> None:
     others, _ = host()
     first, second, third = [cast("Voter", each) for each in others.replicas.connected_links(TASK)]
     first.slow, second.slow, third.has = True, True, "it"
-    async with asyncio.timeout(4):
+    async with asyncio.timeout(30):
         for _ in range(3):
             assert await others.replicas.request("it", lambda peer: cast("Any", peer).tell(), TASK) == "it"
     assert (first.asked, second.asked, third.asked) == (1, 1, 3)
@@ -32,7 +32,7 @@ async def test_a_slow_voter_is_used_if_no_other_answers() -> None:
         await all_asked.wait()
         return "it"
 
-    assert await asyncio.wait_for(others.replicas.request("it", ask, TASK), 4) == "it"
+    assert await asyncio.wait_for(others.replicas.request("it", ask, TASK), 30) == "it"
 
 
 async def test_no_other_voter_is_asked_while_a_large_answer_arrives() -> None:

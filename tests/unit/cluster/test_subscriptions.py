@@ -42,7 +42,7 @@ def following(link: Link) -> tuple[PeerTails, asyncio.Queue[str]]:
 
 
 async def until_open(link: Link, count: int) -> None:
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while link.open != count:
             await asyncio.sleep(0.001)
 

@@ -111,7 +111,7 @@ async def test_a_client_that_was_too_slow_asks_again(tmp_path: Path, monkeypatch
         on_event()
         if not late:
             agent_b.says("received")
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(30):
                 while scene.called is None:
                     await asyncio.sleep(0.001)
         seen.take(status(TaskState.TASK_STATE_COMPLETED))

@@ -140,7 +140,7 @@ async def serving(
             await tasks.close()
 
 
-async def until(condition: Callable[[], Any], deadline_s: float = 5.0) -> None:
+async def until(condition: Callable[[], Any], deadline_s: float = 30) -> None:
     """Wait for a condition, which must come true before the deadline."""
     async with asyncio.timeout(deadline_s):
         while not condition():

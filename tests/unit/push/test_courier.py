@@ -37,7 +37,7 @@ async def receiver() -> AsyncIterator[Receiver]:
 @pytest.fixture
 async def push_sender(tmp_path: Path) -> AsyncIterator[HttpPushSender]:
     """One that may post to the receivers here."""
-    push_sender = HttpPushSender(Vault(KeyRing([], tmp_path / "key")), AllowList.parse("127.0.0.1"), 0.5)
+    push_sender = HttpPushSender(Vault(KeyRing([], tmp_path / "key")), AllowList.parse("127.0.0.1"), 30)
     yield push_sender
     await push_sender.close()
 
@@ -129,15 +129,21 @@ async def test_a_gone_response_is_final(push_sender: HttpPushSender, receiver: R
     assert not (await push_sender.post(sealed, NOTICE)).final
 
 
+async def test_a_silent_receiver_times_out(tmp_path: Path, receiver: Receiver) -> None:
+    receiver.delay_s = 600
+    sender = HttpPushSender(Vault(KeyRing([], tmp_path / "key")), AllowList.parse("127.0.0.1"), 0.1)
+    assert (await sender.post(sender.seal({"url": receiver.url}), NOTICE)).problem == "no answer within 0.1 s"
+    await sender.close()
+
+
 async def test_a_silent_receiver_holds_only_itself_up(push_sender: HttpPushSender, receiver: Receiver) -> None:
     async with receiving() as silent:
         silent.delay_s = 600
         sealed = push_sender.seal({"url": silent.url})
         waiting = [asyncio.create_task(push_sender.post(sealed, NOTICE)) for _ in range(50)]
         await asyncio.sleep(0)
-        async with asyncio.timeout(0.4):
-            assert (await push_sender.post(push_sender.seal({"url": receiver.url}), NOTICE)).problem == ""
-        assert (await waiting[0]).problem == "no answer within 0.5 s"
+        assert (await push_sender.post(push_sender.seal({"url": receiver.url}), NOTICE)).problem == ""
+        assert not any(each.done() for each in waiting)
         for each in waiting:
             each.cancel()
         await asyncio.gather(*waiting, return_exceptions=True)

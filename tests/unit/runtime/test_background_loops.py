@@ -94,7 +94,7 @@ async def test_a_loop_goes_on(loop: str, monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(bypass, "PROBE_FAILING_S", 0.01)
     world = World()
     running = asyncio.ensure_future(LOOPS[loop](world))
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         await asyncio.wait(
             (running, asyncio.ensure_future(world.enough.wait())), return_when=asyncio.FIRST_COMPLETED
         )
@@ -135,7 +135,7 @@ async def test_owned_tasks_are_checked_again_soon_after_a_failed_check(
     monkeypatch.setattr(scanner, "SWEEP_RETRY_S", 0.0)
     watching._own_at -= 3601
     running = asyncio.ensure_future(watching.run_forever())
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while not looks or looks[-1] or sum(looks) <= failures:
             await asyncio.sleep(0.01)
     running.cancel()
@@ -168,7 +168,7 @@ async def test_a_reclaim_is_retried_until_it_is_settled(monkeypatch: pytest.Monk
         drop_stale_claims=lambda: given_up.pop() if given_up else [],
     )
     running = asyncio.ensure_future(world.scanner().run_forever())
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         await settled.wait()
     await asyncio.sleep(0.1)
     running.cancel()

@@ -31,7 +31,7 @@ async def test_the_journal_is_abandoned(caplog) -> None:
     parts = Parts(store)
     journal = OwnedJournal(parts.env, parts.lease, store, Mock(), Handoff.absent(TASK), Fence(1, "aa"))
     journal.write([Draft(Kind.DISPATCHED, write(BODY))])
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         assert not await journal.written()
     assert journal.lost.is_set()
     assert "Too many open files" in caplog.text

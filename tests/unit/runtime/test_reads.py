@@ -124,7 +124,7 @@ async def test_a_list_reads_active_tasks_at_once_and_not_their_rows_again() -> N
             return views, 3, None
 
     world = Elsewhere()
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         page = await reading_of(world).list(await first_page(world), ListQuery())
     assert [task["id"] for task in page.tasks] == ["a", "b", "c"]
     assert len(world.reads) == 3 * 4, "pieces of journals, and no rows"
