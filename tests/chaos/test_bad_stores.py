@@ -17,6 +17,7 @@ from tests.integration.support.raw_agent import Exchange, RawAgent
 from tests.integration.support.scripted import COMPLETED, WORKING, Play, status, stream, task
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
+from tests.matrix import matrix
 
 pytestmark = pytest.mark.chaos
 GROUP = "raw"
@@ -37,7 +38,9 @@ async def own_task(exchange: Exchange) -> None:
     await stream(task(WORKING, id=own), status(COMPLETED, taskId=own))(exchange)
 
 
-@pytest.mark.parametrize("point", ["store.before_read=fail:5", "store.before_commit=fail:3"])
+@pytest.mark.parametrize(
+    "point", matrix(["store.before_read=fail:5", "store.before_commit=fail:3"], ci=["store.before_commit=fail:3"])
+)
 async def test_a_store_that_fails_now_and_then_leaves_no_orphan(stage: Stage, point: str) -> None:
     """One in five reads, or in three commits, fails for good: recovery cannot wait for a better time."""
     async with RawAgent(Play(SendStreamingMessage=own_task)) as agent:

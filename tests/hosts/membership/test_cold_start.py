@@ -14,6 +14,7 @@ from tests.integration.support.agent_card import RPC_PATH
 from tests.integration.support.agents import free_port
 from tests.integration.support.scripted import COMPLETED
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
+from tests.matrix import matrix
 
 QUICK = "steps=2 pace=0"
 PATIENT: dict[str, Any] = {"agent__absent_timeout_s": 60, **LEASE}
@@ -48,7 +49,7 @@ async def requests_wait_for(stage: Stage, at: SidecarProcess, late: list[Sidecar
         assert seen.completed, seen
 
 
-@pytest.mark.parametrize("entry", ["host", "gateway", "joined", "pair"])
+@pytest.mark.parametrize("entry", matrix(["host", "gateway", "joined", "pair"], ci=["gateway", "pair"]))
 async def test_requests_wait_for_the_first_start_and_for_a_restart_of_all_hosts(stage: Stage, entry: str) -> None:
     agent = stage.agent("long")
     await stage.ready()

@@ -24,6 +24,7 @@ from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.replay_world import World
 from tests.integration.support.scripted import INPUT_REQUIRED
 from tests.integration.support.stage import message, staged, wait_for
+from tests.matrix import matrix
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -688,7 +689,7 @@ async def pay_in_turn(run, request, answers, turns):
         await pay_until_answered(run, request, answers)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", matrix(range(6), ci=range(3)))
 async def test_no_order_of_calls_retries_and_kills_repeats_an_effect_or_crosses_an_answer(world, seed):
     dice = random.Random(seed)
     bank = world.upstream.script = Bank(dice)

@@ -26,9 +26,10 @@ from tests.integration.support.scripted import (
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 from tests.integration.takeover.test_sidecar_crash import owners
+from tests.matrix import matrix
 
 
-@pytest.fixture(params=DISKS)
+@pytest.fixture(params=matrix(DISKS))
 def disk(request: pytest.FixtureRequest, stage: Stage, tmp_path: Path) -> Iterator[Disk]:
     """Where the stage's store is."""
     with DISKS[request.param](tmp_path / "disk") as disk:

@@ -20,6 +20,7 @@ from tests.integration.support.scripted import answer, in_turn
 from tests.integration.support.stage import RAW_PATH, Recording, SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 from tests.integration.tasks.test_subscribers import same
+from tests.matrix import matrix
 
 BINDINGS = ["JSONRPC", "HTTP+JSON"]
 AT_ONCE: dict[str, Any] = {"lease__ttl_ms": 600_000}  # neither an expiry nor a renewal comes within a test
@@ -144,7 +145,7 @@ async def _status(stage: Stage, url: str, status: int) -> bool:
     return (await stage.web.get(url)).status_code == status
 
 
-@pytest.mark.parametrize("killed", ["sidecar", "agent", "both"])
+@pytest.mark.parametrize("killed", matrix(["sidecar", "agent", "both"], ci=["both"]))
 async def test_streams_through_gateways_survive_the_death_of_any_other_process(stage: Stage, killed: str) -> None:
     """Two gateways serve the same tasks, one of them over both bindings: same events, same order, same ids."""
     agents = [stage.agent("long"), stage.agent("long")]
@@ -239,7 +240,7 @@ async def test_an_answer_for_a_dead_owner_goes_to_a_sidecar_with_an_agent(stage:
     await stage.verify()
 
 
-@pytest.mark.parametrize("wish", ["an answer", "a cancel", "both"])
+@pytest.mark.parametrize("wish", matrix(["an answer", "a cancel", "both"], ci=["both"]))
 async def test_input_is_not_stranded_while_only_gateways_are_up(stage: Stage, wish: str) -> None:
     agent = stage.agent("input")
     gateway, other = stage.gateway("g"), stage.gateway("h")

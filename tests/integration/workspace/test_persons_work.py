@@ -19,6 +19,7 @@ from tests.integration.launch.conftest import Launched, running
 from tests.integration.support.puppet import command
 from tests.integration.support.stage import wait_for
 from tests.integration.workspace.conftest import resolve, review_of
+from tests.matrix import matrix
 
 pytestmark = pytest.mark.skipif(shutil.which("git") is None, reason="needs git")
 
@@ -175,7 +176,9 @@ async def test_each_change_while_the_sidecar_is_down_causes_a_review_before_any_
     assert sh(desk.files, f"git gc -q --prune=now; git fsck --strict; git show {ref}:readme") == "first\nperson"
 
 
-@pytest.mark.parametrize("change", LATE)
+@pytest.mark.parametrize(
+    "change", matrix(LATE, ci=["delete", "commit", "staging", "edit with an old time", "new file"])
+)
 async def test_a_change_after_every_process_was_killed_is_not_undone(desk, stage, change):
     await desk.begin("echo agent >> notes; git commit -qam One\nhold" if change != "staging" else "hold")
     await desk.kill_sidecar(with_keeper=True)
@@ -328,12 +331,14 @@ async def test_the_agent_is_restarted_while_a_model_call_of_its_lost_run_is_open
 
 @pytest.mark.parametrize(
     "rename",
-    [
-        "mv app web",
-        "mkdir -p x/y; mv app x/y/web; mkdir app; echo other > app/.env",
-        "cp -r app web; rm -r app",
-        "mv app/.env app/env.bak; mv app web",
-    ],
+    matrix(
+        [
+            "mv app web",
+            "mkdir -p x/y; mv app x/y/web; mkdir app; echo other > app/.env",
+            "cp -r app web; rm -r app",
+            "mv app/.env app/env.bak; mv app web",
+        ]
+    ),
 )
 async def test_excluded_files_return_with_their_renamed_directory(desk, rename):
     sh(desk.files, "echo KEY=1 > app/.env; mkdir app/node_modules; echo code > app/node_modules/lib")

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests import runtimes
+from tests.matrix import matrix
 
 PROGRAMS = {each.stem: each.read_text() for each in sorted(Path(__file__).with_name("programs").iterdir())}
 """Each may call the server at ``SHOP``, and reports with ``print``."""
@@ -22,7 +23,7 @@ server.listen(0, '127.0.0.1', () => {
 """
 
 
-@pytest.fixture(params=[min(runtimes.NODE_MAJORS), max(runtimes.NODE_MAJORS)], ids="node{}".format)
+@pytest.fixture(params=matrix([min(runtimes.NODE_MAJORS), max(runtimes.NODE_MAJORS)]), ids="node{}".format)
 def major(request):
     return request.param
 
