@@ -93,7 +93,7 @@ SUITES = (
     Suite("model", 150, background=True),  # skipped where spin or a C compiler is missing
     Suite("rules", 240, (*BY_FILE, *COVERAGE), directory="unit/bridge", background=True),  # with the random tests
     Suite("architecture", 90, background=True),
-    Suite("contract", 120, PER_CORE, marks="not sqlite"),
+    Suite("contract", 120, PARALLEL, marks="not sqlite"),
     Suite("package", 120, paired=True),  # includes installing into a clean environment
     Suite("container", 240),  # skipped where no engine runs
     Suite("kubernetes", 60, ("-n", "3", "--dist", "loadgroup")),  # skipped where Helm or the API server is missing

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.matrix import matrix
 from tests.model.catalogue import MODELS, MUTATIONS, PAIR, SMALL, Model, Mutation
 from tests.model.trail import journal, readable
 from tests.model.verifier import CYCLE, missing, result, search
@@ -42,7 +43,7 @@ def test_the_rules_hold_in_every_state(model: Model) -> None:
 
 @needs_spin
 @pytest.mark.parametrize(
-    "mutation", [each for each in MUTATIONS if each.flag in AT_ONCE], ids=lambda mutation: mutation.flag
+    "mutation", matrix([(each,) for each in MUTATIONS if each.flag in AT_ONCE]), ids=lambda mutation: mutation.flag
 )
 def test_a_broken_rule_is_caught(mutation: Mutation) -> None:
     found = search(mutation.model, mutation.flag)

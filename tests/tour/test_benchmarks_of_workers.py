@@ -36,6 +36,7 @@ async def test_each_part_reports_its_named_measurements(name: str) -> None:
     await measures(name, GROUPS[name])
 
 
+@pytest.mark.matrix
 def test_shipping_is_measured() -> None:
     assert min(shipping.sample(workers.libraries()[0], 100, 20, pipelined=True)) > 0
 

@@ -76,6 +76,7 @@ def test_the_demo_is_green_and_its_evidence_says_why(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("git"), reason="the coding agent needs git")
+@pytest.mark.matrix
 def test_the_coding_agent_makes_one_commit_and_pays_no_call_twice(tmp_path: Path) -> None:
     command = [*COMMAND, "--act", "8", "--json", str(file := tmp_path / "evidence.json")]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=170, check=False)

@@ -104,6 +104,7 @@ def test_the_tasks_complete(follow, provider, page, tasks):
     assert provider.counts == {"calls": 6 * tasks, "invoices": tasks}
 
 
+@pytest.mark.matrix
 def test_the_files_are_saved(follow, tmp_path):
     follow("workspace")
     assert (tmp_path / "copy" / "parser.py").read_text() == "pass\n"
