@@ -18,6 +18,7 @@ from typing import Any
 
 #: Former module path to current module path.
 MOVED = {
+    "bridge.calls.playback": "bridge.steps.playback",
     "bridge.a2a.dialect": "bridge.a2a.protocol.dialect",
     "bridge.a2a.extension": "bridge.a2a.protocol.extension",
     "bridge.a2a.fasta2a": "bridge.a2a.protocol.fasta2a",
@@ -102,6 +103,8 @@ MOVED = {
     "bridge.gossip.post": "bridge.gossip.message_builder",
     "bridge.gossip.roster": "bridge.gossip.member_table",
     "bridge.gossip.rumours": "bridge.gossip.broadcast_queue",
+    "sidecar.proxy.attributed": "sidecar.proxy.steps",
+    "sidecar.proxy.unattributed": "sidecar.proxy.unknown_origin",
     "sidecar.proxy.journal": "sidecar.recording.journal",
     "sidecar.background": "sidecar.util.background",
     "sidecar.files": "sidecar.util.files",
@@ -208,7 +211,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "bridge.gossip.buckets": {"Buckets.differing": "differing_buckets"},
     "bridge.calls.keys": {"Call.is_session": "is_unjournalled"},
     "bridge.calls.ledger": {"Phase": "CallPhase"},
-    "bridge.calls.playback": {"Recording.any_form": "matches_by_label"},
+    "bridge.steps.playback": {"Recording.any_form": "matches_by_label"},
     "bridge.gossip.effect": {
         "OwnerHeard": "OwnerChanged", "PersistBootCount.life": "boot_count", "PersistLife": "PersistBootCount",
         "StoreLife": "PersistBootCount",

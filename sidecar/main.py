@@ -63,6 +63,7 @@ from sidecar.proxy.offline import OfflineRecorder
 from sidecar.proxy.recorder import JournalRecorder
 from sidecar.proxy.server import ProxyServer
 from sidecar.push import HttpPushSender, Vault
+from sidecar.recording.driver import StepDrivers
 from sidecar.records import Session, TaskView
 from sidecar.resources import memory
 from sidecar.routing.endpoint import RouteEndpoint
@@ -253,7 +254,8 @@ class Sidecar:
         hub = self.hub = StreamHub(store.cached_entries, store.watch, partial(unseal_response, self.push_sender))
         claimer = self.claimer = Claimer(env, lease, agent, store)
         self.credentials = ClientCredentials(env, self.push_sender, link)
-        self.sweep_requested, self.runs = asyncio.Event(), Runs()
+        self.steps = StepDrivers(env, store, self.push_sender)
+        self.sweep_requested, self.runs = asyncio.Event(), Runs(self.steps.may_end_turn)
         self.traces = TraceReservations(env, lease, agent, store, self.runs)
         lookup = ContextLookup(env, agent, store, BindingCache(store), self._visible_tasks)
         slots, lane_keys = scheduler.slots, partial(self.keys.derive, "queue lanes")
@@ -394,7 +396,8 @@ class Sidecar:
             return None if owner is None else owner.journal
 
         return (OfflineRecorder if self.config.offline else JournalRecorder)(
-            env, lease, self.link, store, attribution, journal_of=journal_of, sender=self.push_sender,
+            env, lease, self.link, store, attribution, steps=self.steps, journal_of=journal_of,
+            sender=self.push_sender,
             digest_keys=self.keys.derive("recorded credentials") if self.config.shares_key else [b"no shared key"],
         )  # fmt: skip
 

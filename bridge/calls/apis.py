@@ -29,6 +29,7 @@ class Api(StrEnum):
     MODEL = "model"
     """Any other model call: embeddings, token counts, audio, images, Ollama, Bedrock."""
     MCP_CALL = "mcp_call"
+    """The call of an MCP tool, or the read of a resource, a prompt or a task."""
     MCP_SESSION = "mcp_session"
     """MCP's handshake, listings and notifications, which belong to one connection."""
     A2A_MESSAGE = "a2a_message"
@@ -38,6 +39,8 @@ class Api(StrEnum):
     TELEMETRY = "telemetry"
     CREDENTIAL = "credential"
     """A request for a short-lived token, which each process makes for itself."""
+    CODE_EXCHANGE = "code_exchange"
+    """A request for a token with a code that works only once, so a re-run needs the same answer."""
     HTTP = "http"
 
 
@@ -216,10 +219,11 @@ ENDPOINTS: Final = (
     # Credentials.
     Endpoint(Api.CREDENTIAL, "RFC 6749, 4.4", field="grant_type: client_credentials"),
     Endpoint(Api.CREDENTIAL, "RFC 6749, 6", "", "refresh_token", field="grant_type: refresh_token"),
-    Endpoint(Api.CREDENTIAL, "RFC 6749, 4.1", "", "code", field="grant_type: authorization_code"),
+    Endpoint(Api.CODE_EXCHANGE, "RFC 6749, 4.1", "", "code", field="grant_type: authorization_code"),
     Endpoint(Api.CREDENTIAL, "RFC 6749, 4.3", "", "password", field="grant_type: password"),
-    Endpoint(Api.CREDENTIAL, "RFC 7522, 7523, 8628, 8693",
-             field=f"grant_type: {_GRANT}(saml2-bearer|jwt-bearer|device_code|token-exchange)"),
+    Endpoint(Api.CODE_EXCHANGE, "RFC 8628", field=f"grant_type: {_GRANT}device_code"),
+    Endpoint(Api.CREDENTIAL, "RFC 7522, 7523, 8693",
+             field=f"grant_type: {_GRANT}(saml2-bearer|jwt-bearer|token-exchange)"),
     Endpoint(Api.CREDENTIAL, "IBM Cloud: IAM", field="grant_type: urn:ibm:params:oauth:grant-type:apikey"),
     Endpoint(Api.CREDENTIAL, "Google: Security Token Service", field=f"grantType: {_GRANT}token-exchange"),
     Endpoint(Api.CREDENTIAL, "Google: IAM Credentials", f"/serviceAccounts/{_ID}:generate(Access|Id)Token"),
@@ -254,9 +258,11 @@ ENDPOINTS: Final = (
 
 # JSON-RPC methods. Sources: MCP's schema, A2A's specification, Ethereum's execution APIs.
 _MCP_SESSION_METHODS = re.compile(
-    r"ping|server/discover|subscriptions/listen|logging/setLevel|completion/complete"
-    r"|(tools|prompts|resources|resources/templates)/list|prompts/get|resources/(read|subscribe|unsubscribe)"
+    r"ping|server/discover|subscriptions/listen|logging/setLevel"
+    r"|(tools|prompts|resources/templates)/list|resources/(subscribe|unsubscribe)"
 )
+_MCP_READ_METHODS = re.compile(r"resources/(list|read)|prompts/get|completion/complete")
+_MCP_TASK_READS = re.compile(r"tasks/(get|list|result)")
 _READ_METHODS = re.compile(
     r"tasks/(get|list|result)|GetTask|ListTasks"
     r"|eth_(call|chainId|blockNumber|estimateGas|gasPrice|get(Balance|Code|Logs|Block\w+|Transaction\w+))"
@@ -330,7 +336,7 @@ def classify(method: str, url: str, headers: Mapping[str, str], body: object) ->
     if api in MODELS:
         inline = [] if api is Api.OPENAI_CHAT else [*_inline_tools(request.members)]
         return Classified(api, "callback" in query or _model_acts(request.members) or not _are_harmless(inline))
-    return Classified(api, api in (Api.HTTP, Api.MCP_CALL))
+    return Classified(api, api is Api.HTTP or (api is Api.MCP_CALL and request.members["method"] == "tools/call"))
 
 
 def is_model_path(path: str) -> bool:
@@ -393,6 +399,8 @@ def _protocol(request: _Request, body: object) -> Api | None:
 def _json_rpc(message: Mapping[str, Any], *, speaks_mcp: bool) -> Api:
     called = message.get("method")
     if called == "tools/call":
+        return Api.MCP_CALL
+    if _is(_MCP_READ_METHODS, called) or (speaks_mcp and _is(_MCP_TASK_READS, called)):
         return Api.MCP_CALL
     if _is(_READ_METHODS, called):
         return Api.READ

@@ -74,13 +74,14 @@ class CallRules:
     """The operator's declarations.
 
     Attributes:
-        idempotent, repeatable: each item is ``TARGET``, ``TARGET/PATH`` or ``TARGET#TOOL``, with ``*`` wildcards.
+        idempotent, repeatable, effects: each item is ``TARGET``, ``TARGET/PATH`` or ``TARGET#TOOL``, with ``*`` wildcards.
         masks: text in a model's request that may differ between runs.
     """
 
     idempotent: Sequence[str] = ()
     repeatable: Sequence[str] = ()
     masks: Sequence[re.Pattern[str]] = ()
+    effects: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,6 +170,10 @@ class Call:
         """Whether the call belongs to a process and not to a task: a handshake, a token request or telemetry."""
         return self.api in UNJOURNALLED
 
+    def key_without(self, earlier: Iterable[str]) -> str:
+        """Returns ``key_without_fresh`` of this call."""
+        return key_without_fresh(self, earlier)
+
 
 _NO_CONTEXT = CallContext()
 
@@ -225,10 +230,13 @@ def describe(  # noqa: PLR0913
         content["body"] = content["body"] | {"tools": _without_adopted(content["body"]["tools"])}
     if content["body"] is not keyed:
         masked_key = _digest(content)
-    tool = str(object_at(body, "params").get("name")) if api is Api.MCP_CALL else None
+    tool = _tool(body) if api is Api.MCP_CALL else None
     suffix = "" if tool is None else f"#{tool}"
+    names = _names(target, bare, suffix)
     is_effect = is_effect and tool not in context.read_only
-    effect = _declared((target, target + bare, target + suffix), rules) if is_effect else Effect.NONE
+    is_effect = is_effect or (api is not Api.MCP_SESSION and _is_listed(names, rules.effects))
+    api = Api.HTTP if is_effect and api in UNJOURNALLED else api
+    effect = _declared(names, rules) if is_effect else Effect.NONE
     if target == FUNCTIONS:  # only its decorator declares a function, which gets no idempotency key
         suffix = f"#{headers[FUNCTION_HEADER]}"
         effect = Effect.REPEATABLE if bare == REPEATABLE_PATH else Effect.ONCE
@@ -355,15 +363,25 @@ def _opaque(data: bytes, content_type: str) -> str:
     return sha256(data).hexdigest()
 
 
+def _tool(body: object) -> str:
+    """Returns the name of an MCP request's tool, or else its method."""
+    method = object_at(body).get("method")
+    return str(object_at(body, "params").get("name") if method == "tools/call" else method)
+
+
+def _names(target: str, *suffixes: str) -> list[str]:
+    """Returns the names under which a call may be declared. A host without a port stands for every port."""
+    return [host + suffix for host in (target, re.sub(r":\d+\Z", "", target)) for suffix in ("", *suffixes)]
+
+
+def _is_listed(names: Sequence[str], patterns: Sequence[str]) -> bool:
+    return any(fnmatchcase(name, glob) for each in patterns for glob in (each, each + "/*") for name in names)
+
+
 def _declared(names: Sequence[str], rules: CallRules) -> Effect:
-    target = names[0]
-    # A host that is declared without a port stands for every port.
-    names = [*names, *(name.replace(target, re.sub(r":\d+\Z", "", target), 1) for name in names)]
-    for effect, patterns in ((Effect.REPEATABLE, rules.repeatable), (Effect.IDEMPOTENT, rules.idempotent)):
-        globs = [glob for pattern in patterns for glob in (pattern, pattern + "/*")]
-        if any(fnmatchcase(name, glob) for name in names for glob in globs):
-            return effect
-    return Effect.ONCE
+    if _is_listed(names, rules.repeatable):
+        return Effect.REPEATABLE
+    return Effect.IDEMPOTENT if _is_listed(names, rules.idempotent) else Effect.ONCE
 
 
 def _masked(value: object, masks: Sequence[re.Pattern[str]]) -> object:

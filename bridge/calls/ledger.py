@@ -3,16 +3,20 @@
 Each entry has a ``phase`` and the ``call`` that it is about: the position of that call's first entry. Members that
 may hold a secret are encrypted together in ``sealed``.
 
-- ``intent``: the call is about to be sent. A retry after a failure has another intent for the same call. A retry
-  of a call that the agent gave up, or of an effect that may have happened, is a new call, which ``replaces`` that
-  one. With ``origin``, the effect may be another task's, and is in the journal of each task that may have made it.
+- ``intent``: the call is about to be sent. A retry of a failure that is not ``followed`` has another intent for the
+  same call. If the agent gave that call up, or it may have happened, the retry is a new call, which ``replaces``
+  it. With ``origin``, the effect may be another task's, and is in the journal of each task that may have made it.
   Its ``request`` is described in ``requests``.
 - ``held``: the call was not sent, and waits for an operator.
 - ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
   its content is complete is stored ``again`` at its end.
-- ``failed``: no answer that may be replayed. With ``unknown``, an effect may still have happened.
+- ``failed``: the try has failed. With ``unknown``, an effect may still have happened. With ``ends``, the entry holds
+  what the agent was given.
+- ``followed``: the run went on from that failure, or hung up after ``waited_ms`` and went on. So a re-run fails
+  there too, and the next try is a new call, which ``retries`` this one.
+- ``unused``: a re-run was about to end its turn without this effect, and waits for an operator.
 - ``delivered``: the agent has received an effect's outcome, so an equal call is a repeat and not a retry.
-- ``replayed``: a run was given the recorded answer.
+- ``replayed``: a run was given the recorded answer, or with ``failure`` the recorded failure.
 - ``child``: the id or a new state of the task that the call, an A2A message, has begun or continued.
 - ``local``: a run wrote a file or started a program, and no workspace is saved. It is about no call.
 - ``format``: the entries that follow need a reader of this format.
@@ -55,17 +59,22 @@ FORK_FORMAT: Final = 4
 KEPT_FORMAT: Final = 5
 """The format of a task with a ``kept`` snapshot. A reader of format 4 would undo the changes in it."""
 STEPS_FORMAT: Final = 6
-"""The format of a run that has gone on from a failure or a drawn value. A reader of format 5 would replay neither."""
+"""The format of a run that went on from a failure or a drawn value. A reader of format 5 replays neither."""
 
 _KNOWN: Final = ("task", "state")
 _FORK_DIVERGED: Final = (
     "The call may repeat an effect of the original task, so it was not sent. --not-done sends it; --done answers "
     "it without sending."
 )
+_LEFT_UNUSED: Final = (
+    "A re-run has ended its turn without making these effects of an earlier run, so its result may not fit them. "
+    "--done lets the next run end without one; --not-done says that it did not happen or has been undone."
+)
+_NOT_ATTEMPTED: Final = frozenset({501, 503})
 _DETAILS: Final = {
     UNKNOWN_EFFECT: "A call with an effect was sent, and its answer is not recorded.",
     DIVERGED: (
-        "A re-run differs from the run that already had an effect on this target, and its new call was not sent. "
+        "A re-run differs from a run that has already had an effect or an answer, and its new call was not sent. "
         "--not-done sends it; --done answers it without sending."
     ),
     SESSION_LOST: (
@@ -94,6 +103,8 @@ class CallPhase(StrEnum):
     HELD = "held"
     ANSWER = "answer"
     FAILED = "failed"
+    FOLLOWED = "followed"
+    UNUSED = "unused"
     DELIVERED = "delivered"
     REPLAYED = "replayed"
     CHILD = "child"
@@ -110,6 +121,11 @@ class CallPhase(StrEnum):
 def step_of(call: int) -> str:
     """Returns the name by which a review and its resolution refer to a call."""
     return f"call-{call}"
+
+
+def is_server_failure(status: int) -> bool:
+    """Returns whether an entry's status says that the server failed at a call, perhaps after it had acted."""
+    return status >= 500 and status not in _NOT_ATTEMPTED
 
 
 def content_members(content: bytes) -> Json:
@@ -189,6 +205,10 @@ class CallLedger:
             self.affected.update([body["target"]] if body.get("effect") == "once" else ())
         elif phase in (CallPhase.INTENT, CallPhase.HELD):
             self._begin(step, body)
+        elif phase == CallPhase.FOLLOWED:  # a re-run gets the failure, and sends nothing
+            self.unsettled.pop(step, None)
+        elif phase == CallPhase.UNUSED:
+            self.unsettled[step] = _mark(step, body) | {"reason": DIVERGED, "happened": True}
         elif phase == CallPhase.LOCAL:
             self.local_change = body["change"]
         elif phase in (CallPhase.FILES, CallPhase.UNPROTECTED):
@@ -278,6 +298,7 @@ class CallLedger:
             reasons = {each["reason"] for each in effects}
             reason = reasons.pop() if len(reasons) == 1 else UNKNOWN_EFFECT
             detail = _FORK_DIVERGED if self._is_fork and reason == DIVERGED else _DETAILS[reason]
+            detail = _LEFT_UNUSED if all("happened" in each for each in effects) else detail
             return {"reason": reason, "detail": detail, "effects": effects}
         if rerun and (targets := sorted(each for each in self.affected if not records(each))):
             return {"reason": NOT_RECORDED_HERE, "detail": f"{_DETAILS[NOT_RECORDED_HERE]} ({', '.join(targets)})"}
@@ -310,4 +331,4 @@ def _mark(step: str, body: Mapping[str, Any]) -> Json:
     mark = {"step": step, "call": body["label"], "key": body.get("idempotency_key", ""), "reason": reason}
     if body.get("miss", {}).get("paths"):
         mark["differs"] = body["miss"]["paths"]
-    return mark
+    return mark | ({"skipped": body["skipped"]} if "skipped" in body else {})

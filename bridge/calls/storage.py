@@ -86,7 +86,9 @@ def stored_answer(
 
 
 def asks_for_secret(call: Call, sent: Mapping[str, str]) -> bool:
-    """Whether a call goes to a store of secrets, whose answers name them ``value`` or ``data``."""
+    """Whether a call exchanges a code, or goes to a store of secrets, whose answers name them ``value``."""
+    if call.api is Api.CODE_EXCHANGE:
+        return True
     operation = f"{call.content['path']} {call.label} {sent.get('x-amz-target', '')}"
     return call.api not in MODELS and _SECRET_STORE.search(operation) is not None
 

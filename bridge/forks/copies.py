@@ -14,13 +14,15 @@ from typing import Any, Final
 from bridge.a2a.protocol.dialect import WORKING
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.calls.keys import Effect
-from bridge.calls.ledger import CallPhase, step_of
-from bridge.calls.playback import Outcome, Playback, Recording
+from bridge.calls.ledger import FORMAT_ENTRY, STEPS_FORMAT, CallPhase, step_of
 from bridge.calls.requests import RequestWriter, StoredRequests
 from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle.envelope import MessageKey, task_id
 from bridge.review import DONE
+from bridge.steps.history import History
+from bridge.steps.model import Outcome
+from bridge.steps.records import Recording
 
 FORK: Final = "fork"
 """The member of a fork's ``dispatched`` entry, and the reason with which its first owner gives it up."""
@@ -63,7 +65,7 @@ class Original:
         self.entries, self.requests = entries, StoredRequests()
         self.calls: dict[int, Json] = {}
         self.shown = ShownOutput.fold(each for each in entries if each.kind is not Kind.CALL)
-        playback = Playback(0)
+        playback = History(0)
         for entry in entries:
             if (
                 entry.kind in (Kind.CALL, Kind.RESOLVED)
@@ -124,7 +126,7 @@ class Copy:
     def __init__(
         self, original: Original, step: int = 0, only: Collection[int] | None = None, *, calls_only: bool = False
     ) -> None:
-        self._calls_only = calls_only
+        self._calls_only, self._has_failures = calls_only, False
         self._original, self._step = original, step or len(original.entries) + 1
         self.positions: dict[int, int] = {0: 0}
         self._requests = RequestWriter()
@@ -160,6 +162,8 @@ class Copy:
                 drafts += self._decisions(parse_stored(entry.body or b"{}"))
             elif body is not None and body["call"] in self.kept and body["phase"] in (*_BEGINS, *_OUTCOMES):
                 drafts.append(Draft(Kind.CALL, write(self._call(entry.seq, body))))
+            elif body is not None and body["phase"] == CallPhase.FOLLOWED:
+                drafts += self._followed(body)
             elif body is not None and body["phase"] == CallPhase.DECIDED:
                 drafts += self._decisions(body)
             elif entry.kind is Kind.CALL and entry.seq <= files_end:
@@ -170,19 +174,38 @@ class Copy:
             drafts.append(Draft(Kind.STEP, write({"receipts": receipts})))
         return drafts
 
+    def _followed(self, body: Json) -> Iterator[Draft]:
+        """Yields the entries that make a failure before the fork's step happen again."""
+        if body["call"] in self.kept and body["call"] < self._step and self.kept[body["call"]].is_followed:
+            if not self._has_failures:
+                self._has_failures = True
+                yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT}))
+            yield Draft(Kind.CALL, write(body | {"call": self.positions[body["call"]], "copied": {}}))
+
     def _call(self, position: int, body: Json) -> Json:
         recording, new = self.kept[body["call"]], self.positions
-        left_out = ("child", "origin", "request", "miss", "replaces", "files", "again", *_PAID)
+        left_out = (
+            "child",
+            "origin",
+            "request",
+            "miss",
+            "replaces",
+            "retries",
+            "encloses",
+            "files",
+            "again",
+            *_PAID,
+        )
         copy = {name: value for name, value in body.items() if name not in left_out}
         copy["call"] = new[body["call"]]
         if "files" in body and recording.call < self._step and not self._calls_only:
             copy["files"] = body["files"] | {"at": new[body["files"]["at"]]}
         if body["phase"] in _OUTCOMES:
             paid = body.get("copied") or {name: body[name] for name in _PAID if name in body}
+            copy |= {"encloses": new[body["encloses"]]} if "encloses" in body else {}
             return copy | {"run": recording.run - self._runs, "copied": paid}
         copy |= {name: body[name] - self._runs for name in ("run", "key_run") if name in body}
-        if body.get("replaces") in self.kept:
-            copy["replaces"] = new[body["replaces"]]
+        copy |= {name: new[body[name]] for name in ("replaces", "retries") if body.get(name) in self.kept}
         if body.get("miss", {}).get("nearest") in self.kept:
             copy["miss"] = body["miss"] | {"nearest": new[body["miss"]["nearest"]]}
         if Effect(body.get("effect", "")).guarded:

@@ -134,8 +134,12 @@ class RecordOptions:
         "", "targets whose calls are safe to repeat; written like record.idempotent", flag="--record-repeatable",
         shape="list", shown="none"
     )
+    effects: str = option(
+        "", "targets whose calls all count as effects, also a GET; written like record.idempotent",
+        flag="--record-effects", shape="list", shown="none"
+    )
     on_divergence: Literal["review", "refuse", "send"] = option(
-        "review", "what happens to a new effect of a re-run that has diverged after an effect on the same target"
+        "review", "what happens to a new effect of a re-run that has left the path of an earlier run"
     )
     masks: str = option(
         "", "text in prompts that may differ between runs: uuid, time, or a regular expression",
@@ -177,7 +181,8 @@ class RecordOptions:
             except re.error as error:
                 hint = f"give {', '.join(MASKS)} or a regular expression"
                 raise ConfigError(f"record.masks: {text!r} is not valid: {error}", hint) from None
-        return CallRules(self._declared(self.idempotent), self._declared(self.repeatable), masks)
+        idempotent, repeatable, effects = map(self._declared, (self.idempotent, self.repeatable, self.effects))
+        return CallRules(idempotent, repeatable, masks, effects)
 
     def _declared(self, items: str) -> list[str]:
         """Returns a list's declarations. One that gives a route's address also stands under the route's name."""
@@ -192,14 +197,14 @@ class RecordOptions:
         return found
 
     def unmatched_declarations(self) -> list[str]:
-        """Returns the targets in ``idempotent`` and ``repeatable`` that are no route and no recorded host."""
+        """Returns the declared targets that are no route and no recorded host."""
         known = [*self.upstreams(), *(each.name for each in self.recorded_hosts())]
 
         def matches(target: str) -> bool:
             named = any(fnmatchcase(each, target) or fnmatchcase(target, each) for each in known)
             return named or target.startswith("stdio:")
 
-        items = [*self.idempotent.split(","), *self.repeatable.split(",")]
+        items = [*self.idempotent.split(","), *self.repeatable.split(","), *self.effects.split(",")]
         hosts = ([re.sub(r"(:\d+)?([/#].*)?\Z", "", each) for each in self._declared(item)] for item in items)
         return [targets[0] for targets in hosts if targets and not any(map(matches, targets))]
 

@@ -293,11 +293,15 @@ def _questions(details: Json, widest: int = _WIDEST) -> Iterator[str]:
         else:
             key = f" (key {visible(str(effect['key']), widest)})" if effect.get("key") else ""
             call = f" {visible(str(effect['call']), widest)}" if "call" in effect else ""
-            if effect.get("reason") in (DIVERGED, SESSION_LOST):
+            if "happened" in effect:
+                yield f"the re-run has left out {step}; does it stand?{call}{key}"
+            elif effect.get("reason") in (DIVERGED, SESSION_LOST):
                 yield f"{step} was not sent:{call}{key}"
             elif effect.get("reason") == UNKNOWN_ORIGIN:
                 yield f"did this task make {step}?{call}{key}"
             else:
                 yield f"did {step} happen?{call}{key}"
+            if "skipped" in effect:
+                yield f"the re-run has skipped {visible(', '.join(effect['skipped']), widest)}"
             if "differs" in effect:
                 yield f"it differs from the earlier call at {visible(', '.join(effect['differs']), widest)}"

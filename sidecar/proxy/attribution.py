@@ -104,13 +104,17 @@ class Attribution:
                 call, token, "run_finished" if is_run_token(token) else "invalid_header"
             )
         if self._is_shared(run, call):
-            return await self._without_token(call, token, "ambiguous")
+            # The text of a call may put its token in doubt, but never gives the call to another run.
+            return await self._without_token(call, token, "ambiguous", only=None if is_doubtful else run)
         if is_doubtful and not await self._quotes(call, run):
             return (await self._without_token(call, token, "ambiguous"))._replace(likely=run)
         return Origin([run], is_certain=True)
 
-    async def _without_token(self, call: Call, token: str, reason: str) -> Origin:
-        """Returns the origin of a call that has no token, or one that is no evidence for this reason."""
+    async def _without_token(self, call: Call, token: str, reason: str, only: Run | None = None) -> Origin:
+        """Returns the origin of a call that has no token, or one that is no evidence for this reason.
+
+        With ``only``, no other run is ever found for certain.
+        """
         # A worker that outlives its task keeps the token, so the call may be that task's or any other's.
         waiting = [self._runs.waiting[token]] if token in self._runs.waiting else []
         candidates = await self.candidates()
@@ -120,7 +124,7 @@ class Attribution:
         found = (
             candidates[0] if is_alone else quoted_run({each: _messages(each) for each in candidates}, call.body)
         )
-        if reason == "ambiguous" and call.effect.guarded and not is_alone:
+        if (reason == "ambiguous" and call.effect.guarded and not is_alone) or only not in (None, found):
             found = None  # its token and its text name different runs
         if found is not None and not (reason == "run_finished" and isinstance(found, Zombie)):
             run = await self.with_token(found.token)

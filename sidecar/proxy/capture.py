@@ -117,11 +117,13 @@ class Capture:
         if self._decoder.ended:
             self.reader.finish()
 
-    def members(self) -> tuple[Json, Json]:
-        """Returns the members of the ``answer`` entry: those that are stored in clear, and those to encrypt."""
+    def members(self, *, is_failure: bool = False) -> tuple[Json, Json]:
+        """Returns the members of the entry: those that are stored in clear, and those to encrypt."""
         headers, raw = self._response.headers, bytes(self._raw)
         content = raw if self._decoder.is_identity else bytes(self._decoded)
-        if self._is_resumed:  # the earlier streams may have ended within an event
+        if is_failure:
+            pass  # half an event must stay one
+        elif self._is_resumed:  # the earlier streams may have ended within an event
             content = b"event: message\ndata: %b\n\n" % write(self.reader.result)
         elif not self.ended and EVENT_STREAM in self._content_type and not content.endswith((b"\n\n", b"\n\r\n")):
             content += b"\n\n"  # some clients drop an event without its blank line

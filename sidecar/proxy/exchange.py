@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 
@@ -17,14 +17,17 @@ from bridge.calls.answers import AnswerReader, Usage
 from bridge.calls.apis import MODELS, Api
 from bridge.calls.headers import SESSION_HEADER, own_key
 from bridge.calls.keys import Call, Effect
-from bridge.calls.ledger import CallPhase
-from bridge.calls.playback import Delivery, Outcome, Playback, Recording, outcome_of
 from bridge.calls.spend import meter_of
+from bridge.steps import inputs as on
+from bridge.steps.kinds.catalog import kind_of
+from bridge.steps.model import Ending, Outcome
+from bridge.steps.records import HUNG_UP
 from sidecar.ports import AgentLink, Observer, Probe
 from sidecar.proxy.capture import EVENT_STREAM, Capture, Chunks
 from sidecar.proxy.child_sidecars import RESUME_HEADER
 from sidecar.proxy.children import ChildCall, Children
 from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, with_header, without
+from sidecar.recording.driver import PendingStep
 from sidecar.recording.journal import CallJournal, CallRefused, fenced
 from sidecar.records import Json
 from sidecar.resources import memory
@@ -36,6 +39,10 @@ LOOK_AHEAD_S = 0.05
 DEATH_NOTICED_S = 0.25
 """After a hang-up, the time for an agent's other connections to close as well if it has died."""
 RESUME_PAUSE_S = 1.0
+ERROR_BODY_S = 1.0
+"""How long an error's status waits for its body, so that a re-run can be given both."""
+READ_WAIT_S = 30.0
+"""How long a read is finished for a re-run. It may have had an effect after all, but it may be a long poll too."""
 
 
 class SessionLost(Exception):
@@ -48,6 +55,7 @@ class Exchanges:
 
     Attributes:
         resumable: the MCP calls whose streams have closed before their results, by target, session and event id.
+        in_session: the open calls in each MCP session, by target and session.
     """
 
     link: AgentLink
@@ -55,6 +63,7 @@ class Exchanges:
     answer_bytes_max: int
     children: Children
     resumable: dict[tuple[str, str, str], Exchange] = field(default_factory=dict)
+    in_session: dict[Exchange, tuple[str, str]] = field(default_factory=dict)
     background: set[asyncio.Task[None]] = field(default_factory=set)
 
 
@@ -63,25 +72,19 @@ class Exchange:
 
     Args:
         journal: that of the run that made the call.
-        playback: that run's recordings, where a call waits for its retry.
+        pending: the call's request at the step machine.
         call: the identity of the request.
         intent: the body of its ``intent`` entry.
-        in_doubt: an earlier try may have happened, so a failure of this one proves nothing.
     """
 
     def __init__(
-        self,
-        shared: Exchanges,
-        journal: CallJournal,
-        playback: Playback,
-        call: Call,
-        intent: Json,
-        *,
-        in_doubt: bool,
+        self, shared: Exchanges, journal: CallJournal, pending: PendingStep, call: Call, intent: Json
     ) -> None:
-        self._shared, self._journal, self._run, self._playback = shared, journal, journal.run, playback
-        self._call, self._intent, self._in_doubt = call, intent, in_doubt
-        self._recording = Recording.of(intent)
+        assert pending.request.own is not None
+        self._shared, self._journal, self._run, self._pending = shared, journal, journal.run, pending
+        self._call, self._kind, self._intent, self._recording = call, kind_of(call), intent, pending.request.own
+        self._capture: Capture | None = None
+        self._status = 0
         self._settled = asyncio.Event()
         self._reader: AnswerReader | None = None
         self._counted = Usage(0, 0)
@@ -101,9 +104,8 @@ class Exchange:
             name, _ = own_key(dict(request.headers))
             request = replace(with_header(request, name, recording.idempotency_key), effect=True)
         # A re-run gets the rest of a child's answer from the child's sidecar.
-        if not self._may_never_end(request) and (child is None or not child.group):
+        if not self._call.is_subscription and (child is None or not child.group):
             self._run.in_flight.add(self._settled)
-        recording.in_flight = True
         try:
             await self._journal.committed(self._journal.append_intent(self._call, self._intent))
         except CallRefused:
@@ -111,15 +113,22 @@ class Exchange:
             raise
         self._shared.observer.count("calls.sent")
         memory.current().release()  # the request has been parsed, and its answer may take minutes
+        if self._call.session:
+            self._shared.in_session[self] = self._call.target, self._call.session
         try:
             await self.relay(request, send, reply)
         finally:
+            self._shared.in_session.pop(self, None)
             if self._is_resumable and not self._settled.is_set():
                 waiting = spawn(self._await_resumption(request, send))
                 self._shared.background.add(waiting)
                 waiting.add_done_callback(self._shared.background.discard)
             else:
                 self._run.in_flight.discard(self._settled)
+
+    def note_enclosed(self) -> None:
+        """Notes that the client has answered a request of the server, which may have been for this call."""
+        self._pending.tell(on.Enclosed(self._pending.request))
 
     async def relay(self, request: Request, send: Send, reply: Reply) -> None:
         """Sends the request, or the ``GET`` that resumes its MCP stream, and passes the answer on."""
@@ -135,13 +144,13 @@ class Exchange:
                     watcher.cancel()
         except UpstreamFailed as error:
             if not self._park():
-                outcome, reason = (Outcome.UNKNOWN, "no answer") if error.sent else (Outcome.FAILED, "not sent")
-                await self._fail(outcome, {"reason": reason})
+                await self._broken(error)
             raise
         except (ConnectionError, TimeoutError):
             self._abandon()
             if not self._settled.is_set() and not self._park():
-                self._note(Outcome.UNKNOWN, {"reason": "the agent hung up"})
+                start = self._start(Ending.OPEN) if self._head_sent and self._streams else ({}, {})
+                self._note(Outcome.UNKNOWN, {"reason": HUNG_UP, **start[0]}, start[1])
             raise ConnectionResetError("the agent has closed the connection") from None
 
     # --- the answer -------------------------------------------------------------------------------------------
@@ -154,15 +163,18 @@ class Exchange:
                 raise SessionLost
             # The client would adopt this session.
             response = replace(response, headers=without(response.headers, SESSION_HEADER))
-        key_in_use = self._in_doubt or recording.effect is Effect.IDEMPOTENT
-        if (outcome := outcome_of(call.api, status, key_may_be_in_use=key_in_use)) is not Outcome.ANSWERED:
-            if not (self._is_resumable and self._park()):  # the client may try to resume again
-                await self._fail(outcome, {"status": status})
-            await reply(response)
+        key_in_use = self._pending.request.in_doubt or recording.effect is Effect.IDEMPOTENT
+        if (outcome := self._kind.outcome(status, key_may_be_in_use=key_in_use)) is not Outcome.ANSWERED:
+            if self._is_resumable and self._park():  # the client may try to resume again
+                await reply(response)
+            else:
+                await self._pass_error_on(request, response, reply, outcome)
             return
         resumed = self._reader if self._is_resumable else None
         capture = Capture(call, request, response, self._shared.answer_bytes_max, resumed)
-        self._reader = capture.reader
+        self._capture, self._reader, self._status = capture, capture.reader, status
+        if self._may_never_end(request):
+            self._run.in_flight.discard(self._settled)
         async with (
             aclosing(Chunks(response.body)) as chunks,
             aclosing(self._pieces(capture, chunks, status)) as rest,
@@ -176,6 +188,47 @@ class Exchange:
                     pass
                 raise
 
+    async def _pass_error_on(self, request: Request, response: Response, reply: Reply, outcome: Outcome) -> None:
+        """Commits an error with its body, and then gives it to the agent."""
+        capture = Capture(self._call, request, response, self._shared.answer_bytes_max, None)
+        read, due, cut = list[bytes](), time.monotonic() + ERROR_BODY_S, None
+
+        async def body() -> AsyncIterator[bytes]:
+            yield b"".join(read)
+            if cut is not None:
+                raise cut
+            while chunk := await chunks.next(None):
+                yield chunk
+
+        async with aclosing(Chunks(response.body)) as chunks:
+            try:
+                while not capture.is_finished and (chunk := await chunks.next(due - time.monotonic())) is not None:
+                    read.append(chunk)
+                    capture.feed(chunk) if chunk else capture.finish()
+                    await memory.reserve(memory.ANSWER_COPIES * capture.size)
+            except UpstreamFailed as error:
+                cut = error
+            self._capture, self._status = capture, response.status
+            public, private = self._start(Ending.RETURNED) if capture.ended else ({}, {})
+            await self._fail(outcome, {"status": response.status, **public}, private)
+            await reply(replace(response, body=body()))
+
+    def _start(self, ends: Ending) -> tuple[Json, Json]:
+        """Returns the members, clear and to encrypt, that make a failure with the answer so far replayable."""
+        capture = self._capture
+        if not self._kind.REPLAYS_FAILURES or self._is_resumable or (capture is not None and capture.omitted):
+            return {}, {}
+        if capture is None:
+            return {"ends": ends}, {}
+        public, private = capture.members(is_failure=True)
+        return {"status": self._status, "ends": ends, **public}, private
+
+    async def _broken(self, error: UpstreamFailed) -> None:
+        public, private = self._start(Ending.CUT if error.sent else Ending.REFUSED)
+        public |= {"detail": str(error)} | ({"reset": True} if error.was_reset else {})
+        outcome, reason = (Outcome.UNKNOWN, "no answer") if error.sent else (Outcome.FAILED, "not sent")
+        await self._fail(outcome, {"reason": reason, **public}, private)
+
     async def _deliver(
         self, piece: bytes | None, rest: AsyncIterator[bytes], hung_up: asyncio.Event
     ) -> AsyncIterator[bytes]:
@@ -187,10 +240,11 @@ class Exchange:
             yield piece
             if completes:
                 self._delivered = True
-                self._note_delivered()
+                self._pending.tell(on.Delivered(self._pending.request))
             piece = await anext(rest, None)
-        if self._is_omitted and recording.effect:
-            self._journal.note_delivered(recording.call)
+        if self._is_omitted and not self._delivered:
+            self._delivered = True
+            self._pending.tell(on.Delivered(self._pending.request, is_success=False))
 
     async def _pieces(self, capture: Capture, chunks: Chunks, status: int) -> AsyncGenerator[bytes]:
         """Yields an answer as it arrives. Bytes that may complete it are held until they are committed.
@@ -202,11 +256,11 @@ class Exchange:
         while not (self._closed or capture.is_finished):
             try:
                 chunk = await chunks.next(None if due is None else max(0, due - loop.time()))
-            except UpstreamFailed:
+            except UpstreamFailed as error:
                 if reader.final:
                     await self._record(capture, status)
                 elif not self._may_resume:  # now, because the agent may retry as soon as it sees the cut
-                    await self._fail(Outcome.UNKNOWN, {"reason": "no answer"})
+                    await self._broken(error)
                 yield held
                 raise
             if chunk:
@@ -241,7 +295,8 @@ class Exchange:
         if not (capture.omitted or capture.is_whole):
             # The agent has received a model's error. For any other effect, nothing is known.
             known_status = {"status": status} if self._call.api in MODELS else {}
-            await self._fail(Outcome.UNKNOWN, {"reason": "incomplete answer", **known_status})
+            public, private = self._start(Ending.RETURNED)
+            await self._fail(Outcome.UNKNOWN, {"reason": "incomplete answer", **known_status, **public}, private)
             return
         files = {} if self._run.files is None else await self._run.files.after_answer(self._call)
         self._closed = capture.is_finished or reader.final
@@ -251,19 +306,17 @@ class Exchange:
         public, private = ({"omitted": capture.omitted}, {}) if capture.omitted else capture.members()
         if not recording.answer_at and not capture.omitted:
             self._shared.observer.count("calls.recorded")
-        if recording.delivery is not Delivery.WAITING and not self._delivered:
-            public["late"] = True
         await self._commit(self._note(Outcome.ANSWERED, {"status": status, **public, **files}, private))
 
-    async def _fail(self, outcome: Outcome, members: Json) -> None:
-        """Commits that the call has no answer that may be replayed, unless its outcome is final.
+    async def _fail(self, outcome: Outcome, members: Json, private: Json) -> None:
+        """Commits that the call has failed, unless its outcome is final.
 
         The agent gets the failure afterwards, and decides whether to retry.
         """
         if self._closed:
             return
         self._closed = True
-        await self._commit(self._note(outcome, members))
+        await self._commit(self._note(outcome, members, private))
 
     async def _commit(self, position: int) -> None:
         """Waits for the commit of the call's outcome.
@@ -279,31 +332,18 @@ class Exchange:
 
     def _note(self, outcome: Outcome, members: Json, private: Json | None = None) -> int:
         """Appends the call's outcome and returns its position, or 0 if the run may no longer write."""
-        recording, is_stored = self._recording, "headers" in members
-        body: Json = {
-            "phase": CallPhase.ANSWER if outcome is Outcome.ANSWERED else CallPhase.FAILED,
-            "call": recording.call,
-        }
-        if outcome is Outcome.FAILED and self._in_doubt:
-            outcome = Outcome.UNKNOWN
         # The console's summary reads only the start of an entry, so the usage comes first.
         is_paid = outcome is Outcome.ANSWERED and members["status"] < HTTPStatus.MULTIPLE_CHOICES
-        body |= self._usage(is_paid=is_paid) | members | ({"unknown": True} if outcome is Outcome.UNKNOWN else {})
+        members = self._usage(is_paid=is_paid) | members
         self._settled.set()
         self._run.in_flight.discard(self._settled)
-        recording.in_flight, recording.answer_at = False, 0
-        recording.outcome = outcome if is_stored or outcome is Outcome.FAILED else Outcome.UNKNOWN
-        if outcome is not Outcome.ANSWERED:
-            self._playback.put_back(recording)
-        try:
+        with suppress(CallRefused):
             if private and not {"text", "base64"}.isdisjoint(private):
                 self._journal.require_format()
-            position = self._journal.append(body, private)
+        try:
+            position = self._journal.append(self._pending.finish(outcome, members).entry, private)
         except CallRefused:
             return 0
-        recording.answer_at = position if is_stored else 0
-        if outcome is not Outcome.ANSWERED:
-            recording.note_failure(position, members.get("status", 0))
         if self._child is not None:
             self._run.on_children()
         return position
@@ -320,21 +360,12 @@ class Exchange:
             members |= meter_of(self._call, self._reader, is_open=is_paid and not self._closed)
         return members
 
-    def _note_delivered(self) -> None:
-        recording = self._recording
-        if recording.delivery is not Delivery.WAITING:  # the agent has resumed a stream that it had closed
-            self._playback.cancel_retry(recording)
-        recording.delivery = Delivery.SEEN
-        self._playback.note_delivered(recording)
-        if recording.effect:
-            self._journal.note_delivered(recording.call)
-
     # --- an agent that hangs up -------------------------------------------------------------------------------
 
     async def _watch(self, request: Request, limit: asyncio.Timeout) -> None:
         """After a hang-up, ends the call as the agent meant to, unless a re-run may need its answer."""
         await request.hung_up.wait()
-        child, deadline = self._child, time.monotonic() + CALL_WAIT_S
+        child, deadline = self._child, time.monotonic() + (READ_WAIT_S if self._is_read(request) else CALL_WAIT_S)
         if self._recording.answer_at:
             await asyncio.sleep(LOOK_AHEAD_S)  # a client may close as soon as its last bytes are written
         self._abandon()
@@ -347,24 +378,25 @@ class Exchange:
             has_died = self._run.halting or await self._shared.link.probe() is Probe.REFUSED
             while self._run.is_wanted and time.monotonic() < deadline:
                 # An effect happens anyway, so its answer is worth having. A stream that the agent closed may not.
-                is_stream = self._reader is not None and self._reader.streams
-                if not (has_died or self._run.halting or (self._recording.effect and not is_stream)):
+                is_wanted = has_died or self._run.halting or (self._recording.effect and not self._streams)
+                if not is_wanted or self._may_never_end(request):
                     break
                 await asyncio.sleep(POLL_S)
         limit.reschedule(0)
 
+    @property
+    def _streams(self) -> bool:
+        return self._reader is not None and self._reader.streams
+
+    def _is_read(self, request: Request) -> bool:
+        return request.method in ("GET", "HEAD") and not (self._is_resumable or self._call.effect)
+
     def _may_never_end(self, request: Request) -> bool:
         """Whether the call is a read that may stream for ever, and so is not finished for a re-run."""
-        is_get = request.method in ("GET", "HEAD") and not (self._is_resumable or self._call.effect)
-        return is_get or self._call.is_subscription
+        return (self._is_read(request) and self._streams) or self._call.is_subscription
 
     def _abandon(self) -> None:
-        """Keeps the call for its retry, because the agent has hung up without the whole answer."""
-        recording = self._recording
-        is_over = self._delivered or recording.failed_at or recording.replaced
-        if not is_over and recording.delivery is Delivery.WAITING:
-            recording.delivery = Delivery.SEEN if self._head_sent else Delivery.ABANDONED
-            self._playback.put_back(recording)
+        self._pending.tell(on.HungUp(self._pending.request, self._head_sent, self._streams))
 
     # --- MCP streams that are resumed -------------------------------------------------------------------------
 

@@ -51,7 +51,7 @@ class FunctionCall:
         self._recorder, self._token = recorder, token
         self._reader, self._writer = streams
         self._frames: asyncio.Queue[bytes] = asyncio.Queue()
-        self._has_run = False
+        self._has_run, self._hung_up = False, asyncio.Event()
 
     async def serve(self) -> None:
         """Answers the call. It returns when the outcome is committed, however long the function takes."""
@@ -59,7 +59,7 @@ class FunctionCall:
         try:
             if (frame := await self._frames.get())[:1] == b"c":
                 await memory.reserve(memory.json_cost(frame, memory.ANSWER_COPIES))
-                with suppress(UpstreamFailed):
+                with suppress(UpstreamFailed, ConnectionError):
                     await self._recorder.handle(self._request(frame[1:]), self._send, self._reply)
         finally:
             reading.cancel()
@@ -69,6 +69,8 @@ class FunctionCall:
             async for frame in read_lines(self._reader):
                 self._frames.put_nowait(frame)
         self._frames.put_nowait(b"")
+        if not self._has_run:
+            self._hung_up.set()
 
     def _write(self, kind: bytes, value: bytes = b"null") -> None:
         if not self._writer.is_closing():
@@ -80,7 +82,8 @@ class FunctionCall:
         headers = [("content-type", "application/json"), (FUNCTION_HEADER, name)]
         headers += [each for each in ((RUN_HEADER, self._token), (FRESH_HEADER, call["fresh"])) if each[1]]
         path = REPEATABLE_PATH if call["repeatable"] else "/"
-        return Request(FUNCTIONS, "POST", path, f"python://function{path}", headers, call["body"].encode())
+        url, body = f"python://function{path}", call["body"].encode()
+        return Request(FUNCTIONS, "POST", path, url, headers, body, self._hung_up)
 
     @asynccontextmanager
     async def _send(self, _request: Request) -> AsyncIterator[Response]:
@@ -96,13 +99,15 @@ class FunctionCall:
         finally:
             del running[token]
         kind, body = frame[:1], frame[1:]
-        if kind not in (b"r", b"o", b"i"):
+        if (
+            kind == b"i"
+        ):  # as after a hang-up, the effect may have happened, and the agent decides whether to retry
+            raise ConnectionResetError("the function was interrupted")
+        if kind not in (b"r", b"o"):
             raise UpstreamFailed("the function's process gave no outcome", sent=kind != b"n")
         headers = [("content-type", _OUTCOME), ("content-length", str(len(body)))]
         headers += [(OMITTED_HEADER, json.loads(body))] if kind == b"o" else []
-        # As after a server's error, the effect may have happened, and the agent decides whether to retry.
-        status = HTTPStatus.INTERNAL_SERVER_ERROR if kind == b"i" else HTTPStatus.OK
-        yield Response(status, headers, single_chunk(body))
+        yield Response(HTTPStatus.OK, headers, single_chunk(body))
 
     async def _reply(self, response: Response) -> None:
         body = b"".join([chunk async for chunk in response.body])  # its end waits for the commit

@@ -5,40 +5,35 @@ from __future__ import annotations
 import asyncio
 
 from bridge.calls import local_output
-from bridge.calls.keys import Call, key_without_fresh
+from bridge.calls.keys import Call
 from bridge.calls.ledger import CallPhase, content_of
-from bridge.calls.playback import Playback
+from bridge.steps.kinds import model
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
+from sidecar.recording.driver import StepDriver
 from sidecar.recording.journal import CallJournal
 from sidecar.records import Json
 from sidecar.util.encoding import decoded
 
 
-def intent_members(playback: Playback, call: Call) -> Json:
-    """Returns the members with which a re-run recognizes a call although its local output varies."""
-    steady, values = playback.local_output.without_values(call)
-    return {"steady_key": key_without_fresh(steady), "local_values": values} if values else {}
-
-
-async def match(journal: CallJournal, playback: Playback, call: Call) -> None:
-    """If a call has no equal recording, lets ``Playback.find`` return one that differs only in unused values.
+async def match(journal: CallJournal, driver: StepDriver, call: Call) -> None:
+    """If a call has no equal recording, lets ``History.find`` return one that differs only in unused values.
 
     Raises:
         CallRefused, StoreError: the journal cannot be read.
     """
-    candidates, values = playback.differing_locally(call)
+    candidates, values = model.differing_locally(driver.history, driver.local_output, call)
     for each in candidates:
         changed = local_output.changed((await journal.read(each.call))["local_values"], values)
-        last_uses = await _last_uses(journal, playback)
+        last_uses = await _last_uses(journal, driver)
         if all(last_uses.get(value, 0) < each.call for value in changed):
-            each.accept(call)
+            each.accept(model.describe(call))
             return
 
 
-async def _last_uses(journal: CallJournal, playback: Playback) -> dict[str, int]:
+async def _last_uses(journal: CallJournal, driver: StepDriver) -> dict[str, int]:
     """Returns the position of the last answer that uses each value. One pass over the journal serves a run."""
     async with journal.run.loading:
-        if playback.last_uses is None:
+        if driver.last_uses is None:
             values: set[str] = set()
             found: dict[str, int] = {}
             async for position, body in journal.calls():
@@ -46,8 +41,8 @@ async def _last_uses(journal: CallJournal, playback: Playback) -> dict[str, int]
                 if values and body.get("phase") == CallPhase.ANSWER and "omitted" not in body:
                     found |= dict.fromkeys(_used(values, body), position)
                     await asyncio.sleep(0)
-            playback.last_uses = found
-    return playback.last_uses
+            driver.last_uses = found
+    return driver.last_uses
 
 
 def _used(values: set[str], answer: Json) -> set[str]:

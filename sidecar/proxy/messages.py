@@ -72,11 +72,13 @@ class UpstreamFailed(Exception):
 
     Attributes:
         sent: False only if the request cannot have reached the upstream, because no connection was made.
+        was_reset: the upstream has ended the connection with a TCP reset.
+        timed_out: the client's time for connecting has run out.
     """
 
-    def __init__(self, message: str, *, sent: bool) -> None:
+    def __init__(self, message: str, *, sent: bool, was_reset: bool = False, timed_out: bool = False) -> None:
         super().__init__(message)
-        self.sent = sent
+        self.sent, self.was_reset, self.timed_out = sent, was_reset, timed_out
 
 
 class AnswerUnusable(Exception):
@@ -119,8 +121,20 @@ class Recorder(Protocol):
     async def may_replay(self, token: str, target: str) -> bool:
         """Whether a call of this run, or else of any, may be answered although its target cannot be reached."""
 
+    async def connection_failure(self, token: str, target: str) -> UpstreamFailed | None:
+        """Replays an earlier run's failure to connect, if that is this run's next step on a target."""
+
+    async def note_not_connected(self, token: str, target: str, *, timed_out: bool) -> None:
+        """Commits that a run could not connect to a target."""
+
+    async def fails_next(self, token: str, target: str) -> bool:
+        """Whether ``connection_failure`` would replay one now."""
+
     def may_be_starting(self, target: str) -> bool:
         """Whether to wait for an agent that cannot be reached, because it may be behind a restarting sidecar."""
+
+    def note_server_answered(self, target: str, session: str) -> None:
+        """Notes that a client has answered a request of its MCP server, which an open call may have caused."""
 
     async def is_idle(self) -> bool:
         """Whether no run is open or may still be at the agent, so that an upload may stream past the recorder."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import cached_property
 from http import HTTPStatus
@@ -11,14 +12,16 @@ from typing import NoReturn
 
 from bridge.calls.apis import MODELS
 from bridge.calls.keys import Call, differences
-from bridge.calls.playback import Playback, Recording
 from bridge.calls.requests import StoredRequest, diff
 from bridge.forks.comparison import Tolerance
+from bridge.steps.history import History
+from bridge.steps.kinds.catalog import kind_of
+from bridge.steps.records import Recording
 from sidecar.proxy import local_output
-from sidecar.proxy.attributed import AttributedCall
-from sidecar.proxy.messages import Reply, Request, Response, Send, single_chunk
+from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, single_chunk
 from sidecar.proxy.recorder import JournalRecorder
-from sidecar.recording.journal import CallJournal, CallRefused
+from sidecar.proxy.steps import StepCall
+from sidecar.recording.journal import CallRefused
 from sidecar.records import Json
 from sidecar.util.encoding import decoded
 
@@ -96,7 +99,7 @@ class OfflineRecorder(JournalRecorder):
         await super()._forward_session_call(call, request, headers, send, reply)
 
     async def _answer(
-        self, call: Call, request: Request, headers: Mapping[str, str], _send: Send, reply: Reply
+        self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
     ) -> None:
         async with self.comparing:
             comparison = self.comparison
@@ -106,24 +109,40 @@ class OfflineRecorder(JournalRecorder):
             self._turn_away(call, "it belongs to no task")
         if not self._env.config.records(call.target):
             self._turn_away(call, "its host is in --record-except")
-        journal = CallJournal(run, self._store, self._sealer)
-        async with comparison.lock:  # two calls that differ only in fresh values must not pick one recording
-            playback = await journal.playback()
+        journal, step = self._steps.journal(run), kind_of(call).describe(call)
+        with ExitStack() as choosing:  # two calls that differ only in fresh values must not pick one recording
+            await comparison.lock.acquire()
+            choosing.callback(comparison.lock.release)
+            driver = await self._steps.of(journal)
+            history = driver.history
             comparison.tolerance.note(call.fresh)
-            await local_output.match(journal, playback, call)
+            await local_output.match(journal, driver, call)
             data = decoded(request.body, headers.get("content-encoding", ""), len(request.body) << 8)
             sent = run.requests.redacted(call, request.path, headers, data or request.body)
-            found = playback.find(call) or _nearest(comparison, playback, call, request, sent)
+            found = history.find(step) or _nearest(comparison, history, call, request, sent)
             expected = comparison.expected.pop(found.call, None)
             comparison.call_count += expected is not None
             name = f"{expected.step} ({found.label})" if expected else found.label
-            if not (found.result or found.answer_at):
+            if not history.may_replay(found):
                 await reply(_failure(comparison, found, name))
                 return
             if found.answer_at and "sealed" in await journal.read(found.answer_at):
                 comparison.fail(f"the answer of {name} is encrypted; give the sidecar's --secret-key-file")
-            attributed = AttributedCall(self._env, self._shared, journal, playback, call, request)
-            await attributed.answer(lambda _: comparison.fail(f"the answer of {name} cannot be replayed"), reply)
+            carrier = StepCall(self._env, self._shared, journal, driver, call, request, send, reply)
+            carrier.on_taken = choosing.close
+            try:
+                await carrier.answer()
+            except CallRefused:
+                comparison.fail(f"the answer of {name} cannot be replayed")
+
+    async def connection_failure(self, token: str, target: str) -> UpstreamFailed | None:
+        """Like ``JournalRecorder.connection_failure``, and counts that step as made."""
+        async with self.comparing:
+            comparison, run = self.comparison, self._run_of(token)
+        if comparison is not None and run is not None and await self.fails_next(token, target):
+            found = (await self._steps.of(self._steps.journal(run))).history.next_on(target)
+            comparison.call_count += comparison.expected.pop(found.call if found else 0, None) is not None
+        return await super().connection_failure(token, target)
 
     def _turn_away(self, call: Call, reason: str) -> NoReturn:
         self.refused[f"{call.label}: {reason}"] = None
@@ -131,7 +150,7 @@ class OfflineRecorder(JournalRecorder):
 
 
 def _failure(comparison: Comparison, recording: Recording, name: str) -> Response:
-    """Returns the error with which a call has failed. Its body is not stored."""
+    """Returns the error with which a call has failed. Release 0.3.0 stored no body."""
     if (status := comparison.statuses.get(recording.call, 0)) < HTTPStatus.BAD_REQUEST:
         comparison.fail(f"the export has no answer of {name}")
     headers = [("content-type", "application/json"), ("x-should-retry", "false"), ("dhp-replayed", "true")]
@@ -139,14 +158,14 @@ def _failure(comparison: Comparison, recording: Recording, name: str) -> Respons
 
 
 def _nearest(
-    comparison: Comparison, playback: Playback, call: Call, request: Request, sent: StoredRequest
+    comparison: Comparison, history: History, call: Call, request: Request, sent: StoredRequest
 ) -> Recording:
     """Returns the recording that differs from a call only in what the test tolerates.
 
     Raises:
         CallRefused: there is none.
     """
-    left = [(number, each) for number, each in comparison.expected.items() if number in playback.unused]
+    left = [(number, each) for number, each in comparison.expected.items() if number in history.unused]
     alike = [each for each in left if each[1].intent["label"] == call.label]
     first: list[str] = []
     for number, expected in (alike or left)[:_COMPARED_MAX]:
@@ -154,7 +173,7 @@ def _nearest(
         if old is not None:
             lines = diff(old, comparison.tolerance.request(old, sent, masked=call.api in MODELS))
         if old is not None and alike and not lines and _explains(comparison, paths, old, sent, request):
-            (recording := playback.unused[number]).accept(call)
+            (recording := history.unused[number]).accept(kind_of(call).describe(call))
             recording.header_keys = None
             return recording
         heading = f"the agent's call differs from {expected.step} ({expected.intent['label']})"

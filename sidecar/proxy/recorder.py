@@ -1,6 +1,6 @@
 """Answers each of the agent's calls from a recording, from its target, or with a refusal.
 
-``attribution`` finds the call's run. ``attributed`` then answers it, or ``unattributed`` if it is an effect that
+``attribution`` finds the call's run. ``steps`` then answers it, or ``unknown_origin`` if it is an effect that
 several runs may have made. Any other call is forwarded.
 """
 
@@ -10,6 +10,7 @@ import logging
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 
 from bridge.calls.answers import AnswerReader
@@ -19,10 +20,12 @@ from bridge.calls.credentials import issued_identities
 from bridge.calls.headers import SESSION_HEADER
 from bridge.calls.keys import Call, CallContext, describe
 from bridge.errors import MalformedJson
-from bridge.jsontext import parse, write
+from bridge.jsontext import object_at, parse, write
+from bridge.steps.kinds import mcp
+from bridge.steps.kinds.catalog import kind_of
 from sidecar.errors import StoreError
 from sidecar.ports import AgentLink, EntryReader, PushSender
-from sidecar.proxy.attributed import AttributedCall
+from sidecar.proxy import replies
 from sidecar.proxy.attribution import Attribution, Origin
 from sidecar.proxy.child_sidecars import RESUME_HEADER
 from sidecar.proxy.children import Children
@@ -34,14 +37,19 @@ from sidecar.proxy.messages import (
     Request,
     Response,
     Send,
+    UpstreamFailed,
     forward,
     single_chunk,
     with_header,
     without,
 )
-from sidecar.proxy.unattributed import OwnedJournalOf, UnattributedEffects
+from sidecar.proxy.steps import StepCall
+from sidecar.proxy.unknown_origin import OwnedJournalOf, UnattributedEffects
+from sidecar.recording import connections
+from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, journal_unavailable
 from sidecar.runtime.environment import Environment
+from sidecar.runtime.runs import Run
 from sidecar.runtime.sessions import OwnLease
 from sidecar.util.caches import BoundedDict
 from sidecar.util.encoding import decoded
@@ -63,20 +71,20 @@ class JournalRecorder:
 
     def __init__(  # noqa: PLR0913
         self, env: Environment, lease: OwnLease, link: AgentLink, store: EntryReader, attribution: Attribution, *,
-        journal_of: OwnedJournalOf, sender: PushSender, digest_keys: Sequence[bytes],
+        steps: StepDrivers, journal_of: OwnedJournalOf, sender: PushSender, digest_keys: Sequence[bytes],
     ) -> None:  # fmt: skip
         self._env, self._lease, self._store, self._attribution = env, lease, store, attribution
         children = self._children = Children(env.config.children, sender.cancel_child)
         self._sealer, self._digest_keys, self._rules = sender, digest_keys, env.config.record.rules()
         self._shared = Exchanges(link, env.observer, env.config.record.answer_bytes_max, children)
-        self._unattributed = UnattributedEffects(env, self._shared, store, sender, journal_of)
+        self._steps, self._unattributed = steps, UnattributedEffects(env, self._shared, store, steps, journal_of)
         self.functions: dict[str, str] = {}
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
         self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
         for target in () if env.config.command else env.config.record.unmatched_declarations():
             log.warning(
-                "%r in record.idempotent or record.repeatable is no route and no recorded host, so it has no "
-                "effect; correct it, or add it to --record or --record-hosts",
+                "%r in record.idempotent, record.repeatable or record.effects is no route and no recorded host, "
+                "so it has no effect; correct it, or add it to --record or --record-hosts",
                 target,
             )
 
@@ -92,6 +100,8 @@ class JournalRecorder:
             del headers[RUN_HEADER]
         call = self._describe(request, headers)
         request = replace(request, headers=without(request.headers, *OWN_HEADERS))
+        if call.api in (Api.CREDENTIAL, Api.CODE_EXCHANGE) or object_at(call.body).get("method") == "tools/list":
+            reply = partial(self._learning, call, request, reply)
         try:
             if self._lease.superseded:
                 raise fenced()
@@ -113,7 +123,7 @@ class JournalRecorder:
         """Returns the ids that a task's earlier runs sent out; see ``Recorder.recorded_ids``."""
         with suppress(CallRefused, StoreError):
             if (run := await self._attribution.with_token(token)) is not None:
-                return (await CallJournal(run, self._store, self._sealer).playback()).ids
+                return (await self._steps.of(self._steps.journal(run))).history.ids
         return {}
 
     async def note_local_change(self, token: str, change: Mapping[str, str]) -> None:
@@ -136,16 +146,46 @@ class JournalRecorder:
             return True
         try:
             for run in self._attribution.runs_of(self.functions.get(token, token).removesuffix("?")):
-                journal = CallJournal(run, self._store, self._sealer)
-                if run.recorded_only or (journal.ledger and (await journal.playback()).has_recording_for(target)):
+                journal = self._steps.journal(run)
+                history = (await self._steps.of(journal)).history if journal.ledger else None
+                if run.recorded_only or (history is not None and history.has_recording_for(target)):
                     return True
         except (CallRefused, StoreError):  # the call itself will meet this
             return True
         return False
 
+    async def fails_next(self, token: str, target: str) -> bool:
+        """Returns whether a run's next connection to a target fails again; see ``Recorder.fails_next``."""
+        with suppress(CallRefused, StoreError):
+            return (run := self._run_of(token)) is not None and await self._steps.refused_before(run, target)
+        return False
+
+    async def connection_failure(self, token: str, target: str) -> UpstreamFailed | None:
+        """Replays a failed connection; see ``Recorder.connection_failure``."""
+        with suppress(CallRefused, StoreError):
+            if await self.fails_next(token, target) and (run := self._run_of(token)) is not None:
+                journal = self._steps.journal(run)
+                return replies.failure(await connections.fail(journal, await self._steps.of(journal), target))
+        return None
+
+    async def note_not_connected(self, token: str, target: str, *, timed_out: bool) -> None:
+        """Commits a failed connection; see ``Recorder.note_not_connected``."""
+        with suppress(CallRefused, StoreError):
+            if (run := self._run_of(token)) is not None and self._env.config.records(target):
+                journal = self._steps.journal(run)
+                await connections.fail(journal, await self._steps.of(journal), target, timed_out=timed_out)
+
+    def _run_of(self, token: str) -> Run | None:
+        return next((each for each in self._attribution.runs_of(token) if each.token == token), None)
+
     def may_be_starting(self, target: str) -> bool:
         """Returns whether to wait for an agent that cannot be reached; see ``Recorder.may_be_starting``."""
         return self._children.sidecars.may_be_starting(target)
+
+    def note_server_answered(self, target: str, session: str) -> None:
+        """Notes that a client has answered its MCP server; see ``Recorder.note_server_answered``."""
+        for exchange in [each for each, place in self._shared.in_session.items() if place == (target, session)]:
+            exchange.note_enclosed()
 
     async def is_idle(self) -> bool:
         """Returns whether no run is open or may still be at work at the agent."""
@@ -186,15 +226,16 @@ class JournalRecorder:
     async def _answer_from(self, origin: Origin, call: Call, request: Request, send: Send, reply: Reply) -> None:
         runs, is_certain, likely = origin
         if likely is not None and not is_certain:
-            playback = await CallJournal(likely, self._store, self._sealer, request.hung_up).playback()
-            if (found := playback.find(call)) and not found.origin and playback.may_replay(found):
+            history = (await self._steps.of(self._steps.journal(likely, request.hung_up))).history
+            found = history.find(kind_of(call).describe(call))
+            if found is not None and not found.origin and history.may_replay(found):
                 runs, is_certain = [likely], True
         if is_certain:
-            journal = CallJournal(runs[0], self._store, self._sealer, request.hung_up)
+            journal = self._steps.journal(runs[0], request.hung_up)
             try:
-                playback = await journal.playback()
-                self._unattributed.note_taken(playback, runs[0].task, call)
-                await AttributedCall(self._env, self._shared, journal, playback, call, request).answer(send, reply)
+                driver = await self._steps.of(journal)
+                self._unattributed.note_taken(driver.history, runs[0].task, call)
+                await StepCall(self._env, self._shared, journal, driver, call, request, send, reply).answer()
             except CallRefused as refusal:
                 if refusal.reason == "fenced":
                     self._attribution.note_refusal(runs[0].token)
@@ -217,19 +258,19 @@ class JournalRecorder:
     async def _forward_session_call(
         self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
     ) -> None:
-        """Forwards a handshake or a token request, and stores the facts in its answer that later calls need."""
+        """Forwards a handshake, a token request or telemetry."""
         method = call.body.get("method") if isinstance(call.body, dict) else None
         if call.api is Api.MCP_SESSION and request.method == "POST" and not str(method).endswith("/list"):
-            # A resource, an answer to the server's question or a cancellation belongs with the run's tool calls.
+            if mcp.answers_server(call.body):
+                self.note_server_answered(call.target, call.session)
+            # An answer to the server's question or a cancellation belongs with the run's tool calls.
             old = self._attribution.old_session(token_in(headers)[0], call.target, call.session)
             request = with_header(request, SESSION_HEADER, old) if old else request
+        await forward(request, send, reply)
 
-        async def inspect_reply(response: Response) -> None:
-            await reply(replace(response, body=self._learn(call, request, response)))
-
-        await forward(
-            request, send, inspect_reply if call.api is Api.CREDENTIAL or method == "tools/list" else reply
-        )
+    async def _learning(self, call: Call, request: Request, reply: Reply, response: Response) -> None:
+        """Passes an answer on, and stores the facts in it that later calls need."""
+        await reply(replace(response, body=self._learn(call, request, response)))
 
     async def _learn(self, call: Call, request: Request, response: Response) -> AsyncIterator[bytes]:
         """Yields an answer. Before its last chunk, notes the tokens that it issues or the tools it lists."""
@@ -244,7 +285,7 @@ class JournalRecorder:
             yield chunk
 
     def _note_answer(self, call: Call, request: Request, content_type: str, content: bytes) -> None:
-        if call.api is Api.CREDENTIAL:
+        if call.api in (Api.CREDENTIAL, Api.CODE_EXCHANGE):
             with suppress(MalformedJson):
                 self._issued |= issued_identities(
                     request.url, dict(request.headers), call.body, parse(content), self._issued

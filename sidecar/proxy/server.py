@@ -200,7 +200,7 @@ class _Session:
         except UpstreamFailed as error:
             # Closing the connection is the nearest to what the agent would have seen without the proxy.
             log.warning("recording proxy: %s", error, extra={"why": "proxy_upstream_failed"})
-            if self._upstream.was_reset and self._connection.may_respond:
+            if error.was_reset and self._connection.may_respond:
                 self._connection.reset()
         except OSError:
             pass  # the agent has hung up, or has been silent for too long
@@ -370,6 +370,11 @@ class _Session:
         if settings.proxy or proxy.private:
             dialer = dialer.through(settings.proxy.parsed() if settings.proxy else None)
         self._upstream.on_closed = connection.close_if_idle
+        if (failure := await self._recorder.connection_failure(settings.run, origin.authority)) is not None:
+            # After a 502 the hook would connect by itself, to raise the client's own error.
+            raise Refusal(
+                504 if failure.timed_out else 503, "proxy_not_connected", "an earlier run could not connect"
+            )
         listener = await self._listener(origin)
         if listener is not ServerOwner.SAME_COMMAND and not (
             proxy.config.offline or await self._recorder.may_replay(settings.run, origin.authority)
@@ -397,9 +402,11 @@ class _Session:
             if not await finishes_before(connect(), self._connection.on_hang_up(lambda: None)):
                 raise ConnectionResetError("the agent has closed the connection")
         except TimeoutError:
+            await self._recorder.note_not_connected(settings.run, origin.authority, timed_out=True)
             raise Refusal(504, "proxy_not_connected", f"{origin.authority} has not answered in time") from None
         except UpstreamFailed as error:
             self._proxy.processes.note_closed(origin.port)
+            await self._recorder.note_not_connected(settings.run, origin.authority, timed_out=False)
             raise Refusal(502, "proxy_not_connected", str(error)) from None
 
     async def _call(self, method: str, destination: Destination, envelope: Envelope, dialer: Dialer) -> None:
@@ -457,6 +464,8 @@ class _Session:
             response = replace(response, headers=without(response.headers, OMITTED_HEADER))
         elif listener is ServerOwner.FOREIGN and envelope.is_answered:
             await self._listener(to.origin, is_open=True)  # later connections need no lookup
+        if self._is_hooked and response.header("dhp-replayed"):  # the client must connect again, to fail there
+            envelope.closes = await self._recorder.fails_next(envelope.by_name.get("dhp-run", ""), to.target)
         async with self._proxy.addresses.answer(request, to, response) as translated:
             await self._connection.stream(translated, envelope)
 

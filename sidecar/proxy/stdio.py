@@ -26,6 +26,7 @@ from http import HTTPStatus
 from typing import Any
 
 from bridge.calls.headers import SESSION_HEADER
+from bridge.steps.kinds import mcp
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.messages import Recorder, Request, Response, UpstreamFailed, single_chunk
 from sidecar.records import Json
@@ -43,7 +44,10 @@ LISTING_S = 10.0
 TASKS_MAX = 256
 """With more tasks noted for a server, the finished ones are looked up and dropped."""
 
-_RECORDED = ("tools/list", "tools/call", "resources/read", "prompts/get")
+_RECORDED = (
+    "tools/list", "tools/call", "resources/list", "resources/read", "prompts/get", "completion/complete",
+    "tasks/get", "tasks/list", "tasks/result", "tasks/cancel",
+)  # fmt: skip
 _INTERNAL_ERROR = -32603
 _JSON = ("content-type", "application/json")
 
@@ -86,6 +90,10 @@ class _Relay:
         self.work: set[asyncio.Task[None]] = set()
         self.listings: list[asyncio.Task[None]] = []
         self.has_client = self.has_server = True
+
+    @property
+    def target(self) -> str:
+        return "stdio:" + re.sub(r"[^a-z0-9._-]+", "-", self.name.lower())[:64]
 
     def write(self, kind: bytes, line: bytes = b"") -> None:
         if not self.writer.is_closing():
@@ -177,6 +185,8 @@ class StdioServers:
     def _from_client(self, relay: _Relay, line: bytes, tags: dict[str, str]) -> None:
         message = _parsed(line)
         method, key, params = message.get("method"), _key(message.get("id")), message.get("params")
+        if mcp.answers_server(message):
+            self._recorder.note_server_answered(relay.target, relay.session)
         if method in _RECORDED and "id" in message:
             call = relay.calls[key] = _Call(relay, message)
             self._begin(relay, self._answer(call, line, tags))
@@ -241,11 +251,11 @@ class StdioServers:
                 error = {"code": _INTERNAL_ERROR, "message": text, "data": {"code": code}}
                 relay.write(b"c", _encoded({"jsonrpc": "2.0", "id": number, "error": error}))
 
-        name = re.sub(r"[^a-z0-9._-]+", "-", relay.name.lower())[:64]
+        url = f"{relay.target.replace(':', '://')}/"
         # Two servers of one name may act for different accounts, so their arguments count like a credential.
         headers = [_JSON, (SESSION_HEADER, relay.session), ("authorization", f"Arguments {relay.identity}")]
         headers += [each for each in tags.items() if each[1]]
-        request = Request(f"stdio:{name}", "POST", "/", f"stdio://{name}/", headers, line, call.hung_up)
+        request = Request(relay.target, "POST", "/", url, headers, line, call.hung_up)
         try:
             with memory.Reservation(accepted=True):
                 await memory.reserve(memory.json_cost(line, memory.ANSWER_COPIES))

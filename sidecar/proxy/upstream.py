@@ -69,7 +69,7 @@ class _Link:
                 yield bytes(event.data)
         except (OSError, h11.RemoteProtocolError) as error:
             text = f"the upstream {name} cut its answer off: {type(error).__name__}"
-            raise UpstreamFailed(text, sent=True) from None
+            raise UpstreamFailed(text, sent=True, was_reset=self.was_reset) from None
 
     async def _next_event(self) -> object:
         while (event := self.http.next_event()) is h11.NEED_DATA:
@@ -90,13 +90,11 @@ class UpstreamClient:
     Attributes:
         on_closed: set if the agent's connection stands for one connection to one server. It is called when the
             server closes that, so that the client connects again, and fails there if the server is gone.
-        was_reset: the server has ended the latest call with a TCP reset.
     """
 
     def __init__(self) -> None:
         self._idle: dict[_Link, _Server] = {}
         self.on_closed: Callable[[], None] | None = None
-        self.was_reset = False
 
     async def connect(self, dialer: Dialer, origin: Origin) -> None:
         """Opens the connection for the first call. The caller applies the client's time limit.
@@ -145,13 +143,12 @@ class UpstreamClient:
                 answer = await link.read_head()
             except (OSError, h11.RemoteProtocolError) as error:
                 text = f"the upstream {request.target} gave no answer: {type(error).__name__}"
-                raise UpstreamFailed(text, sent=True) from None
+                raise UpstreamFailed(text, sent=True, was_reset=link.was_reset) from None
             if answer.status_code == HTTPStatus.SWITCHING_PROTOCOLS:
                 envelope.switched = (link.reader, link.writer), link.http.trailing_data[0]
             envelope.closes = self.on_closed is not None and _is_last(answer)
             yield Response(answer.status_code, envelope.answered(answer), link.body(request.target))
         finally:
-            self.was_reset = link.was_reset
             self._release(server, link)
             await cancel_and_wait(uploading)
 

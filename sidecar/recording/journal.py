@@ -12,7 +12,6 @@ from http import HTTPStatus
 from bridge.calls.children import Progress
 from bridge.calls.keys import Call
 from bridge.calls.ledger import FORMAT, FORMAT_ENTRY, CallLedger, CallPhase, step_of
-from bridge.calls.playback import Playback
 from bridge.calls.requests import StoredRequest, StoredRequests
 from bridge.calls.spend import Spend
 from bridge.calls.storage import PRIVATE, needs_format_2
@@ -20,6 +19,7 @@ from bridge.journal import Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.push import Outbox, children_body
 from bridge.lifecycle.states import TRANSITIONS
+from bridge.steps.history import READ_KINDS, History
 from sidecar.errors import SecretUnreadable, SidecarError
 from sidecar.ports import EntryReader, Sealer
 from sidecar.records import Json
@@ -32,8 +32,6 @@ COMMIT_S = 5.0
 
 _CHARACTER_BYTES = 2
 """About the most that a character of a request takes in an entry, which escapes it once more."""
-
-_READ_BY_PLAYBACK = (Kind.CALL, Kind.RESOLVED, Kind.STEP, Kind.SUSPENDED)
 
 
 class CallRefused(SidecarError):
@@ -158,11 +156,6 @@ class CallJournal:
             self.run.on_children()
         return position
 
-    def note_delivered(self, call: int) -> None:
-        """Notes that the agent has an effect's answer, if the run may still write."""
-        with suppress(CallRefused):
-            self.append({"phase": CallPhase.DELIVERED, "call": call}, may_wait=True)
-
     def append_intent(self, call: Call, intent: Json) -> int:
         """Like ``append``, for an ``intent`` or ``held`` entry."""
         position = self.append(intent)
@@ -205,8 +198,8 @@ class CallJournal:
             if may_act:
                 return
 
-    async def playback(self) -> Playback:
-        """Returns the run's unused recordings, which are loaded at its first call.
+    async def playback(self, *, is_complete: bool = False) -> History:
+        """Returns the run's unused recordings, which are loaded at its first call; see ``History``.
 
         Raises:
             CallRefused, StoreError: the journal cannot be read.
@@ -214,12 +207,16 @@ class CallJournal:
         run = self.run
         async with run.loading:
             if run.playback is None:
-                playback, requests = Playback(run.number), StoredRequests()
+                playback, requests = (
+                    History(run.number, is_complete=is_complete or not run.number),
+                    StoredRequests(),
+                )
                 await self.committed()
                 async for entry in entries_of(self._store, run.task):
-                    if entry.kind in _READ_BY_PLAYBACK and entry.body is not None:
-                        body = parse_stored(entry.body)
-                        playback.apply(entry.seq, entry.kind, body if "status" in body else self._opened(body))
+                    if entry.kind in READ_KINDS and entry.body is not None:
+                        body = {} if entry.kind is Kind.INPUT else parse_stored(entry.body)
+                        opened = body if "status" in body else self._opened(body)
+                        playback.apply(entry.seq, entry.kind, opened, entry.at)
                         requests.apply(entry.seq, body if entry.kind is Kind.CALL else {})
                 run.requests.resume(requests)
                 run.playback = playback

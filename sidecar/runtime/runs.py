@@ -11,17 +11,17 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import NamedTuple, Protocol
 from uuid import uuid4
 
 from bridge.a2a.task.journal_fold import message_of
 from bridge.calls.attribution import run_token
 from bridge.calls.keys import Call
-from bridge.calls.playback import Playback
 from bridge.calls.requests import RequestWriter
 from bridge.calls.spend import Spend
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
+from bridge.steps.history import History
 from sidecar.records import Json
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.util.background import wait_for_event
@@ -36,7 +36,7 @@ ENDED_MAX = 10_000
 
 
 class CallFiles(Protocol):
-    """Keeps a run's files in step with its calls. ``unused`` is ``Playback.expects``.
+    """Keeps a run's files in step with its calls. ``unused`` is ``History.expects``.
 
     Methods that return members return those for the call's next entry. All but ``after_answer`` may raise
     ``FilesInDoubt``.
@@ -67,6 +67,38 @@ class CallFiles(Protocol):
         ...
 
 
+class RunSteps(Protocol):
+    """The driver of a run's step machine."""
+
+    def note_output(self) -> None:
+        """Notes that the run's output is about to be journalled."""
+        ...
+
+
+class TurnGuard(Protocol):
+    """Decides whether a run may end its turn."""
+
+    async def __call__(self, run: Run, *, is_question: bool) -> bool:
+        """Returns False if the run has left effects unused. The journal then asks for their review."""
+        ...
+
+
+async def _may_always_end(run: Run, *, is_question: bool) -> bool:  # noqa: ARG001
+    return True
+
+
+class Turn(NamedTuple):
+    """Where a run is in its task's conversation.
+
+    Attributes:
+        answers: how many of the client's answers it has been given, if more are recorded; otherwise None.
+        is_first: it began with the client's last answer.
+    """
+
+    answers: int | None = None
+    is_first: bool = False
+
+
 def token_of_run(task: str, number: int) -> str:
     """Returns the token of a task's run."""
     return run_token(f"{task}/{number}")
@@ -94,6 +126,8 @@ class Run:
         on_children: called when ``CallLedger.waits_for`` may have changed.
         has_slot: waits some seconds for the slot of a run whose children have ended; returns whether it may go on.
         blocks_child: returns whether a child with this group and context would wait for the run's directory.
+        turn: returns where it is in the conversation.
+        steps: None until its first call.
         playback: its unused recordings; None until its first call.
         files: its workspace, if it has one.
         requests: encodes the requests that are stored.
@@ -118,7 +152,9 @@ class Run:
     on_children: Callable[[], None] = lambda: None
     has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
     blocks_child: Callable[[str, str], bool] = lambda _group, _context: False
-    playback: Playback | None = None
+    turn: Callable[[], Turn] = Turn
+    steps: RunSteps | None = None
+    playback: History | None = None
     files: CallFiles | None = None
     requests: RequestWriter = field(default_factory=RequestWriter)
     spend: Spend | None = None
@@ -223,7 +259,8 @@ class Runs:
         passes_state: whether the agent's calls carry their run's ``tracestate``; None before the first one.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, may_end_turn: TurnGuard = _may_always_end) -> None:
+        self.may_end_turn = may_end_turn
         self.active: dict[str, Run] = {}
         self.zombies = BoundedDict[str, Zombie](ZOMBIES_MAX)
         self.ended = BoundedDict[str, bool](ENDED_MAX)
@@ -237,7 +274,7 @@ class Runs:
         task, number = handoff.task_id, handoff.attempts
         run = Run(task, number, token_of_run(task, number), lambda: messages_of(handoff), journal, halt)
         if handoff.calls is None or not handoff.calls.has_calls:
-            run.playback = Playback(number)
+            run.playback = History(number)
         self.active[run.token] = run
         self.zombies.pop(run.token, None)
         self.waiting.pop(run.token, None)

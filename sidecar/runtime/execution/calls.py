@@ -240,6 +240,16 @@ class TaskAgentClient(StoredHeaders):
         """Holds back the task's recorded calls; see ``Runs.hold_calls``."""
         await self._runs.hold_calls(self._journal.task_id)
 
+    async def may_end_turn(self, *, is_question: bool) -> bool:
+        """See ``TurnGuard``."""
+        run = self.recorded_run
+        return run is None or await self._runs.may_end_turn(run, is_question=is_question)
+
+    def note_output(self) -> None:
+        """See ``RunSteps.note_output``."""
+        if self.recorded_run is not None and self.recorded_run.steps is not None:
+            self.recorded_run.steps.note_output()
+
     def detach_run(self, agent_task: str = "", *, stopped: bool = False) -> None:
         """Ends the recording of the run's calls.
 

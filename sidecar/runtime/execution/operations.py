@@ -32,6 +32,7 @@ from sidecar.runtime.execution.turns import ConversationCheck
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.local_agent import LocalAgent
 from sidecar.runtime.lookups import ContextLookup
+from sidecar.runtime.runs import Turn
 from sidecar.runtime.sessions import PeerDirectory
 from sidecar.runtime.views import ViewBuilder
 from sidecar.runtime.workspace.turns import TaskWorkspace
@@ -179,8 +180,21 @@ class AgentOperations:
         """Carries out ``Attach``."""
         self._follow_ups.feed = feed
         self.client.attach_run(halt)
-        if self._workspace is not None and self.client.recorded_run is not None:
-            self.client.recorded_run.files = self._workspace.calls
+        if (run := self.client.recorded_run) is not None:
+            run.turn, run.files = self._turn, None if self._workspace is None else self._workspace.calls
+
+    def _turn(self) -> Turn:
+        run = self.relay.run
+        if not (unused := run.unused_answers):
+            return Turn(None, run.shown.from_turn)
+        return Turn(sum(bool(each.answer) for each in run.shown.questions) - unused, run.shown.from_turn)
+
+    async def _stops_ending(self, last: Json) -> on.Input | None:
+        """Returns the input that starts a review if a run may not end its turn with this event."""
+        is_question = (state_of(last) or COMPLETED) not in TERMINAL_STATES
+        if not await self.client.may_end_turn(is_question=is_question):
+            return self._review()
+        return await self._files_stop_ending(last)
 
     # --- The workspace. ------------------------------------------------------------------------------------------
 
@@ -221,11 +235,11 @@ class AgentOperations:
                 return on.Fenced()
         return None
 
-    async def _files_stop_ending(self, last: Json | None = None) -> on.Input | None:
+    async def _files_stop_ending(self, last: Json) -> on.Input | None:
         """Saves the files at a turn's end. Returns the input that starts a review if they are in doubt."""
         if self._workspace is not None:
             run, context = self.client.recorded_run, ""
-            if last is not None and "message" in last and not self.relay.run.shown.begun:
+            if "message" in last and not self.relay.run.shown.begun:
                 context = self._viewer.context_id or context_id_of(last) or self._workspace.context
             try:
                 await self._workspace.end_turn(
@@ -235,14 +249,15 @@ class AgentOperations:
                 return None if self._journal.handoff.cancel_pending else self._review()
         return None
 
-    async def _files_stop_reattaching(self, task: Json) -> on.Input | None:
-        """Follows the files of the agent's Task. Returns the input that starts a review if they are in doubt."""
-        if self._workspace is None or self.relay.run.owes(task) is not None:
+    async def _stops_reattaching(self, task: Json) -> on.Input | None:
+        """Follows the agent's Task with the files. Returns the input that starts a review if it may not go on."""
+        if self.relay.run.owes(task) is not None:
             return None
         if state_of({"task": task}) in (TERMINAL_STATES if self.relay.run.at_interim_question else ENDS_STREAM):
-            return await self._files_stop_ending()
+            return await self._stops_ending({"task": task})
         try:
-            await self._workspace.reattach()
+            if self._workspace is not None:
+                await self._workspace.reattach()
         except FilesInDoubt:
             return None if self._journal.handoff.cancel_pending else self._review()
         return None
@@ -321,7 +336,7 @@ class AgentOperations:
         if pause_ms:
             memory.current().release()
             await asyncio.sleep(pause_ms / 1000)
-        elif (review := await self._files_stop_ending(stream.final_event)) is not None:
+        elif (review := await self._stops_ending(stream.final_event or {})) is not None:
             return review
         reply = await stream.finish(read_task=read_task)
         if pause_ms >= LAG_MS and isinstance(reply, on.ResultUnread) and reply.error is on.ReadError.MISSING:
@@ -395,7 +410,7 @@ class AgentOperations:
             return await self._task_missing(supported=True)
         if self._has_died() and state_of({"task": task}) not in ENDS_STREAM:
             return on.ReadFailed(on.ReadError.UNAVAILABLE, "the agent's store shows a run that died with it")
-        if (review := await self._files_stop_reattaching(task)) is not None:
+        if (review := await self._stops_reattaching(task)) is not None:
             return review
         self._overlap, entries_before = OverlapFilter(task), relay.entry_count
         if self._conversation is not None:
@@ -414,7 +429,7 @@ class AgentOperations:
 
     async def complete(self) -> on.Ended | on.Crashed:
         """Carries out ``Complete``."""
-        if await self._files_stop_ending():
+        if await self._stops_ending({}):
             return on.Crashed()  # the next owner finds the doubt in the journal
         await self._follow_ups.before_end([{"task": {"status": {"state": COMPLETED}}}], self.relay)
         async with self.output.loaded(self.relay.run):

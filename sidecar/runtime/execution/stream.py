@@ -124,6 +124,7 @@ class TurnStream:
         if not self._ready:
             miss = self._replay_miss()
             return relay.outcome or (on.ReplayMissed(miss) if miss else on.StreamEnded(self._end()))
+        self._client.note_output()
         entries_before = relay.entry_count
         await self._append_ready()
         return self._outcome() or on.Events(relay.entry_count > entries_before)

@@ -8,8 +8,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 
-from bridge.calls.apis import MODELS, Api
-from bridge.calls.keys import FUNCTIONS, Call
+from bridge.calls.apis import MODELS
+from bridge.calls.keys import Call
+from bridge.steps.kinds.catalog import kind_of
 from bridge.workspace.history import MODEL, READ, TOOL, conversation_length
 from bridge.workspace.replay import TURN_END, FileReplay, Unused
 from bridge.workspace.tree import Tree, changes, escaped
@@ -201,7 +202,7 @@ class RunFiles:
 
     def _check_unanswered(self, call: Call, replay: FileReplay) -> None:
         """Asks for a review if a tool that does not run again may have changed files which no snapshot has."""
-        if call.api is Api.MCP_CALL or call.target == FUNCTIONS or replay.writes_files(call.target):
+        if kind_of(call).IS_TOOL or replay.writes_files(call.target):
             self._journal.doubt(f"{call.label} may have changed files, and no snapshot was taken after it")
 
     def _overlaps(self, call: Call) -> bool:

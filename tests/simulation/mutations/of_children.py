@@ -10,7 +10,7 @@ CHILDREN = (
     Mutation(
         "a re-run's message keeps its new id",
         "each child runs once",
-        (Edit("bridge.calls.playback", "[aliases.get(each, each) for each in", "[each for each in"),),
+        (Edit("bridge.steps.history", "[aliases.get(each, each) for each in", "[each for each in"),),
         TREES,
     ),
     Mutation(

@@ -26,7 +26,7 @@ from bridge.calls.children import (
 )
 from bridge.calls.keys import CallRules, Effect, describe
 from bridge.calls.ledger import CallLedger
-from bridge.calls.playback import Playback
+from bridge.steps.playback import Playback
 from bridge.journal import Kind
 from bridge.lifecycle.push import Outbox, children_body
 

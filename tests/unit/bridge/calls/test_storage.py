@@ -6,7 +6,7 @@ import pytest
 
 from bridge.calls.keys import CallRules, describe
 from bridge.calls.ledger import content_of
-from bridge.calls.playback import Playback
+from bridge.steps.playback import Playback
 from bridge.calls.storage import echoed_content, echoed_headers, fits_request, needs_format_2, stored_answer
 from bridge.journal import Kind
 

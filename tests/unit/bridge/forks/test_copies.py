@@ -7,7 +7,7 @@ import pytest
 from bridge.calls.keys import CallRules, describe
 from bridge.calls.ledger import CallLedger
 from bridge.calls.log import CallLog
-from bridge.calls.playback import Playback
+from bridge.steps.playback import Playback
 from bridge.calls.requests import RequestWriter, StoredRequest, StoredRequests
 from bridge.forks.copies import GAP_MAX, Copy, Original, possible_forks
 from bridge.journal import NO_FENCE, Entry, Kind

@@ -10,7 +10,7 @@ from bridge.a2a.reconciliation.notices import Notices
 from bridge.a2a.reconciliation.outcomes import Show
 from bridge.a2a.turns.conversation import TaskTurns
 from bridge.calls.ledger import FILES_TARGET, CallLedger
-from bridge.calls.playback import Playback
+from bridge.steps.playback import Playback
 from bridge.errors import BrokenChain, MalformedJson
 from bridge.journal import NO_FENCE, UNLOADED, Draft, Fence, Kind, chain, genesis, unloaded
 from bridge.jsontext import parse_stored, write

@@ -1,200 +1,35 @@
-"""The recordings that one run has not used yet, and the rules for its next call.
+"""What earlier runs of a task saw, and how much of it one run has been given again.
 
-Equal calls take equal recordings in order, and each recording answers a run once. So parallel calls match in any
-order, and a deliberate repeat stays a second call. Of a run's own calls, only those that it may retry are kept.
+Steps match by content, not by position. Equal steps take equal recordings in order, and each recording answers a run
+once, so a deliberate repeat stays a second step. Of a run's own steps, only those that it may retry are kept.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
-from enum import Enum, auto
 from hashlib import sha256
 from itertools import islice
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from bridge.calls import answers
-from bridge.calls.apis import Api
-from bridge.calls.keys import Call, Effect, key_without_fresh
+from bridge.calls.keys import Effect
 from bridge.calls.ledger import DIVERGED, SESSION_LOST, CallPhase, step_of
-from bridge.calls.local_output import LocalOutput
 from bridge.journal import Kind
 from bridge.jsontext import Json
 from bridge.review import DONE
+from bridge.steps.model import Delivery, Outcome, Step
+from bridge.steps.records import Recording
 
 NEAREST_OF: Final = 8
 """How many recordings a miss is compared with."""
+KEY_TRUSTED_MS: Final = 23 * 3_600_000
+"""Stripe may forget an idempotency key after 24 hours. The last hour allows for hosts' clocks that differ."""
+READ_KINDS: Final = (Kind.CALL, Kind.RESOLVED, Kind.STEP, Kind.SUSPENDED, Kind.INPUT, Kind.BOUND)
+"""The entries that ``History.apply`` needs."""
 
 _FAILURES_KEPT: Final = 10_000
 _DELIVERED_KEPT: Final = 16
-_TRANSIENT: Final = frozenset({401, 403, 407, 408, 425, 429})
-_NOT_ATTEMPTED: Final = frozenset({501, 503})
-_KEY_IN_USE: Final = frozenset({409, 423})
-
-
-class Outcome(Enum):
-    """The known outcome of a recorded call."""
-
-    UNKNOWN = auto()  # it was sent, and no answer is stored
-    FAILED = auto()  # it did not happen
-    HELD = auto()  # it was not sent, and waits for an operator
-    ANSWERED = auto()
-
-
-def is_server_failure(status: int) -> bool:
-    """Returns whether a status says that the server failed at a call, perhaps after it had acted."""
-    return status >= 500 and status not in _NOT_ATTEMPTED
-
-
-def outcome_of(api: Api, status: int, *, key_may_be_in_use: bool = False) -> Outcome:
-    """Returns the outcome that an answer's status implies. Only an ``ANSWERED`` one is replayed.
-
-    Args:
-        api: that of the call.
-        status: that of the answer.
-        key_may_be_in_use: the target may still be at work on an earlier try with the same idempotency key.
-    """
-    if is_server_failure(status):
-        return Outcome.UNKNOWN
-    if key_may_be_in_use and status in _KEY_IN_USE:
-        return Outcome.UNKNOWN
-    # MCP reports a tool's errors with status 200. Any other error is about the session.
-    limit = 400 if api is Api.MCP_CALL else 500
-    return Outcome.FAILED if status in _TRANSIENT or status >= limit else Outcome.ANSWERED
-
-
-class Delivery(Enum):
-    """How much of a live call's answer its own run has received."""
-
-    WAITING = auto()  # the agent still reads it, or has been told of a failure
-    ABANDONED = auto()  # the agent hung up before it got anything
-    SEEN = auto()  # the agent got at least the status, so an equal call may be a deliberate repeat
-
-
-@dataclass(slots=True)
-class Recording:
-    """One recorded call. Its outline and its answer stay in the journal.
-
-    Attributes:
-        call: the position of its first entry.
-        run: the last run that made the call or was given its answer.
-        header_keys, caller_keys: see ``Call``; None in format 1, which did not store them.
-        later_caller_keys: those of the same caller with the cookies that the answer set.
-        key_run: the run that chose ``idempotency_key``.
-        answer_at: the position of its ``answer`` entry.
-        result: ``{"result": …}`` if an operator supplied the answer.
-        nearest: the recording that this call missed.
-        held_for: the reason why it was not sent.
-        session: the MCP session in which it was made.
-        origin: for an effect of unknown origin, its id in every journal that has it.
-        in_flight: no outcome has been noted.
-        is_late: its answer came after the agent had hung up, so the answer to an equal call goes first.
-        missed: this run made a different call in its place.
-        resolved: an operator has said whether it happened.
-        matches_by_label: an operator said that a diverged effect has happened, so any call of its label matches.
-        replaced: the agent got no answer and sent an equal request, so this try is never replayed.
-        shares_key: that request was sent with the same idempotency key.
-        steady_key: its key without fresh values and local output that varies, or "" if it has no such output.
-        is_copied: it is of the task that this one is a fork of.
-        is_withheld: as such, it is an effect that is neither replayed nor sent again without an operator.
-        is_overruled: an operator has let another call be sent in its place.
-        failed_at: the position of the entry that says that it has no answer to replay.
-        server_failed: the agent got a server error, which the target may have stored under the idempotency key.
-    """
-
-    call: int
-    run: int
-    target: str
-    label: str
-    key: str
-    masked_key: str
-    effect: Effect
-    idempotency_key: str = ""
-    outcome: Outcome = Outcome.UNKNOWN
-    header_keys: Sequence[str] | None = None
-    caller_keys: Sequence[str] | None = None
-    key_run: int = 0
-    later_caller_keys: Sequence[str] = ()
-    answer_at: int = 0
-    result: Json | None = None
-    nearest: int = 0
-    held_for: str = ""
-    session: str = ""
-    origin: str = ""
-    message_ids: Sequence[str] = ()
-    delivery: Delivery = Delivery.WAITING
-    in_flight: bool = False
-    is_late: bool = False
-    missed: bool = False
-    resolved: bool = False
-    matches_by_label: bool = False
-    replaced: bool = False
-    shares_key: bool = False
-    steady_key: str = ""
-    is_copied: bool = False
-    is_withheld: bool = False
-    is_overruled: bool = False
-    failed_at: int = 0
-    server_failed: bool = False
-
-    @classmethod
-    def of(cls, intent: Mapping[str, Any]) -> Recording:
-        """Returns the recording that an ``intent`` or ``held`` entry begins."""
-        key, reason = intent["key"], intent.get("reason", "")
-        return cls(
-            intent["call"],
-            intent["run"],
-            intent["target"],
-            intent["label"],
-            key,
-            intent.get("masked_key", key),
-            Effect(intent.get("effect", "")),
-            intent.get("idempotency_key", ""),
-            Outcome.HELD if reason in (DIVERGED, SESSION_LOST) else Outcome.UNKNOWN,
-            intent.get("header_keys"),
-            intent.get("caller_keys"),
-            intent.get("key_run", intent["run"]),
-            nearest=intent.get("miss", {}).get("nearest", 0),
-            held_for=reason,
-            session=intent.get("session", ""),
-            origin=intent.get("origin", ""),
-            message_ids=intent.get("message_ids", ()),
-            in_flight=True,
-            steady_key=intent.get("steady_key", ""),
-            is_copied="copied" in intent,
-            is_withheld="withheld" in intent,
-        )
-
-    def has_operation_of(self, call: Call | Recording) -> bool:
-        """Whether a call has its method, and its path or tool. A copy's target may have another name now."""
-        if not self.is_copied:
-            return self.label == call.label
-        return self.label.replace(self.target, "", 1) == call.label.replace(call.target, "", 1)
-
-    def has_headers_of(self, call: Call) -> bool:
-        """Whether a call has the headers that this one had."""
-        return self.header_keys is None or any(each in self.header_keys for each in call.header_keys)
-
-    def has_caller_of(self, call: Call) -> bool:
-        """Whether a call's credentials name the caller of this one."""
-        known = (*(self.caller_keys or ()), *self.later_caller_keys)
-        return self.caller_keys is None or any(each in known for each in call.caller_keys)
-
-    def accept(self, call: Call) -> None:
-        """Lets this recording match a call whose differences have been found to be harmless."""
-        self.masked_key = call.masked_key
-
-    def note_failure(self, position: int, status: int) -> None:
-        """Notes the ``failed`` entry of this try, and the status that came instead of an answer, or 0."""
-        self.failed_at = position
-        self.server_failed = is_server_failure(status) and self.delivery is Delivery.WAITING
-
-    def is_for(self, call: Call, other_keys: Collection[str] = ()) -> bool:
-        """Whether a call is the same request, apart from what may vary between runs."""
-        same = self.key == call.key or self.masked_key in (call.masked_key, *call.other_keys, *other_keys)
-        return same and self.has_headers_of(call) and self.has_caller_of(call)
 
 
 class OldSession(NamedTuple):
@@ -208,26 +43,28 @@ class OldSession(NamedTuple):
     has_state: bool
 
 
-class Playback:
+class History:
     """The recordings of a task that are still open to one run.
 
     Args:
         run: the run's number. A rehearsal has 0, and so may use every recording.
+        is_complete: nothing may be sent, so a failure is replayed even if its run did not go on from it.
 
     Attributes:
         ids: the random ids that earlier runs sent out, by the hook's keys.
         sessions: the sessions to continue, by target and this run's own session.
         aliases: by target, the message ids and context ids that its children know in place of this run's.
-        last_uses: by value of local output, the position of the last answer that uses it. None until it is needed.
+        varying: the fresh texts of earlier runs that a re-run cannot make again.
+        last_ms: the wall-clock time of the last entry of an earlier run's steps.
     """
 
-    def __init__(self, run: int) -> None:
-        self.run = run
+    def __init__(self, run: int, *, is_complete: bool = False) -> None:
+        self.run, self._is_complete = run, is_complete
         self.ids: dict[str, str] = {}
         self.sessions: dict[tuple[str, str], OldSession] = {}
         self.aliases: dict[str, dict[str, str]] = {}
-        self.local_output = LocalOutput()
-        self.last_uses: dict[str, int] | None = None
+        self.varying: set[str] = set()
+        self.last_ms = 0
         self._contexts: set[str] = set()  # that children are known to have
         self._open: OrderedDict[int, Recording] = OrderedDict()
         self._delivered: deque[Recording] = deque(maxlen=_DELIVERED_KEPT)
@@ -236,13 +73,18 @@ class Playback:
         self._allowed: set[tuple[str, str]] = set()  # the reasons and targets of calls that an operator let pass
         self._checkpoint_sessions: dict[str, str] = {}  # by target: a session with state from before a checkpoint
         self._without_cookies: set[str] = set()  # targets whose cookies this run was not given
-        self._varying: set[str] = set()  # of earlier runs
         self._journalled: set[str] = set()  # fresh values
         self._first_keys: dict[str, str] = {}  # by the idempotency keys that this run sent in their place
         self._last_answered = 0  # this run's newest answer: a sidecar that died may not have delivered it
         self._last_effect_at = 0  # the position of this run's newest effect that is no retry
         self._superseded_before = -inf  # a run has diverged from the runs before this one
         self._resumes = False
+        self._due: deque[Recording] = deque()  # of earlier runs, in the order in which they were asked for
+        self._effects: deque[Recording] = deque()  # the guarded effects among those
+        self._key_uses: dict[str, tuple[int, Recording]] = {}  # since when a target has each key, and its last try
+        self._inputs: list[int] = []  # the positions of the client's later messages
+        self._last_input = 0  # of those, the last one before this run
+        self._turn_ms: int | None = None  # when the turn that is being loaded asked for its first step
 
     @property
     def unused(self) -> Mapping[int, Recording]:
@@ -252,19 +94,26 @@ class Playback:
     def has_recording_for(self, target: str) -> bool:
         """Whether a call to a target may be answered from the journal, or held for a review."""
         return any(
-            each.outcome is Outcome.ANSWERED or (each.run != self.run and each.outcome is not Outcome.FAILED)
+            each.outcome is Outcome.ANSWERED
+            or (each.run != self.run and (each.outcome is not Outcome.FAILED or self.replays_failure(each)))
             for each in self._open.values()
             if each.target == target or each.is_copied
         )
 
+    def next_on(self, target: str) -> Recording | None:
+        """Returns the oldest recording for a target that this run has yet to be given."""
+        return next(
+            (each for each in self._open.values() if each.target == target and self.may_replay(each)), None
+        )
+
     # --- loading ----------------------------------------------------------------------------------------------
 
-    def apply(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
+    def apply(self, position: int, kind: Kind, body: Mapping[str, Any], at: int = 0) -> None:
         """Applies an entry that was written before this object was made, with its ``sealed`` members opened."""
         if kind is Kind.CALL and body["phase"] in (CallPhase.INTENT, CallPhase.HELD):
-            self._apply_intent(body)
+            self._apply_intent(body, at)
         elif kind is Kind.CALL and (recording := self._open.get(body["call"])) is not None:
-            self._apply_outcome(recording, position, body)
+            self._apply_later(recording, position, body, at)
         elif kind is Kind.RESOLVED or (kind is Kind.CALL and body["phase"] == CallPhase.DECIDED):
             steps = {step_of(call): each for call, each in self._open.items()}
             for effect in body.get("effects") or ():
@@ -272,23 +121,36 @@ class Playback:
                     self._resolve(recording, effect, body.get("attempt"))
         elif kind is Kind.SUSPENDED:
             self._drop_last_answered()
+        elif kind is Kind.INPUT:
+            self._inputs.append(position)
+            self._turn_ms = None
+        elif kind is Kind.BOUND and body.get("fresh"):
+            self._last_input, self._turn_ms = max(self._inputs, default=0), None
         elif kind is Kind.STEP and self.run and "state" in body:
-            # A run resumes from the checkpoint, so it does not make the calls before it again. The hook's keys
-            # count from a run's start, and would now give an old effect's id to a new one.
-            for each in self._open.values():
-                if each.session and each.effect and each.answer_at and 0 < each.run != self.run:
-                    self._checkpoint_sessions[each.target] = each.session
-            self._open = OrderedDict(  # a fork has yet to reach the copies that none of its runs has used
-                (call, each)
-                for call, each in self._open.items()
-                if each.run < 0 or not (each.answer_at or each.origin)
-            )
-            self._affected.clear()
-            self.ids.clear()
-            self._resumes = True
+            self._apply_checkpoint()
 
-    def _apply_intent(self, body: Mapping[str, Any]) -> None:
+    def _apply_checkpoint(self) -> None:
+        """A run resumes from the checkpoint, so it does not make the calls before it again."""
+        for each in self._open.values():
+            each.is_waived |= each.run >= 0
+            if each.session and each.effect and each.answer_at and 0 < each.run != self.run:
+                self._checkpoint_sessions[each.target] = each.session
+        self._open = OrderedDict(  # a fork has yet to reach the copies that none of its runs has used
+            (call, each)
+            for call, each in self._open.items()
+            if each.run < 0 or not (each.answer_at or each.origin or each.is_followed)
+        )
+        self._affected.clear()
+        self.ids.clear()  # the hook's keys count from a run's start, and would give an old effect's id to a new one
+        self._resumes = True
+
+    def _apply_intent(self, body: Mapping[str, Any], at: int) -> None:
         begun = self._open[body["call"]] = Recording.of(body)
+        self._turn_ms = at if self._turn_ms is None else self._turn_ms
+        begun.asked_ms, begun.offset_ms = at, at - self._turn_ms
+        if (retried := self._open.get(body.get("retries", 0))) is not None:
+            retried.is_retried = True
+            self._close_if_retried(retried)
         self._contexts.update(begun.message_ids[1:])
         if begun.is_copied and begun.effect.guarded:
             self._originals_targets.add(begun.target)
@@ -299,11 +161,48 @@ class Playback:
             self._drop_last_answered()
             self.note_miss(begun.nearest)
             return
-        self._varying.update(body.get("varying", ()))
+        self._note_earlier_run(begun)
+        self.varying.update(body.get("varying", ()))
         for key, value in () if self._resumes else body.get("ids", {}).items():
             self.ids.setdefault(key, value)
         if begun.nearest and body["phase"] == CallPhase.INTENT:
             self._superseded_before = begun.run
+
+    def _note_earlier_run(self, begun: Recording) -> None:
+        self.last_ms = begun.asked_ms
+        self._due.append(begun)
+        if begun.effect.guarded:
+            self._effects.append(begun)
+            since, last = self._key_uses.get(begun.idempotency_key, (begun.asked_ms, begun))
+            is_new = last.outcome is Outcome.FAILED
+            self._key_uses[begun.idempotency_key] = begun.asked_ms if is_new else since, begun
+
+    def _close_if_retried(self, recording: Recording) -> None:
+        if recording.is_retried and recording.run == self.run:
+            del self._open[recording.call]
+
+    def _apply_later(self, recording: Recording, position: int, body: Mapping[str, Any], at: int) -> None:
+        phase = body["phase"]
+        if phase == CallPhase.CHILD:
+            self._contexts.add(body["context"])
+        elif phase == CallPhase.UNUSED:
+            recording.held_for = CallPhase.UNUSED
+        elif phase == CallPhase.FOLLOWED:
+            recording.note_followed(body)
+            if recording.run == self.run and recording.waited_ms is not None:
+                recording.delivery = Delivery.SEEN if recording.saw_stream else Delivery.ABANDONED
+        elif phase == CallPhase.REPLAYED and "failure" in body:
+            recording.run = body["run"]
+            if recording.run == self.run:
+                self.inherit(
+                    recording, body.get("session", ""), body.get("own_key", ""), body.get("message_ids", ())
+                )
+                self.note_failed_again(recording)
+                self._close_if_retried(recording)
+        else:
+            if phase in (CallPhase.ANSWER, CallPhase.FAILED):
+                recording.ended_ms, recording.encloses = at, body.get("encloses", 0)
+            self._apply_outcome(recording, position, body)
 
     def _note_intent(self, body: Mapping[str, Any]) -> None:
         if Effect(body.get("effect", "")).guarded and "replaces" not in body:
@@ -311,14 +210,12 @@ class Playback:
 
     def _apply_outcome(self, recording: Recording, position: int, body: Mapping[str, Any]) -> None:
         phase = body["phase"]
-        if phase == CallPhase.CHILD:
-            self._contexts.add(body["context"])
-            return
         recording.in_flight = False
         if phase == CallPhase.FAILED:
             recording.outcome = Outcome.UNKNOWN if body.get("unknown") else Outcome.FAILED
             recording.answer_at = 0
-            recording.note_failure(position, body.get("status", 0))
+            recording.note_failure(position, body.get("status", 0), body.get("ends"), body.get("reason", ""))
+            recording.is_followed |= self._is_complete
             return
         recording.run = body.get("run", recording.run)
         if phase == CallPhase.ANSWER and "omitted" not in body:
@@ -329,6 +226,7 @@ class Playback:
             return
         if phase == CallPhase.REPLAYED:
             self.inherit(recording, body.get("session", ""), body.get("own_key", ""), body.get("message_ids", ()))
+            self.use_up_inside(recording)
         undelivered = recording.effect and (phase == CallPhase.ANSWER or body.get("awaits_delivery"))
         recording.in_flight = bool(undelivered) and "omitted" in body
         if phase == CallPhase.DELIVERED or (recording.outcome is not Outcome.ANSWERED and not undelivered):
@@ -343,6 +241,12 @@ class Playback:
         self._last_answered = 0
 
     def _resolve(self, recording: Recording, effect: Mapping[str, Any], attempt: int | None) -> None:
+        if recording.held_for == CallPhase.UNUSED:
+            recording.held_for, recording.is_waived = "", effect["phase"] == DONE
+            if recording.is_waived and effect.get("result") is None:
+                return
+            recording.answer_at = 0
+        recording.is_followed = False
         diverged, recording.resolved, recording.in_flight = recording.held_for == DIVERGED, True, False
         earlier = self._open.get(recording.nearest) if diverged else None
         earlier, is_same = earlier if earlier and earlier.has_operation_of(recording) else None, False
@@ -354,6 +258,8 @@ class Playback:
             # The word to repeat one effect of a fork's original allows no other.
             if recording.held_for == SESSION_LOST or (diverged and self.run - 1 == attempt and not is_same):
                 self._allowed.add((recording.held_for, recording.target))
+            for each in self._open.values() if diverged else ():  # the operator has accepted another path
+                each.is_waived |= each.run < recording.run
             recording.outcome = Outcome.FAILED
             return
         recording.outcome, recording.matches_by_label = Outcome.ANSWERED, diverged
@@ -370,19 +276,21 @@ class Playback:
 
     # --- matching ---------------------------------------------------------------------------------------------
 
-    def find(self, call: Call) -> Recording | None:
+    def find(self, call: Step) -> Recording | None:
         """Returns the recording that answers a call, or else an earlier try of the same call."""
         found = self._best(call, ())
-        if found is None and self._varying and any(each.label == call.label for each in self._open.values()):
-            found = self._best(call, (key_without_fresh(call, self._varying),))
+        is_known = found is None and self.varying and any(each.label == call.label for each in self._open.values())
+        if is_known and call.key_without is not None:
+            found = self._best(call, (call.key_without(self.varying),))
         if found is None and call.is_retry:  # the client's time ran out just as its answer was written
             found = next((each for each in reversed(self._delivered) if each.is_for(call)), None)
         return found
 
-    def _best(self, call: Call, other_keys: Collection[str]) -> Recording | None:
+    def _best(self, call: Step, other_keys: Collection[str]) -> Recording | None:
         best, best_rank, own_key = None, 0, self._first_keys.get(call.own_key, call.own_key)
         for each in self._open.values():
-            answered = each.outcome is Outcome.ANSWERED
+            fails_again = self.replays_failure(each)
+            answered, is_late = each.outcome is Outcome.ANSWERED or fails_again, each.is_late and not fails_again
             is_same = each.is_for(call, other_keys) and self._has_context_of(each, call)
             if each.is_withheld or not (is_same or (each.matches_by_label and each.label == call.label)):
                 continue
@@ -392,15 +300,15 @@ class Playback:
                 continue  # the target takes it for another effect, so a re-run needs both keys
             if each.replaced:
                 rank = int(each.effect.guarded and each.run != self.run)
-            elif is_exact and not each.is_late:
+            elif is_exact and not is_late:
                 return each
             else:
-                rank = 2 + answered * (1 + 2 * (not each.is_late) + (each.key == call.key))
+                rank = 2 + answered * (1 + 2 * (not is_late) + (each.key == call.key))
             if rank > best_rank:
                 best, best_rank = each, rank
         return best
 
-    def _has_context_of(self, recording: Recording, call: Call) -> bool:
+    def _has_context_of(self, recording: Recording, call: Step) -> bool:
         """Whether a message is for a recording's conversation. Each fresh context id stands for one old one."""
         if not (call.message_ids and recording.message_ids):
             return True
@@ -409,7 +317,7 @@ class Playback:
             return aliases.get(new, new) == old
         return bool(old) and old not in aliases.values() and call.has_fresh_context
 
-    def take(self, call: Call) -> Recording | None:
+    def take(self, call: Step) -> Recording | None:
         """Like ``find``, and marks the recording as used."""
         found = self.find(call)
         if found is not None and self._open.pop(found.call, None) is None:
@@ -417,22 +325,34 @@ class Playback:
         self._drop_last_answered()
         return found
 
-    def differing_locally(self, call: Call) -> tuple[list[Recording], list[str]]:
-        """Returns the recordings that differ from an unmatched call only in local output, and its values."""
-        known = [each for each in self._open.values() if each.steady_key and each.run != self.run]
-        steady, values = self.local_output.without_values(call) if known and not self.find(call) else (call, [])
-        keys = {key_without_fresh(steady, each) for each in ((), self._varying)} if values else ()
-        return [
-            each
-            for each in known
-            if each.steady_key in keys and each.has_headers_of(call) and self.may_replay(each)
-        ], values
-
     def put_back(self, recording: Recording) -> None:
         """Keeps a call whose answer the agent did not get, so that its retry is known as one."""
         may_have_happened = recording.effect and recording.outcome is not Outcome.FAILED
-        if not recording.replaced and (may_have_happened or len(self._open) < _FAILURES_KEPT):
+        if recording.run != self.run:  # equal steps take their recordings in order
+            self._open = OrderedDict(sorted({**self._open, recording.call: recording}.items()))
+            self._due.appendleft(recording)
+            self._effects.appendleft(recording)
+        elif not (recording.replaced or recording.is_retried) and (
+            may_have_happened or len(self._open) < _FAILURES_KEPT
+        ):
             self._open[recording.call] = recording
+
+    def note_failed_again(self, recording: Recording) -> None:
+        """Makes a failure that the run has been given its own, as if it had just happened."""
+        recording.run, recording.in_flight = self.run, False
+        if recording.waited_ms is not None:
+            recording.delivery = Delivery.SEEN if recording.saw_stream else Delivery.ABANDONED
+        self.put_back(recording)
+
+    def inside(self, recording: Recording) -> list[Recording]:
+        """Returns the unused steps that may have been made on behalf of a recording."""
+        candidates = self._open.values() if recording.encloses else ()
+        return [each for each in candidates if recording.call < each.call <= recording.encloses]
+
+    def use_up_inside(self, recording: Recording) -> None:
+        """Closes the steps inside a replayed one. An equal effect then needs a review: it may have been parallel."""
+        for each in self.inside(recording):
+            each.replaced = True
 
     def cancel_retry(self, recording: Recording) -> None:
         """Undoes ``put_back``, because the agent has got the answer after all."""
@@ -453,11 +373,23 @@ class Playback:
         Within a run, only an effect of which the agent saw nothing is answered from its earlier try. Any other
         retry reaches its target, as it would without the proxy.
         """
+        if self.replays_failure(recording):
+            return True
         if recording.outcome is not Outcome.ANSWERED or recording.replaced or recording.in_flight:
             return False
         return recording.delivery is Delivery.WAITING or (
             recording.delivery is Delivery.ABANDONED and recording.effect.guarded
         )
+
+    def replays_failure(self, recording: Recording) -> bool:
+        """Whether the call that takes a recording fails as that one did."""
+        is_earlier = recording.run != self.run and not recording.replaced
+        return recording.is_followed and is_earlier and recording.has_failure
+
+    def key_is_forgotten(self, key: str, wall_ms: int) -> bool:
+        """Whether an earlier run's effect may have happened so long ago that its key no longer stops a repeat."""
+        since, last = self._key_uses.get(key, (wall_ms, None))
+        return last is not None and last.outcome is not Outcome.FAILED and wall_ms - since > KEY_TRUSTED_MS
 
     def needs_review(self, earlier: Recording) -> bool:
         """Whether an earlier try forbids sending a call again.
@@ -485,12 +417,51 @@ class Playback:
 
     def forbids_unattributed(self, earlier: Recording) -> bool:
         """Whether a recording forbids sending an equal effect that may as well be another task's."""
-        is_allowed = (DIVERGED, earlier.target) in self._allowed
+        is_allowed = self.is_allowed(earlier.target)
         return earlier.outcome is not Outcome.FAILED and earlier.run != self.run and not is_allowed
+
+    # --- how far the run has come -----------------------------------------------------------------------------
+
+    def next_due(self, before: float) -> Recording | None:
+        """Returns the oldest step that an earlier run asked for before a position, and that this run has not."""
+        due = self._due
+        while due and not (self._open.get(due[0].call) is due[0] and self._is_due(due[0])):
+            due.popleft()
+        return due[0] if due and due[0].call < before else None
+
+    def _is_due(self, recording: Recording) -> bool:
+        is_left_out = recording.is_waived or recording.is_withheld or recording.missed
+        return not is_left_out and self._is_expected(recording)
+
+    def pass_over(self, before: float) -> None:
+        """Stops waiting for the steps that were asked for before a position. They can still be taken."""
+        while self.next_due(before) is not None:
+            self._due.popleft()
+
+    def unused_effects(self, *, answers: int | None = None, from_turn: bool = False) -> list[Recording]:
+        """Returns the effects of earlier runs that this run must make again, and has not. A fork's copies are free.
+
+        Args:
+            answers: only those before the client's next message, if the run has been given this many.
+            from_turn: the run began with the client's last answer, and skips the turns before it.
+        """
+        first = self._last_input if from_turn else 0
+        last = self._inputs[answers] if answers is not None and answers < len(self._inputs) else inf
+        self._effects = deque(dict.fromkeys(each for each in self._effects if self._open.get(each.call) is each))
+        return [
+            each
+            for each in self._effects
+            if first < each.call < last and each.effect.guarded and self._is_expected(each)
+            if not (each.is_waived or each.is_copied)
+        ]
+
+    def is_allowed(self, target: str | None = None) -> bool:
+        """Whether an operator has let this run send new effects to a target, or to any."""
+        return any(reason == DIVERGED and target in (None, each) for reason, each in self._allowed)
 
     # --- misses and divergence --------------------------------------------------------------------------------
 
-    def near(self, call: Call) -> list[Recording]:
+    def near(self, call: Step) -> list[Recording]:
         """Returns the unused recordings that a call without one may have been meant to match.
 
         There are none if the run has passed the end of its recordings. The call is then new, and not a miss.
@@ -515,12 +486,12 @@ class Playback:
         """Notes that an answer was replayed without its cookies, so that a new effect may lack its session."""
         self._without_cookies.add(target)
 
-    def diverges(self, call: Call) -> bool:
+    def diverges(self, call: Step) -> bool:
         """Whether a call without a recording is an effect that may repeat an earlier one in another form.
 
         That is so if an earlier effect on its target is still unused, or if there was one and the run has missed.
         """
-        if not call.effect.guarded or (DIVERGED, call.target) in self._allowed or self.repeats_original(call):
+        if not call.effect.guarded or self.is_allowed(call.target) or self.repeats_original(call):
             return self.repeats_original(call)
         affected = call.target in self._affected
         return call.target in self._without_cookies or any(
@@ -529,19 +500,19 @@ class Playback:
             if self._is_expected(each)
         )
 
-    def repeats_original(self, call: Call) -> bool:
+    def repeats_original(self, call: Step) -> bool:
         """Whether a fork's call without a recording may repeat an effect of the original task.
 
         No option lets such a call pass, and an operator's word for one call does not cover the original's others.
         """
-        is_allowed = (DIVERGED, call.target) in self._allowed
+        is_allowed = self.is_allowed(call.target)
         return any(
             (each.is_withheld and each.is_for(call))
             or (each.effect.guarded and not each.is_overruled and (not is_allowed or each.has_operation_of(call)))
             for each in self._originals_effects(call)
         )
 
-    def _originals_effects(self, call: Call) -> list[Recording]:
+    def _originals_effects(self, call: Step) -> list[Recording]:
         """Returns the original's unused effects on the target of a fork's effect.
 
         A target that is new may be an old one that has moved, or a function that now wraps it. So all count there.
@@ -614,7 +585,7 @@ class Playback:
                 return earlier.idempotency_key
         return self._first_keys.get(own, own) or generated_key(f"{task}/{position}")
 
-    def intent(self, task: str, position: int, call: Call, own_key: str, earlier: Recording | None) -> Json:
+    def intent(self, task: str, position: int, call: Step, own_key: str, earlier: Recording | None) -> Json:
         """Returns the body of the ``intent`` entry for a call, without its outline, and notes its fresh values.
 
         Args:
@@ -624,17 +595,20 @@ class Playback:
             own_key: the idempotency key that the agent sent, or "".
             earlier: the previous try, which this call has taken.
         """
+        retries = earlier is not None and earlier.run == self.run and earlier.is_followed and not call.is_retry
         replaces = earlier is not None and (
             earlier.delivery is not Delivery.WAITING or self.is_retried_in_doubt(earlier)
         )
-        number = position if earlier is None or replaces else earlier.call
+        number = position if earlier is None or retries or replaces else earlier.call
         body: Json = {"phase": CallPhase.INTENT, "call": number, "run": self.run, "target": call.target}
         body |= {"label": call.label, "key": call.key}
         body |= {"header_keys": sorted({*call.header_keys}), "caller_keys": sorted({*call.caller_keys[:2]})}
         if call.masked_key != call.key:
             body["masked_key"] = call.masked_key
-        if earlier is not None and replaces:
-            body |= {} if self.has_acted_on(earlier) else {"replaces": earlier.call}
+        if earlier is not None and retries:
+            body["retries"], earlier.is_retried = earlier.call, True
+        elif earlier is not None and replaces:
+            body["retries" if self.has_acted_on(earlier) else "replaces"] = earlier.call
             earlier.replaced = True
         if call.effect:
             key = self.idempotency_key(task, position, own_key, earlier)
@@ -660,6 +634,3 @@ class Playback:
 def generated_key(name: str) -> str:
     """Returns the idempotency key for an effect whose agent sent none."""
     return "dhp-" + sha256(name.encode()).hexdigest()[:32]
-
-
-operator_answer = answers.operator_answer  # its former place, kept for existing imports

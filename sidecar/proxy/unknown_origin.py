@@ -1,8 +1,4 @@
-"""An effect whose run is not known: journals it against every run that may have made it.
-
-Its answer is not stored, because it may be another caller's. A re-run of any of these tasks therefore needs an
-operator, who says which of them made it.
-"""
+"""Carries out the rules of ``bridge.steps.unknown_origin`` for an effect whose run is not known."""
 
 from __future__ import annotations
 
@@ -15,14 +11,18 @@ from uuid import uuid4
 
 from bridge.calls.fresh import Fresh
 from bridge.calls.headers import own_key
-from bridge.calls.keys import Call, Effect, outline
-from bridge.calls.ledger import DIVERGED, CallPhase
-from bridge.calls.playback import Outcome, Playback, generated_key, is_server_failure, outcome_of
+from bridge.calls.keys import Call, outline
+from bridge.calls.ledger import CallPhase, is_server_failure
+from bridge.steps import unknown_origin as rules
+from bridge.steps.history import History, generated_key
+from bridge.steps.kinds.catalog import kind_of
+from bridge.steps.model import Outcome
 from sidecar.errors import StoreError
-from sidecar.ports import EntryReader, Sealer
-from sidecar.proxy.attributed import POLL_S, AttributedCall
+from sidecar.ports import EntryReader
 from sidecar.proxy.exchange import Exchanges
 from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, forward, with_header
+from sidecar.proxy.steps import StepCall
+from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.records import Json
 from sidecar.runtime.environment import Environment
@@ -30,8 +30,7 @@ from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.runs import Run
 from sidecar.util.caches import BoundedDict
 
-REPLAY_S = 3.0
-"""The effect waits this long for re-runs to use their recordings, which it could otherwise be a repeat of."""
+POLL_S = 0.02
 ORIGINS_MAX = 10_000
 
 OwnedJournalOf = Callable[[str], Awaitable[OwnedJournal | None]]
@@ -42,66 +41,47 @@ class UnattributedEffects:
     """Sends, answers or holds the effects of unknown origin."""
 
     def __init__(
-        self, env: Environment, shared: Exchanges, store: EntryReader, sealer: Sealer, journal_of: OwnedJournalOf
+        self,
+        env: Environment,
+        shared: Exchanges,
+        store: EntryReader,
+        steps: StepDrivers,
+        journal_of: OwnedJournalOf,
     ) -> None:
-        self._env, self._shared, self._store, self._sealer = env, shared, store, sealer
+        self._env, self._shared, self._store, self._steps = env, shared, store, steps
         self._journal_of = journal_of
         self._recipients = BoundedDict[str, str](ORIGINS_MAX)  # the task that was given each effect's answer
         self._lost_keys = BoundedDict[Hashable, str](ORIGINS_MAX)  # by call and run: added keys without an answer
 
-    def note_taken(self, playback: Playback, task: str, call: Call) -> None:
-        """Lets one effect that is in several journals answer only one task, which is about to take it."""
-        if self._recipients:
-            playback.drop_origin({origin for origin, each in self._recipients.items() if each != task})
-        if call.effect and (found := playback.find(call)) and found.origin and found.outcome is Outcome.ANSWERED:
-            self._recipients[found.origin] = task
+    def note_taken(self, history: History, task: str, call: Call) -> None:
+        """See ``unknown_origin.note_taken``."""
+        if call.effect or self._recipients:
+            rules.note_taken(self._recipients, task, history, kind_of(call).describe(call))
 
     async def answer(self, runs: Sequence[Run], call: Call, request: Request, send: Send, reply: Reply) -> None:
-        """Answers an effect that any of these runs may have made; see ``AttributedCall.answer``."""
-        call = replace(call, fresh=Fresh())
-        active = [run for run in runs if not run.detached.is_set()]
-        journals = [CallJournal(run, self._store, self._sealer, request.hung_up) for run in active]
-        playbacks = [await each.playback() for each in journals]
+        """Answers an effect that any of these runs may have made; see ``StepCall.answer``."""
+        call, began = replace(call, fresh=Fresh()), time.monotonic()
+        journals = [self._steps.journal(run, request.hung_up) for run in runs if not run.detached.is_set()]
+        drivers = [await self._steps.of(each) for each in journals]
         calls = [
-            AttributedCall(self._env, self._shared, journal, playback, call, request)
-            for journal, playback in zip(journals, playbacks, strict=True)
+            StepCall(self._env, self._shared, journal, driver, call, request, send, reply)
+            for journal, driver in zip(journals, drivers, strict=True)
         ]
-        deadline = time.monotonic() + REPLAY_S
         while True:
-            for journal, playback, attributed in zip(journals, playbacks, calls, strict=True):
-                if (found := playback.find(call)) and found.resolved and found.is_for(call):
-                    self.note_taken(playback, journal.run.task, call)
-                    if found.outcome is Outcome.ANSWERED and playback.find(call) is found:
-                        return await attributed.answer(send, reply)
-            if not self._may_repeat(playbacks, call):
+            candidates = [
+                rules.Candidate(journal.run.task, driver.history, driver.facts)
+                for journal, driver in zip(journals, drivers, strict=True)
+            ]
+            waited_ms = int((time.monotonic() - began) * 1000)
+            choice = rules.choose(self._recipients, candidates, kind_of(call).describe(call), waited_ms)
+            if isinstance(choice, rules.Candidate):
+                return await calls[candidates.index(choice)].answer()
+            if choice is rules.Choice.SEND:
                 return await self._send(runs, call, request, send, reply)
-            if time.monotonic() > deadline:
-                break
+            if choice is rules.Choice.HOLD:
+                await asyncio.gather(*map(_hold, calls))
+                raise in_review()
             await asyncio.sleep(POLL_S)
-        # Any of the runs may be the one that is refused, so none may go on to a result.
-        await asyncio.gather(*(self._hold(*each, call) for each in zip(calls, playbacks, strict=True)))
-        raise in_review()
-
-    def _may_repeat(self, playbacks: Sequence[Playback], call: Call) -> bool:
-        found = [(each, each.find(call)) for each in playbacks]
-        if any(earlier and playback.forbids_unattributed(earlier) for playback, earlier in found):
-            return True
-        for playback, earlier in found:
-            if earlier is not None and earlier.resolved and earlier.outcome is Outcome.FAILED:
-                playback.take(call)
-                return False  # an operator has allowed it
-        is_guarded = self._env.config.record.on_divergence != "send"
-        return any(
-            earlier is None and (playback.diverges(call) if is_guarded else playback.repeats_original(call))
-            for playback, earlier in found
-        )
-
-    async def _hold(self, attributed: AttributedCall, playback: Playback, call: Call) -> None:
-        earlier = playback.find(call)
-        with suppress(CallRefused):
-            await attributed.hold(
-                DIVERGED, None, await attributed.miss([earlier] if earlier else playback.near(call)), is_own=False
-            )
 
     async def _send(self, runs: Sequence[Run], call: Call, request: Request, send: Send, reply: Reply) -> None:
         origin, (name, key) = uuid4().hex, own_key(dict(request.headers))
@@ -111,8 +91,10 @@ class UnattributedEffects:
             for run in runs:
                 if (journal := await self._journal(run, request.hung_up)) is not None:
                     position = journal.next_position
-                    intent = Playback(run.number).intent(run.task, position, call, key, None)
-                    intent |= {"effect": Effect.ONCE, "origin": origin, "outline": outline(call)}
+                    step = kind_of(call).describe(call)._replace(own_key=key)
+                    intent = rules.intent(run.task, run.number, position, step, origin) | {
+                        "outline": outline(call)
+                    }
                     intents.append((run, position))
                     await journal.committed(journal.append_intent(call, intent))
         except (CallRefused, StoreError):
@@ -124,7 +106,7 @@ class UnattributedEffects:
             nonlocal status
             async with send(sent) as response:
                 status = response.status
-                outcome, body = outcome_of(call.api, status), {"status": status}
+                outcome, body = kind_of(call).outcome(status), {"status": status}
                 failed = {"phase": CallPhase.FAILED, "unknown": outcome is Outcome.UNKNOWN}
                 answered = {"phase": CallPhase.ANSWER, "omitted": "it may be another task's"}
                 await self._note(intents, body | (answered if outcome is Outcome.ANSWERED else failed))
@@ -165,7 +147,7 @@ class UnattributedEffects:
         if journal.handoff.attempts != run.number:
             raise fenced()
         owned = Run(run.task, run.number, run.token, run.messages, journal)
-        return CallJournal(owned, self._store, self._sealer, hung_up)
+        return self._steps.journal(owned, hung_up)
 
     async def _note(self, intents: Sequence[tuple[Run, int]], body: Json) -> None:
         """Appends the effect's outcome wherever that is still possible. Without it, the effect stays unknown."""
@@ -173,6 +155,11 @@ class UnattributedEffects:
             with suppress(CallRefused, StoreError):
                 if (journal := await self._journal(run)) is not None:
                     journal.append({**body, "call": position})
+
+
+async def _hold(call: StepCall) -> None:
+    with suppress(CallRefused):
+        await call.hold()
 
 
 def _names(runs: Sequence[Run], call: Call) -> list[Hashable]:

@@ -1,0 +1,27 @@
+"""A request to an MCP server, over HTTP or stdio: the call of a tool, or the read of a resource or a task."""
+
+from __future__ import annotations
+
+from bridge.jsontext import object_at
+from bridge.steps.kinds import http
+from bridge.steps.model import Outcome
+
+IS_TOOL = True
+REPLAYS_FAILURES = True
+
+describe, render = http.describe, http.render
+
+
+def outcome(status: int, *, key_may_be_in_use: bool = False) -> Outcome:
+    """See ``StepKind.outcome``. A tool's errors have status 200, so any other error is about the session."""
+    found = http.outcome(status, key_may_be_in_use=key_may_be_in_use)
+    return Outcome.FAILED if found is Outcome.ANSWERED and status >= 400 else found
+
+
+def answers_server(body: object) -> bool:
+    """Returns whether a client's message answers a request of its server, such as for sampling.
+
+    The steps that the client has made meanwhile may belong to the tool that asked. A ping's result is empty.
+    """
+    message = object_at(body)
+    return "method" not in message and "id" in message and bool(message.get("result") or message.get("error"))

@@ -1,0 +1,40 @@
+"""A call to a model. It is paid for, and its prompt may quote local output that varies between runs."""
+
+from __future__ import annotations
+
+from bridge.calls.keys import Call, key_without_fresh
+from bridge.calls.local_output import LocalOutput
+from bridge.jsontext import Json
+from bridge.steps.history import History
+from bridge.steps.kinds import http
+from bridge.steps.model import Step
+from bridge.steps.records import Recording
+
+IS_TOOL = False
+REPLAYS_FAILURES = True
+
+outcome, render = http.outcome, http.render
+
+
+def describe(call: Call) -> Step:
+    """See ``StepKind.describe``."""
+    return http.describe(call)._replace(is_paid=True)
+
+
+def steady_members(output: LocalOutput, call: Call) -> Json:
+    """Returns the members with which a re-run recognizes a call although its local output varies."""
+    steady, values = output.without_values(call)
+    return {"steady_key": key_without_fresh(steady), "local_values": values} if values else {}
+
+
+def differing_locally(history: History, output: LocalOutput, call: Call) -> tuple[list[Recording], list[str]]:
+    """Returns the recordings that differ from an unmatched call only in local output, and its values."""
+    step = describe(call)
+    known = [each for each in history.unused.values() if each.steady_key and each.run != history.run]
+    steady, values = output.without_values(call) if known and not history.find(step) else (call, [])
+    keys = {key_without_fresh(steady, each) for each in ((), history.varying)} if values else ()
+    return [
+        each
+        for each in known
+        if each.steady_key in keys and each.has_headers_of(step) and history.may_replay(each)
+    ], values

@@ -1,0 +1,76 @@
+"""A step as the machine sees it: an identity and an outcome, without a method, a header or a status."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from enum import Enum, StrEnum, auto
+from typing import NamedTuple
+
+from bridge.calls.fresh import Fresh
+from bridge.calls.keys import Effect
+
+
+class Step(NamedTuple):
+    """One thing that a run asks of the world.
+
+    Attributes:
+        target: the server, or whatever else the step reads or changes.
+        label: names it for people, without anything secret.
+        key: equal for equal steps.
+        masked_key: equal for steps that differ only in what may vary between runs.
+        other_keys: further digests that a recording's ``masked_key`` may equal.
+        header_keys, caller_keys: digests of its settings and of its caller. One of each must equal a recording's.
+        own_key: the idempotency key that the agent chose, or "".
+        session: the session at the target in which it is made, or "".
+        message_ids: the ids that the target will know it by, and that a re-run makes anew.
+        has_fresh_context: the run may have made up the second of those.
+        fresh: the values in it that the run has generated.
+        is_retry: a client library says that it repeats the step, so the agent has not seen the earlier try.
+        is_paid: it counts against the task's caps.
+        reattaches: sending it again can continue an earlier try, in place of an idempotency key.
+        key_without: returns its key without these fresh texts of earlier runs.
+    """
+
+    target: str
+    label: str
+    effect: Effect
+    key: str
+    masked_key: str
+    other_keys: Sequence[str] = ()
+    header_keys: Sequence[str] = ("",)
+    caller_keys: Sequence[str] = ("",)
+    own_key: str = ""
+    session: str = ""
+    message_ids: Sequence[str] = ()
+    has_fresh_context: bool = False
+    fresh: Fresh = Fresh()
+    is_retry: bool = False
+    is_paid: bool = False
+    reattaches: bool = False
+    key_without: Callable[[Iterable[str]], str] | None = None
+
+
+class Outcome(Enum):
+    """The known outcome of a recorded step."""
+
+    UNKNOWN = auto()  # it was sent, and may have happened
+    FAILED = auto()  # it did not happen
+    HELD = auto()  # it was not sent, and waits for an operator
+    ANSWERED = auto()
+
+
+class Ending(StrEnum):
+    """How a failure reached the agent. A ``failed`` entry that has this as ``ends`` can be replayed."""
+
+    RETURNED = "returned"  # as a whole answer, such as an error status
+    CUT = "cut"  # the connection broke after the stored part of the answer, if there is one
+    REFUSED = "refused"  # no connection was made
+    OPEN = "open"  # the agent hung up after the stored part
+
+
+class Delivery(Enum):
+    """How much of a step's answer the run has received."""
+
+    WAITING = auto()  # the agent still reads it, or has been told of a failure
+    ABANDONED = auto()  # the agent hung up before it got anything
+    SEEN = auto()  # the agent got at least the start, so an equal step may be a deliberate repeat

@@ -1,0 +1,182 @@
+"""A recorded step, as its ``call`` entries describe it. ``bridge.calls.ledger`` lists those entries."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from bridge.calls.keys import Effect
+from bridge.calls.ledger import DIVERGED, SESSION_LOST, is_server_failure
+from bridge.jsontext import Json
+from bridge.steps.model import Delivery, Ending, Outcome, Step
+
+HUNG_UP: Final = "the agent hung up"
+"""The ``reason`` of a ``failed`` entry whose agent was given nothing."""
+
+
+@dataclass(eq=False, slots=True)
+class Recording:
+    """One recorded step. Its outline and its answer stay in the journal.
+
+    Attributes:
+        call: the position of its first entry.
+        run: the last run that made the call or was given its answer.
+        header_keys, caller_keys: see ``Step``; None in format 1, which did not store them.
+        later_caller_keys: those of the same caller with the cookies that the answer set.
+        key_run: the run that chose ``idempotency_key``.
+        answer_at: the position of its ``answer`` entry.
+        result: ``{"result": …}`` if an operator supplied the answer.
+        nearest: the recording that this call missed.
+        held_for: the reason why it was not sent.
+        session: the MCP session in which it was made.
+        origin: for an effect of unknown origin, its id in every journal that has it.
+        in_flight: no outcome has been noted.
+        is_late: its answer came after the agent had hung up, so the answer to an equal call goes first.
+        missed: this run made a different call in its place.
+        resolved: an operator has said whether it happened.
+        matches_by_label: an operator said that a diverged effect has happened, so any call of its label matches.
+        replaced: the agent got no answer and sent an equal request, so this try is never replayed.
+        shares_key: that request was sent with the same idempotency key.
+        steady_key: its key without fresh values and local output that varies, or "" if it has no such output.
+        is_copied: it is of the task that this one is a fork of.
+        is_withheld: as such, it is an effect that is neither replayed nor sent again without an operator.
+        is_overruled: an operator has let another call be sent in its place.
+        failed_at: the position of the entry that says that it has no answer to replay.
+        server_failed: the agent got a server error, which the target may have stored under the idempotency key.
+        asked_ms, ended_ms: the wall-clock times of its intent and of its outcome; 0 if it has none.
+        offset_ms: how long after the first step of its turn it was asked for.
+        ends: how its failure reached the agent, or None if that is not stored.
+        saw_failure: the agent was given a failure, as opposed to hanging up or dying.
+        is_followed: its run went on from its failure, so a re-run gets that failure too.
+        waited_ms: how long the agent waited before it hung up and went on; None if it did not.
+        saw_stream: by then the agent could act on a part of the answer.
+        is_retried: the next try is a step of its own.
+        encloses: the steps up to this position may have been made on its behalf.
+        is_waived: a re-run need not make it, because of a checkpoint or an operator's word.
+    """
+
+    call: int
+    run: int
+    target: str
+    label: str
+    key: str
+    masked_key: str
+    effect: Effect
+    idempotency_key: str = ""
+    outcome: Outcome = Outcome.UNKNOWN
+    header_keys: Sequence[str] | None = None
+    caller_keys: Sequence[str] | None = None
+    key_run: int = 0
+    later_caller_keys: Sequence[str] = ()
+    answer_at: int = 0
+    result: Json | None = None
+    nearest: int = 0
+    held_for: str = ""
+    session: str = ""
+    origin: str = ""
+    message_ids: Sequence[str] = ()
+    delivery: Delivery = Delivery.WAITING
+    in_flight: bool = False
+    is_late: bool = False
+    missed: bool = False
+    resolved: bool = False
+    matches_by_label: bool = False
+    replaced: bool = False
+    shares_key: bool = False
+    steady_key: str = ""
+    is_copied: bool = False
+    is_withheld: bool = False
+    is_overruled: bool = False
+    failed_at: int = 0
+    server_failed: bool = False
+    asked_ms: int = 0
+    ended_ms: int = 0
+    offset_ms: int = 0
+    ends: Ending | None = None
+    saw_failure: bool = False
+    is_followed: bool = False
+    waited_ms: int | None = None
+    saw_stream: bool = False
+    is_retried: bool = False
+    encloses: int = 0
+    is_waived: bool = False
+
+    @classmethod
+    def of(cls, intent: Mapping[str, Any]) -> Recording:
+        """Returns the recording that an ``intent`` or ``held`` entry begins."""
+        key, reason = intent["key"], intent.get("reason", "")
+        return cls(
+            intent["call"],
+            intent["run"],
+            intent["target"],
+            intent["label"],
+            key,
+            intent.get("masked_key", key),
+            Effect(intent.get("effect", "")),
+            intent.get("idempotency_key", ""),
+            Outcome.HELD if reason in (DIVERGED, SESSION_LOST) else Outcome.UNKNOWN,
+            intent.get("header_keys"),
+            intent.get("caller_keys"),
+            intent.get("key_run", intent["run"]),
+            nearest=intent.get("miss", {}).get("nearest", 0),
+            held_for=reason,
+            session=intent.get("session", ""),
+            origin=intent.get("origin", ""),
+            message_ids=intent.get("message_ids", ()),
+            in_flight=True,
+            steady_key=intent.get("steady_key", ""),
+            is_copied="copied" in intent,
+            is_withheld="withheld" in intent,
+        )
+
+    @property
+    def stalls(self) -> bool:
+        """Whether a replay must give no answer, so that the agent hangs up as it did before."""
+        return self.is_followed and self.waited_ms is not None and not self.saw_stream
+
+    @property
+    def has_failure(self) -> bool:
+        """Whether the journal has enough to make this try fail again as it did."""
+        is_stored = self.ends is not None and (self.ends is not Ending.OPEN or self.waited_ms is not None)
+        return is_stored or (self.waited_ms is not None and not self.saw_stream)
+
+    @property
+    def outcome_at(self) -> int:
+        """The position of the entry with its outcome, or 0."""
+        return self.answer_at or self.failed_at
+
+    def has_operation_of(self, call: Step | Recording) -> bool:
+        """Whether a call has its method, and its path or tool. A copy's target may have another name now."""
+        if not self.is_copied:
+            return self.label == call.label
+        return self.label.replace(self.target, "", 1) == call.label.replace(call.target, "", 1)
+
+    def has_headers_of(self, call: Step) -> bool:
+        """Whether a call has the headers that this one had."""
+        return self.header_keys is None or any(each in self.header_keys for each in call.header_keys)
+
+    def has_caller_of(self, call: Step) -> bool:
+        """Whether a call's credentials name the caller of this one."""
+        known = (*(self.caller_keys or ()), *self.later_caller_keys)
+        return self.caller_keys is None or any(each in known for each in call.caller_keys)
+
+    def accept(self, call: Step) -> None:
+        """Lets this recording match a call whose differences have been found to be harmless."""
+        self.masked_key = call.masked_key
+
+    def note_failure(self, position: int, status: int, ends: str | None = None, reason: str = "") -> None:
+        """Notes the ``failed`` entry of this try, with its members. ``status`` is 0 if it has none."""
+        self.failed_at, self.saw_failure = position, reason != HUNG_UP
+        self.ends = Ending(ends) if ends else None
+        self.server_failed = is_server_failure(status) and self.delivery is Delivery.WAITING
+
+    def note_followed(self, entry: Mapping[str, Any]) -> None:
+        """Notes its ``followed`` entry."""
+        self.is_followed = True
+        self.waited_ms, self.saw_stream = entry.get("waited_ms"), "saw_stream" in entry
+
+    def is_for(self, call: Step, other_keys: Collection[str] = ()) -> bool:
+        """Whether a call is the same request, apart from what may vary between runs."""
+        same = self.key == call.key or self.masked_key in (call.masked_key, *call.other_keys, *other_keys)
+        return same and self.has_headers_of(call) and self.has_caller_of(call)

@@ -1,0 +1,291 @@
+"""Carries one call of a known run through the step machine: does what each verdict says, and decides nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import replace
+from http import HTTPStatus
+
+from bridge.calls.keys import Call, Effect, differences, outline
+from bridge.calls.ledger import step_of
+from bridge.calls.spend import model_of
+from bridge.calls.storage import fits_request
+from bridge.steps import actions as do
+from bridge.steps import inputs as on
+from bridge.steps.kinds import model
+from bridge.steps.kinds.catalog import kind_of
+from bridge.steps.machine import explained
+from bridge.steps.model import Ending, Outcome
+from bridge.steps.records import Recording
+from bridge.workspace.tree import escaped
+from sidecar.errors import FilesInDoubt
+from sidecar.proxy import local_output, replies
+from sidecar.proxy.children import ChildCall, with_aliases
+from sidecar.proxy.exchange import Exchange, Exchanges, SessionLost
+from sidecar.proxy.messages import AnswerUnusable, Reply, Request, Send, UpstreamFailed
+from sidecar.recording.driver import PendingStep, StepDriver
+from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review
+from sidecar.records import Json
+from sidecar.runtime.environment import Environment
+from sidecar.runtime.runs import CallFiles
+from sidecar.util.encoding import decoded
+
+log = logging.getLogger(__name__)
+
+PATHS_MAX = 10
+HANG_UP_TURNS = 8
+"""More turns of the event loop than lie between a closed connection and ``Exchange`` noting it."""
+
+
+class StepCall:
+    """One call of an active run.
+
+    Attributes:
+        on_taken: called once the call has taken its recording, if it has one.
+    """
+
+    def __init__(  # noqa: PLR0913, PLR0917
+        self, env: Environment, shared: Exchanges, journal: CallJournal, driver: StepDriver, call: Call,
+        request: Request, send: Send, reply: Reply,
+    ) -> None:  # fmt: skip
+        run = journal.run
+        if call.effect and run.journal is not None and not env.may_repeat(run.journal.handoff):
+            call = replace(call, effect=Effect.REPEATABLE)  # there is no re-run to guard against
+        self._config, self._observer, self._shared = env.config, env.observer, shared
+        self._journal, self._run, self._driver, self._history = journal, run, driver, driver.history
+        self._call, self._request, self._headers = call, request, dict(request.headers)
+        self._send, self._plain_reply, self._kind = send, reply, kind_of(call)
+        self._step, self._is_own = self._kind.describe(call), True
+        self._files: Json | None = None  # the members that name the snapshot before a live call
+        self._stored: Json = {}
+        self._child: ChildCall | None = None
+        self.on_taken: Callable[[], None] = lambda: None
+
+    async def answer(self) -> None:
+        """Replays the call's recording, or sends and records it.
+
+        Raises:
+            CallRefused, StoreError: before anything is written to the agent.
+            UpstreamFailed, ConnectionError: see ``Recorder.handle``.
+        """
+        overspent = ""
+        if self._config.stores_requests:
+            self._run.requests.note_secrets(self._call, self._request.path, self._headers)
+        if (cap := self._config.record.max_usd) and self._step.is_paid and self._run.journal is not None:
+            overspent = (await self._journal.spend()).refusal(cap)
+        await local_output.match(self._journal, self._driver, self._call)
+        if (files := self._run.files) is None:
+            await self._ask(overspent)
+            return
+        try:
+            with files.during(self._call):
+                await self._prepare_files(files)
+                await self._ask(overspent)
+        except FilesInDoubt as doubt:
+            await self._run.stop()
+            raise CallRefused("in_review", f"the task's files are in doubt: {escaped(doubt.message)}") from None
+
+    async def hold(self) -> None:
+        """Puts the task in review for a call that may be another caller's, and so does not store its request.
+
+        Raises:
+            CallRefused: always.
+        """
+        self._is_own = False
+        with self._driver.begin(self._step) as pending:
+            pending.tell(on.Suspected(pending.request))
+            await self._follow(pending)
+
+    async def _prepare_files(self, files: CallFiles) -> None:
+        """Does the slow work on the files before a recording is taken, so that a client's retry still finds it."""
+        history, earlier = self._history, self._history.find(self._step)
+        if earlier is not None:
+            await files.before_match(self._call, earlier.call, history.expects)
+        if not (self._run.recorded_only or (earlier is not None and history.may_replay(earlier))):
+            await self._snapshot(files, earlier)
+        if self._request.hung_up.is_set():
+            raise ConnectionResetError("the agent has closed the connection")
+
+    async def _snapshot(self, files: CallFiles, earlier: Recording | None) -> None:
+        is_open = earlier is not None and earlier.outcome is Outcome.UNKNOWN and earlier.run != self._run.number
+        may_be_skipped = is_open and self._call.effect is Effect.IDEMPOTENT
+        self._files = await files.before_send(self._call, self._history.expects, may_be_skipped=may_be_skipped)
+
+    async def _ask(self, overspent: str) -> None:
+        # A client closes a try before it retries, but both may reach this process in one turn of its loop.
+        for _ in range(HANG_UP_TURNS if self._run.in_flight else 0):
+            await asyncio.sleep(0)
+        with self._driver.begin(self._step, overspent) as pending:
+            pending.tell(on.Requested(pending.request, is_awaited=not self._request.hung_up.is_set()))
+            self.on_taken()
+            await self._follow(pending)
+
+    async def _follow(self, pending: PendingStep) -> None:
+        """Carries out verdicts until the agent has its answer."""
+        while True:
+            match await pending.verdict(self._request.hung_up):
+                case do.Load(_, recording, is_failure):
+                    pending.tell(await self._load(pending.request, recording, is_failure=is_failure))
+                case do.Replay(_, entry):
+                    if await self._replay(pending, entry):
+                        return
+                case do.Stall(_, entry):
+                    await self._stall(pending, entry)
+                case do.Prepare() as prepare:
+                    pending.tell(await self._prepare(prepare))
+                case do.Send(_, intent):
+                    if await self._carry_out(pending, intent):
+                        return
+                case do.Hold(_, [intent]):
+                    self._journal.append_intent(self._call, self._described(intent))
+                    await self._run.stop()
+                    raise in_review()
+                case do.Refuse() as refusal:
+                    raise await self._refused(refusal)
+                case _:
+                    raise ConnectionResetError("the agent has closed the connection")
+
+    @property
+    def _reply(self) -> Reply:
+        aliases = self._history.aliases.get(self._call.target, {})
+        return with_aliases(self._plain_reply, aliases) if self._call.may_be_a2a else self._plain_reply
+
+    async def _refused(self, refusal: do.Refuse) -> CallRefused:
+        if refusal.stops:
+            await self._run.stop(refusal.text)
+        if refusal.code == "not_recorded" and not self._config.offline:
+            self._run.note_miss(refusal.text)
+            return CallRefused(refusal.code, f"an earlier turn is being replayed, and {self._run.miss}")
+        return CallRefused(refusal.code, refusal.text) if refusal.text else fenced()
+
+    def _extra(self) -> dict[str, object]:
+        return {"task": self._run.task, "fence": self._run.journal.handoff.fence.n if self._run.journal else 0}
+
+    # --- recordings -------------------------------------------------------------------------------------------
+
+    async def _load(self, request: on.Request, recording: Recording, *, is_failure: bool) -> on.RequestInput:
+        call = self._call
+        if is_failure and recording.stalls:
+            self._stored = {}
+        elif recording.result and not is_failure:
+            self._stored = self._kind.render(call, recording.result["result"])
+        else:
+            self._stored = await self._journal.read(recording.outcome_at)
+        stored = self._stored
+        if "sealed" in stored and "lacks_only_cookies" not in stored:
+            log.warning(
+                "task %s: the answer of %s is encrypted with a key that this sidecar does not have; give every "
+                "sidecar the same --secret-key-file", self._run.task, step_of(recording.call), extra=self._extra(),
+            )  # fmt: skip
+            return on.Unusable(request)
+        if "sealed" in stored and not self._step.is_paid:
+            self._history.note_lost_cookies(call.target)
+        if "headers" in stored and not fits_request(stored, self._headers):
+            return on.Unusable(request)
+        paid = stored.get("copied", stored)
+        members = {"usage": paid.get("usage", (0, 0))} | ({"meter": paid["meter"]} if "meter" in paid else {})
+        if self._run.files is not None and not is_failure:
+            members |= await self._run.files.before_replay(call, recording.call)
+        return on.Loaded(request, members)
+
+    async def _commit_replay(self, entry: Json) -> None:
+        if self._run.journal is not None:
+            await self._journal.committed(self._journal.append(entry))
+        self._observer.count("calls.replayed")
+        self._shared.children.note_replay(self._request, self._journal, entry["call"])
+        self._observer.count("calls.tokens_saved", sum(entry["usage"]))
+
+    async def _replay(self, pending: PendingStep, entry: Json) -> bool:
+        """Gives the agent a recorded outcome. Returns False if the agent cannot use it."""
+        stored, call = self._stored, self._call
+        await self._commit_replay(entry)
+        try:
+            if "headers" not in stored:
+                raise replies.failure(stored)
+            if stored.get("ends") == Ending.CUT:
+                await self._reply(replies.start(call, self._headers, stored, replies.cut(stored)))
+            else:
+                await self._reply(replies.whole(call, self._request.method, self._headers, stored))
+        except AnswerUnusable:
+            pending.tell(on.Unusable(pending.request))
+            return False
+        except UpstreamFailed:
+            pending.tell(on.Delivered(pending.request, is_success=False))
+            raise
+        pending.tell(on.Delivered(pending.request, stored["status"] < HTTPStatus.MULTIPLE_CHOICES))
+        return True
+
+    async def _stall(self, pending: PendingStep, entry: Json) -> None:
+        """Gives the agent the start of a stream, if it had one. Otherwise the caller awaits the next verdict."""
+
+        async def silence() -> AsyncIterator[bytes]:
+            yield b""
+            await pending.verdict(self._request.hung_up)
+            raise ConnectionResetError("the agent closed this stream in an earlier run")
+
+        await self._commit_replay(entry)
+        if self._stored:
+            await self._reply(replies.start(self._call, self._headers, self._stored, silence()))
+
+    async def _miss(self, candidates: Sequence[Recording]) -> Json | None:
+        """Returns the nearest of these recordings and the paths that differ from it; None if there is none."""
+        call, compared = self._call, []
+        for each in candidates:
+            paths = differences((await self._journal.read(each.call)).get("outline", {}), call)
+            compared.append((paths + ([] if each.has_caller_of(self._step) else ["(credentials)"]), each.call))
+        if not compared:
+            return None
+        paths, nearest = min(compared, key=lambda each: len(each[0]))
+        miss, self._run.has_diverged = {"nearest": nearest, "paths": paths[:PATHS_MAX]}, True
+        self._observer.count("calls.missed")
+        log.warning("task %s: %r %s", self._run.task, call.label, explained(miss), extra=self._extra())
+        return miss
+
+    # --- live calls -------------------------------------------------------------------------------------------
+
+    async def _prepare(self, prepare: do.Prepare) -> on.Prepared:
+        run, is_attached, children = self._run, False, self._shared.children
+        if run.files is not None and self._files is None and self._is_own and not run.recorded_only:
+            await self._snapshot(run.files, prepare.request.earlier)
+        miss = await self._miss(prepare.near)
+        if self._call.child is not None and prepare.may_send:
+            child = self._child = ChildCall(children, self._journal, self._call, self._request, self._send)
+            await child.prepare()
+            if prepare.reattach is not None and prepare.reattach.message_ids:
+                is_attached = await child.reattach(prepare.reattach.call)
+            self._journal.expect_children(cancels=not children.options.outlive_parent)
+        return on.Prepared(prepare.request, miss, is_attached)
+
+    async def _carry_out(self, pending: PendingStep, intent: Json) -> bool:
+        """Sends the call. Returns False if its MCP session is lost, and the agent has been given nothing."""
+        request, child, intent = self._request, self._child, self._described(intent)
+        send: Send
+        if child is not None:
+            request, send = child.begin(intent), child.send
+        else:
+            send = self._shared.children.for_reads(self._call, request, self._send, self._journal)
+        try:
+            exchange = Exchange(self._shared, self._journal, pending, self._call, intent)
+            await exchange.carry_out(request, send, self._reply, child)
+        except SessionLost:
+            pending.tell(on.SessionLost(pending.request))
+            return False
+        return True
+
+    def _described(self, intent: Json) -> Json:
+        """Adds the members that locate a later miss, name the snapshot, or are only for people to read."""
+        call, request, config = self._call, self._request, self._config
+        intent = intent | model.steady_members(self._driver.local_output, call)
+        if self._is_own:
+            intent |= {"api": call.api} | ({"model": model_of(call)} if self._step.is_paid else {})
+        if self._is_own and config.stores_requests:
+            data = request.body
+            if call.body is None:
+                encoding = self._headers.get("content-encoding", "")
+                data = decoded(data, encoding, config.front.request_bytes_max) or data
+            stored = self._run.requests.redacted(call, request.path, self._headers, data)
+            limits = config.record.answer_bytes_max, config.journal.task_bytes_max
+            intent["request"] = self._journal.request_member(stored, *limits)
+        return intent | (self._files or {}) | {"outline": outline(call)}

@@ -1,0 +1,186 @@
+"""The driver of the step machine: gives it the facts and the time, and passes its verdicts to those who wait."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from contextlib import suppress
+from typing import Self
+
+from bridge.calls.ledger import STEPS_FORMAT
+from bridge.calls.local_output import LocalOutput
+from bridge.steps import actions as do
+from bridge.steps import inputs as on
+from bridge.steps.history import History
+from bridge.steps.kinds import connection
+from bridge.steps.machine import TURN_END, Machine
+from bridge.steps.model import Outcome, Step
+from sidecar.errors import StoreError
+from sidecar.ports import EntryReader, Sealer
+from sidecar.recording.journal import CallJournal, CallRefused
+from sidecar.runtime.environment import Environment
+from sidecar.runtime.runs import Run
+
+RELOAD_S = 0.5
+
+
+class StepDriver:
+    """Runs the machine of one active run. It implements ``runs.RunSteps``.
+
+    Attributes:
+        local_output: the varying values in the run's prompts.
+        last_uses: by such a value, the position of the last answer that uses it. None until it is needed.
+    """
+
+    def __init__(self, env: Environment, journal: CallJournal, history: History) -> None:
+        self._env, self._journal, self._run = env, journal, journal.run
+        self.history, self._machine = history, Machine(journal.run.task, history)
+        self.local_output = LocalOutput()
+        self.last_uses: dict[str, int] | None = None
+        self._pending: dict[on.Request, PendingStep] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def facts(self) -> on.Facts:
+        """The run as it is now."""
+        run, options, ledger = self._run, self._env.config.record, self._journal.ledger
+        sends = not (run.journal is None or run.recorded_only or self._env.config.offline)
+        turn = run.turn()
+        return on.Facts(
+            int(time.monotonic() * 1000), self._env.clock.wall_ms(),
+            run.journal.handoff.tip.seq + 1 if run.journal is not None else 0,
+            on.Policy(options.on_divergence, options.max_tokens, sends), ledger.tokens if ledger else 0,
+            is_halting=run.halting or run.detached.is_set(),
+            owes_question=run.number > 1 and turn.answers is not None, from_turn=turn.is_first,
+        )  # fmt: skip
+
+    def begin(self, step: Step, overspent: str = "") -> PendingStep:
+        """Returns a new request, for use as a context manager."""
+        return PendingStep(self, on.Request(step, overspent), self._pending)
+
+    def note_output(self) -> None:
+        """See ``RunSteps.note_output``."""
+        self.feed(on.Output())
+
+    def feed(self, event: on.Input) -> None:
+        """Gives the machine an event, and carries out the actions."""
+        facts = self.facts
+        for action in self._machine.advance(event, facts):
+            match action:
+                case do.Verdict(request):
+                    self._pending[request].put(action)
+                case do.Append(body, number):
+                    with suppress(CallRefused):  # the run is lost, and its next step is refused
+                        if number:
+                            self._journal.require_format(number)
+                        self._journal.append(body, may_wait=True)
+                case _:
+                    assert isinstance(action, do.SetTimer)
+                    if self._timer is not None:
+                        self._timer.cancel()
+                    delay_s = (action.at_ms + 1 - facts.now_ms) / 1000
+                    self._timer = asyncio.get_running_loop().call_later(delay_s, self.feed, on.Timer())
+
+
+class PendingStep:
+    """One request, and the verdicts that its transport has yet to carry out."""
+
+    def __init__(self, driver: StepDriver, request: on.Request, registry: dict[on.Request, PendingStep]) -> None:
+        self.request, self._driver, self._registry = request, driver, registry
+        self._verdicts: deque[do.Verdict] = deque()
+        self._has_verdict = asyncio.Event()
+
+    def __enter__(self) -> Self:
+        self._registry[self.request] = self
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self.request.phase not in (on.Phase.NEW, on.Phase.SENT, on.Phase.DONE):
+            self._driver.feed(on.Dropped(self.request))
+        self._registry.pop(self.request, None)
+
+    def put(self, verdict: do.Verdict) -> None:
+        """Takes a verdict of the machine."""
+        self._verdicts.append(verdict)
+        self._has_verdict.set()
+
+    def tell(self, event: on.RequestInput) -> None:
+        """Feeds an event. A resumed stream may have one after its first request has ended."""
+        is_open = self.request in self._registry
+        self._registry[self.request] = self
+        self._driver.feed(event)
+        if not is_open:
+            del self._registry[self.request]
+
+    def finish(self, outcome: Outcome, members: dict[str, object]) -> do.Record:
+        """Feeds a live step's outcome, and returns the entry to append at once."""
+        self.tell(on.Finished(self.request, outcome, members))
+        verdict = self._verdicts.pop()
+        assert isinstance(verdict, do.Record)
+        return verdict
+
+    async def verdict(self, hung_up: asyncio.Event) -> do.Verdict:
+        """Returns the next verdict. It does not yield to the event loop if there is one already."""
+        if not self._verdicts:
+            self._has_verdict.clear()
+            waits = [asyncio.ensure_future(each.wait()) for each in (self._has_verdict, hung_up)]
+            try:
+                await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                for each in waits:
+                    each.cancel()
+        if not self._verdicts:
+            self.tell(on.HungUp(self.request))
+        return self._verdicts.popleft()
+
+
+class StepDrivers:
+    """Makes each run's driver when it is first needed."""
+
+    def __init__(self, env: Environment, store: EntryReader, sealer: Sealer) -> None:
+        self._env, self._store, self._sealer = env, store, sealer
+
+    def journal(self, run: Run, hung_up: asyncio.Event | None = None) -> CallJournal:
+        """Returns a run's journal, for a call whose agent may hang up."""
+        return CallJournal(run, self._store, self._sealer, hung_up)
+
+    async def of(self, journal: CallJournal) -> StepDriver:
+        """Returns the driver of a journal's run.
+
+        Raises:
+            CallRefused, StoreError: the journal cannot be read.
+        """
+        run = journal.run
+        history = await journal.playback(is_complete=run.journal is None or self._env.config.offline)
+        if not isinstance(run.steps, StepDriver):
+            run.steps = StepDriver(self._env, self.journal(run), history)
+        return run.steps
+
+    async def may_end_turn(self, run: Run, *, is_question: bool) -> bool:
+        """See ``runs.TurnGuard``. While the store is down it waits, as the entry that ends the turn would."""
+        journal = self.journal(run)
+        has_effects = run.number > 1 and journal.ledger is not None and bool(journal.ledger.affected)
+        while (run.steps is not None or has_effects) and run.is_wanted:
+            with suppress(CallRefused, StoreError), (await self.of(journal)).begin(TURN_END) as pending:
+                pending.tell(
+                    on.TurnEnding(pending.request, is_question, run.turn().answers if is_question else None)
+                )
+                if not isinstance(verdict := await pending.verdict(asyncio.Event()), do.Hold):
+                    return True
+                journal.require_format(STEPS_FORMAT)
+                for entry in verdict.entries:
+                    journal.append(entry)
+                return False
+            await asyncio.sleep(RELOAD_S)
+        return True
+
+    async def refused_before(self, run: Run, target: str) -> bool:
+        """Returns whether an earlier run could not connect to a target at the point that this one has reached.
+
+        Raises:
+            CallRefused, StoreError: the journal cannot be read.
+        """
+        journal = self.journal(run)
+        is_rerun = run.journal is None or (run.follows_others and journal.ledger is not None)
+        return is_rerun and connection.fails_next((await self.of(journal)).history, target)
