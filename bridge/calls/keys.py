@@ -74,7 +74,8 @@ class CallRules:
     """The operator's declarations.
 
     Attributes:
-        idempotent, repeatable, effects: each item is ``TARGET``, ``TARGET/PATH`` or ``TARGET#TOOL``, with ``*`` wildcards.
+        idempotent, repeatable, effects: each item is ``TARGET``, ``TARGET/PATH`` or ``TARGET#TOOL``, with
+            ``*`` wildcards.
         masks: text in a model's request that may differ between runs.
     """
 

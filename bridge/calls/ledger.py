@@ -3,15 +3,15 @@
 Each entry has a ``phase`` and the ``call`` that it is about: the position of that call's first entry. Members that
 may hold a secret are encrypted together in ``sealed``.
 
-- ``intent``: the call is about to be sent. A retry of a failure that is not ``followed`` has another intent for the
-  same call. If the agent gave that call up, or it may have happened, the retry is a new call, which ``replaces``
-  it. With ``origin``, the effect may be another task's, and is in the journal of each task that may have made it.
+- ``intent``: the call is about to be sent. A retry of a failure that is not ``followed`` has another intent for
+  the same call. If the agent gave that call up, or it may have happened, the retry is a new call, which
+  ``replaces`` it. With ``origin``, the effect may be another task's, and is in the journal of each task that may have made it.
   Its ``request`` is described in ``requests``.
 - ``held``: the call was not sent, and waits for an operator.
 - ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
   its content is complete is stored ``again`` at its end.
-- ``failed``: the try has failed. With ``unknown``, an effect may still have happened. With ``ends``, the entry holds
-  what the agent was given.
+- ``failed``: the try has failed. With ``unknown``, an effect may still have happened. With ``ends``, the entry
+  holds what the agent was given.
 - ``followed``: the run went on from that failure, or hung up after ``waited_ms`` and went on. So a re-run fails
   there too, and the next try is a new call, which ``retries`` this one.
 - ``unused``: a re-run was about to end its turn without this effect, and waits for an operator.

@@ -1,7 +1,7 @@
 """What earlier runs of a task saw, and how much of it one run has been given again.
 
-Steps match by content, not by position. Equal steps take equal recordings in order, and each recording answers a run
-once, so a deliberate repeat stays a second step. Of a run's own steps, only those that it may retry are kept.
+Steps match by content, not by position. Equal steps take equal recordings in order, and each recording answers a
+run once, so a deliberate repeat stays a second step. Of a run's own steps, only those that it may retry are kept.
 """
 
 from __future__ import annotations
@@ -141,7 +141,8 @@ class History:
             if each.run < 0 or not (each.answer_at or each.origin or each.is_followed)
         )
         self._affected.clear()
-        self.ids.clear()  # the hook's keys count from a run's start, and would give an old effect's id to a new one
+        # The hook's keys count from a run's start, and would give an old effect's id to a new one.
+        self.ids.clear()
         self._resumes = True
 
     def _apply_intent(self, body: Mapping[str, Any], at: int) -> None:
@@ -350,7 +351,7 @@ class History:
         return [each for each in candidates if recording.call < each.call <= recording.encloses]
 
     def use_up_inside(self, recording: Recording) -> None:
-        """Closes the steps inside a replayed one. An equal effect then needs a review: it may have been parallel."""
+        """Closes the steps inside a replayed one. An equal effect needs a review: it may have been parallel."""
         for each in self.inside(recording):
             each.replaced = True
 
@@ -439,7 +440,7 @@ class History:
             self._due.popleft()
 
     def unused_effects(self, *, answers: int | None = None, from_turn: bool = False) -> list[Recording]:
-        """Returns the effects of earlier runs that this run must make again, and has not. A fork's copies are free.
+        """Returns the effects of earlier runs that this run has yet to make again. A fork's copies are free.
 
         Args:
             answers: only those before the client's next message, if the run has been given this many.

@@ -69,15 +69,17 @@ async def test_a_rerun_gets_recorded_answers_in_order_and_then_goes_live(world):
     ]
 
 
-async def test_errors_and_cut_streams_are_not_replayed_and_a_retry_keeps_its_key(world):
+async def test_a_failure_is_replayed_if_its_run_went_on_and_a_retry_keeps_its_key(world):
     task, run = await world.begin()
     assert [(await run.ask("x", do=[429])).status_code for _ in range(2)] == [429, 200]
-    assert b"DONE" not in (await run.ask("y", stream=True, do=["cut"])).content
+    cut = (await run.ask("y", stream=True, do=["cut"])).content
+    assert b"DONE" not in cut
     assert [(await run.call("/shop/pay", {"do": [503, 429]})).status_code for _ in range(2)] == [503, 429]
     run = await world.again(run)
-    assert (await run.ask("x", do=[429])).headers["dhp-replayed"] == "true"
-    assert b"DONE" in (await run.ask("y", stream=True, do=["cut"])).content
-    assert (await run.call("/shop/pay", {"do": [503, 429]})).status_code == 200
+    asked = [await run.ask("x", do=[429]) for _ in range(2)]
+    assert [(each.status_code, each.headers["dhp-replayed"]) for each in asked] == [(429, "true"), (200, "true")]
+    assert (await run.ask("y", stream=True, do=["cut"])).content == cut
+    assert [(await run.call("/shop/pay", {"do": [503, 429]})).status_code for _ in range(2)] == [503, 200]
     assert len(world.upstream.idempotency_keys()) == 3
     assert len(set(world.upstream.idempotency_keys())) == 1
     assert (await world.finish(task, run)).missed == 0
@@ -177,6 +179,7 @@ async def test_an_effect_that_got_500_may_have_happened(world, retried):
     if retried:
         paid = await run.call("/shop/pay", {"do": [500]})
         run = await world.again(run)
+        assert (await run.call("/shop/pay", {"do": [500]})).status_code == 500
         assert (await run.call("/shop/pay", {"do": [500]})).content == paid.content
         await world.finish(task, run)
     else:

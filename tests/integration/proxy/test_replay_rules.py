@@ -1,4 +1,4 @@
-"""The four rules of docs/reference/replay.md, with traffic that is not one simple task at a time."""
+"""The rules of docs/reference/replay.md, with traffic that is not one simple task at a time."""
 
 import asyncio
 import base64
@@ -262,7 +262,7 @@ async def test_every_try_of_a_rerun_has_the_first_key(world, header):
     run = await world.again(run)
     assert [await pay(run) for _ in range(2)] == [429, 409]
     run = await world.again(run)
-    assert [await pay(run) for _ in range(2)] == [409, 200]
+    assert [await pay(run) for _ in range(3)] == [429, 409, 200]
     assert len({each.headers[header or "idempotency-key"] for each in world.upstream.calls}) == 1
     await world.finish(task, run)
 
@@ -318,17 +318,21 @@ def key_pattern(world):
 async def test_a_living_agent_retries_and_its_rerun_sends_nothing(world, path, faults, keys):
     world.upstream.script = fails_first(*faults)
     task, run = await world.begin()
-    *_, paid = [await try_to_pay(run, path) for _ in keys]
+    first = [await try_to_pay(run, path) for _ in keys]
     run = await world.again(run)
-    assert (paid.status_code, (await try_to_pay(run, path)).content) == (200, paid.content)
+    again = [await try_to_pay(run, path) for _ in keys]
+    assert first[-1].status_code == 200
+    assert [each and (each.status_code, each.content) for each in again] == [
+        each and (each.status_code, each.content) for each in first
+    ]
     assert ((await world.finish(task, run)).sent, key_pattern(world)) == (len(keys), keys)
 
 
 @pytest.mark.parametrize("fault", ["drop", 500])
-async def test_a_rerun_that_makes_a_retried_effect_twice_needs_a_review(world, fault):
+async def test_a_librarys_retry_hides_its_first_try_and_a_further_equal_effect_needs_a_review(world, fault):
     world.upstream.script = fails_first(fault)
     task, run = await world.begin()
-    _, paid = await try_to_pay(run), await try_to_pay(run)
+    _, paid = await try_to_pay(run), await try_to_pay(run, headers=tagged(run, x_stainless_retry_count="1"))
     run = await world.again(run)
     assert (await try_to_pay(run)).content == paid.content
     assert (await try_to_pay(run)).json()["error"]["code"] == "in_review"
@@ -336,15 +340,15 @@ async def test_a_rerun_that_makes_a_retried_effect_twice_needs_a_review(world, f
     await world.order(task, "cancel")
 
 
-async def test_a_failure_that_led_to_another_effect_stays_in_doubt(world):
+async def test_a_retry_after_a_replayed_failure_has_the_first_key(world):
     world.upstream.script = fails_first("drop")
     task, run = await world.begin()
-    for path in ("/shop/pay", "/shop/alert", "/shop/pay"):
+    for path in ("/shop/pay", "/shop/alert"):
         await try_to_pay(run, path)
-    run.crash()
-    [effect] = (await world.reaches(task, "review")).review["effects"]
-    assert (effect["call"], key_pattern(world)) == ("POST shop/pay", "aba")
-    await world.order(task, "cancel")
+    run = await world.again(run)
+    answers = [await try_to_pay(run, path) for path in ("/shop/pay", "/shop/alert", "/shop/pay")]
+    assert ([each.status_code for each in answers], key_pattern(world)) == ([502, 200, 200], "aba")
+    await world.finish(task, run)
 
 
 @pytest.mark.parametrize(("fault", "keys"), [("drop", "aab"), (500, "abc")])
@@ -424,14 +428,14 @@ async def test_secrets_are_replayed_unchanged_and_stored_only_encrypted(world):
 
 
 @pytest.mark.parametrize(("path", "body"), [(CHAT, {"model": "m", "messages": []}), ("/shop/pay", {})])
-async def test_the_rerun_gets_the_answer_of_the_retry_and_not_the_late_one(world, path, body):
+async def test_the_rerun_gets_the_answer_of_a_librarys_retry_and_not_the_late_one(world, path, body):
     body = body | {"do": ["hang"]}
     task, run = await world.begin()
     given_up = asyncio.ensure_future(run.call(path, body))
     await wait_for(lambda: world.upstream.calls)
     given_up.cancel()
     await asyncio.wait([given_up])
-    acted_on = await run.call(path, body)
+    acted_on = await run.call(path, body, headers=tagged(run, x_stainless_retry_count="1"))
     world.upstream.go.set()
     run = await world.again(run)
     assert (await run.call(path, body)).content == acted_on.content
@@ -490,7 +494,7 @@ async def test_a_rerun_continues_the_old_mcp_session(world):
     for added, session in enumerate(("one", "two", "three"), 1):
         carts = [(await mcp(run, session, "add"))["result"]["content"] for _ in range(added)]
         assert carts[-1] == ["book"] * added
-        run = await world.again(run)
+        run = run if session == "three" else await world.again(run)
     await world.finish(task, run)
 
 
@@ -624,9 +628,15 @@ async def test_a_stream_is_finished_for_a_dead_agent_and_closed_for_a_living_one
 
 
 async def test_a_review_does_not_wait_for_a_read_that_never_ends(world):
+    async def endless(exchange):
+        await exchange.head()
+        await asyncio.Event().wait()
+
+    world.upstream.script = endless
     task, run = await world.begin()
-    reading = asyncio.ensure_future(run.call("/shop/events", {"do": ["hang"]}, method="GET"))
+    reading = asyncio.ensure_future(run.call("/shop/events", method="GET"))
     await wait_for(lambda: world.upstream.calls)
+    world.upstream.script = None
     await run.call("/shop/pay", {"do": ["drop"]})
     run.crash()
     await world.reaches(task, "review")

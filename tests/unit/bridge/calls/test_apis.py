@@ -131,7 +131,6 @@ HARMLESS = {
         ("/token", {"grant_type": "client_credentials"}),
         ("/oauth/token?grant_type=client_credentials", None),
         ("/token", {"grant_type": "refresh_token", "refresh_token": "r"}),
-        ("/token", {"grant_type": "authorization_code", "code": "c"}),
         ("/token", {"grant_type": "password", "username": "u", "password": "p"}),
         ("/token", {"grant_type": "urn:ietf:params:oauth:grant-type:jwt-bearer"}),
         ("/identity/token", {"grant_type": "urn:ibm:params:oauth:grant-type:apikey"}),
@@ -147,6 +146,14 @@ HARMLESS = {
         ("GET /metadata/identity/oauth2/token?resource=r", None),
         ("GET /msi/token", None, {"x-identity-header": "h"}),
         ("/app/installations/7/access_tokens", None),
+    ],
+    Api.CODE_EXCHANGE: [
+        ("/token", {"grant_type": "authorization_code", "code": "c"}),
+        ("/token", {"grant_type": "urn:ietf:params:oauth:grant-type:device_code", "device_code": "c"}),
+    ],
+    Api.MCP_CALL: [
+        ("/mcp", {"jsonrpc": "2.0", "id": 1, "method": method}, {"mcp-session-id": "s"})
+        for method in ("resources/read", "resources/list", "prompts/get", "tasks/get", "tasks/result")
     ],
     Api.MCP_SESSION: [
         ("/mcp", rpc("initialize", params={"protocolVersion": "2025-03-26"})),
