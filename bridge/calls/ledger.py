@@ -59,7 +59,10 @@ FORK_FORMAT: Final = 4
 KEPT_FORMAT: Final = 5
 """The format of a task with a ``kept`` snapshot. A reader of format 4 would undo the changes in it."""
 STEPS_FORMAT: Final = 6
-"""The format of a run that went on from a failure or a drawn value. A reader of format 5 replays neither."""
+"""The format of a run that went on from a failure or a drawn value. A reader of format 5 replays neither.
+
+A retry of a dead letter has it too: such a reader would let it skip the effects that it has inherited.
+"""
 
 _KNOWN: Final = ("task", "state")
 _FORK_DIVERGED: Final = (
@@ -202,7 +205,7 @@ class CallLedger:
             self._is_fork, self.is_copying = True, "copying" in body
         elif "copied" in body:  # an effect of unknown outcome stops a fork only when it makes that call
             self.has_calls = True
-            self.affected.update([body["target"]] if body.get("effect") == "once" else ())
+            self.affected.update([body["target"]] if body.get("effect") in ("once", "idempotent") else ())
         elif phase in (CallPhase.INTENT, CallPhase.HELD):
             self._begin(step, body)
         elif phase == CallPhase.FOLLOWED:  # a re-run gets the failure, and sends nothing

@@ -174,9 +174,10 @@ class History:
         self._due.append(begun)
         if begun.effect.guarded:
             self._effects.append(begun)
-            since, last = self._key_uses.get(begun.idempotency_key, (begun.asked_ms, begun))
+            sent_ms = begun.first_sent_ms or begun.asked_ms
+            since, last = self._key_uses.get(begun.idempotency_key, (sent_ms, begun))
             is_new = last.outcome is Outcome.FAILED
-            self._key_uses[begun.idempotency_key] = begun.asked_ms if is_new else since, begun
+            self._key_uses[begun.idempotency_key] = sent_ms if is_new else since, begun
 
     def _close_if_retried(self, recording: Recording) -> None:
         if recording.is_retried and recording.run == self.run:
@@ -221,7 +222,8 @@ class History:
         recording.run = body.get("run", recording.run)
         if phase == CallPhase.ANSWER and "omitted" not in body:
             recording.outcome, recording.answer_at = Outcome.ANSWERED, position
-            recording.later_caller_keys, recording.is_late = body.get("caller_keys", ()), "late" in body
+            recording.later_caller_keys = body.get("caller_keys", ())
+            recording.is_late = "late" in body or "optional" in body
         if recording.run != self.run:
             self._note_effect(recording)
             return
@@ -440,7 +442,7 @@ class History:
             self._due.popleft()
 
     def unused_effects(self, *, answers: int | None = None, from_turn: bool = False) -> list[Recording]:
-        """Returns the effects of earlier runs that this run has yet to make again. A fork's copies are free.
+        """Returns the effects of earlier runs that this run has yet to make again. A plain fork's copies are free.
 
         Args:
             answers: only those before the client's next message, if the run has been given this many.
@@ -453,7 +455,7 @@ class History:
             each
             for each in self._effects
             if first < each.call < last and each.effect.guarded and self._is_expected(each)
-            if not (each.is_waived or each.is_copied)
+            if not each.is_waived and (each.is_owed or not each.is_copied)
         ]
 
     def is_allowed(self, target: str | None = None) -> bool:

@@ -32,7 +32,8 @@ class Recording:
         session: the MCP session in which it was made.
         origin: for an effect of unknown origin, its id in every journal that has it.
         in_flight: no outcome has been noted.
-        is_late: its answer came after the agent had hung up, so the answer to an equal call goes first.
+        is_late: its answer came after the agent had hung up, or is an optional copy. No run need ask for it,
+            and the answer to an equal call goes first.
         missed: this run made a different call in its place.
         resolved: an operator has said whether it happened.
         matches_by_label: an operator said that a diverged effect has happened, so any call of its label matches.
@@ -40,6 +41,8 @@ class Recording:
         shares_key: that request was sent with the same idempotency key.
         steady_key: its key without fresh values and local output that varies, or "" if it has no such output.
         is_copied: it is of the task that this one is a fork of.
+        is_owed: as such, it is an effect that a run must not leave unused, because the task is a retry.
+        first_sent_ms: as such, the wall-clock time of the original's intent, or 0.
         is_withheld: as such, it is an effect that is neither replayed nor sent again without an operator.
         is_overruled: an operator has let another call be sent in its place.
         failed_at: the position of the entry that says that it has no answer to replay.
@@ -86,6 +89,8 @@ class Recording:
     shares_key: bool = False
     steady_key: str = ""
     is_copied: bool = False
+    is_owed: bool = False
+    first_sent_ms: int = 0
     is_withheld: bool = False
     is_overruled: bool = False
     failed_at: int = 0
@@ -127,6 +132,8 @@ class Recording:
             in_flight=True,
             steady_key=intent.get("steady_key", ""),
             is_copied="copied" in intent,
+            is_owed="owed" in intent.get("copied", ()),
+            first_sent_ms=intent.get("copied", {}).get("at", 0),
             is_withheld="withheld" in intent,
         )
 

@@ -130,10 +130,11 @@ examples:
             "list": ("list the dead letters that have not been retried or discarded", ""),
             "show": ("show one task's journal as a timeline", ""),
             "retry": (
-                "resend a task's first message as a new task in the same context",
+                "run a task again as a new task in the same context, without repeating its recorded effects",
                 """\
-The new task lists the old one among its references. The client's later messages are not sent again; the agent
-can read them in the old task.
+The new task lists the old one among its references, and inherits its recorded calls, its receipts and the
+client's answers. Effects that happened are replayed, those that may have happened need a review, and the calls
+that failed after the last effect are sent again. Whatever was not recorded is done again.
 
 A worker's handoff is dispatched again with a fresh budget and the old handoff's receipts, so no effect is
 repeated. If its deadline has passed, give it a new one:

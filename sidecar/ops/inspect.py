@@ -18,6 +18,7 @@ from bridge.a2a.protocol.dialect import AUTH_REQUIRED, TASK_STATES
 from bridge.calls.ledger import step_of
 from bridge.errors import BridgeError, BrokenChain
 from bridge.forks.copies import possible_forks
+from bridge.forks.retries import RETRY
 from bridge.journal import NO_FENCE, Entry, Tip, tip_of, to_line
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.erasure import is_erased
@@ -369,7 +370,7 @@ def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everythin
         screen.line(f"parent: {_id(parent['task'])} ({step_of(parent['call'])})")
     if handoff.fork:
         start = f", from its {visible(handoff.fork['step'])}" if "step" in handoff.fork else ""
-        screen.line(f"fork of: {_id(handoff.fork['task'])}{start}")
+        screen.line(f"{RETRY if RETRY in handoff.fork else 'fork'} of: {_id(handoff.fork['task'])}{start}")
     for fork in forks:
         screen.line(f"forked as: {fork}")
     for child in children:

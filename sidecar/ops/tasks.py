@@ -36,10 +36,9 @@ from sidecar.console import GREEN, RED, visible
 from sidecar.errors import ConfigError, ErasurePending, OrderRefused, StoreCorrupt
 from sidecar.ops import inspect
 from sidecar.ops.calls import print_questioned
-from sidecar.ops.client import current_operator, report_failed_order, send_order
+from sidecar.ops.client import current_operator, report_failed_order, send_task_order
 from sidecar.ops.helptext import LOCAL_TOOLS
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, JournalReader
-from sidecar.ops.orders import TASKS
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.timeline import day
 from sidecar.records import Json, TaskOrder, TaskView
@@ -93,7 +92,9 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
             "--deadline applies only to workers' handoffs, not to a client's task", "remove --deadline"
         )
     else:
-        status = _answer(screen, task, *send_order(config, TASKS, {"action": action, "task": task, **details}))
+        order = {"action": action, "task": task, **details}
+        has_steps = not is_worker_journal(entries) and any(each.kind in (Kind.CALL, Kind.STEP) for each in entries)
+        status = _answer(screen, task, *send_task_order(config, order, may_have_effects=has_steps))
     if action == "erase" and status == OK and config.store.remote and not screen.json:
         screen.line(
             "  Postgres keeps the content in dead rows until they are vacuumed, and in its WAL and backups"
@@ -181,19 +182,19 @@ def _answer(screen: CommandOutput, task: str, status: int, answer: Json) -> int:
             screen.line(f"  on other hosts, look in workspace.state_directory for */displaced/*-{task[:8]}-*")
         for copy in answer.get("copies") or ():
             screen.line(f"  task {visible(str(copy))} shares content with it by a fork, and was not erased")
-    if FORK in answer:
+    if FORK in answer or ("recorded" in answer and not screen.json):
         sys.stderr.writelines(f"dhp-sidecar: {visible(each, _WIDEST)}\n" for each in _fork_notes(answer))
     return OK if status == http.client.OK else PROBLEMS_FOUND
 
 
 def _fork_notes(answer: Mapping[str, Any]) -> Iterator[str]:
-    """Yields what an operator must know about a fork that has begun."""
+    """Yields what an operator must know about a fork or a retry that has begun."""
     yield LOCAL_TOOLS
     if not answer["recorded"]:
         yield "The old task has no recorded calls, so every call is made again."
     if answer["files"]:
         yield "The workspace gets the old task's files. The current ones are moved aside; the log says where."
-    for task in answer["at_work"]:
+    for task in answer.get("at_work", ()):
         yield f"The earlier fork {task} has not ended. If it goes on, both forks may have the same new effect."
 
 

@@ -52,7 +52,7 @@ class StepDriver:
             run.journal.handoff.tip.seq + 1 if run.journal is not None else 0,
             on.Policy(options.on_divergence, options.max_tokens, sends), ledger.tokens if ledger else 0,
             is_halting=run.halting or run.detached.is_set(),
-            owes_question=run.number > 1 and turn.answers is not None, from_turn=turn.is_first,
+            owes_question=run.continues_others and turn.answers is not None, from_turn=turn.is_first,
         )  # fmt: skip
 
     def begin(self, step: Step, overspent: str = "") -> PendingStep:
@@ -160,7 +160,7 @@ class StepDrivers:
     async def may_end_turn(self, run: Run, *, is_question: bool) -> bool:
         """See ``runs.TurnGuard``. While the store is down it waits, as the entry that ends the turn would."""
         journal = self.journal(run)
-        has_effects = run.number > 1 and journal.ledger is not None and bool(journal.ledger.affected)
+        has_effects = run.continues_others and journal.ledger is not None and bool(journal.ledger.affected)
         while (run.steps is not None or has_effects) and run.is_wanted:
             with suppress(CallRefused, StoreError), (await self.of(journal)).begin(TURN_END) as pending:
                 pending.tell(

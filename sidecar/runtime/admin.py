@@ -156,16 +156,21 @@ class OrderExecutor:
         if handoff.terminal not in (Kind.FAILED, Kind.EXPIRED):
             raise OrderRefused("no_dead_letter", f"task {task} has not failed (state: {handoff.state})", _LETTERS)
         if (resolution := settled_by(entries)) is not None:
+            if "erased" in resolution:
+                raise OrderRefused("settled", f"task {task} was erased by {resolution['by']}", _LETTERS)
             outcome = f"retried as {resolution['retried']}" if "retried" in resolution else "discarded"
             raise OrderRefused("settled", f"task {task} was {outcome} by {resolution['by']}", _LETTERS)
         found: Json = {"by": order.by}
+        retry: Json = {}
         if order.action == "retry":
-            found["retried"] = await self._retry(handoff, entries)
+            retry = await self._forks.retry(order) or await self._resend(handoff, entries)
+            found["retried"] = retry["retried"]
+            self._request_sweep()
         done = await self._done(handoff, {"action": "settle", "by": order.by, "resolution": found})
-        return {**done, **found}
+        return {**done, **found, **retry}
 
-    async def _retry(self, handoff: Handoff, entries: Sequence[Entry]) -> str:
-        """Sends the first message again as a new task in the same context, and returns that task's id."""
+    async def _resend(self, handoff: Handoff, entries: Sequence[Entry]) -> Json:
+        """Retries a task that has no recordings: sends its first message as a new task in the same context."""
         caller, context, _ = task_identity(handoff, entries)
         dispatched, params = handoff.dispatched, handoff.dispatched["intent"]["inputs"]
         message = params.get("message")
@@ -184,7 +189,7 @@ class OrderExecutor:
             SendCall({**params, "message": retry}, caller, extensions, client_headers, protocol=protocol)
         )
         await self._tasks.answered(sent)  # no client is waiting for the response
-        return sent.task_id
+        return {"retried": sent.task_id, "recorded": False, "files": False}
 
     async def _done(self, handoff: Handoff, message: Json) -> Json:
         """Gives the order to the owner, local or remote, and waits until its result is in the journal."""

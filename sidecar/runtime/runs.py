@@ -19,6 +19,7 @@ from bridge.calls.attribution import run_token
 from bridge.calls.keys import Call
 from bridge.calls.requests import RequestWriter
 from bridge.calls.spend import Spend
+from bridge.forks.retries import RETRY
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.steps.history import History
@@ -182,6 +183,11 @@ class Run:
     def follows_others(self) -> bool:
         """Whether earlier runs may have left recordings: its task's own, or those of a fork's original."""
         return self.number > 1 or (self.journal is not None and bool(self.journal.handoff.fork))
+
+    @property
+    def continues_others(self) -> bool:
+        """Whether it must catch up with earlier runs: its task's own, or those of a retried dead letter."""
+        return self.number > 1 or (self.journal is not None and RETRY in self.journal.handoff.fork)
 
     @property
     def may_wait_for_slot(self) -> bool:

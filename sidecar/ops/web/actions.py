@@ -48,7 +48,11 @@ ACTIONS = {
         "Each owner lets go of its task, and the next free sidecar or worker continues it.",
         lambda row: row.state in (State.CLAIMED, State.RUNNING),
     ),
-    "retry": Action("Retry", "Each dead letter is sent again as a new task.", lambda row: row.dead_letter),
+    "retry": Action(
+        "Retry",
+        "Each dead letter runs again as a new task, which repeats no recorded effect.",
+        lambda row: row.dead_letter,
+    ),
     "discard": Action("Discard", "Each dead letter is kept, but no longer listed.", lambda row: row.dead_letter),
 }
 

@@ -16,6 +16,7 @@ import msgspec
 from bridge.calls.ledger import CallLedger, step_of
 from bridge.calls.log import CallLog
 from bridge.forks.copies import possible_forks
+from bridge.forks.retries import RETRY
 from bridge.journal import Entry, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.deadletter import settled_by
@@ -155,7 +156,8 @@ class TaskRecord:
                     ledger.apply(parse_stored(entry.body))
             found = [("Parent", parent["task"], step_of(parent["call"]))] if isinstance(parent, dict) else []
             if fork := self.dispatched.get("fork"):
-                found.append(("Fork of", fork["task"], f"from its {fork['step']}" if "step" in fork else ""))
+                heading = "Retry of" if RETRY in fork else "Fork of"
+                found.append((heading, fork["task"], f"from its {fork['step']}" if "step" in fork else ""))
             return found + [
                 ("Child", each["task"], f"{each['call']} {each['state']}") for each in ledger.child_tasks()
             ]

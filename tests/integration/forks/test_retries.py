@@ -1,0 +1,192 @@
+"""Retries of dead letters at a real sidecar, whose agent's runs the tests act out."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+import pytest_asyncio
+
+from sidecar.ops import inspect
+from tests.integration.forks.test_rules import ForkWorld
+from tests.integration.support import commands
+from tests.integration.support.puppet import Upstream, command, puppet_behind_sidecar
+from tests.integration.support.raw_agent import RawAgent
+from tests.integration.support.scripted import INPUT_REQUIRED
+from tests.integration.support.stage import message, staged
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+class RetryWorld(ForkWorld):
+    async def ask_to_retry(self, task, sidecar=None):
+        order = {"task": task, "action": "retry", "by": "ann"}
+        control = (sidecar or self.sidecar).control
+        return (await self.stage.web.post(f"{control}/tasks", json=order, timeout=30)).json()
+
+    async def retry(self, task):
+        self.sent()
+        answer = await self.ask_to_retry(task)
+        assert "retried" in answer, answer
+        return answer["retried"], await self.puppet.next_run()
+
+    async def paid_and_failed(self):
+        task, run = await self.begin()
+        await run.call("/shop/pay", {"for": task})
+        await self.fail(task, run)
+        return task
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def shared(tmp_path_factory):
+    async with (
+        staged(tmp_path_factory.mktemp("retries")) as stage,
+        RawAgent(upstream := Upstream()) as server,
+        puppet_behind_sidecar(stage, server.url, takeover__attempts_max=2) as (puppet, sidecar),
+    ):
+        await stage.ready()
+        yield RetryWorld(stage, sidecar, puppet, upstream)
+        await stage.verify()
+
+
+@pytest.fixture
+def world(shared):
+    shared.upstream.calls.clear()
+    shared.puppet.runs.clear()
+    return shared
+
+
+async def test_a_retry_and_its_retry_replay_what_happened_and_send_what_failed(world):
+    async def work(run):
+        world.puppet.web.cookies.clear()  # as in a new process
+        answers = [await run.ask("plan"), await run.call("/shop/pay", {"card": 1, "do": [429]})]
+        return [(each.status_code, each.text) for each in (*answers, await run.call("/shop/pay", {"card": 2}))]
+
+    task, run = await world.begin()
+    first = await work(run)
+    run = await world.again(run)
+    assert await work(run) == first
+    await run.call("/shop/ship", {"do": [503]})
+    await run.ask("apologise")
+    run.crash()
+    await world.reaches(task, "failed")
+    world.sent()
+
+    port = str(world.sidecar.control.rpartition(":")[2])
+    retry = json.loads(await command(world.stage, "dlq", "retry", task, "--json", "--control-port", port))[
+        "retried"
+    ]
+    run = await world.puppet.next_run()
+    assert await work(run) == first
+    assert (await run.call("/shop/ship", {"do": [503]})).status_code == 503
+    await world.fail(retry, run)
+    assert world.sent() == ["/ship"]
+    old, new = [await world.stage.task(world.sidecar, each) for each in (task, retry)]
+    assert (new["contextId"], new["history"][0]["referenceTaskIds"]) == (old["contextId"], [task])
+    assert f"retry of: {task}" in await world.printed(inspect.show, retry)
+    assert (await world.ask_to_retry(task))["code"] == "settled"
+
+    last, run = await world.retry(retry)
+    assert await work(run) == first
+    await run.call("/shop/ship", {"do": [503]})
+    assert (await run.call("/shop/ship", {"do": [503]})).status_code == 200
+    await run.ask("report")
+    assert (await run.call("/shop/mail", {})).status_code == 200
+    assert (await world.finish(last, run)).format == 6
+    assert world.sent() == ["/ship", "/ship", "/chat/completions", "/mail"]
+
+
+async def test_an_effect_of_unknown_outcome_is_a_review_unless_its_key_stops_a_repeat(world):
+    task, run = await world.begin()
+    await run.call("/keyed/pay", {"do": [500]})
+    await world.fail(task, run)
+    keys = world.upstream.idempotency_keys()
+    retry, run = await world.retry(task)
+    await run.call("/keyed/pay", {"do": [500]})
+    assert world.upstream.idempotency_keys() == keys
+    await run.call("/shop/ship", {"do": [500]})
+    await world.fail(retry, run)
+
+    last, run = await world.retry(retry)
+    await run.call("/keyed/pay", {"do": [500]})
+    assert (await run.call("/shop/ship", {"do": [500]})).status_code == 409
+    run = await world.resolve(last, "unknown_effect", done=True)
+    await run.call("/keyed/pay", {"do": [500]})
+    assert (await run.call("/shop/ship", {"do": [500]})).status_code == 200
+    await world.finish(last, run)
+    assert not world.sent()
+
+
+async def test_a_retry_neither_ends_nor_acts_while_it_has_skipped_an_effect(world):
+    ends, acts = [await world.retry(await world.paid_and_failed()) for _ in range(2)]
+    await ends[1].finish()
+    assert (await acts[1].call("/keyed/refund", {})).status_code == 409
+    for task, _ in (ends, acts):
+        assert (await world.reaches(task, "review")).review["reason"] == "diverged"
+    assert not world.sent()
+
+
+async def test_a_retry_gets_the_clients_answer_to_the_same_question(world):
+    task, run = await world.begin()
+    await run.finish(INPUT_REQUIRED)
+    await world.reaches(task, "suspended")
+    world.stage.stream(world.sidecar, "SendStreamingMessage", message("yes", taskId=task))
+    paid = await (run := await world.puppet.next_run()).call("/shop/pay", {})
+    await world.fail(task, run)
+    retry, run = await world.retry(task)
+    await run.finish(INPUT_REQUIRED)
+    run = await world.puppet.next_run()
+    assert (await run.call("/shop/pay", {})).content == paid.content
+    await world.finish(retry, run)
+    assert not world.sent()
+
+
+async def test_a_retry_of_a_fork_gets_the_effects_of_its_relatives_once_they_have_ended(world):
+    task = await world.paid_and_failed()
+    fork, run = await world.fork(task)
+    await run.call("/shop/pay", {"for": task})
+    await world.fail(fork, run)
+    other, run = await world.retry(task)
+    await run.call("/shop/pay", {"for": task})
+    shipped = await run.call("/shop/ship", {})
+    assert (await world.ask_to_retry(fork))["code"] == "not_ended"
+    await world.finish(other, run)
+
+    retry, run = await world.retry(fork)
+    await run.call("/shop/pay", {"for": task})
+    assert (await run.call("/shop/ship", {})).content == shipped.content
+    await world.finish(retry, run)
+    assert not world.sent()
+
+
+async def test_two_orders_at_once_begin_one_retry(world):
+    task = await world.paid_and_failed()
+    answers = await asyncio.gather(world.ask_to_retry(task), world.ask_to_retry(task))
+    [retry] = {each["retried"] for each in answers if "retried" in each}
+    await (run := await world.puppet.next_run()).call("/shop/pay", {"for": task})
+    await world.finish(retry, run)
+    assert (await world.printed(inspect.show, task)).count("forked as") == 1
+
+
+async def test_a_retry_is_refused_if_it_cannot_inherit_the_effects(world):
+    erased, forked, unrecorded = [await world.paid_and_failed() for _ in range(3)]
+    fork, run = await world.fork(forked)
+    await world.fail(fork, run)
+    for each in (erased, fork):
+        await world.order(each, "erase")
+    assert (await world.ask_to_retry(erased))["code"] == "no_such_task"
+    assert (await world.ask_to_retry(forked))["code"] == "erased"
+
+    async def release_0_3_0(exchange):
+        assert exchange.rpc["action"] != "retry"
+        await exchange.answer(b'{"code": "malformed", "changed": false}', 400)
+
+    async with RawAgent(release_0_3_0) as older:
+        where = "--store", world.stage.store_url, "--control-port", older.url.rstrip("/").rpartition(":")[2]
+        assert "older_sidecar" in (await commands.command("dlq", "retry", unrecorded, *where)).out
+
+    async with RawAgent(world.puppet) as agent:
+        plain = world.stage.sidecar(agent.url, name="plain")
+        await world.stage.ready()
+        assert (await world.ask_to_retry(unrecorded, plain))["code"] == "not_recorded_here"
