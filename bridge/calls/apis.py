@@ -1,8 +1,8 @@
 """The API that a request belongs to, and whether sending it may change something.
 
-``ENDPOINTS`` describes third-party services, each row with its source. A path alone is rarely
-proof: ``POST /messages`` may ask a model or send a text message. So a row also names the host or members of the
-body, and a request that matches no row is an effect unless its method is safe.
+``ENDPOINTS`` describes third-party services, each row with its source, and ``aws`` AWS's reads. A path alone
+is rarely proof: ``POST /messages`` may ask a model or send a text message. So a row also names the host or members
+of the body, and a request that matches no row is an effect unless its method is safe.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from bridge.calls import aws
 from bridge.calls.graphql import only_queries
 from bridge.jsontext import object_at, objects_in
 
@@ -87,6 +88,8 @@ class Endpoint(NamedTuple):
 
 _ID = "[^/]+"
 _GOOGLE = r".+\.googleapis\.com"
+_LANGSMITH = "user-agent: langsmith-.+"
+_RUN_ID = "[0-9a-f-]{32,36}"
 _GRANT = "urn:ietf:params:oauth:grant-type:"
 _SEARCH_OPTIONS = (
     "(?i)q|query|api_?key|k|top_?k|limit|offset|page|cursor|count|sort|filters?|type|topic|category|contents|days"
@@ -185,12 +188,28 @@ ENDPOINTS: Final = (
              "|retrieveContexts|getIamPolicy|testIamPermissions)", host=_GOOGLE,
              unless="session conversationalSearchSpec newTransaction readOptions.newTransaction"),
     Endpoint(Api.READ, "Google: long-running operations", f"/operations/{_ID}[:/]wait", host=_GOOGLE),
-    Endpoint(Api.READ, "botocore: dynamodb",
-             header=r"x-amz-target: DynamoDB_\d+\.((Batch|Transact)?GetItems?|Query|Scan|(Describe|List)\w+)"),
-    Endpoint(Api.READ, "botocore: athena, stepfunctions, textract, transcribe, logs, kendra",
-             header=r"x-amz-target: (AmazonAthena\.GetQuery(Execution|Results)|AWSStepFunctions\.DescribeExecution"
-                    r"|(Textract|Transcribe)\.Get\w+|Logs_\d+\.(GetQueryResults|(Get|Filter)LogEvents)"
-                    r"|AWSKendraFrontendService\.(Query|Retrieve))"),
+    Endpoint(Api.READ, "Google: discovery documents",
+             "(:(translateText|detectLanguage|lookup|listCollectionIds|(de|en)crypt|(batchG|g)etByDataFilter"
+             "|(batchR|r)un(Pivot|Realtime)?Reports?|validateAddress|computeRoutes|computeRouteMatrix)"
+             "|/(images:annotate|speech:recognize|text:synthesize|entries:list|places:autocomplete)"
+             "|/documents:(analyze(Entities|Sentiment)|(annotate|classify|moderate)Text)"
+             "|^/calendar/v3/freeBusy|^/language/translate/v2(/detect)?|/searchAnalytics/query)",
+             host=_GOOGLE, unless="readOptions.newTransaction"),
+    Endpoint(Api.READ, "Microsoft Graph: search, calendar",
+             rf"^/(v1\.0|beta)/(search/query|(me|users/{_ID})/calendar/getSchedule)",
+             host=r"graph\.microsoft\.com"),
+    Endpoint(Api.READ, "Azure Cosmos DB: Query Documents", f"/dbs/{_ID}/colls/{_ID}/docs", "query",
+             header=r"content-type: application/query\+json", only="query|parameters"),
+    Endpoint(Api.READ, "Dropbox: files",
+             "^/2/files/(search_v2|search/continue_v2|list_folder(/continue)?|get_metadata|download)",
+             host=r"(api|content)\.dropboxapi\.com"),
+    Endpoint(Api.READ, "Airtable: List records", f"^/v0/{_ID}/{_ID}/listRecords", host=r"api\.airtable\.com"),
+    Endpoint(Api.READ, "DeepL: Translate text", "^/v2/translate", host=r"api(-free)?\.deepl\.com"),
+    Endpoint(Api.READ, "Datadog: Logs", "/api/v2/logs/(events/search|analytics/aggregate)"),
+    Endpoint(Api.READ, "Git: gitprotocol-http", "/git-upload-pack",
+             header="content-type: application/x-git-upload-pack-request"),
+    Endpoint(Api.READ, "langsmith: Client", "/runs/(query|stats)", header=_LANGSMITH),
+    Endpoint(Api.READ, "botocore: s3", field="select-type: 2", header="authorization: AWS4-.+/s3/aws4_request.*"),
 
     # Telemetry.
     Endpoint(Api.TELEMETRY, "OTLP/HTTP", "/v1/(traces|metrics|logs)",
@@ -199,9 +218,19 @@ ENDPOINTS: Final = (
              only="resource(Spans|Metrics|Logs)"),
     Endpoint(Api.TELEMETRY, "openai-agents: tracing", "/v1/traces/ingest", "data"),
     Endpoint(Api.TELEMETRY, "Langfuse: Ingestion", "/api/public/ingestion", "batch"),
-    Endpoint(Api.TELEMETRY, "langsmith: Client", "^(/api/v1)?/runs(/batch|/multipart|/[0-9a-f-]{32,36})?",
+    Endpoint(Api.TELEMETRY, "langsmith: Client", f"^(/api/v1)?/runs(/batch|/multipart|/{_RUN_ID})?",
              methods="POST PATCH", host=r"(.+\.)?api\.smith\.langchain\.com"),
-    Endpoint(Api.TELEMETRY, "langsmith: Client", "/runs/(batch|multipart)", header="user-agent: langsmith-.+"),
+    *(Endpoint(Api.TELEMETRY, "langsmith: Client", path, members, header=sender, methods=method)
+      for sender in (_LANGSMITH, "x-api-key: ls(v2_|__).+")
+      for method, path, members in (
+          ("POST", "/runs", "run_type"), ("POST", "/runs/(batch|multipart)", ""),
+          ("PATCH", f"^(?!.*/annotation-queues/).*/runs/{_RUN_ID}", ""),
+      )),
+    Endpoint(Api.TELEMETRY, "LangSmith: Trace with API", "/runs",
+             "name inputs start_time|dotted_order|session_name",
+             field="run_type: llm|chain|tool|retriever|embedding|prompt|parser"),
+    Endpoint(Api.TELEMETRY, "LangSmith: Trace with API", f"/runs/{_RUN_ID}", "dotted_order trace_id",
+             methods="PATCH"),
     Endpoint(Api.TELEMETRY, "Sentry: Envelopes", r"/api/\d+/envelope",
              header="content-type: application/x-sentry-envelope"),
     Endpoint(Api.TELEMETRY, "Datadog: trace agent", r"^/v0\.\d/(traces|stats)", methods="POST PUT",
@@ -351,7 +380,13 @@ def is_model_path(path: str) -> bool:
 def _endpoint(request: _Request) -> Api | None:
     if len(request.path) > _PATH_MAX:
         return None
-    return next((row.api for row, ending in _ROWS if ending.search(request.path) and _fits(row, request)), None)
+    api = next((row.api for row, ending in _ROWS if ending.search(request.path) and _fits(row, request)), None)
+    may_be_aws = api is None and request.method == "POST"
+    return (
+        Api.READ
+        if may_be_aws and aws.is_read(request.path, request.query, request.headers, request.members)
+        else api
+    )
 
 
 def _fits(row: Endpoint, request: _Request) -> bool:

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from fnmatch import fnmatchcase
+from functools import partial
 from hashlib import sha256
 from typing import Final
 from urllib.parse import parse_qsl, unquote
@@ -23,6 +24,7 @@ from bridge.calls.apis import MODELS, UNJOURNALLED, Api, classify
 from bridge.calls.children import ChildMessage, subscribed_task
 from bridge.calls.credentials import cookies_of, identity_of, is_credential, is_secret_header, shown_path
 from bridge.calls.fresh import FRESH_HEADER, Fresh, masked
+from bridge.calls.lenient import parse_leniently
 from bridge.canonical import canonical, canonical_items
 from bridge.errors import MalformedJson
 from bridge.jsontext import Json, object_at, parse
@@ -200,8 +202,28 @@ def describe(  # noqa: PLR0913
         rules: the operator's declarations.
         context: see ``CallContext``.
     """
+    described = partial(_described, target, method, path, headers, data, rules=rules, context=context)
+    call = described(_parsed(data, headers.get("content-type", "")))
+    if call.body is not None or (body := parse_leniently(data)) is None:
+        return call
+    lenient = described(body)
+    if lenient.api in (Api.HTTP, Api.A2A_MESSAGE):  # its bytes identify it, and the proxy must not rewrite them
+        return call
+    own_callers = lenient.caller_keys if lenient.credentials else ("", "")  # the first two are stored
+    # Release 0.3.0 took this request for an unknown POST, and its recordings have those keys.
+    return replace(
+        lenient,
+        other_keys=(*lenient.other_keys, call.key, call.masked_key),
+        header_keys=(*lenient.header_keys, *call.header_keys),
+        caller_keys=(*own_callers, *call.caller_keys),
+    )
+
+
+def _described(  # noqa: PLR0913
+    target: str, method: str, path: str, headers: Mapping[str, str], data: bytes, body: object, *,
+    rules: CallRules, context: CallContext,
+) -> Call:  # fmt: skip
     content_type = headers.get("content-type", "")
-    body = _parsed(data, content_type)
     fields = multipart_fields(data, content_type) if body is None else body
     api, is_effect = classify(method, context.url or f"http://{target}{path}", headers, fields)
     bare, _, query = path.partition("?")

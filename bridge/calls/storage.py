@@ -12,7 +12,7 @@ from bridge.calls.credentials import holds_secret, is_secret_header, secrets_of
 from bridge.calls.headers import IDEMPOTENCY_KEYS, REQUEST_IDS, SESSION_HEADER
 from bridge.calls.keys import Call, caller_keys_after
 from bridge.calls.ledger import content_members
-from bridge.jsontext import Json
+from bridge.jsontext import Json, object_at
 
 Headers = Sequence[tuple[str, str]]
 
@@ -20,7 +20,9 @@ PRIVATE: Final = ("session", "own_key", "message_ids", "ids", "varying")
 """The members of intents and replays that are always encrypted. An agent may use a random id as a password."""
 
 _NOT_STORED: Final = ("date", SESSION_HEADER)
-_SECRET_STORE = re.compile(r"secret|vault|credential|password|decrypt|AmazonSSM|TrentService", re.IGNORECASE)
+_SECRET_STORE = re.compile(
+    r"secret|vault|credential|password|(de|en)crypt|AmazonSSM|TrentService|VpnConnection", re.IGNORECASE
+)
 _SHORTEST_ID: Final = 8
 # Format 1 compared no headers. With only these, that does no harm.
 _COMMON_HEADERS: Final = frozenset(
@@ -89,7 +91,8 @@ def asks_for_secret(call: Call, sent: Mapping[str, str]) -> bool:
     """Whether a call exchanges a code, or goes to a store of secrets, whose answers name them ``value``."""
     if call.api is Api.CODE_EXCHANGE:
         return True
-    operation = f"{call.content['path']} {call.label} {sent.get('x-amz-target', '')}"
+    action = object_at(call.body).get("Action")  # AWS's query protocol
+    operation = f"{call.content['path']} {call.label} {sent.get('x-amz-target', '')} {action}"
     return call.api not in MODELS and _SECRET_STORE.search(operation) is not None
 
 
