@@ -33,6 +33,8 @@ PORTABLE: Final = sys.platform != "linux" or os.environ.get(VARIABLE, "") not in
 
 _TCP_OPTIONS: Final = {"TCP_NOTSENT_LOWAT": 25} if sys.platform == "linux" else {}
 """Options that a Python built against an old C library, such as conda's, has no name for."""
+CLOCK_BOOTTIME: Final = 7
+"""Linux's number for the clock that counts time asleep. Such a Python has no name for it either."""
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
@@ -49,7 +51,7 @@ _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 _CLOCK: int = time.CLOCK_MONOTONIC_RAW if sys.platform == "darwin" else time.CLOCK_MONOTONIC
 if sys.platform == "linux" and not PORTABLE:
-    _CLOCK = time.CLOCK_BOOTTIME
+    _CLOCK = CLOCK_BOOTTIME
 
 
 def uptime_s() -> float:

@@ -6,6 +6,7 @@ import os
 import socket
 import subprocess
 import sys
+import time
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -128,6 +129,16 @@ def test_unsent_bytes_are_limited_where_python_has_no_name_for_the_option(monkey
     with socket.socket() as connection:
         host.set_tcp_options(connection, TCP_NOTSENT_LOWAT=4096)
         assert connection.getsockopt(socket.IPPROTO_TCP, option) == 4096
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the number is Linux's")
+def test_uptime_counts_time_asleep_where_python_has_no_name_for_that_clock():
+    code = (
+        "import time; vars(time).pop('CLOCK_BOOTTIME', None); time.clock_gettime = lambda clock: clock; "
+        "from sidecar.util import host; print(host.uptime_s())"
+    )
+    printed = subprocess.check_output([sys.executable, "-c", code], env=os.environ | {host.VARIABLE: "0"})
+    assert int(printed) == getattr(time, "CLOCK_BOOTTIME", 7)
 
 
 def test_tcp_options_go_by_the_systems_names(monkeypatch):

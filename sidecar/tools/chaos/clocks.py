@@ -13,6 +13,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from sidecar.util.host import CLOCK_BOOTTIME
+
 LIBRARY = "libfaketime.so.1"
 AS_A_TRY_S = 7200
 CHECK_EVERY_S = 1
@@ -63,9 +65,9 @@ def _file(directory: Path, name: str) -> Path:
 
 def _works(library: Path) -> bool:
     """Returns whether libfaketime loads on this machine and shifts only the wall clock."""
-    code = "import time; print(time.time(), time.monotonic(), time.clock_gettime(time.CLOCK_BOOTTIME))"
+    code = f"import time; print(time.time(), time.monotonic(), time.clock_gettime({CLOCK_BOOTTIME}))"
     variables = {"LD_PRELOAD": str(library), "FAKETIME": f"+{AS_A_TRY_S}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
-    began = [time.time() + AS_A_TRY_S, time.monotonic(), time.clock_gettime(time.CLOCK_BOOTTIME)]
+    began = [time.time() + AS_A_TRY_S, time.monotonic(), time.clock_gettime(CLOCK_BOOTTIME)]
     done = subprocess.run([sys.executable, "-c", code], env=variables, capture_output=True, check=False, text=True)
     readings = [float(each) for each in done.stdout.split()]
     return len(readings) == len(began) and all(
