@@ -2,6 +2,9 @@
 
 At most one ``Operation`` is in progress, and it ends with exactly one input. Another operation, ``Stop`` or
 ``Detach`` aborts it, and an aborted operation never replies. Other actions take effect at once or run beside it.
+
+``Restore`` and ``Send`` check the task's files. ``FinishTurn``, ``ReadTask`` and ``Complete`` check them too, and
+that a turn leaves no effect unused, unless ``checks`` is off. A failed check replies ``InDoubt``.
 """
 
 from __future__ import annotations
@@ -96,6 +99,7 @@ class FinishTurn(Operation):
 
     read_task: bool
     pause_ms: int = 0
+    checks: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +117,7 @@ class ReadTask(Operation):
     """
 
     undelivered: tuple[Request, ...] = ()
+    checks: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +135,8 @@ class AwaitDrain(Operation):
 @dataclass(frozen=True, slots=True)
 class Complete(Operation):
     """Completes the task with the output that it has. Replies ``Ended``."""
+
+    checks: bool = True
 
 
 @dataclass(frozen=True, slots=True)

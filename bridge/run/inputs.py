@@ -202,6 +202,19 @@ class EffectUnknown(Input):
 
 
 @dataclass(frozen=True, slots=True)
+class InDoubt(Input):
+    """A check has stopped an operation: the files are in doubt, or a re-run has left effects unused.
+
+    The reason is in the journal, unless the run was being stopped anyway.
+
+    Attributes:
+        operation: the ``actions.Operation`` that was stopped.
+    """
+
+    operation: object
+
+
+@dataclass(frozen=True, slots=True)
 class Misdirected(Input):
     """The agent took the first message as input to another task, which has this public id."""
 

@@ -112,6 +112,9 @@ TABLE: Final = (
     _row(_READING, on.Continued, to.continued, "COMMITTING"),
     _row(f"{_READING} HOLDING", on.EffectUnknown, to.effect_unknown, "HOLDING"),
     _row("CLOSING", on.EffectUnknown, to.effect_unknown, "REVIEW"),
+    _row(f"{_READING} RESTORING ENDING HOLDING", on.InDoubt, to.in_doubt, "HOLDING"),
+    _row("CLOSING", on.InDoubt, to.in_doubt, "REVIEW"),
+    _row("CANCELLING", on.InDoubt, to.overrule_doubt),
     _row("STREAMING FINISHING GIVING_UP CANCELLING", on.Misdirected, to.misdirected, "ENDING"),
     _row("STREAMING", on.ReplayMissed, to.replay_missed, "PREPARING REVIEW"),
     # Messages and answers.

@@ -343,8 +343,26 @@ def continued(run: Run, _: on.Continued, facts: Facts) -> Step:
 
 def effect_unknown(run: Run, reply: on.EffectUnknown, facts: Facts) -> Step:
     """Asks for a review, even if the run was being given up in another way."""
-    run = run._replace(streaming=False, exit=ToReview(reply.body))
-    return _exit(run, facts) if run.phase is RunPhase.CLOSING else _give_up(run, ToReview(reply.body))
+    return _review(run, ToReview(reply.body), facts)
+
+
+def in_doubt(run: Run, reply: on.InDoubt, facts: Facts) -> Step:
+    """Asks for a review of the doubt in the journal, unless a cancel is pending. A new run never begins."""
+    if run.phase is RunPhase.RESTORING or (facts.has_unsettled_calls(rerun=True) and not facts.cancel_pending):
+        return _review(run, ToReview(), facts)
+    return overrule_doubt(run, reply, facts)
+
+
+def overrule_doubt(run: Run, reply: on.InDoubt, _: Facts) -> Step:
+    """Takes the agent's own ending without the checks, but sends it no further message."""
+    if isinstance(reply.operation, do.FinishTurn | do.ReadTask | do.Complete):
+        return run, [replace(reply.operation, checks=False)]
+    return run, [do.Deliver(on.StreamEnded(StreamEnd(Close.FAILED)))]
+
+
+def _review(run: Run, exit_: ToReview, facts: Facts) -> Step:
+    run = run._replace(streaming=False, exit=exit_)
+    return _exit(run, facts) if run.phase is RunPhase.CLOSING else _give_up(run, exit_)
 
 
 def misdirected(run: Run, reply: on.Misdirected, _: Facts) -> Step:

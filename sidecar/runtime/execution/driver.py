@@ -21,7 +21,7 @@ from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run import machine
 from bridge.run.state import AT_REST, WITHOUT_SLOT, Facts, Run, RunPhase
-from sidecar.errors import StoreError
+from sidecar.errors import FilesInDoubt, StoreError
 from sidecar.ports import EntryReader
 from sidecar.resources import memory
 from sidecar.runtime.concurrency import BackgroundTasks
@@ -187,8 +187,8 @@ class RunDriver:
                 return await agent.restore(request)
             case do.Send(request, watch_server):
                 return await agent.send(request, watch_server=watch_server)
-            case do.FinishTurn(read_task, pause_ms):
-                return await agent.finish_turn(read_task=read_task, pause_ms=pause_ms)
+            case do.FinishTurn():
+                return await agent.finish_turn(operation)
             case do.Prepare():
                 return await agent.prepare()
             case do.AwaitSlot():
@@ -197,12 +197,12 @@ class RunDriver:
                 return await agent.await_agent(ms)
             case do.Probe(message):
                 return await agent.probe(message)
-            case do.ReadTask(undelivered):
-                return await agent.read_task(undelivered)
+            case do.ReadTask():
+                return await agent.read_task(operation)
             case do.Subscribe():
                 return await agent.subscribe()
             case do.Complete():
-                return await agent.complete()
+                return await agent.complete(operation)
             case _:
                 return await endings.operate(agent, operation)
 
@@ -228,7 +228,7 @@ class RunDriver:
                     await self._journal.written()
                     reply = None
                 else:
-                    reply = await self._guarded(self._operate(operation))
+                    reply = await self._guarded(self._operate(operation), operation)
                 if self._worker is not worker:  # the operation triggered its own abort: discard its reply
                     return
                 self._current = None
@@ -238,9 +238,13 @@ class RunDriver:
             if isinstance(operation, _Rest) and self.on_rest is not None:
                 self.on_rest()
 
-    async def _guarded(self, work: Awaitable[on.Input | None]) -> on.Input | None:
+    async def _guarded(
+        self, work: Awaitable[on.Input | None], operation: do.Operation | None = None
+    ) -> on.Input | None:
         try:
             return await work
+        except FilesInDoubt:
+            return self._crashed() if operation is None else on.InDoubt(operation)
         except OutputUnavailable:
             return on.Ended() if self._journal.handoff.terminal else on.Fenced()
         except Exception:  # noqa: BLE001 - logged, and the machine gives the task up

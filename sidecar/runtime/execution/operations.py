@@ -1,4 +1,7 @@
-"""The run machine's actions that concern the agent. ``bridge.run.actions`` describes each, and its replies."""
+"""The run machine's actions that concern the agent. ``bridge.run.actions`` describes each, and its replies.
+
+An operation may raise ``FilesInDoubt``, which the driver reports as ``InDoubt``.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +16,11 @@ from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, FAILED, TERMINAL
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY
 from bridge.a2a.reconciliation.shown import history_contains
 from bridge.a2a.turns.overlap import OverlapFilter
+from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run.rules import CANCEL_GRACE_MS, LAG_MS
 from bridge.run.state import Close, Request, RequestKind, StreamEnd
-from sidecar.errors import AgentError, AgentLacksOperation, ConfigError, FilesInDoubt
+from sidecar.errors import AgentError, AgentLacksOperation, ConfigError
 from sidecar.failpoints import reach
 from sidecar.ports import AgentRun, Probe
 from sidecar.records import Json
@@ -166,8 +170,6 @@ class AgentOperations:
                         self.relay, earlier, lambda: request.headers or self.client.headers()
                     )
             await self._restore_files(earlier)
-        except FilesInDoubt:
-            return on.CallUnsettled()
         except ConfigError as error:
             return on.Abort(FAILED, f"The task cannot have a workspace: {error.message}; {error.hint}.")
         if not await self._journal.may_act():
@@ -189,14 +191,7 @@ class AgentOperations:
             return Turn(None, run.shown.from_turn)
         return Turn(sum(bool(each.answer) for each in run.shown.questions) - unused, run.shown.from_turn)
 
-    async def _stops_ending(self, last: Json) -> on.Input | None:
-        """Returns the input that starts a review if a run may not end its turn with this event."""
-        is_question = (state_of(last) or COMPLETED) not in TERMINAL_STATES
-        if not await self.client.may_end_turn(is_question=is_question):
-            return self._review()
-        return await self._files_stop_ending(last)
-
-    # --- The workspace. ------------------------------------------------------------------------------------------
+    # --- The workspace, and the checks that may find a doubt. ----------------------------------------------------
 
     def _run_lives(self) -> AbstractContextManager[None]:
         """Returns the context of a wait that would end if the agent died."""
@@ -220,59 +215,38 @@ class AgentOperations:
         )  # fmt: skip
         self.relay.ids.agent_context = workspace.context or self.relay.ids.agent_context
 
-    async def _files_stop_turn(self, request: Request) -> on.Input | None:
-        """Prepares the files for a further turn. Returns the input that stops the run if that fails."""
-
-        def is_stopped() -> bool:
-            return self._close_requested or self._journal.handoff.cancel_pending
-
-        if self._workspace is not None and request.kind is RequestKind.FOLLOW:
-            try:
-                await self._workspace.continue_with(request.input["id"], is_stopped)
-            except FilesInDoubt:
-                return self._review() or on.StreamEnded(StreamEnd(Close.FAILED))
-            if not await self._journal.may_act():
-                return on.Fenced()
-        return None
-
-    async def _files_stop_ending(self, last: Json) -> on.Input | None:
-        """Saves the files at a turn's end. Returns the input that starts a review if they are in doubt."""
+    async def _check_ending(self, last: Json) -> bool:
+        """Returns False if a turn that ends with this event leaves effects unused. Otherwise saves its files."""
+        if not await self.client.may_end_turn(is_question=(state_of(last) or COMPLETED) not in TERMINAL_STATES):
+            return False
         if self._workspace is not None:
             run, context = self.client.recorded_run, ""
             if "message" in last and not self.relay.run.shown.begun:
                 context = self._viewer.context_id or context_id_of(last) or self._workspace.context
-            try:
-                await self._workspace.end_turn(
-                    run.playback.expects if run and run.playback else lambda _: False, context
-                )
-            except FilesInDoubt:
-                return None if self._journal.handoff.cancel_pending else self._review()
-        return None
+            await self._workspace.end_turn(
+                run.playback.expects if run and run.playback else lambda _: False, context
+            )
+        return True
 
-    async def _stops_reattaching(self, task: Json) -> on.Input | None:
-        """Follows the agent's Task with the files. Returns the input that starts a review if it may not go on."""
+    async def _check_task(self, task: Json) -> bool:
+        """Like ``_check_ending`` if the agent's Task ends the turn. Takes the files of a run that is at work."""
         if self.relay.run.owes(task) is not None:
-            return None
+            return True
         if state_of({"task": task}) in (TERMINAL_STATES if self.relay.run.at_interim_question else ENDS_STREAM):
-            return await self._stops_ending({"task": task})
-        try:
-            if self._workspace is not None:
-                await self._workspace.reattach()
-        except FilesInDoubt:
-            return None if self._journal.handoff.cancel_pending else self._review()
-        return None
-
-    def _review(self) -> on.Input | None:
-        calls = self._journal.handoff.calls
-        return on.EffectUnknown(body) if calls is not None and (body := calls.review()) else None
+            return await self._check_ending({"task": task})
+        if self._workspace is not None:
+            await self._workspace.reattach()
+        return True
 
     # --- Streams. ------------------------------------------------------------------------------------------------
 
     async def send(self, request: Request, *, watch_server: bool) -> on.Input:
         """Carries out ``Send``."""
         self._stream = None
-        if (stop := await self._files_stop_turn(request)) is not None:
-            return stop
+        if self._workspace is not None and request.kind is RequestKind.FOLLOW:
+            await self._workspace.continue_with(request.input["id"], self._is_stopped)
+            if not await self._journal.may_act():
+                return on.Fenced()
         self._listeners = await self._agent.link.listeners() if watch_server else frozenset()
         message = await self._message(request)
         if self._close_requested:
@@ -286,6 +260,9 @@ class AgentOperations:
             run = await self.client.start(message, request, begun=shown.begun and not is_placeholder)
         del message  # it may be large, and the first event may be hours away
         return await self._follow(run, None)
+
+    def _is_stopped(self) -> bool:
+        return self._close_requested or self._journal.handoff.cancel_pending
 
     async def _message(self, request: Request) -> Json:
         relay = self.relay
@@ -329,16 +306,16 @@ class AgentOperations:
             self._note_progress()
         return reply
 
-    async def finish_turn(self, *, read_task: bool, pause_ms: int) -> on.Input:
+    async def finish_turn(self, operation: do.FinishTurn) -> on.Input:
         """Carries out ``FinishTurn``."""
         assert self._stream is not None
-        stream = self._stream
+        stream, pause_ms = self._stream, operation.pause_ms
         if pause_ms:
             memory.current().release()
             await asyncio.sleep(pause_ms / 1000)
-        elif (review := await self._stops_ending(stream.final_event or {})) is not None:
-            return review
-        reply = await stream.finish(read_task=read_task)
+        elif operation.checks and not await self._check_ending(stream.final_event or {}):
+            return on.InDoubt(operation)
+        reply = await stream.finish(read_task=operation.read_task)
         if pause_ms >= LAG_MS and isinstance(reply, on.ResultUnread) and reply.error is on.ReadError.MISSING:
             return replace(reply, same_process=reply.same_process or await self._listeners_predate(stream))
         return reply
@@ -391,7 +368,7 @@ class AgentOperations:
         )
         return on.Probed(same_process=self._same_process(), hidden=hidden, restarted=await self._restarted())
 
-    async def read_task(self, undelivered: Sequence[Request]) -> on.Input:
+    async def read_task(self, operation: do.ReadTask) -> on.Input:
         """Carries out ``ReadTask``."""
         relay = self.relay
         if self.client.recorded_run is not None:
@@ -410,12 +387,12 @@ class AgentOperations:
             return await self._task_missing(supported=True)
         if self._has_died() and state_of({"task": task}) not in ENDS_STREAM:
             return on.ReadFailed(on.ReadError.UNAVAILABLE, "the agent's store shows a run that died with it")
-        if (review := await self._stops_reattaching(task)) is not None:
-            return review
+        if operation.checks and not await self._check_task(task):
+            return on.InDoubt(operation)
         self._overlap, entries_before = OverlapFilter(task), relay.entry_count
         if self._conversation is not None:
             await self._conversation.before_end(relay.ids.agent_task)
-        missing = tuple(each for each in undelivered if not history_contains(task, each.input))
+        missing = tuple(each for each in operation.undelivered if not history_contains(task, each.input))
         if state_of({"task": task}) in TERMINAL_STATES:
             await self._follow_ups.before_end([{"task": task}], relay, task, missing)
         async with self.output.loaded(relay.run):
@@ -427,10 +404,10 @@ class AgentOperations:
             relay.entry_count > entries_before, relay.run.owes(task), missing, waits
         )
 
-    async def complete(self) -> on.Ended | on.Crashed:
+    async def complete(self, operation: do.Complete) -> on.Ended | on.InDoubt:
         """Carries out ``Complete``."""
-        if await self._stops_ending({}):
-            return on.Crashed()  # the next owner finds the doubt in the journal
+        if operation.checks and not await self._check_ending({}):
+            return on.InDoubt(operation)
         await self._follow_ups.before_end([{"task": {"status": {"state": COMPLETED}}}], self.relay)
         async with self.output.loaded(self.relay.run):
             self.relay.close_turn()

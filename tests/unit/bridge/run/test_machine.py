@@ -109,6 +109,7 @@ REPLIES = {
     **dict.fromkeys((do.Sleep, do.AwaitDrain), (on.Slept(),)),
     **dict.fromkeys((do.Complete, do.DeadLetter, do.Redirect), (on.Ended(),)),
 }
+CHECKING = (do.Restore, do.Send, do.FinishTurn, do.ReadTask, do.Complete)
 ANY_TIME = [
     on.Start(lines.BEGIN), on.Recover(recovery.Resume(0, 2)), on.Recover(recovery.Reattach({})),
     on.Message(lines.MORE), on.Answer(lines.YES), on.Answer(lines.NO, lines.YES), on.Cancel(), on.Stalled(),
@@ -127,8 +128,10 @@ def test_in_any_order_of_inputs_every_reply_has_a_row_and_no_state_waits_for_not
             flags = {
                 name: dice.random() < 0.8 for name in ("named", "begun", "agent_ready", "may_rerun", "has_slot")
             }
+            flags["unsettled"] = dice.random() < 0.2
             if operation is not None and dice.random() < 0.8:
-                event, operation = dice.choice(REPLIES[type(operation)]), None
+                doubts = [on.InDoubt(operation)] if isinstance(operation, CHECKING) else []
+                event, operation = dice.choice([*REPLIES[type(operation)], *doubts]), None
             else:
                 event = dice.choice(ANY_TIME)
             pending = [event]

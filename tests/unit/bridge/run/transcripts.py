@@ -183,6 +183,16 @@ CANCELS = [{"cancel_pending": True}, (on.Cancel(), "cancelling", do.SendCancel()
 FULL, WAS_QUEUED = {"is_limited": True, "has_slot": False}, {"begun": True, "was_queued": True}
 DEQUEUED = [WAS_QUEUED, (on.Recover(recovery.Resume(0, 1)), "committing", do.Bind(BEGIN)), *sends(BEGIN)]
 CANCELLING = [*AT_WORK, *CANCELS]
+COMPLETING = [*AT_WORK, closes_cleanly(WHOLE), (on.TaskMissing(same_process=True), "ending", do.Complete())]
+CHECKED = {
+    "restoring": ([*BOUND, sends(BEGIN)[0]], do.Restore(BEGIN)),
+    "streaming": (ANSWERED, do.Send(YES)),
+    "finishing": (FINISHING, do.FinishTurn(True)),
+    "asked": ([*ASKED, (on.TurnEnding(), "asked", do.FinishTurn(True))], do.FinishTurn(True)),
+    "reattaching": (BROKEN, do.ReadTask()),
+    "ending": (COMPLETING, do.Complete()),
+    "holding": ([*HANDING_OVER, (on.TurnEnding(), "holding", do.FinishTurn(True))], do.FinishTurn(True)),
+}
 CANCELS_AT_ONCE = [
     (on.Cancel(), "cancelling", do.Stop(), do.SendCancel()),
     (on.CancelSent(), "done", *END_CANCELED),
@@ -908,6 +918,46 @@ TRANSCRIPTS = {
         *HANDING_OVER,
         CLOSES,
         (on.EffectUnknown(EFFECT), "review", do.Review(EFFECT), ZOMBIE),
+    ],
+    **{
+        f"a doubt is reviewed in {name}": [
+            *before,
+            {"unsettled": True},
+            (on.InDoubt(operation), "holding", *HOLD),
+            (on.CallsHeld(), "review", do.ReviewCalls(True), ZOMBIE),
+        ]
+        for name, (before, operation) in CHECKED.items()
+    },
+    "a doubt replaces a handover whose stream is being closed": [
+        *HANDING_OVER,
+        CLOSES,
+        (on.TurnEnding(), "closing", do.FinishTurn(True)),
+        {"unsettled": True},
+        (on.InDoubt(do.FinishTurn(True)), "review", do.ReviewCalls(True), ZOMBIE),
+    ],
+    "a cancel overrules a doubt about the agent's ending": [
+        *CANCELLING,
+        {"unsettled": True},
+        (on.TurnEnding(), "cancelling", do.FinishTurn(True)),
+        (on.InDoubt(do.FinishTurn(True)), "cancelling", do.FinishTurn(True, checks=False)),
+    ],
+    "a cancel overrules a doubt about a completion": [
+        *COMPLETING,
+        {"unsettled": True, "cancel_pending": True},
+        (on.Cancel(), "ending"),
+        (on.InDoubt(do.Complete()), "ending", do.Complete(checks=False)),
+    ],
+    "a message whose wait for the files was stopped is not sent": [
+        *ANSWERED,
+        (on.HandOver("drain"), "holding", do.HoldCalls()),
+        CLOSES,
+        (on.InDoubt(do.Send(YES)), "closing", do.Deliver(on.StreamEnded(StreamEnd(Close.FAILED)))),
+    ],
+    "a new run does not begin after a doubt that the journal lacks": [
+        *BOUND,
+        sends(BEGIN)[0],
+        (on.InDoubt(do.Restore(BEGIN)), "holding", *HOLD),
+        (on.CallsHeld(), "idle", ZOMBIE),
     ],
     "an unsettled call is reviewed": [
         *HALTED,
