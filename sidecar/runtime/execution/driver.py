@@ -15,12 +15,11 @@ from contextlib import suppress
 from functools import partial
 
 from bridge.a2a.protocol.dialect import FAILED
-from bridge.calls.children import depth_of
-from bridge.lifecycle.states import State
 from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run import machine
-from bridge.run.state import AT_REST, WITHOUT_SLOT, Facts, Run, RunPhase
+from bridge.run.slot import KeptFor, TaskSlot
+from bridge.run.state import AT_REST, Facts, Run, RunPhase
 from sidecar.errors import FilesInDoubt, StoreError
 from sidecar.ports import EntryReader
 from sidecar.resources import memory
@@ -58,7 +57,7 @@ class RunDriver:
         self._env, self._scheduler, self._journal, self._facts = env, scheduler, journal, facts
         self.agent, self._endings, self._background = agent, endings, background
         self._slots, self._store = scheduler.slots, store
-        self._ended_children: set[str] = set()
+        self._slot = TaskSlot(self._slots, journal.handoff, self._context, self._slots.group_label)
         self._waited_at = float("-inf")
         self._child_watch: asyncio.Task[None] | None = None
         self.on_rest: Callable[[], None] | None = None
@@ -103,7 +102,8 @@ class RunDriver:
         finally:
             self._inputs = None
         if self._run.phase is not before and self._slots.is_limited:
-            self._update_slot()
+            self._keep_slot(self._slot.kept_in(self._run.phase))
+            self._slot.follow_phase(self._run.phase)
         if self._run.phase in AT_REST and before not in AT_REST:
             self._begin(_Rest())
         if self._phase_changed is not None and self._run.phase is not before:
@@ -145,10 +145,10 @@ class RunDriver:
             case do.Attach():
                 self._attach()
             case do.CountRun():
-                self._slots.take(self._journal.task_id, self._context, self, self._depth)
+                self._slot.take()
             case do.Detach(alive):
                 self._detach(alive=alive)
-                self._count_given_up(alive=alive)
+                self._keep_slot(self._slot.kept_after_detach(alive=alive))
             case do.Stop():
                 self._abort()
             case do.CloseStream():
@@ -273,38 +273,22 @@ class RunDriver:
             self._child_watch = None
         self.agent.detach(alive=alive)
 
-    def _count_given_up(self, *, alive: bool) -> None:
-        """Keeps a slot for a run that may outlive its task, unless it waits for a child that may need the slot."""
-        handoff, group = self._journal.handoff, self._slots.group_label
-        if not (alive and self._slots.is_limited and (handoff.terminal or handoff.review)):
-            return
-        if not (handoff.calls and (handoff.calls.waits_for(group()) or handoff.calls.waits_beyond(group()))):
-            self._slots.on_given_up(handoff, self.agent.relay.ids.agent_task)
-
-    @property
     def _context(self) -> str:
         return self.agent.relay.viewer.context_id or self._journal.task_id
 
-    @property
-    def _depth(self) -> int:
-        return depth_of(self._journal.handoff.dispatched)
-
-    def _update_slot(self) -> None:
-        """Joins the slot that was reserved for the task when the machine starts, and frees it at rest."""
-        handoff, slots = self._journal.handoff, self._slots
-        if self._run.phase in WITHOUT_SLOT:
-            if self._run.phase is RunPhase.SUPERSEDED:
-                slots.on_superseded(handoff, self.agent.relay.ids.agent_task, self._journal.fence)
-            elif handoff.state is State.ORPHANED:
-                slots.keep_for(handoff.task_id, self._context)
-            slots.release(handoff.task_id, self)
-        elif slots.holds(handoff.task_id):
-            slots.take(handoff.task_id, self._context, self, self._depth)
+    def _keep_slot(self, reason: KeptFor | None) -> None:
+        handoff, agent_task = self._journal.handoff, self.agent.relay.ids.agent_task
+        if reason is KeptFor.GIVEN_UP:
+            self._slots.on_given_up(handoff, agent_task)
+        elif reason is KeptFor.SUPERSEDED:
+            self._slots.on_superseded(handoff, agent_task, self._journal.fence)
+        elif reason is KeptFor.INTERRUPTED:
+            self._slots.keep_for(handoff.task_id, self._context())
 
     async def _await_slot(self) -> on.SlotGranted:
         task = self._journal.task_id
         while not self._slots.may_send(task):
-            self._slots.request(task, self._context, self, self._depth)
+            self._slot.request()
             await self._slots.granted(task)
         return on.SlotGranted()
 
@@ -312,43 +296,26 @@ class RunDriver:
         self.agent.attach(self._halt, self.feed)
         if (run := self.agent.client.recorded_run) is not None and self._slots.is_limited:
             run.on_children, run.has_slot = self._follow_children, partial(self._slots.granted, run.task)
-            run.blocks_child = self._blocks_child
+            run.blocks_child = self._slot.blocks_child
             if self._run.phase is RunPhase.REATTACHING:
                 asyncio.get_running_loop().call_soon(self._follow_children)  # once it holds its slot
 
-    def _blocks_child(self, group: str, context: str) -> bool:
-        return group == self._slots.group_label() and self._slots.share_resource(self._context, context)
-
     def _follow_children(self) -> None:
-        """Lends or offers the slot while a child is at work, because that child or one below it may need it."""
-        handoff, slots = self._journal.handoff, self._slots
-        if self.agent.client.recorded_run is None or self._run.phase is RunPhase.QUEUED:
-            return
-        has_waited = False
-        if handoff.calls is not None and handoff.calls.waits_beyond(slots.group_label()):
-            slots.offer(handoff.task_id)
-        else:
-            has_waited = slots.end_offer(handoff.task_id)
-        if self._children_at_work():
-            slots.lend(handoff.task_id)
-            self._child_watch = self._child_watch or self._background.start(self._watch_children())
-        elif has_waited or slots.is_lent(handoff.task_id):
-            slots.request(handoff.task_id, self._context, self, self._depth)
-
-    def _children_at_work(self) -> set[str]:
-        calls, group = self._journal.handoff.calls, self._slots.group_label()
-        return calls.children_at_work(group) - self._ended_children if calls is not None and group else set()
+        if self.agent.client.recorded_run is not None:
+            self._slot.follow_children(self._run.phase)
+            if self._slot.children_at_work:
+                self._child_watch = self._child_watch or self._background.start(self._watch_children())
 
     async def _watch_children(self) -> None:
-        """Asks for the slot again when the children have ended, for a parent that never reads their state."""
-        while self._children_at_work():
+        """Reports the ends of the children, for a parent that never reads their state."""
+        while self._slot.children_at_work:
             await asyncio.sleep(CHILD_POLL_S)
             with suppress(StoreError):
-                for child in sorted(self._children_at_work()):
+                for child in sorted(self._slot.children_at_work):
                     row = await self._store.handoff_row(child) if child else None
                     if row is None or not row.terminal:
                         break
-                    self._ended_children.add(child)
+                    self._slot.note_child_ended(child)
                     self._follow_children()
         self._child_watch = None
 
