@@ -173,12 +173,13 @@ class Slots:
         self._grant()
 
     def _grant(self) -> None:
+        is_full = False  # a parent whose offered slot is unused still gets it, or it would wait for itself
         for task, (context, holder, depth) in [*self.waiting.items()]:
-            if self.fits(task, context, depth):
+            if self.holds(task) or (not is_full and self.fits(task, context, depth)):
                 del self.waiting[task]
                 self.take(task, context, holder, depth)
-            elif self.used - self._offered_to(UNLIMITED) >= self._limit:
-                return
+            else:
+                is_full = is_full or self.used - self._offered_to(UNLIMITED) >= self._limit
 
     def _offered_to(self, depth: int) -> int:
         return depth and sum(each.offered and not each.lent and each.depth < depth for each in self._held.values())

@@ -62,6 +62,16 @@ def test_a_parent_of_another_groups_child_offers_its_slot_only_to_deeper_tasks()
     assert "t" in slots.waiting
 
 
+def test_a_parent_whose_offered_slot_is_unused_goes_on_before_the_tasks_that_wait_for_it():
+    slot, handoff = holder(slots := Slots(1), child_in="there")
+    slot.take()
+    slot.follow_children(RunPhase.STREAMING)
+    slots.request("other", "o", "other")
+    handoff.calls.children["call-4"]["state"] = "completed"
+    slot.follow_children(RunPhase.STREAMING)
+    assert [*slots.waiting] == ["other"]
+
+
 def test_a_parent_that_waits_for_a_slot_keeps_its_place():
     slot, _ = holder(slots := Slots(1), child_in="here")
     slot.take()
