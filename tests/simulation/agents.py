@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING, Any
 from bridge.a2a.protocol.dialect import COMPLETED, state_of
 from bridge.a2a.protocol.extension import Marks
 from bridge.a2a.protocol.faults import error_object
+from bridge.review import UNKNOWN
 from bridge.run.inputs import ReadError
+from bridge.run.rules import QUIET_MS
 from bridge.run.state import Close, StreamEnd
 from tests.simulation.doers import NOTHING, Doer, Doing, random_errand
-from tests.simulation.exchange import Lookup, Resumed, Stream, Told
+from tests.simulation.exchange import Lookup, OtherTask, Resumed, Stream, Told
 from tests.simulation.kernel import MS, Process
 from tests.simulation.network import Connection
 from tests.unit.bridge.a2a.support.model_agents import FORMS, Style
@@ -33,6 +35,7 @@ REQUEST_US = 150
 SILENCES_MS = (300, 1_500, 2_200)
 NOT_FOUND = error_object("TaskNotFound", "Task not found")
 NOT_NOW = error_object("UnsupportedOperation", "The task takes no message now")
+UNSURE = ({"step": "unsure", "key": "unsure", "phase": UNKNOWN},)
 
 
 class Work:
@@ -143,6 +146,8 @@ class AgentHost(Process):
                 return NOT_NOW
             run.model.note(message)
             self._world.watch.accepted(message["messageId"])
+            if run.attached and self._world.strikes("agent_continues", 0.5):
+                self._continue_in_other_task(run)
             return None
 
         self._call(hand.car, "message", answer, reply)
@@ -213,6 +218,9 @@ class AgentHost(Process):
 
     def _begin(self, connection: Connection, stream: Stream, work: Work, resumed: Resumed) -> None:
         rng, world = self._kernel.rng, self._world
+        if not (work.runs or world.options.running_max) and world.strikes("agent_misdirects", 0.2):
+            connection.send(f"{self.name} misdirects", stream.put, OtherTask("earlier", continues=False))
+            return
         work.runs += 1
         world.runs += 1
         # A checkpoint belongs to what was being told when it was made.
@@ -242,6 +250,14 @@ class AgentHost(Process):
         self._attach(run, connection, stream)
         run.silent_ms = self._silence_ms(0.2)
         self.go_on(run)
+
+    def _continue_in_other_task(self, run: Running) -> None:
+        del self.runs[run.name]
+        run.name += "+"
+        self.runs[run.name] = self._world.started[run.name] = run
+        for connection, stream in run.attached:
+            connection.send(f"{self.name} continues", stream.put, OtherTask(run.name, continues=True))
+        self._detach(run, ended=True)
 
     def _attach(self, run: Running, connection: Connection, stream: Stream) -> None:
         stream.run = run
@@ -280,7 +296,8 @@ class AgentHost(Process):
         self.go_on(run)
 
     def _cancel(self, name: str) -> None:
-        if name in self.runs and not self._world.strikes("agent_slow", 0.5):  # a slow agent ignores it
+        strikes = self._world.strikes
+        if name in self.runs and not (strikes("agent_slow", 0.5) or strikes("cancel_ignored", 0.9)):
             self._detach(self.runs.pop(name), ended=False)
 
     # --- the runs ---------------------------------------------------------------------------------------------
@@ -330,6 +347,9 @@ class AgentHost(Process):
         elif self._world.strikes("agent_restart", 0.15 if "artifactUpdate" in event else 0.02):
             self._restart()
         elif run.model.held is None:
+            if "artifactUpdate" in event and self._world.strikes("agent_closes_early", 0.3):
+                self._detach(run, ended=True)
+                run.silent_ms = QUIET_MS + 500
             self.go_on(run)
 
     def _end_turn(self, run: Running) -> None:
@@ -361,6 +381,8 @@ class AgentHost(Process):
         made, all_said = run.made(), run.model.state.told
         said = len(all_said) if said < 0 else said
         told = Told(event, marks, made if before is None else before, made, all_said, said, run.whole, run.name)
+        if not (run.model.state.waiting or run.model.state.ended) and self._world.strikes("agent_unsure", 0.15):
+            told = told._replace(unsure=UNSURE)
         kept = []
         for connection, stream in run.attached:
             if not stream.closed and connection.send(f"{self.name} tells", stream.put, told):

@@ -122,6 +122,8 @@ class Client(Process):
             self.kernel.after(1 * MS, self, f"{self.name} reads", self._read)
         elif self._is_asked():
             self._answer()
+        elif self.world.strikes("unasked_messages", 0.2):
+            self._send_once(Kind.INPUT, self._next_answer())
 
     def _is_asked(self) -> bool:
         # An answered question stands on as a state, but its message has moved to the history.
@@ -133,7 +135,10 @@ class Client(Process):
         if self._outstanding is None:
             self._question = self.seen.status["message"]
             self._outstanding = (Kind.INPUT, self._next_answer())
-            self._post()
+            if self.world.strikes("slow_answer", 0.8):
+                self.kernel.after(300 * MS, self, f"{self.name} answers", self._post)
+            else:
+                self._post()
             if self.world.strikes("rival_answers", 0.7):
                 self._send_once(Kind.INPUT, self._next_answer())
             if self.world.strikes("answer_and_cancel", 0.15):

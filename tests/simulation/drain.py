@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from bridge.consensus.session import Renewal
-from bridge.run.inputs import HandOver
+from bridge.run.inputs import Draining, HandOver
 from tests.simulation.kernel import MS
 
 if TYPE_CHECKING:
@@ -26,12 +26,13 @@ class Drain:
     def __init__(self, car: Sidecar) -> None:
         self._car = car
         self._until_us = car.kernel.now + PATIENCE_MS * MS
+        self._is_alone = car.world.strikes("lone_drain", 0.5)  # it knows of no sidecar that could take over
 
     def begin(self) -> None:
         """Let candidacies go, and give up what is owned."""
         for hand in list(self._car.hands.values()):
             if hand.owner and hand.adapter is not None:
-                hand.adapter.deliver(HandOver("drain"))
+                hand.adapter.deliver(Draining() if self._is_alone else HandOver("drain"))
             else:
                 hand.drop()
 

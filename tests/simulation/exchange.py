@@ -32,6 +32,7 @@ class Told(NamedTuple):
         whole: nothing that it told was missed. A Task makes up for what was, but for a replacement that begins
             like what it replaced: that looks like an older Task (a documented limit).
         agent_task: the agent's id for the run.
+        unsure: the marks of effects whose outcome the agent reports as unknown.
     """
 
     event: Json
@@ -42,11 +43,23 @@ class Told(NamedTuple):
     said_before: int
     whole: bool
     agent_task: str = ""
+    unsure: tuple[Json, ...] = ()
 
     @property
     def completes(self) -> bool:
         """Whether the event completes the task."""
         return state_of(self.event) == COMPLETED
+
+
+class OtherTask(NamedTuple):
+    """A stream's news that the agent works in another task of its own.
+
+    Attributes:
+        continues: the run goes on there. Otherwise the agent has taken the first message as input to that task.
+    """
+
+    name: str
+    continues: bool
 
 
 class Resumed(NamedTuple):
@@ -78,7 +91,7 @@ class Lookup(NamedTuple):
 
 
 class Stream:
-    """The sidecar's end of a streaming request. Its items are events, Task snapshots and one ``StreamEnd``.
+    """The sidecar's end of a streaming request. Its items are events, Tasks, ``OtherTask`` and one ``StreamEnd``.
 
     Attributes:
         closed: the end has been queued, so later items are dropped.
@@ -90,7 +103,7 @@ class Stream:
         self.closed = False
         self.run: Running | None = None
         self.agent_life = 0
-        self._items: deque[Told | Json | StreamEnd] = deque()
+        self._items: deque[Told | Json | OtherTask | StreamEnd] = deque()
         self._reader: Callable[[Any], None] | None = None
         self._turn, self._artifacts = TurnEnd(has_task=True), set[str]()
 
@@ -108,7 +121,7 @@ class Stream:
             self._artifacts.add(update["artifact"]["artifactId"])
         return state_of(told.event) in ENDS_STREAM
 
-    def put(self, item: Told | Json | StreamEnd) -> None:
+    def put(self, item: Told | Json | OtherTask | StreamEnd) -> None:
         """Queues an item that has arrived."""
         if not self.closed:
             self.closed = isinstance(item, StreamEnd)

@@ -167,6 +167,8 @@ class Hand:
         self.waits.add(at, then)
         for effect in effects:
             self._carry_out(effect)
+        if self.adapter is not None and any(each.kind is Kind.CALL for each in drafts):
+            self.adapter.follow_children()
         return at
 
     def when_committed(self, seq: int, then: Callable[[], None]) -> None:

@@ -7,9 +7,11 @@ from typing import TYPE_CHECKING, Any
 from bridge.a2a.reconciliation.outcomes import Outcome, Replay, Rewind, Step, drafts
 from bridge.a2a.reconciliation.run_reconciler import RunReconciler
 from bridge.a2a.reconciliation.shown import ShownOutput
+from bridge.calls.ledger import DIVERGED, WORKSPACE
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.states import TRANSITIONS, State
+from bridge.review import open_question
 from bridge.run import inputs as on
 from tests.simulation.exchange import Told
 from tests.simulation.outside import BLIND, begun
@@ -47,6 +49,12 @@ class Relay:
         """Returns the intents without a receipt that can be neither looked up nor repeated safely."""
         return [mark for mark in begun(self.shown.receipts) if self._world.kind_of(mark["key"]) == BLIND]
 
+    def doubts(self) -> list[Json]:
+        """Returns the held calls, and the doubt about the task's files, that no operator has settled."""
+        calls = self._hand.handoff.calls
+        marks = calls.unsettled.values() if calls is not None else ()
+        return [each for each in marks if each["reason"] in (DIVERGED, WORKSPACE)]
+
     def append(self, kind: Kind, body: Json) -> None:
         """Journals one entry, unless the journal is lost."""
         if not self._hand.lost:
@@ -65,7 +73,9 @@ class Relay:
         if stored is not None and (unstreamed := self.run.stored_artifacts(stored)):
             self._fired["artifact read from the stored Task"] += 1
             self._journal(unstreamed)
-        return self._journal(self.run.receive(told.event, told.marks), told)
+        reply = self._journal(self.run.receive(told.event, told.marks), told)
+        review = open_question(self._hand.handoff.attempts, told.unsure)
+        return reply if review is None else on.EffectUnknown(review)
 
     def snapshot(self, task: Json) -> on.Input:
         """Journals the parts of the agent's Task that clients have not seen."""

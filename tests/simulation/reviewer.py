@@ -44,10 +44,12 @@ class Reviewer(Process):
             entries, upto, _ = front.front.visible(task)
             handoff = Handoff.fold(task, entries[:upto])
             if handoff.state is State.REVIEW and handoff.review is not None:
-                body = self._resolution(handoff.review)
+                kind, body = Kind.RESOLVED, self._resolution(handoff.review)
+                if self.world.strikes("review_canceled", 0.5):
+                    kind, body = Kind.CANCEL, {"reason": "wish"}
                 label = f"reviewer>{front.name} resolves {task}"
                 take = front.front.take
-                self.world.network.send(self, front, 0, label, take, Kind.RESOLVED, task, body, lambda _: None)
+                self.world.network.send(self, front, 0, label, take, kind, task, body, lambda _: None)
         self._later()
 
     def _resolution(self, review: Json) -> Json:

@@ -11,20 +11,22 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from bridge.a2a.protocol.dialect import CANCELED, FAILED, state_of
+from bridge.a2a.protocol.dialect import CANCELED, FAILED, TERMINAL_STATES, state_of
 from bridge.a2a.protocol.faults import error_object
 from bridge.a2a.reconciliation.shown import history_contains
+from bridge.calls.ledger import DIVERGED, CallPhase
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle import answered
 from bridge.lifecycle.queue import Place, queue_entries
 from bridge.lifecycle.recovery import BoundRun, Limits, Situation, Wait, decide
-from bridge.lifecycle.states import State
+from bridge.lifecycle.states import TRANSITIONS, State
 from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run import machine, rules
-from bridge.run.state import AT_REST, WITHOUT_SLOT, Close, Request, RequestKind, RunPhase, StreamEnd
-from tests.simulation.exchange import Lookup, Resumed, Stream, Told
+from bridge.run.slot import TaskSlot
+from bridge.run.state import AT_REST, Close, Request, RequestKind, RunPhase, StreamEnd
+from tests.simulation.exchange import Lookup, OtherTask, Resumed, Stream, Told
 from tests.simulation.kernel import MS
 from tests.simulation.outside import INTENDED, begun
 from tests.simulation.relay import Relay
@@ -35,8 +37,16 @@ if TYPE_CHECKING:
 Json = dict[str, Any]
 LIMITS = Limits()
 GIVEN_UP = (Kind.ORPHANED, Kind.RESOLVED)
-POLL_MS, WATCH_MS, HANG_MS, ABSENT_MS = 120, 500, 1_500, 4_000
+POLL_MS, SLOW_MS, WATCH_MS, HANG_MS, ABSENT_MS = 120, 250, 500, 1_500, 4_000
 UNUSABLE = error_object("InvalidAgentResponse", "The agent's answer cannot be used")
+
+
+def row_name(row: machine.Row) -> str:
+    """Returns the name under which the uses of a row are counted."""
+    return f"row: {row.inputs[0].__name__} in {min(row.states)} ({row.handler.__name__})"
+
+
+ROW_NAMES = {key: row_name(row) for key, row in machine.ROWS.items()}
 
 
 class Facts:
@@ -85,7 +95,7 @@ class Facts:
         return bool(shown.artifacts) or any("message" in each for each in shown.statuses)
 
     def has_unsettled_calls(self, *, rerun: bool) -> bool:
-        return rerun and bool(self._relay.unknown_effects())
+        return bool(self._relay.doubts() or (rerun and self._relay.unknown_effects()))
 
 
 class RunAdapter:
@@ -100,6 +110,8 @@ class RunAdapter:
         self.hand, self.car, self.kernel, self.agent = hand, hand.car, hand.car.kernel, hand.car.agent
         self.state, self.relay = machine.initial(hand.handoff.state), Relay(hand)
         self.facts = Facts(hand, self.relay)
+        tree = hand.car.world.tree
+        self._slot = TaskSlot(self.car.slots, hand.handoff, lambda: hand.task, lambda: tree.group if tree else "")
         self._inputs: deque[tuple[on.Input, int]] = deque()  # each with the operation that it replies to, or 0
         self._operation = 1  # the number of the operation in progress
         self._unstarted: do.Operation | None = None
@@ -110,6 +122,7 @@ class RunAdapter:
         self._ending: Told | None = None
         self._watched_life: int | None = None
         self._progress_us = self.kernel.now
+        self._uses_transcript = False
 
     # --- Commands, from the front, the sweep and the watchdog. ---------------------------------------------------
 
@@ -128,7 +141,11 @@ class RunAdapter:
         self.relay.shown.apply(Kind.INPUT, body)
         drafts = [Draft(Kind.INPUT, write(body))]
         if waited:
-            return self.hand.write(drafts, partial(self.deliver, on.Answer(request, earlier)))
+            deliver = partial(self.deliver, on.Answer(request, earlier))
+            if earlier is not None and self.car.world.strikes("late_rival", 0.7):
+                # It shares a commit with the first answer's binding, whose waiter wakes up first.
+                deliver = partial(self._later, 0, self._when_confirmed, deliver)
+            return self.hand.write(drafts, deliver)
         position = self.hand.write(drafts)
         self.deliver(on.Message(request))
         return position
@@ -136,14 +153,40 @@ class RunAdapter:
     def tick(self) -> None:
         """Does the periodic work of the sweep and the watchdog."""
         run = self._stream and self._stream.run
+        is_resumed = self.state.phase is RunPhase.ASKED and self.facts.state is State.RUNNING
+        is_waiting = is_resumed or self.state.read_errors
         if self.state.phase in AT_REST:
             self._recover()
         elif run and run.hung and self.kernel.now - self._progress_us > HANG_MS * MS:
             self.deliver(on.Stalled() if self.car.world.strikes("agent_hang", 0.3) else on.AgentHung())
-        elif self.state.read_errors and self.kernel.now - self._progress_us > ABSENT_MS * MS:
+        elif is_waiting and self.kernel.now - self._progress_us > ABSENT_MS * MS:
             self.deliver(on.Stalled())
         elif self.car.world.strikes("owner_error", 0.05):
             self.deliver(on.Crashed())
+        elif self._calls is not None and self.car.world.strikes("call_held", 0.2):
+            self._journal_call(CallPhase.HELD, call=len(self.hand.log) + 1, label="a call", reason=DIVERGED)
+            self.deliver(on.CallUnsettled())
+        elif self.facts.state is not State.REVIEW and self.car.world.strikes("abort", 0.05):
+            self.deliver(on.Abort(FAILED, "aborted"))
+        for child in sorted(self._slot.children_at_work - {""}):
+            if self.car.world.terminal_of(child):
+                self._slot.note_child_ended(child)
+                self.follow_children()
+
+    def follow_children(self) -> None:
+        """Reports that a child's state may have changed."""
+        slots, task = self.car.slots, self.hand.task
+        if self._calls is not None and slots.is_limited:
+            self._slot.follow_children(self.state.phase)
+            self.kernel.fired["slot lent"] += slots.is_lent(task)
+
+    def with_slot(self, answer: Callable[[], None]) -> None:
+        """Gives the run a child's answer, once it does not wait for its slot."""
+        if self.hand.task not in self.car.slots.waiting:
+            answer()
+        elif self._calls is not None:
+            self.kernel.fired["parent waited for its slot"] += 1
+            self._later(POLL_MS, self.with_slot, answer)
 
     def may_call(self, run: str) -> bool:
         """Whether the proxy accepts the calls of the agent's run with this id."""
@@ -190,6 +233,8 @@ class RunAdapter:
             return  # an aborted operation never replies
         before = self.state.phase
         self.state, actions = machine.step(self.state, event, self.facts)
+        if row := ROW_NAMES.get((before, type(event))):
+            self.kernel.fired[row] += 1
         if (phase := self.state.phase) is not before or (actions and not isinstance(event, on.Events)):
             names = " ".join(type(each).__name__ for each in actions)
             self.kernel.note(f"{self.car.name} {self.hand.task}: {type(event).__name__} -> {phase} {names}")
@@ -200,10 +245,8 @@ class RunAdapter:
                 self._unstarted = action
             else:
                 self._carry_out(action)
-        if self.state.phase in WITHOUT_SLOT and before not in WITHOUT_SLOT:
-            self.car.slots.release(self.hand.task, self)
-        elif self.state.phase not in WITHOUT_SLOT and self.car.slots.holds(self.hand.task):
-            self._count_run()
+        if self.state.phase is not before:
+            self._slot.follow_phase(self.state.phase)
 
     def _carry_out(self, action: do.Action) -> None:
         ACTIONS[type(action)](self, action)
@@ -230,6 +273,19 @@ class RunAdapter:
 
         self.hand.when_committed(len(self.hand.log), check)
 
+    def _journal_call(self, phase: CallPhase, **members: object) -> None:
+        if Kind.CALL in TRANSITIONS[self.facts.state]:
+            self.relay.append(Kind.CALL, {"phase": phase, **members})
+
+    def _finds_doubt(self, operation: do.Operation, probability: float) -> bool:
+        """Whether an operation's check fails, in which case it has replied."""
+        is_stopping = self.state.phase in machine.GIVING_UP | machine.CONCLUDING  # few checks are made then
+        if not self.car.world.strikes("doubt", 0.9 if is_stopping else probability):
+            return False
+        self._journal_call(CallPhase.DOUBT, call=0, reason="the files have changed")
+        self._reply(on.InDoubt(operation))
+        return True
+
     # --- Starting a request. -------------------------------------------------------------------------------------
 
     def _prepare(self, _: do.Prepare) -> None:
@@ -247,16 +303,13 @@ class RunAdapter:
     def _await_slot(self, action: do.AwaitSlot) -> None:
         slots, task = self.car.slots, self.hand.task
         if task not in slots.waiting and not slots.may_send(task):
-            slots.request(task, task, self)
+            self._slot.request()
         if slots.may_send(task):
-            self._count_run()
+            self._slot.take()
             self._reply(on.SlotGranted())
         else:
             self.kernel.fired["waited for a slot"] += 1
             self._later(POLL_MS, self._guard(self._await_slot), action)
-
-    def _count_run(self, _: do.CountRun | None = None) -> None:
-        self.car.slots.take(self.hand.task, self.hand.task, self)
 
     def _enqueue(self, action: do.Enqueue) -> None:
         self.kernel.fired["put back into the queue" if action.pause_ms else "queued"] += 1
@@ -272,7 +325,13 @@ class RunAdapter:
         self.relay.bind(fresh=action.request.starts_run)
         self._when_confirmed(self._guard(partial(self._reply, on.Committed())))
 
+    def _restore(self, action: do.Restore) -> None:
+        if not self._finds_doubt(action, 0.05):
+            self._reply(on.Restored())
+
     def _send(self, action: do.Send) -> None:
+        if not action.request.starts_run and self._finds_doubt(action, 0.1):
+            return
         relay, world, stream = self.relay, self.car.world, self._open()
         world.watch.acts(self.hand)
         self._watched_life = self.agent.life if action.watch_server else None
@@ -299,9 +358,15 @@ class RunAdapter:
         self._stream, self._progress_us = Stream(), self.kernel.now
         return self._stream
 
-    def _close(self, _: do.CloseStream | None = None) -> None:
+    def _close(self) -> None:
         if self._stream is not None:
             self._stream.put(StreamEnd(Close.FAILED))
+
+    def _close_stream(self, _: do.CloseStream) -> None:
+        if self._stream is not None and self.car.world.strikes("slow_close", 0.8):
+            self._later(SLOW_MS, self._stream.put, StreamEnd(Close.FAILED))
+        else:
+            self._close()
 
     def _subscribe(self, action: do.Subscribe) -> None:
         self.agent.subscribe(self.hand, self.relay.agent_task, self._open())
@@ -311,7 +376,7 @@ class RunAdapter:
         assert self._stream is not None
         self._stream.read(self._take)
 
-    def _take(self, item: Told | Json | StreamEnd) -> None:
+    def _take(self, item: Told | Json | OtherTask | StreamEnd) -> None:
         stream = self._stream
         assert stream is not None
         self._progress_us = self.kernel.now
@@ -319,6 +384,14 @@ class RunAdapter:
             self._reply(
                 on.StreamEnded(StreamEnd(item.how, stream.shape, item.error or UNUSABLE, item.agent_error))
             )
+        elif isinstance(item, OtherTask) and item.continues:
+            self.relay.agent_task = item.name
+            self._reply(on.Continued())
+        elif isinstance(item, OtherTask):
+            self._reply(on.Misdirected(item.name))
+        elif self.facts.replaying and not self._uses_transcript and self.car.world.strikes("replay_missed", 0.3):
+            self._close()
+            self._reply(on.ReplayMissed("a call without a recording"))
         elif not isinstance(item, Told):
             self._reply(self.relay.snapshot(item))
         elif stream.ends_turn(item):
@@ -358,6 +431,8 @@ class RunAdapter:
         def read() -> None:
             self.agent.get_task(self.hand, ending.agent_task, self._guard(finish))
 
+        if action.checks and not action.pause_ms and self._finds_doubt(action, 0.3):
+            return
         if not action.read_task:
             self._end_turn(ending, None)
         elif action.pause_ms:
@@ -369,6 +444,7 @@ class RunAdapter:
     def _end_turn(self, ending: Told, stored: Json | None) -> None:
         if stored is not None and ending.completes:
             self.facts.work.known_to_store = True
+        self._step(on.TurnClosing(ends_task=state_of(ending.event) in TERMINAL_STATES), 0)  # before the entry
         self._journal(ending, stored)
 
     def _note_no_store(self, _: do.NoteNoStore) -> None:
@@ -399,6 +475,8 @@ class RunAdapter:
                 self._reply(
                     on.TaskMissing(same_process=self._same_process(found), restarted=self._restarted(found))
                 )
+            elif action.checks and self._finds_doubt(action, 0.1):
+                return
             elif not isinstance(reply := self.relay.snapshot(task), on.Events):
                 self._reply(reply)
             else:
@@ -414,9 +492,17 @@ class RunAdapter:
 
     # --- Ending a run, or giving it up. --------------------------------------------------------------------------
 
-    def _complete(self, _: do.Complete) -> None:
-        self.kernel.fired["completed without a terminal status"] += 1
-        self._reply(self.relay.close_turn())
+    def _complete(self, action: do.Complete) -> None:
+        if not (action.checks and self._finds_doubt(action, 0.3)):
+            self.kernel.fired["completed without a terminal status"] += 1
+            self._reply(self.relay.close_turn())
+
+    def _redirect(self, action: do.Redirect) -> None:
+        self.relay.append(Kind.REPLY, {"elsewhere": {"task": action.task}})
+        self._reply(on.Ended())
+
+    def _use_transcript(self, _: do.UseTranscript) -> None:
+        self._uses_transcript = True
 
     def _dead_letter(self, _: do.DeadLetter) -> None:
         self._end_task(do.EndTask(FAILED, "given up"))
@@ -445,10 +531,11 @@ class RunAdapter:
     def _review(self, action: do.Review | do.ReviewCalls) -> None:
         unknown = [] if isinstance(action, do.Review) else self.relay.unknown_effects()
         body = action.body if isinstance(action, do.Review) else {"reason": "unknown_effect"}
+        effects = [] if isinstance(action, do.Review) else [*unknown, *self.relay.doubts()]
         self.kernel.fired["review"] += 1
         self.kernel.fired["effect unknown"] += len(unknown)
         self.car.world.reviewer.called()  # first: a process that is killed during the write may have completed it
-        self.relay.append(Kind.REVIEW, {"attempt": self.facts.attempts, "effects": unknown, **body})
+        self.relay.append(Kind.REVIEW, {"attempt": self.facts.attempts, "effects": effects, **body})
 
     def _append_resolution(self, action: do.AppendResolution) -> None:
         self.kernel.fired["review resolved"] += 1
@@ -473,16 +560,28 @@ class RunAdapter:
 
     def _forward(self, action: do.Forward) -> None:
         self.kernel.fired["message forwarded"] += 1
-        send = partial(
-            self.agent.forward, self.hand, self.relay.agent_task, action.request.input["message"],
-            lambda error: self.deliver(on.Forwarded(action.request, error)),
-        )  # fmt: skip
+
+        def responded(error: Json | None) -> None:
+            if error is None and self.car.world.strikes("slow_response", 0.8):
+                self._later(SLOW_MS, respond_late)
+            else:
+                self.deliver(on.Forwarded(action.request, error))
+
+        def respond_late() -> None:
+            if self.facts.state is State.SUSPENDED:
+                self.relay.bind(fresh=False)  # as for any event that follows a question
+            self._later(2 * SLOW_MS, self.deliver, on.Forwarded(action.request))
+
+        message = action.request.input["message"]
+        send = partial(self.agent.forward, self.hand, self.relay.agent_task, message, responded)
         self.hand.when_committed(action.request.position, send)
 
     def _send_cancel(self, action: do.SendCancel) -> None:
         def send() -> None:
             self._cancel_run(action)
             self._later(5, self.deliver, on.CancelSent())
+            if self.car.world.strikes("kill_at_cancel", 0.7):
+                self._later(1, self.car.world.faults.killed, self.car)
 
         self.hand.when_committed(len(self.hand.log), send)
 
@@ -492,7 +591,8 @@ class RunAdapter:
 
     def _hold_calls(self, _: do.HoldCalls) -> None:
         self._calls = None
-        self._set_timer(do.SetTimer(self.kernel.rng.choice((0, 0, 30)), on.CallsHeld()))
+        wait_ms = SLOW_MS if self.car.world.strikes("slow_calls", 0.5) else self.kernel.rng.choice((0, 0, 30))
+        self._set_timer(do.SetTimer(wait_ms, on.CallsHeld()))
 
     def _set_timer(self, action: do.SetTimer) -> None:
         timer = self._timers[action.input] = object()
@@ -500,6 +600,8 @@ class RunAdapter:
 
     def _attach(self, _: do.Attach) -> None:
         self._calls = object()
+        if self.state.phase is RunPhase.REATTACHING:
+            self.follow_children()
 
     def _stop(self, _: do.Stop | None = None) -> None:
         self._operation += 1
@@ -517,10 +619,10 @@ ACTIONS: dict[type[do.Action], Callable[[RunAdapter, Any], object]] = {
     do.Prepare: RunAdapter._prepare,
     do.AwaitAgent: RunAdapter._await_agent,
     do.AwaitSlot: RunAdapter._await_slot,
-    do.CountRun: RunAdapter._count_run,
+    do.CountRun: lambda self, _: self._slot.take(),
     do.Enqueue: RunAdapter._enqueue,
     do.Bind: RunAdapter._bind,
-    do.Restore: lambda self, _: self._reply(on.Restored()),
+    do.Restore: RunAdapter._restore,
     do.Send: RunAdapter._send,
     do.Subscribe: RunAdapter._subscribe,
     do.ReadStream: RunAdapter._read_stream,
@@ -542,6 +644,9 @@ ACTIONS: dict[type[do.Action], Callable[[RunAdapter, Any], object]] = {
     do.ReleaseClients: lambda self, _: self.relay.append(
         Kind.ANSWERED, answered.encode(answered.ClientsReleased())
     ),
+    do.NoteDrain: lambda self, _: self.relay.append(Kind.ANSWERED, answered.encode(answered.Stopping())),
+    do.Redirect: RunAdapter._redirect,
+    do.UseTranscript: RunAdapter._use_transcript,
     do.NoteNoStore: RunAdapter._note_no_store,
     do.KeepResult: lambda self, _: self.kernel.fired.update(["result kept for a review"]),
     do.Orphan: RunAdapter._orphan,
@@ -553,7 +658,7 @@ ACTIONS: dict[type[do.Action], Callable[[RunAdapter, Any], object]] = {
     do.HoldCalls: RunAdapter._hold_calls,
     do.SetTimer: RunAdapter._set_timer,
     do.Attach: RunAdapter._attach,
-    do.CloseStream: RunAdapter._close,
+    do.CloseStream: RunAdapter._close_stream,
     do.Stop: RunAdapter._stop,
     do.Detach: RunAdapter._detach,
     do.Abandon: lambda self, _: self.hand.lost or self.hand.drop(),
@@ -563,7 +668,4 @@ ACTIONS: dict[type[do.Action], Callable[[RunAdapter, Any], object]] = {
 
 NOT_MODELLED: dict[type[do.Action], str] = {
     do.AskForCredentials: "agents need no credentials",
-    do.Redirect: "each context has one task",
-    do.UseTranscript: "conversations are not restored",
-    do.NoteDrain: "a draining sidecar always hands over",
 }

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from bridge.calls.children import depth_of
 from bridge.consensus.placement import MEMBERS
 from bridge.consensus.proposal import Event
 from bridge.consensus.session import Renewal
@@ -242,7 +243,8 @@ class Sidecar(Process):
     def has_slot(self, handoff: Handoff) -> bool:
         """Whether a run of a task may begin here now."""
         is_due = handoff.place is None or handoff.place.not_before <= self.kernel.now // MS
-        return is_due and self.slots.fits(handoff.task_id, handoff.task_id, new=not handoff.attempts)
+        task, depth = handoff.task_id, depth_of(handoff.dispatched)
+        return is_due and self.slots.fits(task, task, depth, new=not handoff.attempts)
 
     def reaches_run(self, bound: dict[str, Any] | None) -> bool:
         """Whether a run may be at the agent beside this sidecar."""

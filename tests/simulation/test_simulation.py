@@ -6,7 +6,11 @@ from collections import Counter
 
 import pytest
 
+from bridge.run.machine import TABLE
 from bridge.run.state import RunPhase
+from tests.simulation.run_adapter import row_name
+from tests.simulation.scenarios import rare_runs
+from tests.simulation.scenarios.scenario import play
 from tests.simulation.simulate import run_range, run_seed
 
 SEEDS, SLICE = 900, 100
@@ -50,7 +54,21 @@ def test_promises_hold_whatever_fails(first: int) -> None:
     assert not found.failed
 
 
-def test_every_kind_of_fault_really_happened() -> None:
+@pytest.fixture
+def fired() -> Counter[str]:
     if not FIRED:
         FIRED.update(run_range(0, 400).fired)
-    assert not [fault for fault in EXPECTED if not FIRED[fault]]
+    return FIRED
+
+
+def test_every_kind_of_fault_really_happened(fired: Counter[str]) -> None:
+    assert not [fault for fault in EXPECTED if not fired[fault]]
+
+
+def test_every_row_of_the_run_machine_is_reached(fired: Counter[str]) -> None:
+    rare = play(rare_runs.SCENARIO, range(rare_runs.SCENARIO.seeds))
+    names = {*map(row_name, TABLE)}
+    assert len(names) == len(TABLE)
+    unreached = sorted(name for name in names if not (fired[name] or rare.fired[name]))
+    assert not unreached, "\n".join(["no world reaches:", *unreached])
+    assert not rare.missing(rare_runs.SCENARIO)

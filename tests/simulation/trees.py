@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any
 from bridge.calls.children import OpenChildren, Parent, Progress, child_alias, parse_child_alias
 from bridge.calls.keys import CallRules, describe
 from bridge.calls.ledger import CallPhase
-from bridge.steps.playback import Playback
 from bridge.journal import TERMINAL, Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.push import DeliveryStatus, Outbox, children_body
 from bridge.lifecycle.states import TRANSITIONS
+from bridge.steps.playback import Playback
 from tests.simulation.agents import AgentHost, Running, Work
 from tests.simulation.kernel import MS
 from tests.unit.bridge.a2a.support.model_scripts import Script, Segment
@@ -45,14 +45,17 @@ class Tree:
     """The tasks below ``ROOT``, and the agents' and fronts' part in them.
 
     Args:
-        world: its only task becomes the root.
+        world: its first task becomes the root.
         endless: the leaves work until they are canceled.
+        group: the sidecars' name for their own group. The children are in "group", so with any other name the
+            parents offer their slots instead of lending them, as in a cycle of groups.
 
     Attributes:
         roles: by task.
     """
 
-    def __init__(self, world: World, *, endless: bool) -> None:
+    def __init__(self, world: World, *, endless: bool, group: str = "group") -> None:
+        self.group = group
         self._world, self._kernel, self._endless = world, world.kernel, endless
         self.roles: dict[str, str] = {}
         self._tasks: dict[tuple[str, int], str] = {}  # by message id and generation
@@ -82,9 +85,9 @@ class Tree:
 
     def holds(self, agent: AgentHost, run: Running) -> bool:
         """Whether a run waits. After its first event it sends each child a message, with an id of its own."""
-        if not run.has_responded:
-            return False
         task = next(name for name, work in self._world.works.items() if work is run.work)
+        if not run.has_responded or task not in self.roles:
+            return False
         children = BELOW.get(self.roles[task], ())
         if run.name not in self._awaited:
             self._awaited[run.name] = {*children}
@@ -92,6 +95,10 @@ class Tree:
                 delay_us = self._kernel.rng.randint(0, 50) * MS
                 self._kernel.after(delay_us, agent, f"{agent.name} delegates", self._ask, agent, run, task, role)
         return bool(self._awaited[run.name]) or (self._endless and not children)
+
+    def waits_for_child(self, run: Running) -> bool:
+        """Whether a run lacks the answer of a child."""
+        return bool(self._awaited.get(run.name))
 
     def _ask(self, agent: AgentHost, run: Running, task: str, role: str) -> None:
         if agent.runs.get(run.name) is not run or role not in self._awaited[run.name]:
@@ -105,7 +112,9 @@ class Tree:
         def arrives() -> None:
             if (hand := car.hands.get(task)) is not None and hand.owner:
                 answer = partial(self._kernel.arrive, 150, agent, agent.life, f"{role} has answered", answered, ())
-                self.proxy_of(hand).call(run.name, role, f"{run.name}-{role}", answer)
+                self.proxy_of(hand).call(
+                    run.name, role, f"{run.name}-{role}", partial(hand.adapter.with_slot, answer)
+                )
 
         self._kernel.arrive(150, car, 0, f"{agent.name}>{car.name} message for {role}", arrives, ())
         self._kernel.after(REPEAT_MS * MS, agent, f"{agent.name} repeats", self._ask, agent, run, task, role)
@@ -129,6 +138,7 @@ class Tree:
         task = self._tasks[key]
         entries, upto, _ = car.front.visible(task)
         if not car.nearest(task).entries:
+            parent = parent._replace(depth=len(role) - len(ROOT))
             car.front.wanted[task] = self._world.dispatch_body(task) | {"parent": parent.stored()}
             car.stand(task, "accepted")
         elif kinds := [each.kind for each in entries[:upto] if each.kind in (Kind.EVENT, *TERMINAL)]:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from tests.simulation.checkers.a_doubt_is_reviewed import ADoubtIsReviewed
 from tests.simulation.checkers.acknowledged_entries_survive import AcknowledgedEntriesSurvive
 from tests.simulation.checkers.an_effect_has_one_receipt import AnEffectHasOneReceipt
-from tests.simulation.checkers.children import CancelsReachChildren, ChildrenRunOnce
+from tests.simulation.checkers.children import CancelsReachChildren, ChildrenRunOnce, NoTreeDeadlocks
 from tests.simulation.checkers.committed_prefixes_agree import CommittedPrefixesAgree
 from tests.simulation.checkers.every_task_finishes import EveryTaskFinishes
 from tests.simulation.checkers.fences_grow import FencesGrow
@@ -48,6 +49,7 @@ PROMISES: tuple[type[Checker], ...] = (
     ReplacementsHaveTheirRecord,
     AnEffectHasOneReceipt,
     ReviewWaitsForAnOperator,
+    ADoubtIsReviewed,
     PurgedStaysPurged,
     NothingWithoutAMajority,
     NoAgentExceedsItsLimit,
@@ -57,6 +59,7 @@ PROMISES: tuple[type[Checker], ...] = (
     TaskHoldsLastOutput,
     ChildrenRunOnce,
     CancelsReachChildren,
+    NoTreeDeadlocks,
     EveryTaskFinishes,
 )
 

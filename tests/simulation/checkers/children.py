@@ -1,10 +1,12 @@
-"""Each child task runs once, and a parent's cancel or failure reaches each of its children."""
+"""Each child task runs once, gets a slot, and is reached by its parent's cancel or failure."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from bridge.journal import TERMINAL, Kind
+from bridge.lifecycle.handoff import Handoff
+from bridge.lifecycle.states import State
 from tests.simulation.checkers.promise import Checker
 
 if TYPE_CHECKING:
@@ -50,3 +52,25 @@ class CancelsReachChildren(Checker):
             is_stopped = self._ends.get(parent) in (Kind.CANCELED, Kind.FAILED, Kind.REJECTED)
             if is_stopped and child not in self._ends and not self.world.terminal_of(child):
                 raise self.broken(f"{parent} is {self._ends[parent]}, and its child {child} is open")
+
+
+class NoTreeDeadlocks(Checker):
+    """At the end of the world, no task of a tree waits for a slot, in the queue or at its owner."""
+
+    name = "no tree deadlocks on slots"
+
+    def finished(self) -> None:
+        world, tree = self.world, self.world.tree
+        if tree is None or tree.done or world.majority_lost:
+            return
+        queued = [
+            task
+            for task in tree.roles
+            if any(task in car.slots.waiting for car in world.sidecars) or self._is_queued(task)
+        ]
+        if queued:
+            raise self.broken(f"{queued} still wait for a slot")
+
+    def _is_queued(self, task: str) -> bool:
+        journals = (stored.entries for _, stored in self.world.journals(task))
+        return Handoff.fold(task, max(journals, key=len)).state is State.QUEUED

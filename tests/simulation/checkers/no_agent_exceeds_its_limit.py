@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class NoAgentExceedsItsLimit(Checker):
-    """Counts, at the agent, the turns that an owner has begun and not given up."""
+    """Counts, at the agent, the turns that an owner has begun and not given up, except parents that wait."""
 
     name = "no agent exceeds its limit"
 
@@ -35,4 +35,5 @@ class NoAgentExceedsItsLimit(Checker):
 def _is_at_work(hand: Hand) -> bool:
     run = hand.adapter and hand.car.agent.runs.get(hand.adapter.relay.agent_task)
     is_busy = bool(run and not (run.model.state.waiting or run.model.state.ended))
-    return is_busy and hand.handoff.state is State.RUNNING
+    tree = hand.car.world.tree
+    return is_busy and not (tree and tree.waits_for_child(run)) and hand.handoff.state is State.RUNNING

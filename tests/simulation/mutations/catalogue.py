@@ -10,7 +10,7 @@ from tests.simulation.mutations.of_owners import OWNERS
 from tests.simulation.mutations.of_runs import RUNS
 from tests.simulation.mutations.of_sessions import SESSIONS
 from tests.simulation.mutations.of_sets import SETS
-from tests.simulation.mutations.of_the_machine import WRONG_RESULTS
+from tests.simulation.mutations.of_the_machine import DOUBTS, WRONG_RESULTS
 from tests.simulation.mutations.of_the_queue import QUEUE
 from tests.simulation.mutations.of_voters import VOTERS
 
@@ -21,6 +21,7 @@ MUTATIONS: tuple[Mutation, ...] = (
     *SESSIONS,
     *RUNS,
     *WRONG_RESULTS,
+    *DOUBTS,
     *QUEUE,
     *FRONTS,
     *CHILDREN,

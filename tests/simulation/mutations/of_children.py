@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.simulation.mutations.mutation import Edit, Mutation, Worlds
 
 TREES = Worlds(story="trees")
+ONE_SLOT = Worlds(story="tree_slots")
 
 CHILDREN = (
     Mutation(
@@ -30,5 +31,23 @@ CHILDREN = (
             ),
         ),
         TREES,
+    ),
+    Mutation(
+        "a parent does not lend its slot",
+        "no tree deadlocks on slots",
+        (Edit("bridge.run.slot", "slots.lend(self._task)", "pass"),),
+        ONE_SLOT,
+    ),
+    Mutation(
+        "a parent does not offer its slot",
+        "no tree deadlocks on slots",
+        (Edit("bridge.run.slot", "slots.offer(self._task)", "pass"),),
+        ONE_SLOT,
+    ),
+    Mutation(
+        "a parent queues for the slot that it still holds",
+        "no tree deadlocks on slots",
+        (Edit("bridge.lifecycle.slots", "self.holds(task) or (not is_full and", "(not is_full and"),),
+        ONE_SLOT,
     ),
 )

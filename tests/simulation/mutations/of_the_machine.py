@@ -1,4 +1,4 @@
-"""Mutations of the run machine. Each undoes the fix of a wrong result that a real sidecar once produced."""
+"""Mutations of the run machine. ``WRONG_RESULTS`` undo the fixes of results that a real sidecar once produced."""
 
 from __future__ import annotations
 
@@ -61,5 +61,14 @@ WRONG_RESULTS = (
         "results are complete",
         (Edit(RULES, " and unread.same_process and run.pause_ms >= LAG_MS", ""),),
         Worlds(on=("stored_result", "agent_restart")),
+    ),
+)
+
+DOUBTS = (
+    Mutation(
+        "a doubt is overruled without a cancel",
+        "a doubt is reviewed",
+        (Edit(TRANSITIONS, "and not facts.cancel_pending):", "and facts.cancel_pending):"),),
+        Worlds(story="rare_runs"),
     ),
 )

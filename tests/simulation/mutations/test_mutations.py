@@ -23,6 +23,7 @@ QUICK = (
     "a re-run's message keeps its new id",
     "a child whose id is not known is not canceled",
     "an answer is sent without a slot",
+    "a parent does not lend its slot",
 )
 
 

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 
 from bridge.errors import InvariantViolation
 from tests.simulation.scenarios import (
+    rare_runs,
     test_adopted_end,
     test_crash_at_each_event,
     test_lease_edges,
@@ -47,6 +48,8 @@ SCENARIOS: tuple[Scenario, ...] = (
     test_one_message_twice.SCENARIO,
     test_subscribers.SCENARIO,
     test_trees.SCENARIO,
+    test_trees.ONE_SLOT,
+    rare_runs.SCENARIO,
 )
 
 
