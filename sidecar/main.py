@@ -25,6 +25,7 @@ import uvloop
 
 from bridge.jsontext import parse
 from bridge.lifecycle.handoff import Handoff
+from sidecar import hook
 from sidecar.agent import AgentSettings, GroupLink, GroupView, HttpAgentLink
 from sidecar.agent.gate import AgentGate
 from sidecar.agent.listeners import runs_as_this_user
@@ -675,7 +676,9 @@ def _launcher(
 ) -> Launcher | None:
     if not isinstance(sidecar.link, LaunchedLink):
         return None
-    env = proxy.agent_environment(os.environ) if proxy else os.environ
+    env: Mapping[str, str] = os.environ
+    if proxy is not None:
+        env = proxy.agent_environment(env) | hook.hash_seed(env, sidecar.keys.derive("hash seed")[0])
     restore = partial(restore_before_launch, config, sidecar.store, sidecar.runs, sidecar.agent.endpoint)
     launcher = Launcher(config, env, sidecar.link, sidecar.supervisor.crash_guard.agent_exited, serving, restore)
     if proxy is not None:

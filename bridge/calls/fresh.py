@@ -1,7 +1,7 @@
 """The values that the hook in an agent's process saw a run generate: clock readings and ids.
 
 Only these may differ between a call and its recording. A date or an id from the user, a tool or a database is
-never reported, so it always counts.
+never reported, so it always counts. ``bridge.steps.kinds.value`` describes the draws that come in the same header.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from bridge.errors import MalformedJson
-from bridge.jsontext import parse
+from bridge.jsontext import Json, object_at, parse
 
 FRESH_HEADER: Final = "dhp-fresh"
 
@@ -27,11 +27,17 @@ class Fresh(NamedTuple):
 
     Attributes:
         ids: random ids, by a key for the place that made them. A re-run's generator gets the same id again.
-        varying: texts that a re-run cannot make again, such as the time.
+        varying: texts that may differ in a re-run, such as the time.
+        replays_clocks: the hook gives a re-run its clock readings again, so they count in an effect.
+        drawn: the run's newest draws.
+        secrets: the texts of the secret draws in the call, which are never stored in clear.
     """
 
     ids: Mapping[str, str] = {}
     varying: Sequence[str] = ()
+    replays_clocks: bool = False
+    drawn: Json = {}  # noqa: RUF012 - never changed
+    secrets: Sequence[str] = ()
 
     @classmethod
     def parse(cls, header: str) -> Fresh:
@@ -39,9 +45,14 @@ class Fresh(NamedTuple):
         try:
             found = parse(urlsafe_b64decode(header + "==")) if header else {}
             ids = {key: value for key, value in found.get("ids", {}).items() if _is_long(value)}
-            return cls(ids, [each for each in found.get("varying", ()) if _is_long(each)])
+            varying, secrets = ([*filter(_is_long, found.get(name, ()))] for name in ("varying", "secrets"))
+            return cls(ids, varying, found.get("exact") is True, object_at(found, "drawn"), secrets or ())
         except (ValueError, TypeError, AttributeError, MalformedJson):
             return cls()
+
+    def secret_bytes(self) -> list[bytes]:
+        """Returns ``secrets`` as they are searched for in stored requests and answers."""
+        return [each.encode(errors="replace") for each in self.secrets]
 
     def id_texts(self) -> list[str]:
         """Returns the ids with and without their hyphens."""
@@ -50,6 +61,15 @@ class Fresh(NamedTuple):
 
 def _is_long(value: object) -> bool:
     return isinstance(value, str) and len(value) >= _SHORTEST
+
+
+def masked_metadata(value: object, texts: Sequence[str]) -> object:
+    """Like ``masked``, but only within the members that are named ``metadata``."""
+    if isinstance(value, dict):
+        return {
+            name: (masked if name == "metadata" else masked_metadata)(each, texts) for name, each in value.items()
+        }
+    return [masked_metadata(each, texts) for each in value] if isinstance(value, list) else value
 
 
 def masked(value: object, texts: Iterable[str]) -> object:

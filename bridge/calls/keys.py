@@ -23,7 +23,7 @@ from bridge.calls.answers import without_ids
 from bridge.calls.apis import MODELS, UNJOURNALLED, Api, classify
 from bridge.calls.children import ChildMessage, subscribed_task
 from bridge.calls.credentials import cookies_of, identity_of, is_credential, is_secret_header, shown_path
-from bridge.calls.fresh import FRESH_HEADER, Fresh, masked
+from bridge.calls.fresh import FRESH_HEADER, Fresh, masked, masked_metadata
 from bridge.calls.lenient import parse_leniently
 from bridge.canonical import canonical, canonical_items
 from bridge.errors import MalformedJson
@@ -289,13 +289,22 @@ def _described(  # noqa: PLR0913
     )
     if not (fresh.varying or fresh.ids):
         return call
-    return replace(call, masked_key=key_without_fresh(call), other_keys=(masked_key,))
+    # Recordings before format 6 have no clock reading in their keys.
+    older = (
+        [key_without_fresh(replace(call, fresh=fresh._replace(replays_clocks=False)))] if _is_exact(call) else []
+    )
+    return replace(call, masked_key=key_without_fresh(call), other_keys=(masked_key, *older))
+
+
+def _is_exact(call: Call) -> bool:
+    return call.fresh.replays_clocks and bool(call.effect) and call.api not in MODELS
 
 
 def key_without_fresh(call: Call, earlier: Iterable[str] = ()) -> str:
     """Returns a call's key without its fresh values.
 
     An id counts except in a prompt: the agent would report another reference than the one that its target got.
+    So does a clock reading in an effect, except in the metadata that frameworks add to an A2A message.
 
     Args:
         call: the call.
@@ -303,7 +312,11 @@ def key_without_fresh(call: Call, earlier: Iterable[str] = ()) -> str:
     """
     ids = call.fresh.id_texts() if call.api in MODELS and not call.effect else ()
     parts = [call.address, call.content["headers"], call.content["body"]]
-    return _digest(masked(parts, [*call.fresh.varying, *ids, *earlier]))
+    texts = [*call.fresh.varying, *ids, *earlier]
+    if _is_exact(call):
+        parts[2] = masked_metadata(parts[2], texts) if call.child else parts[2]
+        texts = [each for each in texts if re.fullmatch(MASKS["uuid"], each)]  # the A2A server's ids of its tasks
+    return _digest(masked(parts, texts))
 
 
 def caller_keys_after(call: Call, set_cookies: Iterable[str]) -> list[str]:

@@ -19,6 +19,7 @@ may hold a secret are encrypted together in ``sealed``.
 - ``replayed``: a run was given the recorded answer, or with ``failure`` the recorded failure.
 - ``child``: the id or a new state of the task that the call, an A2A message, has begun or continued.
 - ``local``: a run wrote a file or started a program, and no workspace is saved. It is about no call.
+- ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
 - ``format``: the entries that follow need a reader of this format.
 - ``fork``: the entries that ``bridge.forks.copies`` describes follow (``copying``), or are complete.
 - ``decided``: among those, the ``effects`` of an operator's resolution.
@@ -45,6 +46,8 @@ UNKNOWN_ORIGIN: Final = "unknown_origin"
 NOT_RECORDED_HERE: Final = "not_recorded_here"
 WORKSPACE: Final = "workspace"
 """The reason of a review of a task's files, and its only step."""
+SECRET_REUSED: Final = "secret_reused"  # noqa: S105
+"""The reason of a review of a call that was not sent because of a replayed secret in it, and its step."""
 FILES_TARGET: Final = "--workspace"
 """Stands for the files among the targets that a sidecar must record to run a task again."""
 MISSES_KEPT: Final = 20
@@ -92,6 +95,10 @@ _DETAILS: Final = {
         "The task's files may not be in the state that its run expects. With --not-done workspace, the next run "
         "begins with the saved files. With --done workspace, it begins with the directory as it is then."
     ),
+    SECRET_REUSED: (
+        "A re-run was given a secret that an earlier run had drawn, and used it in a different call. It may be a "
+        "key or a nonce, so the call was not sent. With --not-done secret_reused, the next run draws a new one."
+    ),
     NOT_RECORDED_HERE: (
         "The task had effects on targets that this sidecar does not record, so a re-run here would repeat them. "
         "Give every sidecar of the group the same recording options, and then resolve this review."
@@ -112,6 +119,7 @@ class CallPhase(StrEnum):
     REPLAYED = "replayed"
     CHILD = "child"
     LOCAL = "local"
+    VALUES = "values"
     FORMAT = "format"
     CONTENT = "content"
     FILES = "files"
@@ -216,6 +224,10 @@ class CallLedger:
             self.local_change = body["change"]
         elif phase in (CallPhase.FILES, CallPhase.UNPROTECTED):
             self.affected.add(FILES_TARGET)
+        elif phase == CallPhase.VALUES and "refused" in body:
+            self.unsettled[SECRET_REUSED] = _mark(
+                SECRET_REUSED, {"label": body["refused"], "reason": SECRET_REUSED}
+            )
         elif phase == CallPhase.DOUBT:
             self.unsettled[WORKSPACE] = {"step": WORKSPACE, "call": body["reason"], "key": "", "reason": WORKSPACE}
         elif phase == CallPhase.CHILD:

@@ -68,7 +68,7 @@ class RequestWriter:
     def note_secrets(self, call: Call, path: str, headers: Mapping[str, str]) -> list[bytes]:
         """Remembers the credentials of a call, whether it is sent or replayed. Returns all that are known."""
         # A long segment of the path may be a webhook's secret, but more often is an id that prompts should show.
-        for each in secrets_of("?" + path.partition("?")[2], headers, call.body):
+        for each in (*secrets_of("?" + path.partition("?")[2], headers, call.body), *call.fresh.secret_bytes()):
             self._secrets[each] = self._secrets.pop(each, None)
         secrets = [*self._secrets]
         self._secrets = dict.fromkeys(secrets[-_SECRETS_KEPT:])

@@ -58,7 +58,7 @@ def stored_answer(
         content: the answer's body as it arrived.
         decoded: the content without its ``content-encoding``.
     """
-    secrets = secrets_of(path, sent, call.body)
+    secrets = [*secrets_of(path, sent, call.body), *call.fresh.secret_bytes()]
     has_body = not call.label.startswith("HEAD ")
     kept = [
         [*each] for each in headers if each[0] not in _NOT_STORED and (each[0] != "content-length" or not has_body)

@@ -21,6 +21,7 @@ from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle.envelope import MessageKey, task_id
 from bridge.review import DONE
 from bridge.steps.history import History
+from bridge.steps.kinds.value import READ_KINDS, DrawnValues
 from bridge.steps.model import Outcome
 from bridge.steps.records import Recording
 
@@ -83,6 +84,18 @@ class Original:
         status = self.calls.get(recording.answer_at, {}).get("status")
         is_rejected = status in _REJECTED and recording.call not in self._in_doubt
         return recording.effect.guarded and recording.outcome is not Outcome.FAILED and not is_rejected
+
+    def values_before(self, step: int) -> Collection[int]:
+        """Returns the positions of the drawn values that led to the calls and the output before a step."""
+        values = DrawnValues(0)
+        for each in self.entries:
+            if (
+                each.seq < step
+                and each.kind in READ_KINDS
+                and (each.kind is not Kind.CALL or each.seq in self.calls)
+            ):
+                values.apply(each.seq, each.kind, self.calls.get(each.seq) or parse_stored(each.body or b"{}"))
+        return values.entries
 
     def own_effects(self) -> set[int]:
         """Returns the effects that the task has sent itself, and that may have happened."""
@@ -153,6 +166,7 @@ class Copy:
         messages = {} if self._calls_only else dict(self._messages(ids, credentials))
         turns = {"", *(each[-1][1]["id"] for each in messages.values())}
         files_end = 0 if self._calls_only else self._files_end(turns)
+        values = () if self._calls_only else original.values_before(self._step)
         for entry in original.entries:
             body, at = original.calls.get(entry.seq), position + len(drafts)
             self.positions[entry.seq] = at
@@ -164,10 +178,14 @@ class Copy:
                 drafts.append(Draft(Kind.CALL, write(self._call(entry.seq, body))))
             elif body is not None and body["phase"] == CallPhase.FOLLOWED:
                 drafts += self._followed(body)
+            elif body is not None and entry.seq in values:
+                drafts.append(Draft(Kind.CALL, write(body | {"run": body["run"] - self._runs, "copied": {}})))
             elif body is not None and body["phase"] == CallPhase.DECIDED:
                 drafts += self._decisions(body)
             elif entry.kind is Kind.CALL and entry.seq <= files_end:
                 drafts += self._files(entry, body)
+        if values:
+            drafts.append(Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT})))
         if messages:
             drafts.append(Draft(Kind.EVENT, write(_status_event({"state": WORKING}, ids))))
         if (receipts := original.shown.receipts) and not self._calls_only:

@@ -7,6 +7,7 @@ readings in them. ``python/`` and ``node/`` run in the agent's process, so they 
 
 from __future__ import annotations
 
+import hmac
 import json
 import os
 import shutil
@@ -31,6 +32,17 @@ def environment(env: Mapping[str, str]) -> dict[str, str]:
         "NODE_OPTIONS": options if require in options else f"{require} {options}".rstrip(),
         "DHP_RELAY_PYTHON": sys.executable,
     }
+
+
+def hash_seed(env: Mapping[str, str], key: bytes) -> dict[str, str]:
+    """Returns the variables that give each start of a Python agent the same order of sets, unless the user has.
+
+    The seed is as secret as the key. The hook removes both variables, so that tool commands see neither.
+    """
+    if "PYTHONHASHSEED" in env:
+        return {}
+    seed = 1 + int.from_bytes(hmac.digest(key, b"hash seed", "sha256")) % (2**32 - 1)  # 0 means no seed
+    return {"PYTHONHASHSEED": str(seed), "DHP_HOOK_SEED": "1"}
 
 
 def install(directory: Path, variables: Mapping[str, str]) -> dict[str, str]:

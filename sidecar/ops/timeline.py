@@ -291,6 +291,8 @@ def _call(body: Json) -> str:
         return f"recorded in format {body['format']} from here on"
     if "change" in body:
         return f"the agent {visible(body['change'], _CALL_MAX)}"
+    if "process" in body:
+        return f"{visible(body['refused'], _CALL_MAX)} reuses a secret" if "refused" in body else "drawn values"
     if body["phase"] in _ABOUT_FILES:
         return visible(_ABOUT_FILES[body["phase"]](body), _CALL_MAX)
     phrases = ["copied:" * ("copied" in body), step_of(body["call"]), body["phase"], body.get("label")]

@@ -102,6 +102,7 @@ def exec_environment(
         # For a Node that is started without the hook. ``run --`` leaves it out, because Node 22 warns of it.
         **({"NODE_USE_ENV_PROXY": "1"} if record.hosts else {}),
         **hook.environment(env),
+        **hook.hash_seed(env, credentials.secret.encode()),
         **proxy_of_hook(routes, credentials),
     }
 

@@ -9,6 +9,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
+from sidecar.records import Json
 from sidecar.util.background import finishes_before
 
 Headers = Sequence[tuple[str, str]]
@@ -147,6 +148,12 @@ class Recorder(Protocol):
 
     async def note_local_change(self, token: str, change: Mapping[str, str]) -> None:
         """Commits that a run ``wrote`` a file or ``started`` a program, unless its task has such a note."""
+
+    async def exchange_values(self, token: str, request: Json) -> Json:
+        """Answers a hook: journals its report of draws, and returns the values of earlier runs for a ``scope``.
+
+        The answer says whether the run ``follows`` its journal. It is empty if the hook should ask again later.
+        """
 
     async def recorded_ids(self, token: str) -> dict[str, str]:
         """Returns the fresh values that earlier runs of a task used, for the run with this token."""

@@ -23,6 +23,7 @@ from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
 from bridge.steps.kinds import mcp
 from bridge.steps.kinds.catalog import kind_of
+from bridge.steps.kinds.value import Report
 from sidecar.errors import StoreError
 from sidecar.ports import AgentLink, EntryReader, PushSender
 from sidecar.proxy import replies
@@ -43,11 +44,14 @@ from sidecar.proxy.messages import (
     with_header,
     without,
 )
+from sidecar.proxy.secret_reuse import checked_send
 from sidecar.proxy.steps import StepCall
 from sidecar.proxy.unknown_origin import OwnedJournalOf, UnattributedEffects
 from sidecar.recording import connections
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, journal_unavailable
+from sidecar.recording.values import ValueJournal
+from sidecar.records import Json
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.runs import Run
 from sidecar.runtime.sessions import OwnLease
@@ -124,6 +128,22 @@ class JournalRecorder:
         with suppress(CallRefused, StoreError):
             if (run := await self._attribution.with_token(token)) is not None:
                 return (await self._steps.of(self._steps.journal(run))).history.ids
+        return {}
+
+    async def exchange_values(self, token: str, request: Json) -> Json:
+        """Answers a hook's request about drawn values; see ``Recorder.exchange_values``."""
+        with suppress(CallRefused, StoreError):
+            # An agent that reports may block its event loop, so it cannot wait for its sidecar to reattach.
+            run = next((each for each in self._attribution.runs_of(token) if each.token == token), None)
+            if (scope := request.get("scope")) is not None:
+                run = await self._attribution.with_token(token)
+            if run is None:
+                return {}
+            values = ValueJournal(self._steps.journal(run), self._store)
+            if (report := Report.parse(request)) is not None:
+                values.record(report)
+            taken = {} if scope is None else await values.take(str(scope), await self.recorded_ids(token))
+            return taken | {"follows": not run.has_diverged}
         return {}
 
     async def note_local_change(self, token: str, change: Mapping[str, str]) -> None:
@@ -235,7 +255,10 @@ class JournalRecorder:
             try:
                 driver = await self._steps.of(journal)
                 self._unattributed.note_taken(driver.history, runs[0].task, call)
-                await StepCall(self._env, self._shared, journal, driver, call, request, send, reply).answer()
+                async with checked_send(ValueJournal(journal, self._store), call, send) as checked:
+                    await StepCall(
+                        self._env, self._shared, journal, driver, call, request, checked, reply
+                    ).answer()
             except CallRefused as refusal:
                 if refusal.reason == "fenced":
                     self._attribution.note_refusal(runs[0].token)

@@ -16,7 +16,8 @@ from urllib.parse import parse_qsl
 import h11
 
 from bridge.calls.headers import SESSION_HEADER
-from bridge.jsontext import write
+from bridge.errors import MalformedJson
+from bridge.jsontext import object_at, parse, write
 from sidecar import hook
 from sidecar.config import Config
 from sidecar.config.options import is_loopback
@@ -47,6 +48,7 @@ from sidecar.proxy.trust import Trust
 from sidecar.proxy.tunnels import Tunnels, UnprotectedWarnings
 from sidecar.proxy.uploads import read_body
 from sidecar.proxy.upstream import UpstreamClient
+from sidecar.recording.values import REPORT_BYTES_MAX
 from sidecar.resources import memory
 from sidecar.util.background import cancel_and_wait, finishes_before, spawn
 
@@ -248,6 +250,9 @@ class _Session:
                 self._proxy.cas.add(await read_body(chunks, envelope, handshake.CA_BYTES_MAX, None))
                 await self._connection.finish(200, [_JSON], b"{}")
                 return
+            if (method, path) == ("POST", "/.dhp/values") and self._client.admitted:
+                await self._exchange_values(envelope)
+                return
             is_missing = path == "/ca.pem" and not self._proxy.credentials.certificate
             if method == "GET" and path.partition("?")[0] in _DOCUMENTS and not is_missing:
                 await self._describe(path, headers)
@@ -333,6 +338,14 @@ class _Session:
             await FunctionCall(self._recorder, headers.get("dhp-run", ""), streams).serve()
         else:
             await self._stdio.serve(headers.get(SESSION_HEADER, ""), await self._connection.hand_over())
+
+    async def _exchange_values(self, envelope: Envelope) -> None:
+        try:
+            request = object_at(parse(await read_body(self._connection.body(), envelope, REPORT_BYTES_MAX, None)))
+        except MalformedJson:
+            raise Refusal(400, "proxy_bad_request", "the report of drawn values is not JSON") from None
+        answer = await self._recorder.exchange_values(envelope.by_name.get("dhp-run", ""), request)
+        await self._connection.finish(200, [_JSON], write(answer))
 
     async def _connect(self, origin: Origin, headers: Mapping[str, str]) -> None:
         if self._tunnel is not None:

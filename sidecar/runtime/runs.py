@@ -23,6 +23,7 @@ from bridge.forks.retries import RETRY
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.steps.history import History
+from bridge.steps.kinds.value import DrawnValues
 from sidecar.records import Json
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.util.background import wait_for_event
@@ -130,6 +131,7 @@ class Run:
         turn: returns where it is in the conversation.
         steps: None until its first call.
         playback: its unused recordings; None until its first call.
+        values: the values that it and earlier runs have drawn; None until they are needed.
         files: its workspace, if it has one.
         requests: encodes the requests that are stored.
         spend: its task's cost, as far as a cap has needed it.
@@ -156,6 +158,7 @@ class Run:
     turn: Callable[[], Turn] = Turn
     steps: RunSteps | None = None
     playback: History | None = None
+    values: DrawnValues | None = None
     files: CallFiles | None = None
     requests: RequestWriter = field(default_factory=RequestWriter)
     spend: Spend | None = None

@@ -28,7 +28,7 @@ def recorded(function: Any = None, /, *, repeatable: bool = False, ignore: str |
     Args:
         function: a function or a coroutine function.
         repeatable: a call that a kill has interrupted is made again. Otherwise its task goes to review.
-        ignore: the parameters that do not tell two calls apart, such as a connection.
+        ignore: the parameters and closure variables that do not tell two calls apart, such as a connection.
 
     Raises:
         TypeError: it is not a function, is a generator, or lacks a parameter in ``ignore``.
@@ -45,7 +45,8 @@ def _decorated(function: Function, *, repeatable: bool, ignore: tuple[str, ...])
         raise TypeError(f"@recorded needs a function, not a {type(function).__name__}; put it below @tool")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"@recorded cannot record the generator {function.__qualname__}; return a list")
-    if unknown := sorted({*ignore} - {*inspect.signature(function).parameters, "self"}):
+    captured = getattr(getattr(inspect.unwrap(function), "__code__", None), "co_freevars", ())
+    if unknown := sorted({*ignore} - {*inspect.signature(function).parameters, *captured, "self"}):
         raise TypeError(f"@recorded cannot ignore {unknown[0]}: {function.__qualname__} has no such parameter")
 
     def through_sidecar() -> Any:

@@ -7,16 +7,18 @@ const HEADER_BYTES_MAX = 24_000;
 const BODY_BYTES_MAX = 16 << 20;
 const ESCAPES = { n: '\n', t: '\t', r: '\r', b: '\b', f: '\f' };
 
-/** Notes a rendering, unless it is so short that other text may equal it: a year, a weekday. */
-function noteText(run, rendering) {
+/** Notes the rendering of a reading, unless it is so short that other text may equal it: a year, a weekday. */
+function noteText(run, rendering, milliseconds) {
   const text = rendering.trim();
   const digits = text.match(/[0-9]+/g);
   if (!digits || !(text.length >= 8 || /\d:\d\d/.test(text))) return;
   run.remember(run.texts, text, digits.reduce((longest, each) => (each.length >= longest.length ? each : longest)));
+  const sources = run.draws?.sources;
+  if (sources?.has(milliseconds)) run.remember(sources, text, [...(sources.get(text) ?? []).slice(-7), ...sources.get(milliseconds)]);
   if (!/^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(text)) return;
   // JavaScript has no strftime, so programs cut the parts that they need from this form.
   for (const end of [10, 16, 19]) {
-    for (const part of new Set([text.slice(0, end), text.slice(0, end).replace('T', ' ')])) noteText(run, part);
+    for (const part of new Set([text.slice(0, end), text.slice(0, end).replace('T', ' ')])) noteText(run, part, milliseconds);
   }
 }
 
@@ -75,17 +77,24 @@ function numbersIn(text, run) {
     .reverse();
 }
 
-/** Returns the header's value for a call, or '' if the call has no fresh value. */
-function header(run, url, body, headers = '') {
+/** Returns the renderings of the run's clock readings in a text, and the ids that are not replayed. */
+function readingsIn(text, run) {
+  const [texts, rest] = textsIn(text, run);
+  return [...texts, ...numbersIn(rest, run)];
+}
+
+/** Returns the header's value for a call or a child's arguments, or '' if they have no fresh value. */
+function header(run, url, body, headers = '', isCall = true) {
   const text = decoded(url, body);
   const isOld = ([key]) => Number(!key.startsWith(BY_SITE)); // the keys of older hooks are sent if there is room
   const ids = idsIn(text, run).sort((one, other) => isOld(one) - isOld(other));
-  const [texts, rest] = textsIn(text, run);
+  const readings = readingsIn(text, run);
+  const drawn = (isCall && run.draws?.reportOfCall(text, headers, body, readings)) || {};
   const inCall = new Map(ids);
   const others = new Set([...run.ids].reverse().filter(([key]) => !inCall.has(key)).map(([, id]) => id));
   const inHeaders = [...others].flatMap((id) => [id, id.replaceAll('-', '')]);
-  const varying = [...texts, ...numbersIn(rest, run), ...inHeaders.filter((each) => headers.includes(each))];
-  const listed = { ids: {}, varying: [] };
+  const varying = [...readings, ...inHeaders.filter((each) => headers.includes(each))];
+  const listed = { ids: {}, varying: [], exact: true, ...drawn };
   let room = (HEADER_BYTES_MAX * 3) / 4 - JSON.stringify(listed).length;
   const fits = (value) => value !== undefined && (room -= Buffer.byteLength(JSON.stringify(value)) + 1) >= 0;
   // In turns, so that neither kind crowds the other out.
@@ -95,7 +104,7 @@ function header(run, url, body, headers = '') {
   }
   const all = [...Object.keys(listed.ids), ...listed.varying];
   for (const each of all) run.sent.add(each);
-  return all.length ? Buffer.from(JSON.stringify(listed)).toString('base64url') : '';
+  return all.length || Object.keys(drawn).length ? Buffer.from(JSON.stringify(listed)).toString('base64url') : '';
 }
 
 /** Adds the values in a header to a run, in a child process that was given them. */
@@ -106,4 +115,4 @@ function adopt(run, value) {
   for (const text of varying) noteText(run, text);
 }
 
-module.exports = { BODY_BYTES_MAX, noteText, header, adopt };
+module.exports = { BODY_BYTES_MAX, noteText, decoded, idsIn, readingsIn, header, adopt };

@@ -2,6 +2,8 @@
 'use strict';
 
 const crypto = require('node:crypto');
+const { askerOf } = require('./askers.cjs');
+const { drawsOf, whole } = require('./draws.cjs');
 const { guarded, stack } = require('./patching.cjs');
 const runs = require('./runs.cjs');
 const sites = require('./sites.cjs');
@@ -45,9 +47,20 @@ function replayed(run, id) {
   const recorded = Object.keys(keys[0].startsWith(BY_EXCERPT) ? (run.recorded ?? {}) : {});
   const mayBeOlder = recorded.length && !recorded.some((key) => key.startsWith(BY_EXCERPT));
   const older = mayBeOlder ? nextKeys({ scope: run.scope, counters: run.olderCounters }, frames, sites.parsedSiteOf) : [];
-  const chosen = [...keys, ...older].map((key) => run.recorded?.[key]).find((each) => each && !run.given.has(each)) ?? id;
+  // Several processes of one command have the same scope.
+  const draws = drawsOf(run);
+  const own = run.scope && draws ? keys.map((each) => `${each}@${draws.process}`) : keys;
+  const isFree = (each) => each && !run.given.has(each);
+  let chosen = [...own, ...keys, ...older].map((key) => run.recorded?.[key]).find(isFree) ?? id;
+  const asker = draws && askerOf(generate);
+  if (asker?.isOwn) {
+    chosen = draws.ownId(asker.frames, 'uuid4', chosen, chosen !== id);
+    run.remember(run.ownIds, chosen, true);
+  } else if (chosen === id) {
+    chosen = [draws?.earlier(own.slice(0, 2).join(' '))?.[1]].find(isFree) ?? id; // it may have been in a question
+  }
   if (chosen !== id) run.given.add(chosen);
-  for (const key of keys.reverse()) run.remember(run.ids, key, chosen);
+  for (const key of own.reverse()) run.remember(run.ids, key, chosen);
   return chosen;
 }
 
@@ -57,7 +70,7 @@ function generate(original, args) {
   if (nested) return original.apply(this, args); // one generator may call another
   nested = true;
   try {
-    const id = original.apply(this, args);
+    const id = whole(() => original.apply(this, args));
     const run = runs.current();
     const isRandom = typeof id === 'string' && !args[0]?.random && !args[0]?.rng;
     return (run && isRandom && guarded('an id', () => replayed(run, id))) || id;

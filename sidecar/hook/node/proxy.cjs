@@ -1,7 +1,6 @@
 // The sidecar's proxy: its address, the hosts that it records, and the hook's requests to it.
 'use strict';
 
-const { spawnSync } = require('node:child_process');
 const { Socket } = require('node:net');
 
 const { connect } = Socket.prototype; // before it is patched
@@ -15,6 +14,7 @@ const OFFLINE = Boolean(process.env.DHP_PROXY_OFFLINE);
 /** Names the tool command that this process is part of, if any. */
 const COMMAND = process.env.DHP_HOOK_COMMAND;
 const NOTES_MAX = 100;
+const TIMEOUT_MS = 30_000;
 
 const bare = (host) =>
   String(host)
@@ -64,7 +64,7 @@ function ask(path, token, body) {
     };
     const socket = send(`${body ? 'POST' : 'GET'} ${path} HTTP/1.0`, headers, body);
     let answer = '';
-    socket.setEncoding('utf8').setTimeout(30_000, () => socket.destroy(new Error('timeout')));
+    socket.setEncoding('utf8').setTimeout(TIMEOUT_MS, () => socket.destroy(new Error('timeout')));
     socket.on('error', reject).on('data', (chunk) => (answer += chunk));
     socket.on('end', () => {
       socket.destroy();
@@ -74,12 +74,33 @@ function ask(path, token, body) {
   });
 }
 
-/** Like `ask`, for code that cannot wait for a promise: another process asks. Returns undefined if that fails. */
-function askNow(path, token) {
-  const script = `require(${JSON.stringify(__filename)}).ask(...process.argv.slice(1)).then(console.log)`;
-  const options = { env: { DHP_PROXY: URL_TEXT }, maxBuffer: 64 << 20, encoding: 'utf8' };
-  const { status, stdout } = spawnSync(process.execPath, ['-e', script, path, token], options);
-  return status === 0 ? stdout : undefined;
+let thread;
+
+/** Starts the thread that asks for `askNow`. It gets none of the program's options, and keeps no process alive. */
+function startThread() {
+  const { MessageChannel, Worker, receiveMessageOnPort } = require('node:worker_threads');
+  const [{ port1, port2 }, signal] = [new MessageChannel(), new Int32Array(new SharedArrayBuffer(4))];
+  const script = `
+    const { port, signal, file } = require('node:worker_threads').workerData;
+    port.on('message', async (args) => {
+      port.postMessage(await require(file).ask(...args).catch(() => undefined));
+      Atomics.store(signal, 0, 1);
+      Atomics.notify(signal, 0);
+    });`;
+  const workerData = { port: port2, signal, file: __filename };
+  const options = { eval: true, env: { DHP_PROXY: URL_TEXT }, execArgv: [], workerData, transferList: [port2] };
+  new Worker(script, options).on('error', () => {}).unref();
+  return { port: port1, signal, receive: () => receiveMessageOnPort(port1)?.message };
+}
+
+/** Like `ask`, for code that cannot wait for a promise: another thread asks. Returns undefined if that fails. */
+function askNow(...args) {
+  const { port, signal, receive } = (thread ??= startThread());
+  Atomics.store(signal, 0, 0);
+  port.postMessage(args);
+  if (Atomics.wait(signal, 0, 0, 2 * TIMEOUT_MS) !== 'timed-out') return receive();
+  thread = undefined; // its answer would be taken for the next one
+  return undefined;
 }
 
 const noted = new Set();

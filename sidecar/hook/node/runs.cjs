@@ -21,6 +21,10 @@ class Run {
   recorded;
   /** Those that this run has got again. */
   given = new Set();
+  /** The ids that the agent's own code has asked for. */
+  ownIds = new Map();
+  /** Its `Draws`, once it has any. */
+  draws;
   /** The run's ids by key, oldest first. */
   ids = new Map();
   /** Renderings of the clock and ids that are not replayed, each with its longest run of digits. */
@@ -103,6 +107,9 @@ function inherit(run) {
 /** Whether this process has been sent a run's message. */
 const hasServed = () => known.size > 0;
 
+/** Returns the runs whose messages this process has received. */
+const all = () => [...known.values()];
+
 function beforeFirstMessage(action) {
   onFirstMessage = action;
 }
@@ -117,4 +124,4 @@ function ofMessage(token) {
   return run;
 }
 
-module.exports = { BY_SITE, Run, current, serve, isServing, using, inherit, hasServed, beforeFirstMessage, ofMessage };
+module.exports = { BY_SITE, Run, current, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };

@@ -7,6 +7,9 @@ const { closeSync, openSync, readSync, statSync } = require('node:fs');
 const [FILES_MAX, TEXTS_MAX] = [64, 4096];
 const BLOCK_BYTES = 1 << 16;
 const [BEFORE, AFTER] = [80, 200];
+const LARGE_BYTES = 1 << 20;
+/** esbuild and Bun put such a line before each module of a bundle. */
+const MODULE = /^\/\/ (\S+\.[cm]?[jt]sx?)$/gm;
 const STARTED_MS = Date.now() - process.uptime() * 1000;
 
 class Source {
@@ -65,6 +68,17 @@ class Source {
     }
   }
 
+  /** Returns the module that a position of a bundle comes from; '' in any other script, unless that is large. */
+  moduleAt(position) {
+    const lastIn = (start, end) => [...this.bytes(start, end).toString('latin1').matchAll(MODULE)].at(-1)?.[1];
+    this.isBundle ??= Boolean(lastIn(0, BLOCK_BYTES));
+    for (let end = this.isBundle ? this.byteAt(position) : 0; end > 0; end -= BLOCK_BYTES) {
+      const found = lastIn(end - BLOCK_BYTES - AFTER, end);
+      if (found) return found;
+    }
+    return this.size > LARGE_BYTES ? undefined : '';
+  }
+
   around(frame, line, column) {
     const key = `${line}:${column}`;
     if (!this.#texts.has(key)) {
@@ -107,4 +121,10 @@ function around(frame, line, column) {
   }
 }
 
-module.exports = { fileOf, of, around };
+/** Returns the path of the bundled module with a frame's code, '' if it is not bundled, or undefined if unknown. */
+function moduleOf(frame) {
+  const source = of(frame);
+  return source ? source.moduleAt(frame.getPosition()) : '';
+}
+
+module.exports = { fileOf, of, around, moduleOf };

@@ -21,6 +21,8 @@ from urllib.parse import unquote_plus
 import httpx
 import pytest
 
+from bridge.journal import Kind
+from bridge.steps.kinds.value import DrawnValues, Report
 from sidecar import hook
 
 HERE = Path(__file__).parent
@@ -48,9 +50,13 @@ class Seen(NamedTuple):
         return self.headers.get("dhp-run")
 
     @property
-    def fresh(self):
+    def listed(self):
         value = self.headers.get("dhp-fresh")
-        return json.loads(base64.urlsafe_b64decode(value + "==")) if value else {"ids": {}, "varying": []}
+        return json.loads(base64.urlsafe_b64decode(value + "==")) if value else {}
+
+    @property
+    def fresh(self):
+        return {name: self.listed.get(name, empty) for name, empty in (("ids", {}), ("varying", []))}
 
 
 class Server(ThreadingHTTPServer):
@@ -61,11 +67,27 @@ class Server(ThreadingHTTPServer):
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.port, self.seen, self.notes = self.server_port, [], []
+        self.drawn, self.follows, self._values = [], True, {}
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def __exit__(self, *_):
         self.shutdown()
         self.server_close()
+
+    def exchange_values(self, run, request):
+        """Treats all runs as those of one task, and keeps every reported draw."""
+        if report := Report.parse(request):
+            drawn = report.clocks | report.values | report.secrets | report.reached
+            self.drawn.append(
+                {"phase": "values", "run": run, "process": report.process, "drawn": drawn, "copied": {}}
+            )
+        if "scope" not in request:
+            return {"follows": self.follows}
+        values = self._values.setdefault(run, DrawnValues(run))
+        for position, body in enumerate(self.drawn):
+            values.apply(position, Kind.CALL, body)
+        process, found = values.take(request["scope"], [key for seen in self.seen for key in seen.fresh["ids"]])
+        return {"process": process, "values": found, "follows": True}
 
     def runs(self):
         """The run of each call, by the last part of its path."""
@@ -94,11 +116,14 @@ class Handler(BaseHTTPRequestHandler):
         if self.path == "/.dhp/ids":
             ids = {key: each for seen in self.server.seen for key, each in seen.fresh["ids"].items()}
             answer = json.dumps({"ids": ids}).encode()
+        elif self.path == "/.dhp/values":
+            answer = json.dumps(self.server.exchange_values(headers["dhp-run"], json.loads(body))).encode()
         elif self.path.startswith("/.dhp/note?"):
             self.server.notes.append(unquote_plus(self.path.partition("=")[2]))
         elif not self.path.startswith("/.dhp/"):
             target = self.origin + self.path if self.path.startswith("/") else self.path
-            self.server.seen.append(Seen(target, headers, body, self.settings))
+            self.server.seen.append(seen := Seen(target, headers, body, self.settings))
+            self.server.exchange_values(seen.run, seen.listed.get("drawn", {}))
         if self.path.endswith("/mcp") and "id" in (request := json.loads(body or "{}")):
             answer = json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": MCP_RESULT}).encode()
         location = self.path.partition("redirect=")[2]

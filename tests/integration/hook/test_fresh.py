@@ -22,9 +22,9 @@ def test_parallel_tools_get_their_own_ids_again_in_any_order(python, proxy):
     later = python("b2", code.replace("CUSTOMERS", "['ada']"), rerun=True)
     other = python("c3", code.replace("CUSTOMERS", "['ada']"))
 
-    assert [again[each][0] for each in first] == [first[each][0] for each in first]
+    assert [again[each] for each in first] == [*first.values()]
     everything = [each for run in (first, again, later, other) for pair in run.values() for each in pair]
-    assert len(set(everything)) == len(everything) - 2
+    assert len(set(everything)) == len(everything) - 4
 
 
 def test_node_gets_its_ids_again(node, proxy):

@@ -39,7 +39,8 @@ function environmentOf(given, trust, words) {
   const [env, run] = [{ ...variables.forChild(given) }, runs.current()];
   if (run) env.DHP_HOOK_COMMAND ||= proxy.COMMAND ?? randomBytes(8).toString('hex');
   if (!run || !trust || env[VARIABLE]) return env;
-  const values = fresh.header(run, '', Buffer.from(words.join('\0')));
+  const values = fresh.header(run, '', Buffer.from(words.join('\0')), '', false);
+  if (values || !proxy.COMMAND) run.draws?.flush(); // the child's calls may depend on them
   const description = [
     run.token,
     Number(run.rerun),
@@ -108,6 +109,8 @@ function coverTerminals(addon) {
 }
 
 function install() {
+  // The sidecar's hash seed for Python agents is secret.
+  if (process.env.DHP_HOOK_SEED) for (const name of ['DHP_HOOK_SEED', 'PYTHONHASHSEED']) delete process.env[name];
   guarded('the run of a child process', inherit);
   wrap(childProcess.ChildProcess.prototype, 'spawn', spawn);
   for (const name of ['spawnSync', 'execSync', 'execFileSync']) {

@@ -1,8 +1,10 @@
-// Notes the clock readings of a run and their renderings. Every function returns what it would without the hook.
+// Replays the readings of `Date`, and notes their renderings, which a prompt may vary in.
 'use strict';
 
+const { askerOf } = require('../askers.cjs');
+const { withDraws } = require('../draws.cjs');
 const { noteText } = require('../fresh.cjs');
-const { guarded, replace, stack, wrap } = require('../patching.cjs');
+const { guarded, replace, wrap } = require('../patching.cjs');
 const runs = require('../runs.cjs');
 
 const RENDERINGS = [
@@ -10,31 +12,36 @@ const RENDERINGS = [
   'toLocaleString', 'toLocaleDateString', 'toLocaleTimeString',
 ];
 
-const { getTime } = Date.prototype;
+const { getTime, setTime, toString } = Date.prototype;
+const { now } = Date;
 /** The dates that hold a reading, each with its run and its value. A date that has been changed is data. */
 const readings = new WeakMap();
 
-function noteReading(run, milliseconds) {
-  if (run.milliseconds.get(milliseconds) === false) return;
-  const file = guarded('the clock', () => stack(4, noteReading).find((frame) => !frame.isAsync())?.getFileName());
-  run.remember(run.milliseconds, milliseconds, !file || file.includes('/node_modules/'));
+/** Returns the reading that the calling code gets: an earlier run's, or the one that was just taken. */
+function read(taken) {
+  const chosen = withDraws((draws, run) => {
+    if (draws.isBusy('clock') && run.milliseconds.has(taken)) return taken;
+    const { frames, isOwn } = askerOf(read) ?? {};
+    let now = taken;
+    if (isOwn && !draws.isRepeated(frames)) now = draws.own(frames, 'now', taken, draws.clocks);
+    else if (frames && !isOwn) now = draws.ofLibrary(frames, 'now', taken);
+    if (run.milliseconds.get(now) !== false) run.remember(run.milliseconds, now, !isOwn);
+    return now;
+  });
+  return chosen ?? taken;
 }
 
 function noteRendering(date, text) {
   const run = runs.current();
   const reading = readings.get(date);
   const isReading = run && (date === undefined || (reading?.run === run && reading.value === getTime.call(date)));
-  if (isReading) guarded('the clock', () => noteText(run, text));
+  if (isReading) guarded('the clock', () => noteText(run, text, reading?.value));
   return text;
 }
 
 function install() {
   const Original = Date;
-  wrap(Original, 'now', (original) => {
-    const [now, run] = [original(), runs.current()];
-    if (run) noteReading(run, now);
-    return now;
-  });
+  wrap(Original, 'now', (original) => read(original()));
   for (const name of RENDERINGS) {
     wrap(Original.prototype, name, function (original, args) {
       return noteRendering(this, original.apply(this, args));
@@ -42,12 +49,12 @@ function install() {
   }
   // A proxy has the original's prototype, so every date is still an instance of both.
   const Watched = new Proxy(Original, {
-    apply: () => noteRendering(undefined, Original()),
+    apply: () => noteRendering(undefined, runs.current() ? toString.call(new Original(read(now()))) : Original()),
     construct(_, args, target) {
       const date = target === Watched ? new Original(...args) : Reflect.construct(Original, args, target);
       const run = runs.current();
       if (!run || args.length > 1) return date;
-      if (!args.length) noteReading(run, getTime.call(date));
+      if (!args.length) setTime.call(date, read(getTime.call(date)));
       if (!args.length || run.milliseconds.get(args[0]) === false) readings.set(date, { run, value: getTime.call(date) });
       return date;
     },
@@ -59,7 +66,7 @@ function install() {
   const format = formats && Object.getOwnPropertyDescriptor(formats, 'format');
   if (!format) return;
   const apply = (original, _, [date]) =>
-    noteRendering(runs.current()?.milliseconds.get(date) === false ? undefined : date, original(date));
+    noteRendering(runs.current()?.milliseconds.get(date) === false ? undefined : date, original(date === undefined && runs.current() ? read(now()) : date));
   const watched = new WeakMap(); // a format has one such function
   wrap(format, 'get', function (get) {
     const original = get.call(this);

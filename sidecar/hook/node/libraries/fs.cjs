@@ -23,7 +23,7 @@ const temporary = new Set();
 
 /**
  * Reports the current run's first change. The agent does not wait for that, unless it is about to block its event
- * loop for as long as a program runs: then another process sends the report first. A child process has nothing to
+ * loop for as long as a program runs: then another thread sends the report first. A child process has nothing to
  * add, since its start has been reported.
  */
 function report(action, name, blocks = false) {

@@ -1,7 +1,9 @@
-// Takes the run from the headers of each incoming request, and knows where a tool listens.
+// Takes the run from the headers of each incoming request, reports its draws before the response, and knows
+// where a tool listens.
 'use strict';
 
 const net = require('node:net');
+const { beforeOutput, drawsOf } = require('../draws.cjs');
 const { replace, wrap } = require('../patching.cjs');
 const proxy = require('../proxy.cjs');
 const runs = require('../runs.cjs');
@@ -46,9 +48,17 @@ function install() {
         return runs.using(run, () => original.apply(this, rest));
       });
     }
+    const response = event === 'stream' ? args[0] : args[1];
+    for (const name of runs.hasServed() && Object.isExtensible(response) && !args[0].stream ? ['write', 'end'] : []) {
+      if (typeof response[name] !== 'function') continue;
+      wrap(response, name, function (original, rest) {
+        beforeOutput(run, rest[0]);
+        return original.apply(this, rest);
+      });
+    }
     // In http2, a request is emitted from within its stream's event, after the ids have been fetched.
     if (!run || headers['dhp-rerun'] !== '1' || (isRequest && args[0].stream)) return runs.using(run, deliver);
-    run.fetchIds().then(() => process.nextTick(runs.using, run, deliver));
+    Promise.all([run.fetchIds(), drawsOf(run)?.fetch()]).then(() => process.nextTick(runs.using, run, deliver));
     return true;
   }
 }

@@ -25,6 +25,7 @@ CALLS = {
 }
 SERVERS = {
     "aiohttp.web_app": "aiohttp.patch_server",
+    "aiohttp.web_response": "aiohttp.patch_response",
     "flask.app": "flask.patch",
     "grpc": "grpc.patch",
     "gunicorn.http.wsgi": "gunicorn.patch",
@@ -40,15 +41,25 @@ PROCESSES = {
     "concurrent.futures.process": "concurrent_futures.patch_process_executor",
     "multiprocessing.connection": "multiprocessing.patch_connection",
     "multiprocessing.pool": "multiprocessing.patch_pool",
+    "multiprocessing.util": "multiprocessing.patch_spawn",
     "multiprocessing.process": "multiprocessing.patch_process",
     "os": "os.patch",
     "subprocess": "subprocess.patch",
     "uvloop": "uvloop.patch_subprocess",
 }
 VALUES = {
+    "bson.objectid": "bson.patch",
+    "cuid2.generator": "cuid2.patch",
     "datetime": "datetime.patch",
+    "os": "os.patch_urandom",
+    "random": "random.patch",
     "time": "time.patch",
+    "ulid": "ulid.patch",
     "uuid": "uuid.patch",
+    "uuid6": "uuid6.patch",
+    "uuid_extensions": "uuid_extensions.patch",
+    "uuid_utils": "uuid_utils.patch",
+    "uuid_utils.compat": "uuid_utils.patch",
 }
 WORK = {
     "anyio.streams.memory": "anyio.patch",
@@ -71,6 +82,7 @@ def install() -> None:
     variables.show_users_values()
     if description := os.environ.pop(runs.VARIABLE, ""):
         runs.enter_process(description)
+        runs.inherited[0].is_command = True
     later = [] if not runs.IS_COMMAND else [WORK] if description else [VALUES, WORK]
     runs.at_first_message.append(lambda: patching.on_import(*later))
     patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))

@@ -18,26 +18,25 @@ _TOO_SHORT = "-"
 _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
 
 
-def header(run: Run, url: str, body: bytes, headers: str = "") -> str:
-    """Returns the header's value for a call, or "" if the call has no fresh value."""
-    if not (run.ids or run.unnamed or run.texts or run.seconds):
+def header(run: Run, url: str, body: bytes, headers: str = "", *, is_call: bool = True) -> str:
+    """Returns the header's value for a call or a child's arguments, or "" if they have no fresh value."""
+    if not (run.ids or run.unnamed or run.texts or run.seconds or run.drawn):
         return ""
     import json
 
-    text = _decoded(url, body)
-    if run.unnamed and _ids_in(text + headers, [(each[0], each[0]) for each in run.unnamed]):
+    text = decoded(url, body)
+    if run.unnamed and ids_in(text + headers, [(each[0], each[0]) for each in run.unnamed]):
         load("ids").name_pending(run)
-    ids, texts, seconds = [*run.ids.copy().items()], _texts_of(run), [*run.seconds.copy().items()]
-    found = _ids_in(text, ids)
-    varying, rest = _texts_in(text, texts)
-    varying += _numbers_in(rest, seconds)
+    ids = [*run.ids.copy().items()]
+    found, varying = ids_in(text, ids), readings_in(run, text)
+    drawn = run.drawn.report_of_call(text, headers, body, varying) if is_call and run.drawn else {}
     varying += [
         form
         for each in dict.fromkeys(each for key, each in reversed(ids) if key not in found)
         for form in (each, each.replace("-", ""))
         if form in headers
     ]
-    listed: dict[str, Any] = {"ids": {}, "varying": []}
+    listed: dict[str, Any] = {"ids": {}, "varying": [], "exact": True, **drawn}
     room = HEADER_BYTES_MAX * 3 // 4 - len(json.dumps(listed))
     keys = sorted(found, key=lambda each: not each.startswith(BY_SITE))  # those of older hooks if there is room
     for index in range(max(len(keys), len(varying))):  # in turns, so that neither kind crowds the other out
@@ -48,9 +47,21 @@ def header(run: Run, url: str, body: bytes, headers: str = "") -> str:
             if (room := room - len(json.dumps(each)) - 1) >= 0:
                 listed["varying"].append(each)
     run.sent.update(listed["ids"], listed["varying"])
-    if not (listed["ids"] or listed["varying"]):
+    if not (listed["ids"] or listed["varying"] or drawn):
         return ""
     return proxy.encoded(listed)
+
+
+def readings_in(run: Run, text: str) -> list[str]:
+    """Returns the renderings of the run's clock readings in a text, and the ids that are not replayed."""
+    found, rest = _texts_in(text, _texts_of(run))
+    return found + _numbers_in(rest, [*run.seconds.copy().items()])
+
+
+def seconds_of(number: str) -> tuple[float, float]:
+    """Returns the value and the precision, in seconds, of a time since 1970 in any unit."""
+    whole, _, fraction = number.partition(".")
+    return float(number) / 10 ** (len(whole) - 10), max(10.0 ** (10 - len(whole) - len(fraction)), 1e-6)
 
 
 def _texts_of(run: Run) -> list[tuple[str, str]]:
@@ -77,7 +88,7 @@ def adopt(run: Run, value: str) -> None:
         run.texts.update(dict.fromkeys(listed["varying"]))
 
 
-def _decoded(url: str, body: bytes) -> str:
+def decoded(url: str, body: bytes) -> str:
     """Returns a call's text without compression, percent-encoding and JSON's escapes."""
     import re
     from urllib.parse import unquote, unquote_plus
@@ -102,7 +113,7 @@ def _decoded(url: str, body: bytes) -> str:
     return f"{unquote(path)}\0{unquote_plus(query)}\0{text}"
 
 
-def _ids_in(text: str, ids: list[tuple[str, str]]) -> dict[str, str]:
+def ids_in(text: str, ids: list[tuple[str, str]]) -> dict[str, str]:
     import re
 
     digits = " ".join(set(re.findall(r"[0-9a-fA-F]{6,}", text))).lower() if ids else ""
@@ -137,8 +148,7 @@ def _numbers_in(text: str, seconds: list[tuple[float, bool]]) -> list[str]:
     precise, own = sorted(each for each, _ in seconds), sorted(each for each, library in seconds if not library)
     found = {}
     for number in set(re.findall(r"(?<![0-9.])[0-9]{10}(?:[0-9]{3}){0,3}(?:\.[0-9]+)?(?![0-9])", text)):
-        whole, _, fraction = number.partition(".")
-        value, step = float(number) / 10 ** (len(whole) - 10), max(10.0 ** (10 - len(whole) - len(fraction)), 1e-6)
+        value, step = seconds_of(number)
         readings = precise if step <= 1e-3 else own
         index = bisect_left(readings, value - step / 2)
         if index < len(readings) and readings[index] < value + step:

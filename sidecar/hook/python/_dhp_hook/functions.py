@@ -107,13 +107,58 @@ class Recorded:
         code = getattr(inspect.unwrap(self.function), "__code__", None)
         return [os.path.basename(getattr(code, "co_filename", "")), self.function.__qualname__]
 
-    def captured(self) -> Any:
-        """Returns the plain values in its closure, which tell it from other functions of the same code."""
-        captured = []
-        for cell in getattr(inspect.unwrap(self.function), "__closure__", None) or ():
-            with suppress(ValueError):  # not assigned yet
-                captured.append(_plain(cell.cell_contents))
-        return values.described(captured)
+    def captured(self) -> dict[str, Any]:
+        """Returns the state that tells the function from others of the same code: its closure and its defaults.
+
+        The strings and numbers of the closure are under ``*``, as older hooks have recorded them. Any other
+        variable has its description, or the reason why it has none.
+        """
+        function = inspect.unwrap(self.function)
+        closure = _closure(function)
+        state: dict[str, Any] = {"*": values.described([*map(_plain, closure.values())])}
+        others = {name: each for name, each in closure.items() if _plain(each) is not each}
+        for name, value in (others | _defaults(function)).items():
+            if name not in self._ignore:
+                try:
+                    state[name] = values.described(_state(value, (function,)))
+                except values.Unsupported as error:
+                    state[name] = error
+        return state
+
+
+def _closure(function: Any) -> dict[str, Any]:
+    found = {}
+    names = getattr(getattr(function, "__code__", None), "co_freevars", ())
+    for name, cell in zip(names, getattr(function, "__closure__", None) or ()):
+        with suppress(ValueError):  # not assigned yet
+            found[name] = cell.cell_contents
+    return found
+
+
+def _defaults(function: Any) -> dict[str, Any]:
+    """Returns the defaults of a nested function, which may hold a variable as a closure does."""
+    if "<locals>" not in getattr(function, "__qualname__", "") or not inspect.isfunction(function):
+        return {}
+    parameters = inspect.signature(function, follow_wrapped=False).parameters.values()
+    return {
+        each.name: each.default
+        for each in parameters
+        if each.default is not None and each.default is not each.empty
+    }
+
+
+def _state(value: Any, within: tuple[Any, ...]) -> Any:
+    """Returns a captured value with data in place of code, which ``values`` does not describe."""
+    if inspect.ismodule(value) or type(value).__module__ == "logging":
+        return [type(value).__name__, getattr(value, "__name__", getattr(value, "name", ""))]
+    if inspect.ismethod(value):
+        return [value.__qualname__, value.__self__]
+    if inspect.isbuiltin(value):
+        return [value.__qualname__, _state(value.__self__, within)]
+    if inspect.isfunction(value):
+        inner = {} if (value := inspect.unwrap(value)) in within else _closure(value) | _defaults(value)
+        return [value.__qualname__, {name: _state(each, (*within, value)) for name, each in inner.items()}]
+    return _dependencies(value) if _is_context(value) else value
 
 
 def _holds_object(described: object) -> bool:
@@ -132,13 +177,11 @@ class _Dependencies:
 
 
 def _dependencies(context: Any) -> object:
-    """Returns the plain values that the agent has put into a framework's context. They may name the account."""
+    """Returns the values that the agent has put into a framework's context. They may name the account."""
     own = getattr(context, "__dict__", {})
     held = own.get("deps", own.get("context"))
     members = held if type(held) is dict else getattr(held, "__dict__", None)
-    return _Dependencies(
-        _plain(held) if members is None else {name: _plain(each) for name, each in members.items()}
-    )
+    return _Dependencies(held if members is None else {name: _state(each, ()) for name, each in members.items()})
 
 
 def _plain(value: object) -> object:
@@ -235,20 +278,27 @@ class _Call:
 
     def _request(self) -> dict[str, Any]:
         function = self._function
-        body: dict[str, Any] = {"function": function.identity(), "state": {"*": function.captured()}}
+        body: dict[str, Any] = {"function": function.identity(), "state": function.captured()}
+        for name, value in body["state"].items():
+            if isinstance(value, values.Unsupported):
+                body["state"][name] = self._unmatched("variable", name, value)
         for name, value in self._arguments.items():
             if isinstance(value, values.Unsupported):
-                log_once(
-                    f"a re-run cannot recognize a call of {function.name} by its argument {name} ({value}), so it "
-                    f'needs a review. If the argument does not tell calls apart, use @recorded(ignore="{name}")'
-                )
-                value = os.urandom(16).hex()  # noqa: PLW2901 - equal to no recording
+                value = self._unmatched("argument", name, value)  # noqa: PLW2901
             # The sidecar shows a call's arguments, but the agent's own objects may hold secrets under any name.
             is_state = name == "self" or _holds_object(value)
             (body["state"] if is_state else body)[f"arg_{name}"] = value
         text = json.dumps(body, separators=(",", ":"))
         tags = fresh.header(self._run, "", text.encode()) if self._run else ""
         return {"name": function.name, "repeatable": function.repeatable, "fresh": tags, "body": text}
+
+    def _unmatched(self, kind: str, name: str, reason: Exception) -> str:
+        """Returns a description that equals no recording, for a value that has none."""
+        log_once(
+            f"a re-run cannot recognize a call of {self._function.name} by its {kind} {name} ({reason}), so it "
+            f'needs a review. If the {kind} does not tell calls apart, use @recorded(ignore="{name}")'
+        )
+        return os.urandom(16).hex()
 
     def _replay(self, outcome: dict[str, Any]) -> None:
         try:

@@ -1,13 +1,14 @@
-"""Gives each ``uuid4()`` of a run a key that a re-run derives again, and returns the recorded id for that key."""
+"""Gives each id and draw of a run a key that a re-run derives again, and returns the recorded id for that key."""
 
 from __future__ import annotations
 
 import os
 import posix  # a guard against blocking calls may replace the functions of ``os``
+import sys
 from itertools import islice
 
-from . import runs
-from .patching import PACKAGES, caller, load, locals_of
+from . import askers, runs
+from .patching import PACKAGES, Harmless, caller, load, locals_of, wrap
 from .runs import BY_SITE
 
 TYPE_CHECKING = False
@@ -15,11 +16,13 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from typing import Any
 
+    from .patching import Function
+
 
 FRAMES_MAX = 4
+_harmless = Harmless("an id cannot be replayed")
 UNNAMED_MAX = 50_000
 _PLAIN = frozenset((str, int, float, bool, list, tuple, dict))
-urandom = os.urandom
 _SERVERS = ("a2a.server.", "fasta2a.task_manager", "fasta2a.storage", "langgraph_api.", "langgraph_runtime")
 """The modules that name an A2A server's own tasks and contexts. A second task must not get the same id."""
 _SCHEDULERS = ("asyncio.", "concurrent.", "threading", "anyio.", "multiprocessing.", "runpy")
@@ -131,8 +134,30 @@ def name_pending(run: runs.Run) -> None:
     with runs.lock:
         pending, run.unnamed = run.unnamed, []
         for new, frame, directory in pending:
-            for key in reversed(_keys(run, frame, directory)):
+            for key in reversed(_of_process(run, _keys(run, frame, directory))):
                 run.remember(run.ids, key, new)
+
+
+def _of_process(run: runs.Run, keys: list[str]) -> list[str]:
+    """Returns keys with the name of a child process. Several processes of one command have the same scope."""
+    draws = run.draws() if run.scope else None
+    return keys if draws is None else [f"{each}@{draws.process}" for each in keys]
+
+
+def scope_of_process(run: runs.Run) -> str:
+    """Returns the names of a child's start and its arguments: as they are, and without the working directory."""
+    import re
+
+    words = getattr(sys, "orig_argv", ["", *sys.argv])[1:] if run.is_command else []
+    words = [re.sub(r"/tmp/\S+", "", each) for each in words]  # noqa: S108 - a temporary name is new in each run
+    parts = zip(run.scope.split("_"), ("", _directory()))
+    return "-".join(digest([part, [stable(each, directory) for each in words]])[:12] for part, directory in parts)
+
+
+def places(frame: Any, kind: str) -> list[str]:
+    """Returns the names of the code in a frame: with the values of its variables, and without them."""
+    sites: list[Any] = _sites([*islice(_callers(frame), 2 * FRAMES_MAX)], _directory())
+    return [digest([kind, sites])[:12], digest([kind, [each[0] for each in sites[:1]]])[:10]]
 
 
 def next_keys(run: runs.Run) -> list[str]:
@@ -174,13 +199,19 @@ def _keys(run: runs.Run, frame: Any, directory: str) -> list[str]:
 
 
 def replayed(run: runs.Run, new: str) -> str:
+    """Returns the id that ``uuid4`` gives to the calling code. A library too gets those that were in calls."""
     frame = caller()
     module, function = (str(frame.f_globals.get("__name__")), frame.f_code.co_name) if frame else ("", "")
     if module.startswith(_SERVERS) or (module.startswith("a2a.") and function.startswith("new_task")):
         for text in (new, new.replace("-", "")):
             run.remember(run.texts, text, "")
         return new
+    asker, origin, _ = askers.of(frame)
+    draws: Any = None if origin is askers.HOOK else run.draws()
+    is_own = draws is not None and origin is askers.AGENT
     if runs.IS_COMMAND and not run.rerun and frame is not None:
+        if is_own:
+            draws.own_id(asker, "uuid4", new)
         # Keys are costly, and a test suite sends its ids to no recorded server. They are made at the first call.
         entry = new, _Snapshot(frame), _directory()
         with runs.lock:
@@ -191,11 +222,61 @@ def replayed(run: runs.Run, new: str) -> str:
     keys = next_keys(run)
     if run.rerun and run.recorded is None:  # in a child process
         run.fetch_ids()
+    keys, older = _of_process(run, keys), keys
     with runs.lock:
-        found = ((run.recorded or {}).get(each) for each in keys)
+        found = ((run.recorded or {}).get(each) for each in (*keys, *older))
         chosen = next((each for each in found if each and each not in run.given), new)
         if chosen != new:
             run.given.add(chosen)
+    if is_own:
+        chosen = draws.own_id(asker, "uuid4", chosen, is_given=chosen != new)
+        run.remember(run.own_ids, chosen, None)
+    elif draws is not None and chosen == new:  # it may have been in a question
+        _, asked = draws.earlier(" ".join(keys[:2])) or ("", new)
+        if asked != new and asked not in run.given:
+            run.given.add(chosen := asked)
     for key in reversed(keys):
         run.remember(run.ids, key, chosen)
     return chosen
+
+
+def is_mocked() -> bool:
+    """Whether a test has replaced the source of randomness. It then expects its own ids."""
+    return getattr(os.urandom, "_original", os.urandom) is not runs.ORIGINALS[0]
+
+
+def cover_generators(owner: Any, *names: str) -> None:
+    """Replays the ids of functions that return a text, or an object that can be made from its text."""
+
+    def generate(original: Function, /, *args: Any, **kwargs: Any) -> Any:
+        new = original(*args, **kwargs)
+        if (run := runs.current()) is not None and type(new) not in (int, bytes) and not is_mocked():
+            with _harmless:
+                given = [each for each in (*args, *kwargs.values()) if type(each) in _PLAIN]
+                kind = original.__name__ + (digest(given) if given else "")
+                if (text := load("draws").drawn_id(run, _caller_of_patch(), kind, str(new))) != str(new):
+                    return type(new)(text)
+        return new
+
+    for name in names:
+        if hasattr(owner, name):
+            wrap(owner, name)(generate)
+
+
+def cover_constructor(kind: Any, argument_of: Function) -> None:
+    """Replays the ids that a class makes without arguments. ``argument_of`` turns a text into its argument."""
+
+    @wrap(kind, "__init__")
+    def create(original: Function, made: Any, /, *args: Any, **kwargs: Any) -> None:
+        original(made, *args, **kwargs)
+        if not (args or kwargs) and (run := runs.current()) is not None and not is_mocked():
+            with _harmless:
+                if (text := load("draws").drawn_id(run, _caller_of_patch(), kind.__name__, str(made))) != str(
+                    made
+                ):
+                    original(made, argument_of(text))
+
+
+def _caller_of_patch() -> Any:
+    """Returns the frame above a replacement and its wrapper. In a nested one, it leads to the hook."""
+    return sys._getframe(2).f_back

@@ -7,6 +7,7 @@ open pipe, and one that receives from a queue or pipe of ``multiprocessing``.
 from __future__ import annotations
 
 import os
+import sys
 
 from . import runs, variables
 from .patching import Harmless, caller, load, log_once
@@ -30,7 +31,9 @@ harmless = Harmless("a child process may not be protected")
 
 def description_of(run: runs.Run, arguments: object, *, waits: bool = True) -> str:
     trust = "doubtful" if runs.is_in_doubt() else "own" if waits else "background"
-    values = load("fresh").header(run, "", repr(_simple(arguments)).encode(errors="replace"))
+    values = load("fresh").header(run, "", repr(_simple(arguments)).encode(errors="replace"), is_call=False)
+    if run.drawn is not None and (values or not runs.IS_COMMAND):  # the child's calls may depend on them
+        run.drawn.flush()
     return f"{run.token}.{int(run.rerun)}.{trust}.{load('ids').next_scope(run)}.{values}"
 
 
@@ -51,6 +54,8 @@ def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[st
         return {}
     function = run.token if run is not None and run.token.startswith("fn") else ""
     added: dict[str, str] = _hook_first(env) | load("children").network_variables(env, function)
+    if run is None and "PYTHONHASHSEED" not in env and _is_python(arguments):  # a worker or a reloader
+        added |= variables.hash_seed
     if run is not None and runs.COMMAND not in env:
         added[runs.COMMAND] = os.urandom(8).hex()
     if run is not None and not serves and runs.VARIABLE not in env:
@@ -58,10 +63,23 @@ def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[st
     return added
 
 
+def _is_python(arguments: Any) -> bool:
+    """Whether a command is Python, or a script of this virtual environment."""
+    while type(arguments) in (list, tuple) and arguments:
+        arguments = arguments[0]
+    directory, name = os.path.split(arguments if type(arguments) is str else "")
+    return name.startswith("python") or (sys.prefix != sys.base_prefix and directory == f"{sys.prefix}/bin")
+
+
 def environment_of(original: Any, arguments: object, *, serves: bool, waits: bool = False) -> Any:
     """Returns a child's environment, or None if it can inherit this process's."""
     with harmless:
-        if original is None and runs.current() is None and not _hook_first(os.environ):
+        if (
+            original is None
+            and runs.current() is None
+            and not _hook_first(os.environ)
+            and not (variables.hash_seed and _is_python(arguments))
+        ):
             return None
         env = variables.inherited() if original is None else original
         if type(next(iter(env), "")) is bytes:

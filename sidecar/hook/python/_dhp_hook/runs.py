@@ -1,6 +1,7 @@
 """The runs that this process works for, and which of them the current code belongs to."""
 
 import os
+import time
 from _contextvars import ContextVar
 from _thread import RLock
 
@@ -26,6 +27,9 @@ VALUES_MAX = 8192
 BY_SITE = "s"
 """Begins a key that names a call site. Other keys have line numbers; see ``ids.next_keys``."""
 
+ORIGINALS = os.urandom, time.time_ns
+"""The hook's own sources, from before they are patched."""
+
 at_first_message: "list[Callable[[], None]]" = []
 lock = RLock()
 """Guards all of the hook's tables. It is one lock, so that a forked child can reset it."""
@@ -37,6 +41,9 @@ class Run:
     Attributes:
         scope: tells this process's keys from those of the run's other processes. It has a part for each key.
         recorded: the ids of earlier runs, by key. None until they are fetched.
+        own_ids: the ids that the agent's own code has asked for.
+        is_command: the process was started for this run, so its arguments tell it from its siblings.
+        drawn: its ``draws.Draws``, once it has any.
         given: those that this run has got again.
         ids: the run's ids by key, oldest first.
         unnamed: newer ids that have no keys yet, each with its caller and its working directory.
@@ -58,6 +65,21 @@ class Run:
         self.sent: set[str] = set()
         self.dates: dict[int, object] = {}
         self.seconds: dict[float, bool] = {}
+        self.own_ids: dict[str, None] = {}
+        self.is_command = False
+        self.drawn: Any = None
+
+    def draws(self) -> "Any":
+        """Returns the run's ``draws.Draws``, or None within a recorded function, which is replayed whole."""
+        if self.drawn is None and not self.token.startswith("fn"):
+            made = load("draws").Draws(self)
+            with lock:
+                self.drawn = self.drawn or made
+        return self.drawn
+
+    def is_taken(self, text: str) -> bool:
+        """Whether an earlier run's id has been given again, or is kept for the key under which it was sent."""
+        return text in self.given or text in (self.recorded or {}).values()
 
     def remember(self, table: "dict[Any, Any]", key: object, value: object) -> None:
         """Adds to one of the run's tables. A full table loses its older half, except what has been sent."""
@@ -68,8 +90,10 @@ class Run:
                     table.pop(old, None)
 
     def fetch_ids(self) -> None:
-        """Fetches the ids of earlier runs. Without them an effect diverges, which is safe. It blocks."""
+        """Fetches the ids and draws of earlier runs. Without them an effect diverges, which is safe. It blocks."""
         try:
+            if (draws := self.draws()) is not None:
+                draws.fetch()
             ids = dict(load("variables").parse(load("proxy").fetch("/.dhp/ids", self.token).decode())["ids"])
             # An edit may move another call to a line, so a line counts only for an id that has no other key.
             named = {each for key, each in ids.items() if key.startswith(BY_SITE)}
@@ -133,6 +157,17 @@ _recent: "list[Run]" = []  # a run goes on with its next message
 def current() -> "Run | None":
     """Returns the run that the calling code works for."""
     return work.get().run
+
+
+def known() -> "list[Run]":
+    """Returns the runs whose messages this process has received."""
+    with lock:
+        return [*_known.values()] if _known else []
+
+
+def has_served() -> bool:
+    """Returns whether this process has received a run's message."""
+    return _known is not None
 
 
 def of_call() -> "Run | None":

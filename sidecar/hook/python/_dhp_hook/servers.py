@@ -1,8 +1,9 @@
-"""Takes the run from the headers of each incoming request."""
+"""Takes the run from the headers of each incoming request, and reports its draws before the response."""
 
 from __future__ import annotations
 
 from . import runs
+from .patching import Harmless, load
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -45,6 +46,28 @@ def asgi_headers(scope: Any) -> dict[str, str]:
     }
 
 
-async def serve_asgi(app: Function, scope: Any, *rest: Any) -> Any:
-    with runs.using(await run_of_async(asgi_headers(scope))):
-        return await app(scope, *rest)
+async def serve_asgi(app: Function, scope: Any, receive: Any, send: Any, *rest: Any) -> Any:
+    """Calls an ASGI application within the run of its request."""
+
+    async def send_after_draws(message: Any) -> Any:
+        if type(message) is dict:
+            before_output(run, message.get("body"))
+        return await send(message)
+
+    with runs.using(run := await run_of_async(asgi_headers(scope))):
+        return await app(scope, receive, send_after_draws if runs.has_served() else send, *rest)
+
+
+def before_output(run: runs.Run | None, data: Any) -> None:
+    """Reports draws before a part of a response is written, so that they precede it in the journal.
+
+    Args:
+        run: that of the request. A poll or a subscription has none, and may show the output of any.
+        data: the part.
+    """
+    if runs.has_served() and type(data) in (bytes, bytearray, memoryview) and data and data[:5] != b"HTTP/":
+        with Harmless("the values behind an output may not be replayed"):
+            output = load("occurrences").Output(data)
+            for each in [run] if run else runs.known():
+                if each.drawn is not None:
+                    each.drawn.before_output(output)

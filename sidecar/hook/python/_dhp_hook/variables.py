@@ -21,6 +21,8 @@ HOOK = {
 
 at_start: "dict[str, list[Any]]" = {}
 """The value of ``HIDDEN`` when this process started."""
+hash_seed: "dict[str, str]" = {}
+"""The sidecar's hash seed. It is secret, so only the agent's own Python processes get it."""
 native: "dict[str, str]" = {}
 """The sidecar's values in this process's real environment."""
 putenv_values: "dict[str, str | None]" = {}
@@ -44,6 +46,8 @@ def parse(text: str) -> "Any":
 def show_users_values() -> None:
     """Puts the user's values back into ``os.environ``."""
     env: Any = os.environ
+    if env.pop("DHP_HOOK_SEED", "") and "PYTHONHASHSEED" in env:
+        hash_seed.update(PYTHONHASHSEED=env.pop("PYTHONHASHSEED"), DHP_HOOK_SEED="1")
     # The sidecar has pointed the providers' variables at its routes, which only agents without a hook need.
     for name, value in parse(env.pop("DHP_PROXY_RESTORE", "") or "{}").items():
         env.pop(name, None) if value is None else env.update({name: value})

@@ -7,7 +7,7 @@ import socket
 from .. import connections, proxy, runs, trust
 from ..connections import HEAD_END, Server
 from ..patching import Harmless, load, wrap
-from ..servers import run_of_async
+from ..servers import before_output, run_of_async
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -120,3 +120,17 @@ def patch_server(module: Any) -> None:
     async def handle(original: Function, app: Any, request: Any) -> Any:
         with runs.using(await run_of_async(request.headers)):
             return await original(app, request)
+
+
+def patch_response(module: Any) -> None:
+    """Covers the responses of aiohttp's server."""
+
+    @wrap(module.StreamResponse, "write")
+    async def write(original: Function, response: Any, data: Any) -> Any:
+        before_output(runs.current(), data)
+        return await original(response, data)
+
+    @wrap(module.Response, "write_eof")
+    async def write_eof(original: Function, response: Any, *args: Any, **kwargs: Any) -> Any:
+        before_output(runs.current(), response.body)
+        return await original(response, *args, **kwargs)

@@ -7,8 +7,8 @@ from ..clocks import (
     ISOFORMAT,
     clear_method_cache,
     derived,
+    from_seconds,
     is_left_alone,
-    is_now,
     note_reading,
     observed,
     rendered,
@@ -47,10 +47,13 @@ class _Constructor(StandIn):
 
     def __get__(self, instance: "Any", owner: "Any" = None) -> "Any":
         bound, observer = self._original.__get__(instance, owner), self._call
-        if bound.__name__ != "utcnow":
-            return StandIn(bound, observed(bound, observer))
+        name = bound.__name__ if observer is note_reading else ""
+        if name != "utcnow":
+            return StandIn(bound, observed(bound, observer, name, count=1))
         # Python warns of this one. With no frame of ours below it, the warning names the program's line.
-        return StandIn(bound, map(observed(lambda value: value, observer), iter(bound, None)).__next__)
+        return StandIn(
+            bound, map(observed(lambda value: value, observer, name, count=1), iter(bound, None)).__next__
+        )
 
 
 _Bound: "Any" = type(runs.Run("").remember)
@@ -64,14 +67,14 @@ def patch(module: "Any") -> None:
     if sys.implementation.name != "cpython" or not is_native or is_left_alone():
         return
 
-    def from_seconds(run: runs.Run, value: "Any", args: "tuple[Any, ...]", _: object) -> None:
-        if args and is_now(run, args):
+    def converted(run: runs.Run, value: "Any", args: "tuple[Any, ...]", _: object) -> None:
+        if args and from_seconds(run, value, args):
             note_reading(run, value)
 
     constructors: dict[str, Observer] = dict.fromkeys(("now", "utcnow", "today"), note_reading)
-    constructors["fromtimestamp"] = from_seconds
+    constructors["fromtimestamp"] = converted
     if sys.version_info < (3, 12):  # later ones warn of it
-        constructors["utcfromtimestamp"] = from_seconds
+        constructors["utcfromtimestamp"] = converted
     methods: dict[str, Observer] = {"timestamp": timestamp, "replace": replaced}
     methods |= dict.fromkeys(("isoformat", "strftime", "ctime"), rendered)  # str() and format() call these
     methods |= dict.fromkeys(("astimezone", "date", "time", "timetz", "timetuple"), derived)

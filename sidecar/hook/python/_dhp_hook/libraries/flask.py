@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .. import runs
 from ..patching import wrap
-from ..servers import run_of
+from ..servers import before_output, run_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,3 +22,19 @@ def patch(module: Any) -> None:
         if run is None or run.token != environ.get("HTTP_DHP_RUN"):
             runs.enter(run_of(environ, "HTTP_DHP_RUN", "HTTP_DHP_RERUN"))
         return original(app, environ, start_response)
+
+    @wrap(module.Response, "iter_encoded")
+    def iter_encoded(original: Function, response: Any) -> Any:
+        chunks = original(response)
+        return map(report, chunks) if runs.has_served() and response.is_streamed else chunks
+
+    @wrap(module.Flask, "process_response")
+    def process_response(original: Function, app: Any, *args: Any, **kwargs: Any) -> Any:
+        response = original(app, *args, **kwargs)
+        for chunk in response.response if type(getattr(response, "response", None)) is list else ():
+            report(chunk)
+        return response
+
+    def report(chunk: Any) -> Any:
+        before_output(runs.current(), chunk)
+        return chunk

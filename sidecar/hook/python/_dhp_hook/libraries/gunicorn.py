@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .. import runs
 from ..patching import wrap
-from ..servers import run_of
+from ..servers import before_output, run_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,3 +21,8 @@ def patch(module: Any) -> None:
         response, environ = original(*args, **kwargs)
         runs.enter(run_of(environ, "HTTP_DHP_RUN", "HTTP_DHP_RERUN"))
         return response, environ
+
+    @wrap(module.Response, "write")
+    def write(original: Function, response: Any, arg: Any) -> Any:
+        before_output(runs.current(), arg)
+        return original(response, arg)

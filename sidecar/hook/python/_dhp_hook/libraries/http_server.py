@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .. import runs
 from ..patching import wrap
-from ..servers import run_of
+from ..servers import before_output, run_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,3 +21,8 @@ def patch(module: Any) -> None:
         parsed = original(handler)
         runs.enter(run_of(handler.headers) if parsed else None)
         return parsed
+
+    @wrap(module.socketserver._SocketWriter, "write")
+    def write(original: Function, writer: Any, b: Any) -> Any:
+        before_output(runs.current(), b)
+        return original(writer, b)

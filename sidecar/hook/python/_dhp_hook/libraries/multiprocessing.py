@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import sys
 
-from .. import background, processes, runs
+from .. import background, processes, runs, variables
 from ..patching import load, wrap
 from ..processes import description_of, harmless
 from ..workers import bound
@@ -65,3 +66,21 @@ def patch_pool(module: Any) -> None:
 
     for name in ("apply_async", "_map_async", "imap", "imap_unordered"):
         wrap(module.Pool, name)(submit)
+
+
+def patch_spawn(module: Any) -> None:
+    """Gives the sidecar's hash seed to the processes that it starts, such as a server's workers."""
+    putenv, unsetenv = (getattr(each, "_original", each) for each in (os.putenv, os.unsetenv))
+
+    def spawn(original: Function, *args: Any, **kwargs: Any) -> Any:
+        added = {} if "PYTHONHASHSEED" in variables.inherited() else variables.hash_seed
+        for name, value in added.items():
+            putenv(name, value)
+        try:
+            return original(*args, **kwargs)
+        finally:
+            for name in added:
+                unsetenv(name)
+
+    if variables.hash_seed:
+        wrap(module, "spawnv_passfds")(spawn)

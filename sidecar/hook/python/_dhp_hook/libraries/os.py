@@ -1,9 +1,11 @@
 """Covers ``os``."""
 
 import os
+import posix
+import sys
 
 from .. import runs
-from ..patching import Harmless, load, wrap
+from ..patching import Harmless, StandIn, load, without_own_frames, wrap
 from ..variables import HOOK, WATCHED, at_start, native, putenv_values
 
 TYPE_CHECKING = False
@@ -12,6 +14,32 @@ if TYPE_CHECKING:
     from typing import Any
 
     from ..patching import Function
+
+SECRET_BYTES_MAX = 1024
+
+
+def patch_urandom(module: "Any") -> None:
+    """Covers ``os.urandom``."""
+    original = module.urandom
+
+    def urandom(*args: "Any", **kwargs: "Any") -> "Any":
+        try:
+            new = original(*args, **kwargs)
+        except BaseException as error:
+            without_own_frames(error)
+            raise
+
+        def draw(earlier: "str | None") -> "tuple[bytes, str]":
+            return (bytes.fromhex(earlier), earlier) if earlier else (new, new.hex())
+
+        if (run := runs.current()) is not None and 0 < len(new) <= SECRET_BYTES_MAX:
+            with Harmless("a random value cannot be replayed"):
+                for result in load("draws").drawn_secret(run, sys._getframe().f_back, f"urandom{len(new)}", draw):
+                    return result
+        return new
+
+    if original is runs.ORIGINALS[0]:
+        module.urandom = vars(posix)["urandom"] = StandIn(original, urandom)  # pickle looks for it in ``posix``
 
 
 def patch(module: "Any") -> None:

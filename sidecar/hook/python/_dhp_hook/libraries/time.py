@@ -2,12 +2,13 @@
 
 from .. import runs
 from ..clocks import (
+    from_seconds,
     is_left_alone,
-    is_now,
     note_seconds,
     note_text,
     observed,
     origin_of_caller,
+    rendered,
     replace_entry,
     restore,
 )
@@ -24,15 +25,17 @@ def patch(module: "Any") -> None:
     """Covers the ``time`` module."""
 
     def split(run: runs.Run, value: "Any", args: "tuple[Any, ...]", _: object) -> None:
-        if is_now(run, args) and origin_of_caller() != "python":
+        if from_seconds(run, value, args) and origin_of_caller() != "python":
             run.remember(run.dates, id(value), value)
 
     def ctime(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> None:
-        if is_now(run, args):
+        if from_seconds(run, text, args):
             note_text(run, text)
 
     def asctime(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> None:
-        if not args or id(args[0]) in run.dates:
+        if args:
+            rendered(run, text, args, _)
+        else:
             note_text(run, text)
 
     observers: dict[str, Observer] = {
@@ -42,4 +45,6 @@ def patch(module: "Any") -> None:
     before_import["_time_machine"] = restore
     for name, observer in () if is_left_alone() else observers.items():
         if type(original := getattr(module, name)) is type(len):
-            replace_entry(vars(module), name, StandIn(original, observed(original, observer)))
+            replace_entry(
+                vars(module), name, StandIn(original, observed(original, observer, name, name == "strftime"))
+            )

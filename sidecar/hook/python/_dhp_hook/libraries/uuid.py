@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import os
-
 from .. import runs
-from ..ids import replayed, urandom
+from ..ids import cover_generators, is_mocked, replayed
 from ..patching import Harmless, wrap
 
 TYPE_CHECKING = False
@@ -16,14 +14,14 @@ if TYPE_CHECKING:
 
 
 def patch(module: Any) -> None:
-    """Covers ``uuid.uuid4``."""
+    """Covers the versions that are random or hold the time."""
+    cover_generators(module, "uuid1", "uuid6", "uuid7", "uuid8")
 
     @wrap(module, "uuid4")
     def uuid4(original: Function) -> Any:
         new = original()
         if (run := runs.current()) is not None:
-            # A test may have seeded or replaced the source of randomness, and then expects its own ids.
             with Harmless("an id cannot be replayed"):
-                if os.urandom is urandom and (chosen := replayed(run, text := str(new))) != text:
+                if not is_mocked() and (chosen := replayed(run, text := str(new))) != text:
                     return module.UUID(chosen)
         return new

@@ -1,0 +1,219 @@
+"""Drawn values: the random numbers, ids and clock readings that a re-run is given again.
+
+The hook gives each draw a key, and reports it with the run's next call or before its next output. A report becomes
+``values`` entries, which are about no call. Each has the ``run`` and the ``process`` that drew, and some of these:
+
+- ``clocks``: readings by key, in clear.
+- ``drawn``: other values by key, encrypted. With ``secret``, they come from a source of keys and nonces, and
+  ``content`` identifies the call in which they occurred.
+- ``misused``: the keys of replayed secrets that have occurred in another call than before.
+- ``refused``: the label of such a call, which was not sent.
+
+An entry with none of them says that a process of this run has taken that process's values. A process is named
+``SCOPE.START``: equal commands have one scope, and take the earlier processes' values in starting order.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+from bridge.calls.keys import Call
+from bridge.calls.ledger import CallPhase
+from bridge.journal import TERMINAL, Kind
+from bridge.jsontext import Json, object_at
+from bridge.review import DONE
+
+OUTPUT: Final = "output"
+"""The ``content`` of a secret that has occurred in the agent's output."""
+READ_KINDS: Final = frozenset(
+    {Kind.CALL, Kind.BOUND, Kind.EVENT, Kind.STEP, Kind.SUSPENDED, Kind.RESOLVED, *TERMINAL}
+)
+"""The entries that ``DrawnValues.apply`` needs."""
+
+_PROCESS = re.compile(r"[0-9a-f-]{0,64}\.[0-9a-f]{1,32}")
+_STEPS: Final = (CallPhase.INTENT, CallPhase.HELD, CallPhase.REPLAYED)
+
+
+class Report(NamedTuple):
+    """The draws that one process reports, each by its key.
+
+    Attributes:
+        clocks, values: those of the agent's own code, and the ids that a library has put into a question.
+        secrets: the secret draws that occur in this call or output.
+        reached: the clock readings of libraries that occur in this call. Only an effect needs them again.
+    """
+
+    process: str
+    clocks: Json
+    values: Json
+    secrets: Json
+    reached: Json
+
+    @classmethod
+    def parse(cls, found: object) -> Report | None:
+        """Returns the report in a JSON value, or None if there is none."""
+        process = object_at(found).get("process")
+        if not (isinstance(process, str) and _PROCESS.fullmatch(process)):
+            return None
+        return cls(process, *(object_at(found, name) for name in cls._fields[1:]))
+
+
+class NewEntry(NamedTuple):
+    """A ``values`` entry to append, and its members to encrypt."""
+
+    body: Json
+    private: Json
+
+
+class DrawnValues:
+    """The values that a task's earlier runs have drawn, and those that one run has journalled.
+
+    Args:
+        run: the run's number. A rehearsal or a fork's copy has 0: it begins at the start, and gets no secret.
+
+    Attributes:
+        entries: the bodies of the entries whose values are given again, by position.
+        is_loaded: the journal has been applied.
+    """
+
+    def __init__(self, run: int) -> None:
+        self.run, self.is_loaded = run, False
+        self.entries: dict[int, Json] = {}
+        self._unfollowed: dict[int, Json] = {}  # no step or output has come after them yet
+        self._taken: set[str] = set()
+        self._journalled: set[tuple[str, ...]] = set()
+        self._in_place: set[tuple[str, str]] = set()  # the secrets that this run has used as they were used before
+        self._misused: set[tuple[str, str]] = set()
+        self._has_checkpoint = self._is_offset = False
+
+    # --- loading ----------------------------------------------------------------------------------------------
+
+    def apply(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
+        """Applies an entry of ``READ_KINDS``, with its ``sealed`` members opened."""
+        if kind is Kind.BOUND:
+            if body.get("fresh"):
+                self._unfollowed.clear()
+                self._is_offset = self._has_checkpoint and not self.run
+        elif kind is Kind.STEP:
+            self._apply_step(body)
+        elif kind is Kind.RESOLVED:
+            if any(each["phase"] != DONE for each in body.get("effects") or ()):  # the other call will be sent
+                self._withdraw_misused()
+        elif kind is Kind.CALL and body["phase"] == CallPhase.VALUES:
+            self._apply_values(position, dict(body))
+        elif kind is not Kind.CALL or body["phase"] in _STEPS:
+            if kind is Kind.CALL and body["phase"] == CallPhase.INTENT and "miss" in body:
+                # The run has left the path on which the values after the missed call were drawn.
+                nearest, run = body["miss"]["nearest"], body["run"]
+                self.entries = {
+                    at: each for at, each in self.entries.items() if at < nearest or each["run"] == run
+                }
+            self.entries |= self._unfollowed
+            self._unfollowed.clear()
+
+    def _apply_step(self, body: Mapping[str, Any]) -> None:
+        # Keys count from a run's start. So a run that resumes from a checkpoint shares them only with its like.
+        self._has_checkpoint |= "state" in body
+        if "state" in body and self.run:
+            self.entries.clear()
+            self._unfollowed.clear()
+            self._is_offset = True
+
+    def _apply_values(self, position: int, body: Json) -> None:
+        process = body["process"]
+        self._misused.update((process, key) for key in body.get("misused", ()))
+        if "refused" in body:
+            self._withdraw_misused()
+        elif body["run"] == self.run:
+            self._taken.add(process)
+            self._in_place.update((process, key) for key in body.get("drawn", ()) if "secret" in body)
+        elif (
+            not self._is_offset
+            and (self.run or "secret" not in body)
+            and body.keys() & {"clocks", "drawn", "sealed"}
+        ):
+            (self.entries if "copied" in body else self._unfollowed)[position] = body
+
+    def _withdraw_misused(self) -> None:
+        for body in self.entries.values():
+            kept = body.get("drawn", {}).items()
+            body["drawn"] = {key: each for key, each in kept if (body["process"], key) not in self._misused}
+        self._misused.clear()
+
+    # --- giving -----------------------------------------------------------------------------------------------
+
+    def take(self, scope: str, id_keys: Iterable[str]) -> tuple[str, Json]:
+        """Returns the next earlier process of a scope and its values, or "". No other asker gets them.
+
+        Args:
+            scope: that of the process which asks. It may have several names, joined by hyphens.
+            id_keys: the keys of the ids in intents. Those of a child process end in ``@`` and its name.
+        """
+        known = {each["process"] for each in self.entries.values()} | {each.partition("@")[2] for each in id_keys}
+        names = {*scope.split("-")}
+        alike = (each for each in known - self._taken if each and names & {*each.partition(".")[0].split("-")})
+        process = min(alike, key=lambda each: each.partition(".")[2], default="")
+        self._taken.add(process)
+        values: Json = {}
+        for each in self.entries.values():
+            if each["process"] == process:
+                values |= each.get("clocks", {}) | each.get("drawn", {})
+        return process, values
+
+    def misused(self, report: Report, call: Call) -> list[str]:
+        """Returns the replayed secrets that a call uses for other content. Each may be a key or a nonce.
+
+        Once a secret has occurred where it did before, it is known to be the same secret, and may occur anywhere.
+        """
+        found = []
+        for key, value in report.secrets.items():
+            contents = {
+                content
+                for each in self.entries.values()
+                if each["process"] == report.process
+                and key in each.get("drawn", ())
+                and each["drawn"][key] == value
+                for content in each.get("content", ())
+            }
+            if contents and contents.isdisjoint(_content(call)) and (report.process, key) not in self._in_place:
+                found.append(key)
+        return found
+
+    def note_replayed(self, report: Report) -> None:
+        """Notes that a call with misused secrets has been answered from the journal after all."""
+        self._in_place.update((report.process, key) for key in report.secrets)
+
+    # --- recording --------------------------------------------------------------------------------------------
+
+    def body(self, process: str, **members: object) -> Json:
+        """Returns the body of an entry about a process."""
+        return {"phase": CallPhase.VALUES, "call": 0, "run": self.run, "process": process, **members}
+
+    def record(self, report: Report, call: Call | None) -> list[NewEntry]:
+        """Returns the entries for the new part of a report, which came with a call or before an output."""
+        process, content = report.process, _content(call)
+        misused = [] if call is None else self.misused(report, call)
+        reached = report.reached if call is not None and call.effect else {}
+        clocks, values = self._new(report.clocks | reached, process), self._new(report.values, process)
+        secrets = {key: each for key, each in report.secrets.items() if key not in misused}
+        self._in_place.update((process, key) for key in secrets)
+        entries = []
+        if clocks or values:
+            public = {"clocks": clocks} if clocks else {}
+            entries.append(NewEntry(self.body(process, **public), {"drawn": values} if values else {}))
+        if secrets := self._new(secrets, process, *content):
+            entries.append(NewEntry(self.body(process, secret=True), {"drawn": secrets, "content": content}))
+        if misused:
+            entries.append(NewEntry(self.body(process, misused=misused), {}))
+        return entries
+
+    def _new(self, values: Json, *scope: str) -> Json:
+        new = {key: each for key, each in values.items() if (key, *scope) not in self._journalled}
+        self._journalled.update((key, *scope) for key in new)
+        return new
+
+
+def _content(call: Call | None) -> list[str]:
+    return [OUTPUT] if call is None else sorted({call.key, call.masked_key})

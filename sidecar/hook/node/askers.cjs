@@ -1,0 +1,69 @@
+// Tells whose code asks for a random value or the time. Only the agent's own draws are always replayed.
+'use strict';
+
+const { realpathSync } = require('node:fs');
+const { allFrames } = require('./patching.cjs');
+const { COMMAND } = require('./proxy.cjs');
+const sources = require('./sources.cjs');
+
+const ORIGINS_MAX = 8192;
+/** They draw on behalf of their caller. */
+const HELPERS = /^(date-fns|dayjs|lodash(-es|\.\w+)?|luxon|moment|underscore)$/;
+/** So do these, and their entropy becomes an id and not a key. */
+const ID_MAKERS = /^(ksuid|nanoid|short-uuid|typeid-js|ulidx?|uuid|uuidv7)$/;
+const LAUNCHERS = /^(@langchain\/.+|@nestjs\/cli|mastra|next|nodemon|pm2|ts-node|tsx|vite-node)$/;
+
+const packageOf = (path) => /.*(?:^|\/)node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(path)?.[1];
+
+let installed;
+
+/** Returns the package of the main script, if the agent is installed as one. */
+function agentsPackage() {
+  try {
+    installed ??= (!COMMAND && packageOf(realpathSync(process.argv[1]))) || '';
+  } catch {
+    installed = '';
+  }
+  return LAUNCHERS.test(installed) ? '' : installed;
+}
+
+const origins = new Map();
+
+/** Returns 'agent', or the name of the package that a frame's code comes from; '' if a bundle does not say. */
+function originOf(frame, file) {
+  const outer = packageOf(file);
+  if (outer && outer !== agentsPackage()) return outer;
+  const site = `${file}:${frame.getPosition()}`;
+  if (!origins.has(site)) {
+    if (origins.size >= ORIGINS_MAX) origins.clear();
+    const module = sources.moduleOf(frame);
+    origins.set(site, module === undefined ? '' : (packageOf(module) ?? 'agent'));
+  }
+  return origins.get(site);
+}
+
+/**
+ * Returns the code for which the caller of `above` draws, or undefined if that is Node itself. `frames` begins with
+ * that code. `maker` is the id library in between, with its function that draws.
+ */
+function askerOf(above, limit = 6) {
+  const all = allFrames(limit, above);
+  const frames = all.filter((frame) => {
+    const file = frame.getFileName();
+    return file && !frame.isAsync() && !file.startsWith(__dirname) && !/^node:(crypto|internal\/util)$/.test(file);
+  });
+  let maker;
+  for (const [index, frame] of frames.entries()) {
+    if (frame.getFileName().startsWith('node:')) return undefined;
+    const origin = originOf(frame, frame.getFileName());
+    if (ID_MAKERS.test(origin)) maker ??= { name: origin, function: frame.getFunctionName() };
+    else if (!HELPERS.test(origin)) {
+      const isOwn = origin === 'agent';
+      if (isOwn && index + 1 === frames.length && all.length === limit && limit < 24) break; // its caller is needed too
+      return { frames: frames.slice(index).filter((each) => !each.getFileName().startsWith('node:')), isOwn, maker };
+    }
+  }
+  return limit < 24 && all.length === limit ? askerOf(above, 24) : maker && { frames, isOwn: false, maker };
+}
+
+module.exports = { askerOf };

@@ -1,0 +1,271 @@
+// Gives a re-run the values that earlier runs have drawn, and reports new ones to the sidecar.
+//
+// This is the Python hook's `draws`. A draw of the agent's own code is reported with the run's next call or output. A
+// secret, or a library's draw, is reported only where it occurs.
+'use strict';
+
+const { createHash, randomBytes } = require('node:crypto');
+const { askerOf } = require('./askers.cjs');
+const occurrences = require('./occurrences.cjs');
+const { guarded } = require('./patching.cjs');
+const proxy = require('./proxy.cjs');
+const runs = require('./runs.cjs');
+const sites = require('./sites.cjs');
+
+const PATH = '/.dhp/values';
+/** How many draws of one line are recorded between two calls. */
+const REPEATS_MAX = 1000;
+/** How often the stack is read between two calls, for each source. A test suite draws much, and sends nothing. */
+const STACKS_MAX = proxy.COMMAND ? 2000 : 50_000;
+/** A longer report is sent by itself. */
+const HEADER_BYTES_MAX = 6000;
+const TRIES_MAX = 3;
+const UNSTABLE = /[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d[\d:.]*|\d{10}[\d.]*|\/tmp\/\S+/gi;
+
+const { now } = Date;
+const { hrtime } = process;
+const digest = (value) => createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 12);
+
+/** Returns the names of a child's start and its arguments: as they are, and without the working directory. */
+function scopeOf(run) {
+  if (!run.scope) return '';
+  const [exact, moved] = run.scope.split('_');
+  const words = [...process.execArgv, ...process.argv.slice(1)];
+  const named = (part, directory) => digest([part, words.map((each) => each.replaceAll(directory, '').replace(UNSTABLE, ''))]);
+  return `${named(exact, '')}-${named(moved, process.cwd())}`;
+}
+
+/** The draws of one run in this process. */
+class Draws {
+  /** Those that the sidecar has not confirmed. Every call repeats them, because calls may overtake each other. */
+  clocks = new Map();
+  values = new Map();
+  /** The keys of the ids among them, by their text. */
+  ids = new Map();
+  secrets = [];
+  /** The libraries' draws, as lists of key and value, by their value or rendering. */
+  sources = new Map();
+  /** The generator that stands for `Math.random` until the next call, once a line has drawn too often. */
+  stream;
+  #run;
+  #started = `${(BigInt(now()) * 1_000_000n + (hrtime.bigint() % 1_000_000n)).toString(16).padStart(16, '0')}${randomBytes(2).toString('hex')}`;
+  #process = '';
+  #earlier;
+  /** The keys of earlier draws, by each of their parts. */
+  #keys = new Map();
+  #counters = new Map();
+  #repeats = new Map();
+  #follows = true;
+  #mayHaveLeft = false;
+  #tries = 0;
+
+  constructor(run) {
+    this.#run = run;
+  }
+
+  /** This process's name among those of the task: that of the earlier one whose place it takes. */
+  get process() {
+    this.#fetchNow();
+    return (this.#process ||= `${scopeOf(this.#run)}.${this.#started}`);
+  }
+
+  #counted(place) {
+    const count = (this.#counters.get(place) ?? -1) + 1;
+    this.#counters.set(place, count);
+    return `${place}-${count}`;
+  }
+
+  /** Returns a key that costs little: by line and by order. */
+  lineKey([frame], kind) {
+    const file = frame.getFileName().replace(/^.*\/|\?.*$| /g, '');
+    return this.#counted(`${file}:${frame.getLineNumber()}:${frame.getColumnNumber()}:${kind}`);
+  }
+
+  /** Returns the key of a draw of the agent's: by its site and that of its caller. A reading has a second part. */
+  ownKey(frames, kind) {
+    if (proxy.COMMAND) return this.lineKey(frames, kind);
+    const names = frames.slice(0, 2).map((each) => sites.siteOf(each));
+    const places = [digest([kind, names]), ...(kind === 'now' ? [digest([kind, names[0]])] : [])];
+    return places.map((each) => this.#counted(each)).join(' ');
+  }
+
+  #exceeds(name, limit) {
+    const count = (this.#repeats.get(name) ?? 0) + 1;
+    this.#repeats.set(name, count);
+    return count > limit;
+  }
+
+  /** Counts a draw, and returns whether its line has drawn too often since the run's last call. */
+  isRepeated([frame]) {
+    return this.#exceeds(`${frame.getFileName()}:${frame.getPosition()}`, REPEATS_MAX);
+  }
+
+  /** Counts a draw from a source, and returns whether the stack has been read too often for that. */
+  isBusy(source) {
+    return this.#exceeds(source, STACKS_MAX);
+  }
+
+  /** Takes the place of an earlier process, once. Without its values an effect diverges, which is safe. */
+  fetch() {
+    const ask = () => proxy.ask(PATH, this.#run.token, JSON.stringify({ scope: scopeOf(this.#run) }));
+    return (this.fetched ??= ask().then((text) => this.#take(this.#read(text)), () => this.#take({})));
+  }
+
+  #fetchNow() {
+    if (this.#earlier || this.fetched || !this.#run.rerun) return;
+    this.fetched = true;
+    this.#take(this.#ask({ scope: scopeOf(this.#run) }));
+  }
+
+  #take({ values, process = '' }) {
+    if (!values) proxy.note('a re-run draws new values, because the recorded ones cannot be fetched');
+    [this.#earlier, this.#process] = [new Map(Object.entries(values ?? {})), process];
+    for (const key of this.#earlier.keys()) for (const part of key.split(' ')) this.#keys.set(part, key);
+  }
+
+  /** Returns the key and value of the earlier draw for a key, once, and only while the run follows its journal. */
+  earlier(key, isSecret = false) {
+    if (!this.#run.rerun) return undefined;
+    this.#fetchNow();
+    const found = key.split(' ').map((each) => this.#keys.get(each)).find((each) => this.#earlier?.has(each));
+    if (found === undefined || !this.#follows) return undefined;
+    if (this.#mayHaveLeft || isSecret) this.#mayHaveLeft = !('follows' in this.#ask({}));
+    if (this.#mayHaveLeft || !this.#follows) return undefined;
+    const value = this.#earlier.get(found);
+    this.#earlier.delete(found);
+    return [found, value];
+  }
+
+  #read(text) {
+    const answer = text?.startsWith('{') ? JSON.parse(text) : {};
+    this.#follows &&= answer.follows ?? true;
+    if (text) this.#tries = 'follows' in answer ? 0 : this.#tries + 1;
+    return answer;
+  }
+
+  #ask(request) {
+    return this.#read(proxy.askNow(PATH, this.#run.token, JSON.stringify(request)));
+  }
+
+  /** Returns the value of a draw of the agent's: an earlier run's, or else the new one, which is JSON. */
+  own(frames, kind, value, table = this.values) {
+    const key = this.ownKey(frames, kind);
+    const found = this.earlier(key);
+    if (!found) this.note(key, value, table);
+    return found ? found[1] : value;
+  }
+
+  /** Keeps a new draw for the next report. */
+  note(key, value, table = this.values) {
+    table.set(key, value);
+    this.#tries = 0;
+  }
+
+  /** Like `own`, for an id. With `isGiven`, it is an earlier run's id, and stays. */
+  ownId(frames, kind, id, isGiven = false) {
+    if (this.isRepeated(frames)) return id;
+    const key = this.ownKey(frames, kind);
+    const [, found] = this.earlier(key) ?? [];
+    // An id that was in a call is given by that call's key.
+    const isTaken = () => this.#run.given.has(found) || Object.values(this.#run.recorded ?? {}).includes(found);
+    if (found && (found === id || !(isGiven || isTaken()))) return this.#run.given.add(found) && found;
+    this.note(key, id);
+    this.ids.set(id, key);
+    return id;
+  }
+
+  /** Returns the value of a library's draw. Only one that has occurred somewhere has been recorded. */
+  ofLibrary(frames, kind, value) {
+    const key = this.lineKey(frames, kind);
+    const draw = this.earlier(key) ?? [key, value];
+    this.#run.remember(this.sources, draw[1], [...(this.sources.get(draw[1]) ?? []).slice(-7), draw]);
+    return draw[1];
+  }
+
+  /** Returns the members of DHP-Fresh for a call that is being made now. */
+  reportOfCall(text, headers, body, varying) {
+    [this.#mayHaveLeft, this.stream] = [true, undefined];
+    this.#repeats.clear();
+    const [secrets, texts] = occurrences.secretsIn(this.secrets, text, headers, body);
+    if (JSON.stringify(this.#report() ?? 0).length > HEADER_BYTES_MAX) this.flush();
+    const drawn = this.#report({ secrets, reached: occurrences.sourcesOf(this.sources, varying) });
+    // Otherwise these draws are not replayed.
+    const fits = JSON.stringify([drawn, texts]).length <= 2 * HEADER_BYTES_MAX;
+    if (!fits) this.flush();
+    return { ...(drawn && fits && { drawn }), ...(texts.length && { secrets: fits ? texts : texts.slice(0, 16) }) };
+  }
+
+  /** Reports the draws that an output may depend on. */
+  beforeOutput(output) {
+    if (this.#tries >= TRIES_MAX) return; // the run has ended
+    for (const [id, key] of this.ids) if (output.hasOnlyAsAddress(id)) this.values.delete(key);
+    const unsent = this.secrets.filter((each) => !each.isReported);
+    const [secrets] = unsent.length ? occurrences.secretsIn(unsent, output.content, '', Buffer.alloc(0)) : [new Map()];
+    const asked = output.isQuestion ? occurrences.inQuestion(this.#run, this.sources, output.content) : [];
+    for (const [key, value] of asked) this.note(key, value);
+    if (this.flush(secrets)) for (const each of unsent) each.isReported = secrets.has(each.key);
+  }
+
+  /** Sends the unconfirmed draws to the sidecar, and returns whether it has them. It blocks. */
+  flush(secrets = new Map()) {
+    const report = this.#report({ secrets });
+    if (report && !('follows' in this.#ask(report))) return false;
+    for (const each of [this.clocks, this.values, this.ids]) each.clear();
+    return true;
+  }
+
+  #report(more = {}) {
+    const members = Object.entries({ clocks: this.clocks, values: this.values, ...more }).filter(([, each]) => each.size);
+    if (!members.length) return undefined;
+    return { process: this.process, ...Object.fromEntries(members.map(([name, each]) => [name, Object.fromEntries(each)])) };
+  }
+}
+
+/** Returns a run's draws, or undefined within a recorded function, which a re-run does not repeat. */
+const drawsOf = (run) => (run.token.startsWith('fn') ? undefined : (run.draws ??= new Draws(run)));
+
+let isNested = false;
+
+/** Calls a generator of ids, whose own draws are then left alone. */
+function whole(action) {
+  const before = isNested;
+  isNested = true;
+  try {
+    return action();
+  } finally {
+    isNested = before;
+  }
+}
+
+/** Returns the result of `action` for the current run's draws, or undefined if it has none or the action fails. */
+function withDraws(action) {
+  const run = isNested ? null : runs.current();
+  const draws = run && drawsOf(run);
+  return draws ? guarded('a drawn value', () => whole(() => action(draws, run))) : undefined;
+}
+
+/** Returns the id that the caller of `above` gets in place of a new one. */
+function drawnId(above, kind, id) {
+  const chosen = withDraws((draws) => {
+    const asker = draws.isBusy(kind) ? undefined : askerOf(above);
+    return asker && (asker.isOwn ? draws.ownId(asker.frames, kind, id) : draws.ofLibrary(asker.frames, kind, id));
+  });
+  return chosen ?? id;
+}
+
+/** Replaces a function that returns an id as text. With arguments, it may not be random. */
+function generateWhole(original, args) {
+  const id = whole(() => Reflect.apply(original, this, args));
+  return typeof id === 'string' && !args.length ? drawnId(generateWhole, original.name, id) : id;
+}
+
+/** Reports draws before a part of a response is written. A poll or a subscription has no run, and may show any's. */
+function beforeOutput(run, data) {
+  if (!(typeof data === 'string' || data instanceof Uint8Array) || !data.length) return;
+  guarded('an output', () => {
+    const output = new occurrences.Output(data);
+    whole(() => (run ? [run] : runs.all()).forEach((each) => each.draws?.beforeOutput(output)));
+  });
+}
+
+module.exports = { REPEATS_MAX, drawsOf, whole, withDraws, drawnId, generateWhole, beforeOutput };

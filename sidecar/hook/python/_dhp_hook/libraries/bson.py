@@ -1,0 +1,14 @@
+"""Covers bson's ``ObjectId``."""
+
+from __future__ import annotations
+
+from ..ids import cover_constructor
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+
+def patch(module: Any) -> None:
+    """Its ids depend on the process, so they are replayed whole."""
+    cover_constructor(module.ObjectId, str)

@@ -1,0 +1,145 @@
+"""Covers ``random``, and with it ``secrets``. A generator that the program has seeded is left alone."""
+
+import sys
+
+from .. import runs
+from ..patching import Harmless, StandIn, caller, like, load, without_own_frames, wrap
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+_METHODS = (
+    "betavariate", "binomialvariate", "choice", "choices", "expovariate", "gammavariate", "gauss", "getrandbits",
+    "lognormvariate", "normalvariate", "paretovariate", "randbytes", "randint", "random", "randrange", "sample",
+    "shuffle", "triangular", "uniform", "vonmisesvariate", "weibullvariate",
+)  # fmt: skip
+_SECRET_METHODS = (
+    "_randbelow", "choice", "choices", "getrandbits", "randbytes", "randint", "random", "randrange", "sample",
+    "uniform",
+)  # fmt: skip
+_work, _getframe = runs.work.get, sys._getframe
+_harmless = Harmless("a random value cannot be replayed")
+
+
+def patch(module: "Any") -> None:
+    """Covers the module's functions, ``Random()`` without a seed, and ``SystemRandom``."""
+    kind, shared, askers = module.Random, module._inst, load("askers")
+    names = [each for each in _METHODS if hasattr(kind, each)]
+    is_unseeded = [True]
+
+    def note_state(generator: "Any", *, is_known: bool) -> None:
+        """Replays a generator's draws only while the program cannot know its state."""
+        if generator is shared:
+            is_unseeded[0] = not is_known
+        elif type(generator) is kind and is_known:
+            for name in names if "_dhp_is_active" in vars(generator) else ():
+                vars(generator).pop(name, None)
+            vars(generator).pop("_dhp_is_active", [True])[0] = False
+        elif type(generator) is kind and "_dhp_is_active" not in vars(generator) and is_called_by_agent():
+            is_active = generator._dhp_is_active = [True]
+            vars(generator).update(
+                {each: _stand_in(kind, getattr(generator, each), each, is_active) for each in names}
+            )
+
+    def is_called_by_agent() -> bool:
+        return askers.of(caller())[1] is askers.AGENT
+
+    @wrap(kind, "seed")
+    def seed(original: "Function", generator: "Any", /, *args: "Any", **kwargs: "Any") -> None:
+        original(generator, *args, **kwargs)
+        with _harmless:
+            note_state(generator, is_known=(args[0] if args else kwargs.get("a")) is not None)
+
+    def state(original: "Function", generator: "Any", /, *args: "Any", **kwargs: "Any") -> "Any":
+        with _harmless:
+            note_state(generator, is_known=True)
+        return original(generator, *args, **kwargs)
+
+    wrap(kind, "getstate")(state)
+    wrap(kind, "setstate")(state)
+    for name in ("seed", "getstate", "setstate"):
+        setattr(module, name, getattr(shared, name))
+    for name in names:
+        setattr(module, name, _stand_in(kind, getattr(module, name), name, is_unseeded))
+    _patch_system_random(module)
+
+
+def _stand_in(kind: type, original: "Function", name: str, is_active: "list[bool]") -> StandIn:
+    """Returns a method that gives each of the agent's draws a generator of its own."""
+    askers = load("askers")
+
+    def call(*args: "Any", **kwargs: "Any") -> "Any":
+        function = original
+        if is_active[0] and (run := _work().run) is not None:
+            try:
+                frame, origin, _ = askers.of(_getframe().f_back)
+                if origin is askers.AGENT and (draws := run.draws()) is not None:
+                    function = getattr(draws.generator(frame, kind), name)
+            except Exception:  # noqa: S110 - the draw is new, which at worst costs a review
+                pass
+        try:
+            return function(*args, **kwargs)
+        except BaseException as error:
+            without_own_frames(error)
+            raise
+
+    return StandIn(original, call)
+
+
+def _patch_system_random(module: "Any") -> None:
+    kind = module.SystemRandom
+    system_bits = kind.getrandbits
+
+    class Tape(module.Random):  # type: ignore[misc]
+        """Takes its bits from an earlier run for as long as they fit, and else from the system."""
+
+        def __init__(self, earlier: "list[list[Any]] | None") -> None:
+            self._earlier = [*reversed(earlier or ())]
+            self.used: list[list[Any]] = []
+
+        def getrandbits(self, count: int) -> int:
+            fits = self._earlier and self._earlier[-1][0] == count
+            bits = int(self._earlier.pop()[1], 16) if fits else system_bits(self, count)
+            self.used.append([count, f"{bits:x}"])
+            return bits
+
+        def random(self) -> float:
+            return self.getrandbits(53) / (1 << 53)
+
+    def cover(name: str) -> None:
+        original = getattr(kind, name)
+
+        def call(generator: "Any", /, *args: "Any", **kwargs: "Any") -> "Any":
+            def draw(earlier: "Any") -> "tuple[Any, Any]":
+                tape = Tape(earlier)
+                return getattr(tape, name)(*args, **kwargs), tape.used
+
+            if (
+                (run := _work().run) is not None
+                and type(generator) is kind
+                and _are_plain(*args, *kwargs.values())
+            ):
+                try:
+                    source = ",".join([name, *(f"{each:x}"[:32] for each in args if type(each) is int)])
+                    for result in load("draws").drawn_secret(run, _getframe().f_back, source, draw):
+                        return result
+                except Exception:  # noqa: S110 - the original raises the program's own error
+                    pass
+            try:
+                return original(generator, *args, **kwargs)
+            except BaseException as error:
+                without_own_frames(error)
+                raise
+
+        setattr(kind, name, like(original, call))
+
+    for each in _SECRET_METHODS:
+        cover(each)
+
+
+def _are_plain(*arguments: object) -> bool:
+    """Whether a draw can be made again after an error, without running any of the program's code twice."""
+    return all(each is None or type(each) in (int, float, str, bytes, list, tuple, range) for each in arguments)

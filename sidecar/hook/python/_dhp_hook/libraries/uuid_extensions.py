@@ -1,0 +1,14 @@
+"""Covers the uuid7 package."""
+
+from __future__ import annotations
+
+from ..ids import cover_generators
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+
+def patch(module: Any) -> None:
+    """Its ids depend on the previous one, so they are replayed whole."""
+    cover_generators(module, "uuid7", "uuid7str")

@@ -1,0 +1,14 @@
+"""Covers the uuid-utils package."""
+
+from __future__ import annotations
+
+from ..ids import cover_generators
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+
+def patch(module: Any) -> None:
+    """Its ids are made in native code, so they are replayed whole."""
+    cover_generators(module, "uuid1", "uuid4", "uuid6", "uuid7")
