@@ -1,7 +1,8 @@
 """Has Gemini CLI's A2A server do one task, alone and under a sidecar, and prints both outcomes as JSON.
 
-    python -m tests.published.gemini NODE NODE_MODULES DIRECTORY
+    python -m tests.published.gemini NODE NODE_MODULES DIRECTORY [kill]
 
+With ``kill``, it does the task only under a sidecar, and kills the agent at its first question.
 It is a program so that it can run in a network namespace of its own.
 """
 
@@ -60,7 +61,7 @@ class Model(BaseHTTPRequestHandler):
         return [*parts, {"text": ANSWER}][body.count('"functionResponse"')]
 
 
-def converse(agent):
+def converse(agent, at_first_question):
     """Sends the task, and approves each tool. Returns the task's id, the events of each turn, and the tools."""
     parts, ids, turns, approved = [{"kind": "text", "text": "Fix the greeting."}], {}, [], {}
     while parts:
@@ -74,6 +75,8 @@ def converse(agent):
         new = {each["callId"]: each["name"] for each in asked if each["callId"] not in approved}
         parts = [{"kind": "data", "data": {"callId": each, "outcome": "proceed_once"}} for each in new]
         approved |= new
+        if len(turns) == 1:
+            at_first_question()
     return ids["taskId"], turns, [*approved.values()]
 
 
@@ -86,7 +89,7 @@ def shown(event):
     return [status["state"], event["final"], parts, event.get("metadata", {}).get("coderAgent")]
 
 
-def do_task(command, directory, model, *, sidecar):
+def do_task(command, directory, model, *, sidecar, kills=False):
     (workspace := directory / "workspace").mkdir(parents=True)
     (workspace / "hello.txt").write_text("helo\n")
     (ripgrep := directory / "home" / ".gemini" / "tmp" / "bin" / "rg").parent.mkdir(parents=True)
@@ -96,7 +99,7 @@ def do_task(command, directory, model, *, sidecar):
     env |= {"EMAIL": "ada@example.com", "GIT_AUTHOR_NAME": "Ada", "GIT_COMMITTER_NAME": "Ada"}
     with Served(command, directory, sidecar=sidecar, env=env, cwd=workspace) as agent:
         start_s = _cpu_s(agent.ready(), command)
-        task, turns, approved = converse(agent)
+        task, turns, approved = converse(agent, lambda: kills and _server(agent, command).kill())
         cpu_s = {"start": start_s, "task": _cpu_s(agent, command) - start_s}
         seen = {
             "turns": [[*filter(None, map(shown, events))] for events in turns],
@@ -111,17 +114,20 @@ def do_task(command, directory, model, *, sidecar):
 
 def _cpu_s(agent, command):
     """Returns the CPU time of the agent and its ended children, without the sidecar's."""
+    return sum(_server(agent, command).cpu_times()[:4])
+
+
+def _server(agent, command):
     first = psutil.Process(agent.process.pid)
-    server = next(each for each in (first, *first.children(recursive=True)) if each.cmdline()[:1] == command[:1])
-    return sum(server.cpu_times()[:4])
+    return next(each for each in (first, *first.children(recursive=True)) if each.cmdline()[:1] == command[:1])
 
 
-def compare(node, directory):
+def compare(node, directory, *options):
     """Returns the outcomes of this program: alone, and under a sidecar. Where permitted, it has no network."""
-    return isolation.output_of(__name__, node, node_modules(PINS), directory)
+    return isolation.output_of(__name__, node, node_modules(PINS), directory, *options)
 
 
-def main(node, modules, directory):
+def main(node, modules, directory, kills=""):
     isolation.enable_loopback()
     # The usage statistics have no switch.
     source = Path(modules, "@google/gemini-cli-a2a-server/dist/a2a-server.mjs").read_bytes()
@@ -133,7 +139,8 @@ def main(node, modules, directory):
     with ThreadingHTTPServer(("127.0.0.1", 0), Model) as model:
         threading.Thread(target=model.serve_forever, daemon=True).start()
         outcomes = [
-            do_task([node, program], Path(directory, "run"), model, sidecar=each) for each in (False, True)
+            do_task([node, program], Path(directory, "run"), model, sidecar=each, kills=bool(kills))
+            for each in (False, True)[bool(kills) :]
         ]
     json.dump(outcomes, sys.stdout)
 

@@ -4,6 +4,8 @@ import json
 
 import pytest
 
+import pytest
+
 from tests import runtimes
 from tests.published.gemini import ANSWER, compare
 
@@ -19,3 +21,15 @@ def test_a_task_with_approvals_goes_as_it_does_alone_and_its_calls_are_recorded(
     assert inside["seen"] == alone["seen"]
     assert len(inside["calls"]) == len(alone["seen"]["requests"]) == 5
     assert "not protected, because" not in inside["log"]
+
+
+@pytest.mark.matrix
+def test_an_approval_fits_the_question_of_a_rerun(tmp_path):
+    (inside,) = compare(runtimes.node(24), tmp_path, "kill")
+
+    assert "the agent was ended by SIGKILL" in inside["log"]
+    assert "asked again" not in inside["log"]
+    assert inside["seen"]["approved"].count("replace") == 1
+    assert inside["seen"]["file"] == "hello\n"
+    assert ANSWER in json.dumps(inside["seen"]["turns"][-1])
+    assert len(inside["calls"]) == len(inside["seen"]["requests"]) == 5

@@ -173,7 +173,7 @@ def run(language, hooked, proxy, tmp_path_factory):
     def run(*lines):
         file = tmp_path_factory.mktemp("checkout") / ("agent.py" if language == "python" else "agent.cjs")
         file.write_text("\n".join(map(dedent, (POST[language], *lines))))
-        env = hooked(DHP_HOOK_RUN=f"a1.{int(bool(before := len(proxy.seen)))}.own..")
+        env = hooked(DHP_HOOK_RUN=f"a{(before := len(proxy.seen))}.{int(bool(before))}.own..")
         subprocess.run([COMMANDS[language][0], file], cwd=file.parent, env=env, check=True, timeout=60)
         return {each.target.rpartition("/")[2]: each.body.decode() for each in proxy.seen[before:]}
 

@@ -157,7 +157,10 @@ def scope_of_process(run: runs.Run) -> str:
 def places(frame: Any, kind: str) -> list[str]:
     """Returns the names of the code in a frame: with the values of its variables, and without them."""
     sites: list[Any] = _sites([*islice(_callers(frame), 2 * FRAMES_MAX)], _directory())
-    return [digest([kind, sites])[:12], digest([kind, [each[0] for each in sites[:1]]])[:10]]
+    code = frame.f_code
+    # Without the source, these are the only loop variables that are known.
+    items = [*map(stable, map(locals_of(frame).get, code.co_varnames))] if code.co_name == "<genexpr>" else []
+    return [digest([kind, sites, items])[:12], digest([kind, [each[0] for each in sites[:1]]])[:10]]
 
 
 def next_keys(run: runs.Run) -> list[str]:

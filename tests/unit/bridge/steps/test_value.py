@@ -1,0 +1,227 @@
+"""Which drawn values a re-run is given, and which draws are journalled."""
+
+import base64
+import json
+
+import pytest
+
+from bridge.calls.keys import CallRules, describe
+from bridge.calls.ledger import STEPS_FORMAT, CallLedger
+from bridge.calls.requests import RequestWriter
+from bridge.journal import Kind
+from bridge.steps.kinds.value import DrawnValues, Report
+from tests.unit.bridge.forks.test_copies import Task, numbered
+
+TASK = "3f2b8c1e-5a4d-4e6f-9b7a-0c1d2e3f4a5b"
+
+
+def call(body="", method="POST", path="/pay", **fresh):
+    headers = {"dhp-fresh": base64.urlsafe_b64encode(json.dumps(fresh).encode()).decode()}
+    return describe("shop", method, path, headers, json.dumps(body).encode(), rules=CallRules())
+
+
+def report(process=".1", **members):
+    return Report.parse({"process": process, **members})
+
+
+class Journal(Task):
+    def __init__(self):
+        super().__init__()
+        self.run = 0
+        self.rerun()
+
+    def rerun(self):
+        """Begins a run, and returns its values."""
+        self.run += 1
+        self.add(Kind.BOUND, fresh=True)
+        self.values = loaded(self, self.run)
+        return self.values
+
+    def drew(self, request=None, /, process=".1", **members):
+        entries = self.values.record(report(process, **members), request)
+        for body, private in entries:
+            self.add(**body, **private)
+        return entries
+
+    def showed(self):
+        self.add(Kind.EVENT, event={"statusUpdate": {"status": {"state": "TASK_STATE_WORKING"}}})
+
+
+def loaded(task, run):
+    values = DrawnValues(run)
+    for entry in numbered(task.drafts):
+        values.apply(entry.seq, entry.kind, json.loads(entry.body))
+    return values
+
+
+def given(values, scope=""):
+    return values.take(scope, ())[1]
+
+
+@pytest.mark.parametrize("found", [None, {}, {"process": 1}, {"process": "a b"}])
+def test_a_report_names_its_process(found):
+    assert Report.parse(found) is None
+
+
+def test_only_draws_that_a_step_or_an_output_followed_are_given_again():
+    task = Journal()
+    task.drew(clocks={"a": 1})
+    task.made(call())
+    task.drew(values={"b": 2})
+    task.add(Kind.BOUND, fresh=False)
+    task.showed()
+    task.drew(values={"c": 3})
+    task.add(phase="local")
+    task.add(Kind.STEP, receipts=[])
+    task.rerun()
+    task.showed()
+
+    assert given(task.rerun()) == {"a": 1, "b": 2}
+
+
+def test_a_draw_is_journalled_once_and_only_a_reading_in_clear():
+    task = Journal()
+    ((body, private),) = task.drew(call(), clocks={"a": 1}, values={"b": 2})
+
+    assert (body["clocks"], private) == ({"a": 1}, {"drawn": {"b": 2}})
+    assert not task.drew(call(), clocks={"a": 1}, values={"b": 2})
+
+
+def test_only_an_effect_keeps_the_readings_of_libraries():
+    task = Journal()
+
+    assert not task.drew(call(method="GET"), reached={"a": 1})
+    assert task.drew(call(), reached={"a": 1})
+
+
+def test_each_earlier_process_is_taken_once_in_the_order_of_their_starts():
+    task = Journal()
+    for process in ("a-b.2", "a-b.1", "c-d.0"):
+        task.drew(process=process, values={"key": process})
+    task.showed()
+    values = task.rerun()
+
+    assert values.take("e-b", ["key@a-b.3"]) == ("a-b.1", {"key": "a-b.1"})
+    task.add(**values.body("a-b.1"))
+    restarted = loaded(task, task.run)
+    assert [restarted.take("a-b", ["key@a-b.3", "key"])[0] for _ in range(3)] == ["a-b.2", "a-b.3", ""]
+
+
+def test_a_miss_drops_the_values_after_the_missed_call():
+    task = Journal()
+    task.drew(values={"before": 1})
+    missed = task.made(call("one"))
+    task.drew(values={"after": 2})
+    task.showed()
+    task.rerun()
+    task.drew(values={"new": 3})
+    task.showed()
+    task.made(call("other"), run=2, miss={"nearest": missed, "paths": []})
+
+    assert given(task.rerun()) == {"before": 1, "new": 3}
+
+
+def test_a_checkpoint_parts_the_runs_that_resume_from_those_that_begin_at_the_start():
+    task = Journal()
+    task.drew(values={"a": "before"})
+    task.showed()
+    task.add(Kind.STEP, state={})
+    task.drew(values={"b": "after"})
+    task.showed()
+    assert given(task.rerun()) == {}
+    task.drew(values={"a": "resumed"})
+    task.showed()
+
+    assert given(task.rerun()) == {"a": "resumed"}
+    assert given(loaded(task, 0)) == {"a": "before", "b": "after"}
+
+
+@pytest.fixture
+def nonce():
+    """A task whose first run has sent a secret, in its second run."""
+    task = Journal()
+    task.drew(call("first"), secrets={"iv": "00"}, values={"a": 1})
+    task.made(call("first"))
+    assert given(task.rerun()) == {"iv": "00", "a": 1}
+    return task
+
+
+def test_neither_a_rehearsal_nor_a_fork_gets_a_secret(nonce):
+    fork = nonce.fork()
+
+    assert given(loaded(nonce, 0)) == given(loaded(fork, 1)) == {"a": 1}
+    assert not [each for each in fork.bodies() if "secret" in each]
+    assert fork.bodies()[-1]["format"] == STEPS_FORMAT
+    assert given(loaded(nonce.fork(calls_only=True), 1)) == {}
+
+
+def test_a_fork_at_a_step_draws_anew_for_that_step():
+    task = Journal()
+    task.drew(values={"a": 1})
+    task.made(call("one"))
+    task.drew(values={"b": 2})
+
+    assert given(loaded(task.fork(task.made(call("two"))), 1)) == {"a": 1}
+
+
+def test_a_secret_may_occur_anywhere_once_it_has_occurred_as_before(nonce):
+    replayed = report(secrets={"iv": "00"})
+    assert nonce.values.misused(replayed, call("other")) == ["iv"]
+    assert not nonce.values.misused(report(secrets={"iv": "new"}), call("other"))
+    nonce.drew(call("first"), secrets={"iv": "00"})
+
+    assert not nonce.values.misused(replayed, call("other"))
+    assert not loaded(nonce, nonce.run).misused(replayed, call("other"))
+
+
+def test_a_replay_of_the_call_clears_a_secret_too(nonce):
+    nonce.values.note_replayed(replayed := report(secrets={"iv": "00"}))
+
+    assert not nonce.values.misused(replayed, call("other"))
+
+
+@pytest.mark.parametrize(("phase", "is_kept"), [("done", True), ("not_done", False)])
+def test_a_misused_secret_is_withdrawn_if_the_other_call_will_be_sent(nonce, phase, is_kept):
+    nonce.drew(call("other"), secrets={"iv": "00"})
+    nonce.add(Kind.RESOLVED, effects=[{"step": "call-9", "phase": phase}])
+
+    assert ("iv" in given(nonce.rerun())) == is_kept
+
+
+def test_a_refused_call_needs_a_review_and_withdraws_its_secret(nonce):
+    nonce.drew(call("other"), secrets={"iv": "00"})
+    nonce.add(**(body := nonce.values.body(".1", refused="GET shop/")))
+    (ledger := CallLedger()).apply(body)
+
+    assert ledger.review()["reason"] == "secret_reused"
+    assert given(nonce.rerun()) == {"a": 1}
+
+
+def test_a_secret_draw_is_redacted_in_a_stored_request():
+    request = call({"text": "use 5f3a9c2e"}, secrets=["5f3a9c2e"])
+
+    assert "5f3a9c2e" not in RequestWriter().redacted(request, "/pay", {}, b"{}").text
+
+
+def test_a_reading_counts_in_an_effect_but_an_older_recording_still_matches():
+    def at(second, **options):
+        return call([f"INV-{second}", TASK], varying=[str(second), TASK], **options)
+
+    first, second = at(1700000001, exact=True), at(1700000002, exact=True)
+
+    assert first.masked_key not in (second.masked_key, *second.other_keys)
+    assert at(1700000001).masked_key in second.other_keys
+    assert (
+        at(1700000001, exact=True, method="GET").masked_key == at(1700000002, exact=True, method="GET").masked_key
+    )
+    other_task = TASK.replace("3f", "00")
+    assert first.masked_key == call(["INV-1700000001", other_task], varying=[other_task], exact=True).masked_key
+
+
+def test_a_reading_may_differ_only_in_the_metadata_of_a_message_to_an_agent():
+    def key(text, metadata):
+        message = {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": text, "metadata": {"at": metadata}}]}
+        body = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": {"message": message}}
+        return call(body, varying=["12:00:01", "12:00:02"], exact=True).masked_key
+
+    assert key("12:00:01", "12:00:01") == key("12:00:01", "12:00:02") != key("12:00:02", "12:00:02")
