@@ -30,7 +30,7 @@ async def checked_send(values: ValueJournal, call: Call, send: Send) -> AsyncIte
         is_refused = True
         await values.refuse(report, call)
         raise UpstreamFailed("it uses a replayed secret for other content", sent=False)
-        yield  # type: ignore[unreachable]
+        yield  # makes this a generator
 
     yield refuse
     if not is_refused:

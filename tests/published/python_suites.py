@@ -18,6 +18,7 @@ TIMED = ("test_monotonic", "test_process_time", "test_thread_time")
 """These measure time, and fail on a busy machine also alone."""
 CPYTHON = {
     "clocks and ids": ["test_datetime", "test_time", "test_uuid"],
+    "random": ["test_random", "test_secrets"],
     "HTTP": ["test_httplib", "test_httpservers", "test_urllib2_localnet"],
     "os": ["test_os", "test_posix"],
 }

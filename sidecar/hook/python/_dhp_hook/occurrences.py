@@ -71,7 +71,8 @@ class Secret:
 
     def __init__(self, key: str, entropy: Any, result: Any, frame: Any) -> None:
         self.key, self.entropy, self.is_reported = key, entropy, False
-        self.line, self._result = (frame.f_code, frame.f_lasti), [*result] if type(result) is list else result
+        self.line = frame.f_code, frame.f_lasti
+        self._result: Any = [*result] if type(result) is list else result
         self._globals, self._is_of_module = {} if runs.IS_COMMAND else frame.f_globals, False
         while frame is not None and self._globals:
             self._is_of_module |= frame.f_code.co_name == "_find_and_load"
@@ -127,7 +128,8 @@ def _is_imported(frame: Any) -> bool:
 
 def secrets_in(secrets: list[Secret], text: str, headers: str, body: bytes) -> tuple[dict[str, Any], list[str]]:
     """Returns the entropy of the secrets that occur, by key, and their texts."""
-    entropy, texts = {}, []
+    entropy: dict[str, Any] = {}
+    texts = []
     for _, group in groupby([*secrets], lambda each: each.line):
         line = [*group]
         is_spelled = len(line) > 1 and all(len(each.forms) == 1 and len(each.forms[0]) <= 2 for each in line)

@@ -74,7 +74,7 @@ class Run:
         if self.drawn is None and not self.token.startswith("fn"):
             made = load("draws").Draws(self)
             with lock:
-                self.drawn = self.drawn or made
+                self.drawn = vars(self)["drawn"] or made  # another thread may have been faster
         return self.drawn
 
     def is_taken(self, text: str) -> bool:

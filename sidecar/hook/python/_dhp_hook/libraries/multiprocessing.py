@@ -70,7 +70,7 @@ def patch_pool(module: Any) -> None:
 
 def patch_spawn(module: Any) -> None:
     """Gives the sidecar's hash seed to the processes that it starts, such as a server's workers."""
-    putenv, unsetenv = (getattr(each, "_original", each) for each in (os.putenv, os.unsetenv))
+    putenv, unsetenv = getattr(os.putenv, "_original", os.putenv), getattr(os.unsetenv, "_original", os.unsetenv)
 
     def spawn(original: Function, *args: Any, **kwargs: Any) -> Any:
         added = {} if "PYTHONHASHSEED" in variables.inherited() else variables.hash_seed

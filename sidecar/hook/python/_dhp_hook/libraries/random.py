@@ -96,13 +96,13 @@ def _patch_system_random(module: "Any") -> None:
     class Tape(module.Random):  # type: ignore[misc]
         """Takes its bits from an earlier run for as long as they fit, and else from the system."""
 
-        def __init__(self, earlier: "list[list[Any]] | None") -> None:
-            self._earlier = [*reversed(earlier or ())]
+        def __init__(self) -> None:  # Python 3.9 would take an argument for a seed
+            self.earlier: list[list[Any]] = []
             self.used: list[list[Any]] = []
 
         def getrandbits(self, count: int) -> int:
-            fits = self._earlier and self._earlier[-1][0] == count
-            bits = int(self._earlier.pop()[1], 16) if fits else system_bits(self, count)
+            fits = self.earlier and self.earlier[-1][0] == count
+            bits = int(self.earlier.pop()[1], 16) if fits else system_bits(self, count)
             self.used.append([count, f"{bits:x}"])
             return bits
 
@@ -114,7 +114,8 @@ def _patch_system_random(module: "Any") -> None:
 
         def call(generator: "Any", /, *args: "Any", **kwargs: "Any") -> "Any":
             def draw(earlier: "Any") -> "tuple[Any, Any]":
-                tape = Tape(earlier)
+                tape = Tape()
+                tape.earlier += reversed(earlier or ())
                 return getattr(tape, name)(*args, **kwargs), tape.used
 
             if (
