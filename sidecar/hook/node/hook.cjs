@@ -40,12 +40,11 @@ function install() {
     'libraries/mcp',
     'libraries/crypto',
     'libraries/uuid',
-    'libraries/cuid2',
     'libraries/math',
     'libraries/date',
   ]);
   // A tool works for one run, which has reported the tool's start. It needs these only if it is sent messages.
-  const forAgents = load(['libraries/array', 'libraries/bson', 'libraries/fs']);
+  const forAgents = load(['libraries/array', 'libraries/bson', 'libraries/cuid2', 'libraries/fs']);
   installAll(isTool ? always : [...always, ...forAgents]);
   if (isTool) runs.beforeFirstMessage(() => installAll(forAgents));
 }

@@ -1,6 +1,7 @@
 // Replaces functions, reads the stack, and patches packages as they are loaded. A patch that fails is left out.
 'use strict';
 
+const fs = require('node:fs');
 const Module = require('node:module');
 const { note } = require('./proxy.cjs');
 
@@ -92,8 +93,31 @@ function onLoad(directory, file, patch) {
   });
 }
 
+const imports = [];
+const COVERS = 'dhp-sidecar.covers';
+
+/**
+ * Edits the source of a package's ES module as Node reads it, because its exports cannot be replaced afterwards.
+ * `edit` gets the source, and an expression for `cover`. It must keep the lines, and return any source that it does
+ * not know unchanged. Node's loader names files by URL; a version that reads them in another way loads them as they are.
+ */
+function onImport(path, cover, edit) {
+  if (imports.push({ path, cover, edit }) > 1) return;
+  Object.defineProperty(process, Symbol.for(COVERS), { value: (index) => imports[index].cover });
+  const read = (then) =>
+    function readSource(original, args) {
+      const content = apply(original, this, args);
+      const index = args[0] instanceof URL ? imports.findIndex((each) => each.path.test(args[0].pathname)) : -1;
+      if (index < 0 || !allFrames(3, readSource).some((each) => /^node:internal\/modules\//.test(each.getFileName()))) return content;
+      const expression = `(globalThis.process?.[Symbol.for('${COVERS}')]?.(${index}) ?? ((same) => same))`;
+      return then(content, (source) => guarded(`${args[0]}`, () => Buffer.from(imports[index].edit(`${source}`, expression))) ?? source);
+    };
+  wrap(fs, 'readFileSync', read((content, change) => change(content)));
+  wrap(fs.promises, 'readFile', read((content, change) => content.then(change)));
+}
+
 /** Returns the value that Node keeps in an object under a symbol with this description. */
 const hiddenIn = (object, name) =>
   object[Object.getOwnPropertySymbols(object).find((each) => each.description === name)];
 
-module.exports = { guarded, replace, wrap, allFrames, stack, settles, onLoad, hiddenIn };
+module.exports = { guarded, replace, wrap, allFrames, stack, settles, onLoad, onImport, hiddenIn };

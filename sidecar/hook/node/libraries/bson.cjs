@@ -1,20 +1,25 @@
-// Covers `ObjectId` in the CommonJS build of bson. Its ids depend on the process, so they are replayed whole.
+// Covers bson's `ObjectId`. Its ids depend on the process, so they are replayed whole.
 'use strict';
 
 const { drawnId, whole } = require('../draws.cjs');
-const { onLoad, replace } = require('../patching.cjs');
+const { onImport, onLoad, replace } = require('../patching.cjs');
+
+function covered(ObjectId) {
+  function construct(_, args, target) {
+    if (args.length) return Reflect.construct(ObjectId, args, target);
+    const made = whole(() => Reflect.construct(ObjectId, args, target));
+    const text = drawnId(construct, 'ObjectId', made.toHexString());
+    return text === made.toHexString() ? made : Reflect.construct(ObjectId, [text], target);
+  }
+  const Covered = new Proxy(ObjectId, { construct });
+  replace(ObjectId.prototype, 'constructor', Covered);
+  return Covered;
+}
 
 function install() {
-  onLoad('bson/lib', 'bson.cjs', (exports) => {
-    const { ObjectId } = exports;
-    function construct(_, args, target) {
-      const made = whole(() => Reflect.construct(ObjectId, args, target));
-      const text = args.length ? '' : drawnId(construct, 'ObjectId', made.toHexString());
-      return args.length || text === made.toHexString() ? made : Reflect.construct(ObjectId, [text], target);
-    }
-    replace(exports, 'ObjectId', new Proxy(ObjectId, { construct }));
-    replace(ObjectId.prototype, 'constructor', exports.ObjectId);
-  });
+  onLoad('bson/lib', 'bson.cjs', (exports) => replace(exports, 'ObjectId', covered(exports.ObjectId)));
+  onImport(/\/bson\/lib\/bson(\.node)?\.mjs$/, covered, (source, cover) =>
+    /^class ObjectId /m.test(source) ? `${source}\n;ObjectId = ${cover}(ObjectId);` : source);
 }
 
 module.exports = { install };

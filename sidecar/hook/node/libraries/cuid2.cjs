@@ -1,18 +1,31 @@
-// Covers the CommonJS build of cuid2. Its ids depend on the process, so they are replayed whole.
+// Covers cuid2. Its ids depend on the process, so they are replayed whole.
 'use strict';
 
-const { generateWhole } = require('../draws.cjs');
-const { onLoad, wrap } = require('../patching.cjs');
+const { generateWhole, whole } = require('../draws.cjs');
+const { onImport, onLoad, wrap } = require('../patching.cjs');
+
+/** Replaces `init`, which makes a generator. One with the program's own source of randomness is left alone. */
+function init(original, args) {
+  const made = whole(() => original(...args));
+  return args[0]?.random ? made : covered(made, true);
+}
+
+function covered(original, isGenerator = false) {
+  const holder = { original };
+  wrap(holder, 'original', isGenerator ? generateWhole : init);
+  return holder.original;
+}
 
 function install() {
   onLoad('@paralleldrive/cuid2', 'index.js', (exports) => {
     wrap(exports, 'createId', generateWhole);
-    wrap(exports, 'init', (original, args) => {
-      const made = { create: original(...args) };
-      if (!args[0]?.random) wrap(made, 'create', generateWhole);
-      return made.create;
-    });
+    wrap(exports, 'init', init);
   });
+  onImport(/\/@paralleldrive\/cuid2\/src\/index\.js$/, covered, (source, cover) =>
+    /^const init = /m.test(source) && source.includes('const createId = lazy(init);')
+      ? source.replace(/^const init = /m, 'let   init = ')
+        .replace('const createId = lazy(init);', `const createId = ${cover}(lazy(init), true); init = ${cover}(init);`)
+      : source);
 }
 
 module.exports = { install };
