@@ -5,7 +5,7 @@ The hook gives each draw a key, and reports it with the run's next call or befor
 
 - ``clocks``: readings by key, in clear.
 - ``drawn``: other values by key, encrypted. With ``secret``, they come from a source of keys and nonces, and
-  ``content`` identifies the call in which they occurred.
+  ``content`` identifies the call in which they occurred. ``null`` withdraws a value.
 - ``misused``: the keys of replayed secrets that have occurred in another call than before.
 - ``refused``: the label of such a call, which was not sent.
 
@@ -210,7 +210,7 @@ class DrawnValues:
         return entries
 
     def _new(self, values: Json, *scope: str) -> Json:
-        new = {key: each for key, each in values.items() if (key, *scope) not in self._journalled}
+        new = {key: each for key, each in values.items() if each is None or (key, *scope) not in self._journalled}
         self._journalled.update((key, *scope) for key in new)
         return new
 

@@ -20,6 +20,7 @@ const STACKS_MAX = proxy.COMMAND ? 2000 : 50_000;
 /** A longer report is sent by itself. */
 const HEADER_BYTES_MAX = 6000;
 const TRIES_MAX = 3;
+const IDS_KEPT = 16;
 const UNSTABLE = /[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d[\d:.]*|\d{10}[\d.]*|\/tmp\/\S+/gi;
 
 const { now } = Date;
@@ -40,7 +41,7 @@ class Draws {
   /** Those that the sidecar has not confirmed. Every call repeats them, because calls may overtake each other. */
   clocks = new Map();
   values = new Map();
-  /** The keys of the ids among them, by their text. */
+  /** The keys of the ids among them and of the newest others, by their text. */
   ids = new Map();
   secrets = [];
   /** The libraries' draws, as lists of key and value, by their value or rendering. */
@@ -53,6 +54,8 @@ class Draws {
   #earlier;
   /** The keys of earlier draws, by each of their parts. */
   #keys = new Map();
+  /** The keys of `ids` that the sidecar may have. */
+  #reported = new Set();
   #counters = new Map();
   #repeats = new Map();
   #follows = true;
@@ -133,7 +136,7 @@ class Draws {
     if (this.#mayHaveLeft || !this.#follows) return undefined;
     const value = this.#earlier.get(found);
     this.#earlier.delete(found);
-    return [found, value];
+    return value === null ? undefined : [found, value];
   }
 
   #read(text) {
@@ -186,6 +189,7 @@ class Draws {
   reportOfCall(text, headers, body, varying) {
     [this.#mayHaveLeft, this.stream] = [true, undefined];
     this.#repeats.clear();
+    this.#reported = new Set(this.ids.values());
     const [secrets, texts] = occurrences.secretsIn(this.secrets, text, headers, body);
     if (JSON.stringify(this.#report() ?? 0).length > HEADER_BYTES_MAX) this.flush();
     const drawn = this.#report({ secrets, reached: occurrences.sourcesOf(this.sources, varying) });
@@ -198,7 +202,11 @@ class Draws {
   /** Reports the draws that an output may depend on. */
   beforeOutput(output) {
     if (this.#tries >= TRIES_MAX) return; // the run has ended
-    for (const [id, key] of this.ids) if (output.hasOnlyAsAddress(id)) this.values.delete(key);
+    for (const [id, key] of [...this.ids].filter(([each]) => output.hasOnlyAsAddress(each))) {
+      this.ids.delete(id);
+      if (!this.#reported.has(key)) this.values.delete(key);
+      else if (output.namesTask(id)) this.note(key, null); // a second task must not get the same id
+    }
     const unsent = this.secrets.filter((each) => !each.isReported);
     const [secrets] = unsent.length ? occurrences.secretsIn(unsent, output.content, '', Buffer.alloc(0)) : [new Map()];
     const asked = output.isQuestion ? occurrences.inQuestion(this.#run, this.sources, output.content) : [];
@@ -210,7 +218,9 @@ class Draws {
   flush(secrets = new Map()) {
     const report = this.#report({ secrets });
     if (report && !('follows' in this.#ask(report))) return false;
-    for (const each of [this.clocks, this.values, this.ids]) each.clear();
+    for (const each of [this.clocks, this.values]) each.clear();
+    this.ids = new Map([...this.ids].slice(-IDS_KEPT));
+    this.#reported = new Set(this.ids.values());
     return true;
   }
 

@@ -46,6 +46,11 @@ class Output {
   hasOnlyAsAddress(id) {
     return this.#text.includes(id) && !this.content.includes(id.slice(0, 6));
   }
+
+  /** Whether such an id is that of a task or its context. */
+  namesTask(id) {
+    return ['id', 'taskId', 'contextId'].some((name) => this.#text.includes(`"${name}":"${id}"`));
+  }
 }
 
 /** Returns the texts in which programs send a secret: a number, or a typed array. */

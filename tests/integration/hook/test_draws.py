@@ -179,6 +179,14 @@ def test_an_id_that_only_names_a_message_is_not_recorded(python, node, proxy):
     assert not proxy.drawn
 
 
+def test_the_agents_own_id_for_its_task_is_new_although_a_call_followed_it(python, node):
+    for agent, run, code in (
+        (python, "a", "import uuid\nresult = {'taskId': str(uuid.uuid4())}\npost('a')"),
+        (node, "b", "const taskId = randomUUID(); await post('a'); return {taskId}"),
+    ):
+        assert agent(f"{run}1", code) != agent(f"{run}2", code, rerun=True)
+
+
 @pytest.mark.parametrize("language", ["python", "node"])
 def test_equal_processes_of_one_command_each_get_their_own_values(python, proxy, tmp_path, language):
     scripts = {

@@ -18,9 +18,15 @@ _originals: "list[tuple[dict[str, Any], str, object]]" = []
 work, _getframe = runs.work.get, sys._getframe
 
 
+def _askers(loaded: "list[Any]" = []) -> "Any":  # noqa: B006 - ``load`` would cost more than the reading
+    if not loaded:
+        loaded.append(load("askers"))
+    return loaded[0]
+
+
 def origin_of_caller() -> str:
     """Returns whose code has called the patched function: the ``agent``'s, a ``library``'s or ``python``'s."""
-    origin: str = load("askers").of(_getframe(2).f_back)[1]
+    origin: str = _askers().of(_getframe(2).f_back)[1]
     return "python" if origin == "hook" else origin
 
 
@@ -39,7 +45,7 @@ def _inherit(run: runs.Run, value: "Any", reading: "Any") -> None:
 
 def _drawn(run: runs.Run, frame: "Any", name: str, value: "Any") -> "Any":
     """Returns the reading that the code in a frame gets: an earlier run's, or the one that was just taken."""
-    frame, origin, _ = load("askers").of(frame)
+    frame, origin, _ = _askers().of(frame)
     is_stored_anyway = type(value) in (float, int, str)
     if origin == "hook" or (origin == "python" and is_stored_anyway) or frame is None:
         return value

@@ -24,6 +24,7 @@ STREAM_DRAWS = 4096
 HEADER_BYTES_MAX = 6000
 """A longer report is sent by itself."""
 TRIES_MAX = 3
+IDS_KEPT = 16
 
 _urandom, _time_ns = runs.ORIGINALS
 
@@ -34,7 +35,7 @@ class Draws:
     Attributes:
         clocks, values: the draws that the sidecar has not confirmed, by key. Every call repeats them, because a
             parallel call may overtake the one that carried them first.
-        ids: the keys of the ids among them, by their text.
+        ids: the keys of the ids among them and of the newest others, by their text.
         secrets: see ``occurrences.Secret``.
         sources: the libraries' draws behind a reading, a rendering or an id; see ``clocks.handle``.
     """
@@ -49,6 +50,7 @@ class Draws:
         self.sources: dict[object, tuple[Draw, ...]] = {}
         self._earlier: dict[str, Any] | None = None
         self._keys: dict[str, str] = {}  # of earlier draws, by each of their parts
+        self._reported: set[str] = set()  # the keys of ``ids`` that the sidecar may have
         self._counters: dict[str, int] = {}
         self._repeats: dict[object, int] = {}
         self._streams: dict[object, list[Any]] = {}
@@ -87,7 +89,7 @@ class Draws:
 
     def is_repeated(self, frame: "Any") -> bool:
         """Counts a draw, and returns whether its line has drawn too often since the run's last call."""
-        line = frame.f_code, frame.f_lasti
+        line = id(frame.f_code), frame.f_lasti  # hashing the code itself is slow
         count = self._repeats[line] = self._repeats.get(line, 0) + 1
         return count > REPEATS_MAX
 
@@ -118,7 +120,8 @@ class Draws:
                 if "follows" not in self._ask({}):  # nobody can tell
                     self._may_have_left = True
                     return None
-            return (found, values.pop(found)) if found is not None and self._follows else None
+            value = values.pop(found) if found is not None and self._follows else None
+            return None if found is None or value is None else (found, value)
 
     def _ask(self, request: "dict[str, Any]") -> "dict[str, Any]":
         """Returns the sidecar's answer, or {} if there is none. It blocks."""
@@ -150,7 +153,7 @@ class Draws:
 
     def generator(self, frame: "Any", make: "Callable[[int], Any]") -> "Any":
         """Returns the generator for one pseudo-random draw. Its seed is the drawn value."""
-        stream = self._streams.setdefault((frame.f_code, frame.f_lasti), [-1, None])
+        stream = self._streams.setdefault((id(frame.f_code), frame.f_lasti), [-1, None, frame.f_code])
         stream[0] += 1
         if stream[0] < REPEATS_MAX or (stream[0] - REPEATS_MAX) % STREAM_DRAWS == 0:
             generator = stream[1] = make(int(self.own(frame, "seed", _urandom(16).hex()), 16))
@@ -184,6 +187,7 @@ class Draws:
 
         self._may_have_left = True
         self._repeats.clear()
+        self._reported = {*self.ids.copy().values()}
         occurrences = load("occurrences") if self.secrets or (varying and self.sources) else None
         secrets, texts = occurrences.secrets_in(self.secrets, text, headers, body) if occurrences else ({}, [])
         reached = occurrences.sources_of(self.sources, varying) if occurrences else {}
@@ -201,7 +205,10 @@ class Draws:
         occurrences = load("occurrences")
         with self._lock:
             for each in [*filter(output.has_only_as_address, self.ids)]:
-                self.values.pop(self.ids.pop(each), None)
+                if (key := self.ids.pop(each)) not in self._reported:
+                    self.values.pop(key, None)
+                elif output.names_task(each):  # a second task must not get the same id
+                    self.note(key, None)
         unsent = [each for each in self.secrets if not each.is_reported]
         secrets = occurrences.secrets_in(unsent, output.content, "", b"")[0] if unsent else {}
         if output.is_question:
@@ -216,7 +223,8 @@ class Draws:
         with self._lock:
             if (report := self._report(secrets=secrets)) and "follows" not in self._ask(report):
                 return False
-            self.clocks, self.values, self.ids = {}, {}, {}
+            self.clocks, self.values, self.ids = {}, {}, dict([*self.ids.items()][-IDS_KEPT:])
+            self._reported = {*self.ids.values()}
         return True
 
     def _report(self, **more: "Any") -> "dict[str, Any]":

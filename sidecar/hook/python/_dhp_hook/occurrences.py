@@ -55,6 +55,11 @@ class Output:
         forms = text, text.replace("-", "")
         return any(each in self._text for each in forms) and not any(each[:6] in self.content for each in forms)
 
+    def names_task(self, text: str) -> bool:
+        """Whether such an id is that of a task or its context."""
+        forms = "|".join(map(re.escape, (text, text.replace("-", ""))))
+        return re.search(rf'"(id|taskId|contextId)": ?"({forms})"', self._text) is not None
+
 
 def _contents(value: Any) -> Iterator[Any]:
     for name, each in value.items() if type(value) is dict else enumerate(value) if type(value) is list else ():

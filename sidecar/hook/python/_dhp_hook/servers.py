@@ -65,7 +65,8 @@ def before_output(run: runs.Run | None, data: Any) -> None:
         run: that of the request. A poll or a subscription has none, and may show the output of any.
         data: the part.
     """
-    if runs.has_served() and type(data) in (bytes, bytearray, memoryview) and data and data[:5] != b"HTTP/":
+    is_bytes = runs.has_served() and type(data) in (bytes, bytearray, memoryview)
+    if is_bytes and data and (data[:5], data[-4:]) != (b"HTTP/", b"\r\n\r\n"):  # a head shows nothing
         with Harmless("the values behind an output may not be replayed"):
             output = load("occurrences").Output(data)
             for each in [run] if run else runs.known():

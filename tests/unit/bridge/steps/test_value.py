@@ -85,6 +85,7 @@ def test_a_draw_is_journalled_once_and_only_a_reading_in_clear():
 
     assert (body["clocks"], private) == ({"a": 1}, {"drawn": {"b": 2}})
     assert not task.drew(call(), clocks={"a": 1}, values={"b": 2})
+    assert task.drew(values={"b": None})
 
 
 def test_only_an_effect_keeps_the_readings_of_libraries():
