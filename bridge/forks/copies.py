@@ -141,6 +141,7 @@ class Copy:
     ) -> None:
         self._calls_only, self._has_failures = calls_only, False
         self._original, self._step = original, step or len(original.entries) + 1
+        self._values_end = self._step
         self.positions: dict[int, int] = {0: 0}
         self._requests = RequestWriter()
         calls = original.calls.values()
@@ -166,7 +167,7 @@ class Copy:
         messages = {} if self._calls_only else dict(self._messages(ids, credentials))
         turns = {"", *(each[-1][1]["id"] for each in messages.values())}
         files_end = 0 if self._calls_only else self._files_end(turns)
-        values = () if self._calls_only else original.values_before(self._step)
+        values = () if self._calls_only else original.values_before(self._values_end)
         for entry in original.entries:
             body, at = original.calls.get(entry.seq), position + len(drafts)
             self.positions[entry.seq] = at

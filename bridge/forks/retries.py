@@ -56,6 +56,7 @@ class RetryCopy(Copy):
         }
         first_open = min((self._begun[call] for call in self._open), default=self._step)
         self._live_from = max(self._last_effect, first_open)
+        self._values_end = max(self._last_effect + 1, first_open)  # a call that goes live gets today's time
         self.kept = {
             call: each
             for call, each in self.kept.items()

@@ -11,6 +11,7 @@ from bridge.calls.requests import RequestWriter
 from bridge.journal import Kind
 from bridge.steps.kinds.value import DrawnValues, Report
 from tests.unit.bridge.forks.test_copies import Task, numbered
+from tests.unit.bridge.forks.test_retries import retried
 
 TASK = "3f2b8c1e-5a4d-4e6f-9b7a-0c1d2e3f4a5b"
 
@@ -163,6 +164,16 @@ def test_a_fork_at_a_step_draws_anew_for_that_step():
     task.drew(values={"b": 2})
 
     assert given(loaded(task.fork(task.made(call("two"))), 1)) == {"a": 1}
+
+
+def test_a_retry_keeps_the_values_of_its_effects_and_draws_anew_for_a_call_that_failed():
+    task = Journal()
+    task.drew(clocks={"paid": 1})
+    task.made(call("pay"))
+    task.drew(clocks={"rejected": 2})
+    task.made(call("ship"), 400)
+
+    assert given(loaded(retried(task), 1)) == {"paid": 1}
 
 
 def test_a_secret_may_occur_anywhere_once_it_has_occurred_as_before(nonce):
