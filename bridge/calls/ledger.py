@@ -12,6 +12,7 @@ may hold a secret are encrypted together in ``sealed``.
   its content is complete is stored ``again`` at its end.
 - ``failed``: the try has failed. With ``unknown``, an effect may still have happened. With ``ends``, the entry
   holds what the agent was given.
+  With ``hides_try``, it was turned away, but an earlier try that its run knows nothing of may have happened.
 - ``followed``: the run went on from that failure, or hung up after ``waited_ms`` and went on. So a re-run fails
   there too, and the next try is a new call, which ``retries`` this one.
 - ``unused``: a re-run was about to end its turn without this effect, and waits for an operator.
@@ -219,7 +220,7 @@ class CallLedger:
         elif phase == CallPhase.FOLLOWED:  # a re-run gets the failure, and sends nothing
             self.unsettled.pop(step, None)
         elif phase == CallPhase.UNUSED:
-            self.unsettled[step] = _mark(step, body) | {"reason": DIVERGED, "happened": True}
+            self.unsettled[step] = _mark(step, body) | ({"happened": True} if body["reason"] == DIVERGED else {})
         elif phase == CallPhase.LOCAL:
             self.local_change = body["change"]
         elif phase in (CallPhase.FILES, CallPhase.UNPROTECTED):

@@ -218,6 +218,8 @@ class History:
             recording.answer_at = 0
             recording.note_failure(position, body.get("status", 0), body.get("ends"), body.get("reason", ""))
             recording.is_followed |= self._is_complete
+            if "hides_try" in body:
+                self.note_hidden_try(recording)
             return
         recording.run = body.get("run", recording.run)
         if phase == CallPhase.ANSWER and "omitted" not in body:
@@ -262,7 +264,7 @@ class History:
             if recording.held_for == SESSION_LOST or (diverged and self.run - 1 == attempt and not is_same):
                 self._allowed.add((recording.held_for, recording.target))
             for each in self._open.values() if diverged else ():  # the operator has accepted another path
-                each.is_waived |= each.run < recording.run
+                each.is_waived |= each.run < recording.run or each.hides_try
             recording.outcome = Outcome.FAILED
             return
         recording.outcome, recording.matches_by_label = Outcome.ANSWERED, diverged
@@ -341,21 +343,24 @@ class History:
             self._open[recording.call] = recording
 
     def note_failed_again(self, recording: Recording) -> None:
-        """Makes a failure that the run has been given its own, as if it had just happened."""
+        """Makes a try that this run has been given a failure of, or has hung up on, its own."""
         recording.run, recording.in_flight = self.run, False
-        if recording.waited_ms is not None:
+        if recording.waited_ms is not None or not recording.saw_failure:
             recording.delivery = Delivery.SEEN if recording.saw_stream else Delivery.ABANDONED
+        self.use_up_inside(recording)
         self.put_back(recording)
+        if recording.hides_try:
+            self._effects.append(recording)
 
-    def inside(self, recording: Recording) -> list[Recording]:
-        """Returns the unused steps that may have been made on behalf of a recording."""
-        candidates = self._open.values() if recording.encloses else ()
-        return [each for each in candidates if recording.call < each.call <= recording.encloses]
+    def note_hidden_try(self, recording: Recording) -> None:
+        """Counts an effect as unused until a retry finds out what the hidden try did."""
+        recording.hides_try = True
+        self._effects.append(recording)
 
     def use_up_inside(self, recording: Recording) -> None:
         """Closes the steps inside a replayed one. An equal effect needs a review: it may have been parallel."""
-        for each in self.inside(recording):
-            each.replaced = True
+        for each in self._open.values() if recording.encloses else ():
+            each.replaced |= recording.call < each.call <= recording.encloses
 
     def cancel_retry(self, recording: Recording) -> None:
         """Undoes ``put_back``, because the agent has got the answer after all."""
@@ -434,7 +439,7 @@ class History:
 
     def _is_due(self, recording: Recording) -> bool:
         is_left_out = recording.is_waived or recording.is_withheld or recording.missed
-        return not is_left_out and self._is_expected(recording)
+        return not is_left_out and (self._is_expected(recording) or self.replays_failure(recording))
 
     def pass_over(self, before: float) -> None:
         """Stops waiting for the steps that were asked for before a position. They can still be taken."""
@@ -454,7 +459,8 @@ class History:
         return [
             each
             for each in self._effects
-            if first < each.call < last and each.effect.guarded and self._is_expected(each)
+            if first < each.call < last and each.effect.guarded
+            if self._is_expected(each) or (each.hides_try and each.outcome is Outcome.UNKNOWN and not each.replaced)
             if not each.is_waived and (each.is_owed or not each.is_copied)
         ]
 

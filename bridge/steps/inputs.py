@@ -72,6 +72,7 @@ class Request:
         own: its recording, once it is sent.
         hold: the reason for which it is going to be held, or "".
         in_doubt: an earlier try may have happened, so a failure of this one proves nothing.
+        hides_try: the run knows nothing of that try.
         answers: for the end of a turn, see ``TurnEnding``.
         until_ms: when it stops stalling.
     """
@@ -84,6 +85,7 @@ class Request:
     own: Recording | None = None
     hold: str = ""
     in_doubt: bool = False
+    hides_try: bool = False
     is_delivered: bool = False
     answers: int | None = None
     until_ms: int = 0

@@ -171,9 +171,21 @@ class Machine:
     def _on_timer(self, _: on.Input, __: Facts) -> Actions:
         return iter(())
 
-    def _on_waiter_hung_up(self, event: on.HungUp, facts: Facts) -> Actions:
-        yield from self._on_dropped(event, facts)
-        yield do.Close(event.request)
+    def _on_replay_abandoned(self, event: on.HungUp, facts: Facts) -> Actions:
+        """The agent has asked for an effect and hung up, as the loser of a race does. So it has made that effect."""
+        request, earlier, history = event.request, event.request.earlier, self.history
+        if earlier is None or earlier.run == history.run:
+            yield from self._on_dropped(event, facts)
+        elif not earlier.effect.guarded or history.needs_review(earlier) and not history.may_replay(earlier):
+            earlier.is_waived |= not earlier.effect.guarded  # a retry may take it, but nothing waits for one
+            yield from self._on_dropped(event, facts)
+        else:
+            if request.phase is Phase.WAITING:
+                yield do.Append(self._replayed(request) | {"failure": True}, STEPS_FORMAT)
+            self._close(request)
+            earlier.saw_failure = False
+            history.note_failed_again(earlier)
+        yield do.Close(request)
 
     def _on_dropped(self, event: on.RequestInput, _: Facts) -> Actions:
         """Leaves the request's recording to a retry."""
@@ -203,12 +215,15 @@ class Machine:
 
     # --- replaying --------------------------------------------------------------------------------------------
 
+    def _replayed(self, request: Request) -> Json:
+        step, call = request.step, _taken(request).call
+        entry: Json = {"phase": CallPhase.REPLAYED, "call": call, "run": self.history.run, "label": step.label}
+        own_key = step.own_key if step.effect else ""
+        return entry | {"session": step.session, "message_ids": step.message_ids, "own_key": own_key}
+
     def _on_loaded(self, event: on.Loaded, facts: Facts) -> Actions:
         request, history = event.request, self.history
-        step, earlier = request.step, _taken(request)
-        entry: Json = {"phase": CallPhase.REPLAYED, "call": earlier.call, "run": history.run, "label": step.label}
-        entry |= event.members | {"session": step.session, "message_ids": step.message_ids}
-        entry |= {"own_key": step.own_key if step.effect else ""}
+        step, earlier, entry = request.step, _taken(request), self._replayed(request) | event.members
         if not history.replays_failure(earlier):
             request.phase, earlier.delivery = Phase.REPLAYING, Delivery.WAITING
             yield do.Replay(request, entry | ({"awaits_delivery": True} if step.effect else {}))
@@ -321,6 +336,8 @@ class Machine:
             return
         request.phase, request.own, request.asked_ms = Phase.SENT, Recording.of(intent), facts.now_ms
         request.in_doubt = earlier is not None and bool(step.effect) and earlier.outcome is not Outcome.FAILED
+        is_unseen = earlier is not None and (earlier.run != history.run or earlier.hides_try)
+        request.hides_try = request.in_doubt and is_unseen and step.effect.guarded
         yield do.Send(request, intent)
 
     def _held_members(self, reason: str, facts: Facts) -> Json:
@@ -349,12 +366,12 @@ class Machine:
 
     def _on_finished(self, event: on.Finished, facts: Facts) -> Actions:
         request, own, members, outcome = event.request, _own(event.request), event.members, event.outcome
-        own.in_flight = False
+        own.in_flight, marks = False, dict[str, object]({"encloses": own.encloses} if own.encloses else {})
         if outcome is Outcome.ANSWERED:
             is_stored = "omitted" not in members
             own.outcome, own.answer_at = (outcome, facts.position) if is_stored else (Outcome.UNKNOWN, 0)
             is_late = own.delivery is not Delivery.WAITING and not request.is_delivered
-            marks = ({"late": True} if is_late else {}) | ({"encloses": own.encloses} if own.encloses else {})
+            marks |= {"late": True} if is_late else {}
             yield do.Record(request, {"phase": CallPhase.ANSWER, "call": own.call, **members, **marks})
             return
         own.outcome, own.answer_at = Outcome.UNKNOWN if request.in_doubt else outcome, 0
@@ -362,7 +379,10 @@ class Machine:
         self.history.put_back(own)
         if own.has_failure and own.delivery is Delivery.WAITING:
             self._failures[own] = {}
-        marks = {"unknown": True} if own.outcome is Outcome.UNKNOWN else {}
+        if request.hides_try and (outcome is Outcome.FAILED or ("status" in members and not own.server_failed)):
+            self.history.note_hidden_try(own)
+            marks["hides_try"] = True
+        marks |= {"unknown": True} if own.outcome is Outcome.UNKNOWN else {}
         yield do.Record(request, {"phase": CallPhase.FAILED, "call": own.call, **members, **marks})
 
     def _on_delivered(self, event: on.Delivered, _: Facts) -> Actions:
@@ -387,7 +407,8 @@ class Machine:
         return iter(())
 
     def _on_enclosed(self, event: on.Enclosed, facts: Facts) -> Actions:
-        _own(event.request).encloses = facts.position - 1
+        if (own := _own(event.request)).delivery is Delivery.WAITING:  # otherwise the agent has gone on
+            own.encloses = facts.position - 1
         return iter(())
 
     def _on_session_lost(self, event: on.SessionLost, facts: Facts) -> Actions:
@@ -417,12 +438,8 @@ class Machine:
     def _end_turn(self, request: Request, facts: Facts) -> do.Verdict:
         request.phase, self._began_ms = Phase.DONE, None
         entries = [
-            {
-                "phase": CallPhase.UNUSED,
-                "call": each.call,
-                "label": each.label,
-                "idempotency_key": each.idempotency_key,
-            }
+            {"phase": CallPhase.UNUSED, "call": each.call, "label": each.label}
+            | {"idempotency_key": each.idempotency_key, "reason": UNKNOWN_EFFECT if each.hides_try else DIVERGED}
             for each in self._left_unused(request, facts)
         ]
         return do.Hold(request, entries) if entries else do.Close(request)
@@ -469,12 +486,13 @@ TABLE: Final[dict[tuple[Phase | None, type[on.Input]], Callable[[Machine, Any, F
     (Phase.NEW, on.Requested): Machine._on_requested,
     (Phase.NEW, on.Suspected): Machine._on_suspected,
     (Phase.NEW, on.TurnEnding): Machine._on_turn_ending,
-    (Phase.WAITING, on.HungUp): Machine._on_waiter_hung_up,
+    (Phase.WAITING, on.HungUp): Machine._on_replay_abandoned,
     (Phase.WAITING, on.Dropped): Machine._on_dropped,
     (Phase.LOADING, on.Loaded): Machine._on_loaded,
     (Phase.LOADING, on.Unusable): Machine._on_unusable,
     (Phase.LOADING, on.Dropped): Machine._on_dropped,
     (Phase.REPLAYING, on.Delivered): Machine._on_replayed,
+    (Phase.REPLAYING, on.HungUp): Machine._on_replay_abandoned,
     (Phase.REPLAYING, on.Unusable): Machine._on_unusable,
     (Phase.REPLAYING, on.Dropped): Machine._on_dropped,
     (Phase.STALLING, on.HungUp): Machine._on_stalled,

@@ -56,6 +56,7 @@ class Recording:
         saw_stream: by then the agent could act on a part of the answer.
         is_retried: the next try is a step of its own.
         encloses: the steps up to this position may have been made on its behalf.
+        hides_try: it was turned away, but an earlier try that its run knows nothing of may have happened.
         is_waived: a re-run need not make it, because of a checkpoint or an operator's word.
     """
 
@@ -105,6 +106,7 @@ class Recording:
     saw_stream: bool = False
     is_retried: bool = False
     encloses: int = 0
+    hides_try: bool = False
     is_waived: bool = False
 
     @classmethod

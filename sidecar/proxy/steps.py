@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
@@ -35,8 +34,6 @@ from sidecar.util.encoding import decoded
 log = logging.getLogger(__name__)
 
 PATHS_MAX = 10
-HANG_UP_TURNS = 8
-"""More turns of the event loop than lie between a closed connection and ``Exchange`` noting it."""
 
 
 class StepCall:
@@ -114,9 +111,7 @@ class StepCall:
         self._files = await files.before_send(self._call, self._history.expects, may_be_skipped=may_be_skipped)
 
     async def _ask(self, overspent: str) -> None:
-        # A client closes a try before it retries, but both may reach this process in one turn of its loop.
-        for _ in range(HANG_UP_TURNS if self._run.in_flight else 0):
-            await asyncio.sleep(0)
+        await self._driver.notice_hang_ups()
         with self._driver.begin(self._step, overspent) as pending:
             pending.tell(on.Requested(pending.request, is_awaited=not self._request.hung_up.is_set()))
             self.on_taken()
@@ -211,6 +206,9 @@ class StepCall:
         except AnswerUnusable:
             pending.tell(on.Unusable(pending.request))
             return False
+        except ConnectionError:
+            pending.tell(on.HungUp(pending.request))
+            raise
         except UpstreamFailed:
             pending.tell(on.Delivered(pending.request, is_success=False))
             raise

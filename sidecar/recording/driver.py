@@ -23,6 +23,8 @@ from sidecar.runtime.environment import Environment
 from sidecar.runtime.runs import Run
 
 RELOAD_S = 0.5
+HANG_UP_TURNS = 8
+"""More turns of the event loop than lie between a closed connection and its transport noting it."""
 
 
 class StepDriver:
@@ -58,6 +60,11 @@ class StepDriver:
     def begin(self, step: Step, overspent: str = "") -> PendingStep:
         """Returns a new request, for use as a context manager."""
         return PendingStep(self, on.Request(step, overspent), self._pending)
+
+    async def notice_hang_ups(self) -> None:
+        """An agent closes a try before it goes on, but both may reach this process in one turn of its loop."""
+        for _ in range(HANG_UP_TURNS if self._pending else 0):
+            await asyncio.sleep(0)
 
     def note_output(self) -> None:
         """See ``RunSteps.note_output``."""
@@ -162,11 +169,14 @@ class StepDrivers:
         journal = self.journal(run)
         has_effects = run.continues_others and journal.ledger is not None and bool(journal.ledger.affected)
         while (run.steps is not None or has_effects) and run.is_wanted:
-            with suppress(CallRefused, StoreError), (await self.of(journal)).begin(TURN_END) as pending:
-                pending.tell(
-                    on.TurnEnding(pending.request, is_question, run.turn().answers if is_question else None)
-                )
-                if not isinstance(verdict := await pending.verdict(asyncio.Event()), do.Hold):
+            with suppress(CallRefused, StoreError):
+                driver = await self.of(journal)
+                await driver.notice_hang_ups()
+                with driver.begin(TURN_END) as pending:
+                    answers = run.turn().answers if is_question else None
+                    pending.tell(on.TurnEnding(pending.request, is_question, answers))
+                    verdict = await pending.verdict(asyncio.Event())
+                if not isinstance(verdict, do.Hold):
                     return True
                 journal.require_format(STEPS_FORMAT)
                 for entry in verdict.entries:

@@ -1,0 +1,353 @@
+"""One task under simulated time: the recorder, driver and machine that ship, around a journal in memory."""
+
+import asyncio
+import json
+import random
+import selectors
+from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
+from dataclasses import dataclass, field
+from functools import cache
+from types import SimpleNamespace
+from unittest import mock
+
+from bridge.calls.ledger import CallLedger
+from bridge.journal import NO_FENCE, Entry, Kind
+from bridge.lifecycle.states import State
+from sidecar.config import Config
+from sidecar.config.recording import RecordOptions
+from sidecar.errors import SecretUnreadable, StoreError
+from sidecar.ports import Probe
+from sidecar.proxy.attribution import Origin
+from sidecar.proxy.messages import AnswerUnusable, Request, Response, UpstreamFailed, single_chunk
+from sidecar.proxy.recorder import JournalRecorder
+from sidecar.recording.driver import StepDrivers
+from sidecar.runtime.runs import Run, Turn
+from tests.simulation.steps.programs import Agent, Targets
+
+TASK = "t"
+TIMEOUT_S = 12
+"""The agent's limit for a call. A "slow" target takes longer."""
+TIMED = ("sidecar.proxy.exchange", "sidecar.proxy.unknown_origin", "sidecar.recording.driver",
+         "sidecar.recording.journal", "sidecar.runtime.runs")  # fmt: skip
+JSON = ("content-type", "application/json")
+
+
+@dataclass(frozen=True)
+class Kill:
+    """A death, a moment after the journal has reached a length."""
+
+    entries: int
+    of_host: bool = False
+    delay_ms: float = 0
+
+
+@dataclass
+class Ending:
+    """How a task has ended: with a ``result``, or else in a ``review``."""
+
+    result: dict | None
+    review: dict | None
+    receipts: dict
+    entries: list = field(repr=False)
+
+
+class Loop(asyncio.SelectorEventLoop):
+    """Jumps to the next timer instead of waiting for it."""
+
+    def __init__(self):
+        self.now, loop = 1000.0, self
+
+        class Selector(selectors.DefaultSelector):
+            def select(self, timeout=None):
+                assert timeout is not None, "everything waits for ever"
+                loop.now += timeout
+                return []
+
+        super().__init__(Selector())
+
+    def time(self):
+        return self.now
+
+
+@cache
+def config():
+    return Config(record=RecordOptions(hosts="keyed", idempotent="keyed"))
+
+
+class Journal:
+    """The owner's journal and the store. Commits and reads take a moment."""
+
+    spans = None
+
+    def __init__(self, world):
+        self._world, self.log, self.lost = world, [], asyncio.Event()
+        self.handoff = SimpleNamespace(
+            tip=SimpleNamespace(seq=0), calls=None, state=State.RUNNING, cancel=None, terminal=None, fork={},
+            output=0, fence=NO_FENCE, attempts=0,
+        )  # fmt: skip
+
+    def append(self, kind, body):
+        seq = self.handoff.tip.seq = len(self.log) + 1
+        self.log.append(Entry(seq, NO_FENCE, kind, self._world.wall_ms(), "", "", "", body))
+        if kind is Kind.CALL:
+            self.handoff.calls = self.handoff.calls or CallLedger()
+            self.handoff.calls.apply(json.loads(body))
+        self._world.on_entry(seq)
+        return seq
+
+    def write(self, drafts, **_):
+        return [self.append(each.kind, each.body) for each in drafts][-1]
+
+    async def may_act(self, _=None):
+        await asyncio.sleep(0.002)
+        return not self.lost.is_set()
+
+    written = may_act
+
+    async def entries(self, _task, after, limit, *_):
+        await asyncio.sleep(0.002)
+        if self._world.mishap():
+            raise StoreError("the store is down")
+        return self.log[after : after + limit]
+
+
+class World:
+    """A task, its targets and its sidecar.
+
+    Args:
+        kills: in the order in which they strike.
+        records_draws: a re-run gets the values that its journal came after, as the hook gives them.
+        mishaps: the share of reads, keys and replays that fail.
+    """
+
+    def __init__(self, seed, program, kills=(), *, records_draws=True, mishaps=0.0):
+        self.program, self.kills, self.records_draws = program, [*kills], records_draws
+        self.targets = Targets(seed, (*Targets.FATES, "slow"))
+        self._mishaps, self.dice = mishaps, random.Random(f"{seed}/{kills}")
+        self.answers, self.draws, self.sessions, self.work = {}, {}, set(), set()
+        self._loop = Loop()
+
+    def play(self):
+        clock = SimpleNamespace(monotonic=self._loop.time)
+        with ExitStack() as stack:
+            for module in TIMED:
+                stack.enter_context(mock.patch(f"{module}.time", clock))
+            return stack.enter_context(asyncio.Runner(loop_factory=lambda: self._loop)).run(self._play())
+
+    def wall_ms(self):
+        return int(self._loop.now * 1000)
+
+    def mishap(self):
+        return self.dice.random() < self._mishaps
+
+    def on_entry(self, seq):
+        if self.kills and seq >= self.kills[0].entries and not self._is_doomed:
+            self._is_doomed, kill = True, self.kills.pop(0)
+            self._loop.call_later(kill.delay_ms / 1000, self._death.set_result, kill)
+
+    # --- the sidecar's ports ----------------------------------------------------------------------------------
+
+    def seal(self, secret):
+        return json.dumps(secret)
+
+    def unseal(self, sealed):
+        if self.mishap():
+            raise SecretUnreadable("another key")
+        return json.loads(sealed)
+
+    async def probe(self):
+        return Probe.REFUSED if self._death.done() else Probe.ALIVE
+
+    async def origin_of(self, _call, headers):
+        return Origin([self.run], is_certain="dhp-run" in headers)
+
+    def _recorder(self):
+        observer = SimpleNamespace(count=lambda *_, **__: None)
+        env = SimpleNamespace(config=config(), clock=self, observer=observer, may_repeat=lambda _: True)
+        attribution = SimpleNamespace(
+            origin_of=self.origin_of, at_work=lambda *_: nullcontext(), note_refusal=lambda _: None,
+            old_session=lambda *_: "",
+        )  # fmt: skip
+        self.steps = StepDrivers(env, self.journal, self)
+
+        async def journal_of(_):
+            return self.journal
+
+        sender = SimpleNamespace(seal=self.seal, unseal=self.unseal, cancel_child=None)
+        return JournalRecorder(
+            env, SimpleNamespace(superseded=False), self, self.journal, attribution, steps=self.steps,
+            journal_of=journal_of, sender=sender, digest_keys=[b"key"],
+        )  # fmt: skip
+
+    # --- runs -------------------------------------------------------------------------------------------------
+
+    def attach(self):
+        """Begins a turn. As in the sidecar, each loads the history again."""
+        run = self.run = Run(TASK, self.journal.handoff.attempts, "token", list, self.journal, self._halt)
+        run.turn = self.process.turn
+
+    def _halt(self, _failure):
+        self.run.detached.set()
+        self.process.task.cancel()
+
+    async def _play(self):
+        journal = self.journal = Journal(self)
+        self.recorder = self._recorder()
+        while (review := journal.handoff.calls and journal.handoff.calls.review()) is None:
+            self._death, self._is_doomed = self._loop.create_future(), False
+            journal.handoff.attempts += 1
+            process = self.process = Process(self)
+            self.attach()
+            journal.append(Kind.BOUND, b'{"fresh":true}')
+            await asyncio.wait([process.task, self._death], return_when=asyncio.FIRST_COMPLETED)
+            if process.task.done() and not process.task.cancelled():
+                await asyncio.sleep(2 * TIMEOUT_S)  # the targets finish what they have begun
+                return Ending(process.task.result(), None, self.targets.receipts, journal.log)
+            await self._bury(process, of_host=self._death.done() and self._death.result().of_host)
+        return Ending(None, review, self.targets.receipts, journal.log)
+
+    async def _bury(self, process, *, of_host):
+        process.die()
+        if of_host:
+            self.journal.lost.set()
+            for each in self.work:
+                each.cancel()
+        else:
+            await asyncio.sleep(0.01)
+            await self.run.hold_calls()
+        self.run.detached.set()
+        await asyncio.sleep(1)
+        self.journal.lost = asyncio.Event()
+        if self.mishap():
+            self.sessions.clear()
+
+
+class Process:
+    """One life of the agent: the world as ``programs.Agent`` sees it."""
+
+    def __init__(self, world):
+        self._world, self._asked, self._open, self._is_dead = world, set(), set(), False
+        self._draws, self._session = {}, f"session-{world.journal.handoff.attempts}"
+        world.sessions.add(self._session)
+        self.task = asyncio.ensure_future(self._run())
+
+    async def _run(self):
+        result = await Agent(self).run(self._world.program)
+        await self._end_turn(is_question=False)
+        return result
+
+    def die(self):
+        self._is_dead = True
+        self.task.cancel()
+        for each in self._open:
+            each.set()
+
+    def turn(self):
+        return Turn(len(self._asked) if self._world.answers.keys() - self._asked else None)
+
+    async def _end_turn(self, *, is_question):
+        world = self._world
+        world.draws |= self._draws
+        if not await world.steps.may_end_turn(world.run, is_question=is_question):
+            raise asyncio.CancelledError
+
+    async def ask(self, name):
+        world = self._world
+        await self._end_turn(is_question=True)
+        if name not in world.answers:
+            world.answers = {each: world.answers[each] for each in self._asked} | {name: world.dice.random() < 0.5}
+            self._asked.add(name)
+            world.journal.append(Kind.SUSPENDED, b"{}")
+            world.run.detached.set()
+            world.journal.append(Kind.INPUT, b"{}")
+            world.attach()
+        self._asked.add(name)
+        return world.answers[name]
+
+    async def say(self, _name):
+        world = self._world
+        world.draws |= self._draws
+        if world.run.steps is not None:
+            world.run.steps.note_output()
+        world.journal.append(Kind.EVENT, b"{}")
+
+    async def sleep(self, ms):
+        await asyncio.sleep(ms / 1000)
+
+    def draw(self, name, source):
+        world = self._world
+        new = world.wall_ms() if source == "time" else world.dice.randrange(10**6)
+        replays = world.records_draws and not world.run.has_diverged
+        return self._draws.setdefault(name, world.draws.get(name, new) if replays else new)
+
+    async def call(self, name, kind, values):
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                status, body = await self._request(name, kind, values)
+        except (TimeoutError, UpstreamFailed, ConnectionError):
+            return "error"
+        if status == 200:
+            return json.loads(body)["result"]["receipt"]
+        return "error" if status == 500 else "refused"
+
+    async def _request(self, name, kind, values, **members):
+        world, hung_up, answer = self._world, asyncio.Event(), asyncio.get_running_loop().create_future()
+        world.draws |= self._draws
+        headers = [JSON, *([] if kind == "untagged" else [("dhp-run", "token")])]
+        method, path, body = "POST", f"/{name}", {"name": name, "values": values}
+        if kind == "read":
+            method = "GET"
+        elif kind == "model":
+            path, body = "/chat/completions", {"messages": [body]}
+        elif kind == "tool":
+            headers.append(("mcp-session-id", self._session))
+            body = {"jsonrpc": "2.0", "id": 1, **(members or {"method": "tools/call", "params": body})}
+        target = f"{kind}{'' if kind in ('keyed', 'tool') else len(name) + int(name.strip('nabs')) % 2}"
+        request = Request(target, method, path, f"http://{target}{path}", headers, json.dumps(body).encode(), hung_up)
+
+        @asynccontextmanager
+        async def send(sent):
+            yield await self._serve(name, kind, values, dict(sent.headers), is_reply=bool(members))
+
+        async def reply(response):
+            if response.header("dhp-replayed") and world.mishap():
+                raise AnswerUnusable
+            content = b"".join([chunk async for chunk in response.body])
+            if hung_up.is_set():
+                raise ConnectionResetError
+            if not answer.done():
+                answer.set_result((response.status, content))
+
+        async def handle():
+            try:
+                await world.recorder.handle(request, send, reply)
+            except (UpstreamFailed, ConnectionError) as error:
+                if not answer.done():
+                    answer.set_exception(error)
+            except Exception as error:  # noqa: BLE001 - a fault of the recorder ends the simulation
+                world.journal.handoff.calls = error
+
+        world.work.add(work := asyncio.ensure_future(handle()))
+        work.add_done_callback(world.work.discard)
+        self._open.add(hung_up)
+        try:
+            return await answer
+        finally:
+            hung_up.set()
+
+    async def _serve(self, name, kind, values, headers, *, is_reply):
+        world = self._world
+        if is_reply or (kind == "tool" and headers["mcp-session-id"] not in world.sessions):
+            return Response(202 if is_reply else 404, [], single_chunk(b""))
+        fate, receipt, ms = world.targets.serve(name, kind, values, headers.get("idempotency-key"))
+        if kind == "tool" and not self._is_dead:  # the server asks its client's model
+            with suppress(UpstreamFailed, ConnectionError):
+                await self._request(name + "s", "model", values)
+                await self._request(name, "tool", values, result={"role": "assistant"})
+        await asyncio.sleep(ms / 1000 + (1.5 * TIMEOUT_S if fate == "slow" else 0))
+        if "drop" in str(fate):
+            raise UpstreamFailed("dropped", sent=True)
+        status = 200 if fate in ("ok", "slow") else int(str(fate)[:3])
+        body = json.dumps({"jsonrpc": "2.0", "id": 1, "result": {"receipt": receipt}}).encode()
+        headers = [JSON, ("content-length", str(len(body))), *[("x-api-key", "is stored encrypted")] * (ms < 50)]
+        return Response(status, headers, single_chunk(body))
