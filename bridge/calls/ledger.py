@@ -5,8 +5,8 @@ may hold a secret are encrypted together in ``sealed``.
 
 - ``intent``: the call is about to be sent. A retry of a failure that is not ``followed`` has another intent for
   the same call. If the agent gave that call up, or it may have happened, the retry is a new call, which
-  ``replaces`` it. With ``origin``, the effect may be another task's, and is in the journal of each task that may have made it.
-  Its ``request`` is described in ``requests``.
+  ``replaces`` it. With ``origin``, the effect may be another task's, and is in the journal of each task that may
+  have made it. Its ``request`` is described in ``requests``.
 - ``held``: the call was not sent, and waits for an operator.
 - ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
   its content is complete is stored ``again`` at its end.

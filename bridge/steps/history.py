@@ -460,7 +460,7 @@ class History:
             each
             for each in self._effects
             if first < each.call < last and each.effect.guarded
-            if self._is_expected(each) or (each.hides_try and each.outcome is Outcome.UNKNOWN and not each.replaced)
+            if self._is_expected(each) or each.is_in_doubt
             if not each.is_waived and (each.is_owed or not each.is_copied)
         ]
 

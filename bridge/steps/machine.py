@@ -33,7 +33,7 @@ EFFECT_WAIT_MAX_MS: Final = 30_000
 """How long they wait for a step that is not due yet, because its branch of the agent took longer before."""
 STALL_SLACK_MS: Final = 2_000
 SPACING_MS: Final = 50
-"""The largest pause between the outcomes of parallel steps. Without one, the agent could not tell which was first."""
+"""The largest pause between the outcomes of parallel steps, so that the agent can tell which was first."""
 SKIPPED_SHOWN: Final = 5
 
 TURN_END: Final = Step("", "the end of the turn", Effect.NONE, "", "")
@@ -73,7 +73,7 @@ class Machine:
     # --- rule 1: the outcomes that the run goes on from -------------------------------------------------------
 
     def _went_on(self, *, hang_ups: bool, but: Recording | None = None) -> Actions:
-        """Journals that the run has gone on from its failures. Output may be older than a hang-up, so it is no proof."""
+        """Journals that the run has gone on from its failures. Output may be older than a hang-up."""
         for recording, members in [*self._failures.items()]:
             if hang_ups or "waited_ms" not in members:
                 del self._failures[recording]
@@ -137,11 +137,11 @@ class Machine:
         return self._effect_deadline(request, self.history.unused_effects(from_turn=facts.from_turn), facts)
 
     def _due_ms(self, recording: Recording) -> int:
-        """Returns when the run asks for a step at the latest. A replay is never slower than the run that it repeats."""
+        """Returns when the run asks for a step at the latest, if it is no slower than the run that it repeats."""
         return (self._began_ms or 0) + recording.offset_ms
 
     def _order_deadline(self, request: Request, facts: Facts) -> int:
-        """Rule 2. A request waits about as long as it took before, at most, so that its client does not time out."""
+        """Rule 2. A request waits little longer than it took before, so that its client does not time out."""
         history, earlier, order = self.history, request.earlier, self._order(request)
         if earlier is None or earlier.run == history.run or earlier.stalls or earlier.resolved:
             return 0
@@ -172,11 +172,11 @@ class Machine:
         return iter(())
 
     def _on_replay_abandoned(self, event: on.HungUp, facts: Facts) -> Actions:
-        """The agent has asked for an effect and hung up, as the loser of a race does. So it has made that effect."""
+        """The agent has asked for an effect and hung up, as on the loser of a race. So it has made it again."""
         request, earlier, history = event.request, event.request.earlier, self.history
         if earlier is None or earlier.run == history.run:
             yield from self._on_dropped(event, facts)
-        elif not earlier.effect.guarded or history.needs_review(earlier) and not history.may_replay(earlier):
+        elif not earlier.effect.guarded or (history.needs_review(earlier) and not history.may_replay(earlier)):
             earlier.is_waived |= not earlier.effect.guarded  # a retry may take it, but nothing waits for one
             yield from self._on_dropped(event, facts)
         else:

@@ -151,6 +151,11 @@ class Recording:
         return is_stored or (self.waited_ms is not None and not self.saw_stream)
 
     @property
+    def is_in_doubt(self) -> bool:
+        """Whether nothing has found out yet what the try that it hides did."""
+        return self.hides_try and self.outcome is Outcome.UNKNOWN and not self.replaced
+
+    @property
     def outcome_at(self) -> int:
         """The position of the entry with its outcome, or 0."""
         return self.answer_at or self.failed_at

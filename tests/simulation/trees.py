@@ -19,7 +19,12 @@ from bridge.journal import TERMINAL, Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.push import DeliveryStatus, Outbox, children_body
 from bridge.lifecycle.states import TRANSITIONS
-from bridge.steps.playback import Playback
+from bridge.steps import actions as do
+from bridge.steps import inputs as on
+from bridge.steps.history import History
+from bridge.steps.kinds import child
+from bridge.steps.machine import Machine
+from bridge.steps.model import Outcome
 from tests.simulation.agents import AgentHost, Running, Work
 from tests.simulation.kernel import MS
 from tests.unit.bridge.a2a.support.model_scripts import Script, Segment
@@ -173,7 +178,8 @@ class Tree:
 class Calls:
     """The state of one run at one owner."""
 
-    playback: Playback
+    machine: Machine
+    roles: dict[on.Request, str] = field(default_factory=dict)
     answers: dict[str, Callable[[], None]] = field(default_factory=dict)
     answered: set[str] = field(default_factory=set)
 
@@ -206,34 +212,49 @@ class Proxy:
         hand = self._hand
         if not (self._is_active(run) and hand.settled):
             return
-        calls = self._runs.get(run) or self._runs.setdefault(run, Calls(self._playback()))
+        calls = self._runs.get(run) or self._runs.setdefault(run, Calls(self._machine()))
         if role in calls.answers:  # the agent has repeated a call that is being answered
             return
-        calls.answers[role], playback = answer, calls.playback
         message = {"messageId": message_id, "parts": [{"text": role}]}
         body = write({"jsonrpc": "2.0", "id": message_id, "method": "SendMessage", "params": {"message": message}})
         call = describe("group", "POST", "/", {"content-type": "application/json"}, body, rules=CallRules())
-        if (earlier := playback.take(call)) is not None:
-            playback.inherit(earlier, "", "", call.message_ids)
-        if earlier is not None and playback.may_replay(earlier):
-            self._kernel.fired["child's answer replayed"] += 1
-            entry = {"call": earlier.call, "run": playback.run, "message_ids": call.message_ids}
-            self._append({"phase": CallPhase.REPLAYED, "awaits_delivery": True, **entry}, answer)
-            return
-        self._kernel.fired["child reattached"] += earlier is not None
-        if not (outbox := hand.handoff.push or Outbox()).has_children:
-            hand.write([outbox.draft(len(hand.log) + 1, children_body(open_=True))])
-        intent = playback.intent(hand.task, len(hand.log) + 1, call, "", earlier)
-        parent, sent_id = Parent(hand.task, intent["call"]), intent["message_ids"][0]
-        intent["child"] = {"group": "group", "address": child_alias(parent, sent_id)}
-        self._append(intent, partial(self._send, run, role, parent, sent_id))
+        request = on.Request(child.describe(call))
+        calls.answers[role], calls.roles[request] = answer, role
+        self._feed(run, on.Requested(request))
 
-    def _playback(self) -> Playback:
-        playback = Playback(self._hand.handoff.attempts)
+    def _machine(self) -> Machine:
+        history = History(self._hand.handoff.attempts)
         for entry in self._hand.log:
             if entry.kind is Kind.CALL:
-                playback.apply(entry.seq, entry.kind, parse_stored(entry.body))
-        return playback
+                history.apply(entry.seq, entry.kind, parse_stored(entry.body))
+        return Machine(self._hand.task, history)
+
+    def _feed(self, run: str, event: on.Input) -> None:
+        """Drives the step machine. A child is always found again, so every message that is not replayed is sent."""
+        hand, calls, now_ms = self._hand, self._runs[run], self._kernel.now // MS
+        facts = on.Facts(now_ms, now_ms, len(hand.log) + 1, on.Policy("send"))
+        for action in calls.machine.advance(event, facts) if self._is_active(run) else ():
+            match action:
+                case do.Load(request):
+                    self._feed(run, on.Loaded(request))
+                case do.Replay(request, entry):
+                    self._kernel.fired["child's answer replayed"] += 1
+                    self._append(entry, calls.answers[calls.roles[request]])
+                    self._feed(run, on.Delivered(request))
+                case do.Prepare(request):
+                    self._kernel.fired["child reattached"] += request.earlier is not None
+                    if not (outbox := hand.handoff.push or Outbox()).has_children:
+                        hand.write([outbox.draft(len(hand.log) + 1, children_body(open_=True))])
+                    self._feed(run, on.Prepared(request, is_attached=True))
+                case do.Send(request, intent):
+                    parent, sent_id = Parent(hand.task, intent["call"]), intent["message_ids"][0]
+                    intent["child"] = {"group": "group", "address": child_alias(parent, sent_id)}
+                    self._append(intent, partial(self._send, run, calls.roles[request], parent, sent_id))
+                case do.Record(request, entry):
+                    self._append(entry, calls.answers[calls.roles[request]])
+                case do.SetTimer(at_ms):
+                    name = f"{hand.car.name} {hand.task} orders its steps"
+                    self._kernel.after((at_ms - now_ms) * MS, hand.car, name, self._feed, run, on.Timer())
 
     def _send(self, run: str, role: str, parent: Parent, message_id: str) -> None:
         if self._is_active(run) and role not in self._runs[run].answered:
@@ -251,7 +272,8 @@ class Proxy:
             self._append({"phase": CallPhase.CHILD, "call": call, **progress._asdict()})
         if progress.has_ended:
             calls.answered.add(role)
-            self._append({"phase": CallPhase.ANSWER, "call": call, "status": 200, "text": ""}, calls.answers[role])
+            request = next(each for each, its_role in calls.roles.items() if its_role == role)
+            self._feed(run, on.Finished(request, Outcome.ANSWERED, {"status": 200, "text": ""}))
 
     # --- the outbox -------------------------------------------------------------------------------------------
 

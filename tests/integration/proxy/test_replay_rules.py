@@ -753,3 +753,83 @@ async def test_no_order_of_calls_retries_and_kills_repeats_an_effect_or_crosses_
     assert sorted(each for task in runs for each in answers[task]) == [*range(len(bank.receipts))]
     for task, run in runs.items():
         await world.finish(task, run)
+
+
+# --- A re-run that takes another path ----------------------------------------------------------------------------
+
+
+async def test_no_effect_is_sent_to_any_target_while_an_earlier_one_is_unused(world):
+    task, run = await world.begin()
+    await run.call("/shop/pay", {})
+    run = await world.again(run)
+    assert (await run.call("/keyed/pay", {})).json()["error"]["code"] == "in_review"
+    await world.reaches(task, "review")
+    assert "(POST shop/pay)" in (await world.printed(tasks.list_reviews)).partition("has skipped")[2]
+    review, run = await resolve(world, task)
+    assert (review["reason"], (await run.call("/keyed/pay", {})).status_code) == ("diverged", 200)
+    assert (await world.finish(task, run)).sent == 2
+
+
+@pytest.mark.parametrize("state", ["TASK_STATE_COMPLETED", INPUT_REQUIRED])
+async def test_no_turn_ends_without_its_effect_until_an_operator_lets_it(world, state):
+    task, run = await world.begin()
+    await run.call("/shop/refund", {})
+    await (await world.again(run)).finish(state)
+    [effect] = (await world.reaches(task, "review")).review["effects"]
+    assert f"the re-run has left out {effect['step']}" in await world.printed(tasks.list_reviews)
+    await world.order(task, "resolve", done={effect["step"]: None})
+    await world.finish(task, await world.puppet.next_run())
+
+
+async def test_no_effect_is_sent_before_an_answered_question_is_asked_again(world):
+    task, run = await world.begin()
+    await run.finish(INPUT_REQUIRED)
+    await world.reaches(task, "suspended")
+    world.stage.stream(world.sidecar, "SendStreamingMessage", message("no", taskId=task))
+    run = await world.again(await world.puppet.next_run())
+    assert (await run.call("/shop/pay", {})).json()["error"]["code"] == "in_review"
+    assert not world.upstream.calls
+    await world.order(task, "cancel")
+
+
+async def test_a_prompt_that_quotes_another_task_never_enters_that_tasks_journal(world):
+    (one, first), (two, second) = await world.begin("the first invoice"), await world.begin("the second invoice")
+    assert (await first.ask("Compare it with the second invoice.", headers=tagged(first))).status_code == 200
+    await world.finish(one, first)
+    assert await world.finish(two, second) is None
+
+
+@pytest.mark.parametrize("method", ["resources/read", "tasks/get", "prompts/get"])
+async def test_what_an_mcp_client_reads_is_replayed(world, method):
+    task, run = await world.begin()
+    first = await mcp(run, "one", method=method)
+    run = await world.again(run)
+    assert (await mcp(run, "two", method=method), len(world.upstream.calls)) == (first, 1)
+    await world.finish(task, run)
+
+
+async def test_a_replayed_tool_uses_up_the_model_call_that_it_asked_for(world):
+    task, run = await world.begin()
+    tool = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "plan"}, "do": ["hang"]}
+    calling = asyncio.ensure_future(run.call("/shop/mcp", tool, headers=tagged(run, mcp_session_id="one")))
+    await wait_for(lambda: world.upstream.calls)
+    sampled = await run.ask("a joke")
+    answer = {"jsonrpc": "2.0", "id": 0, "result": {"role": "assistant"}}
+    await run.call("/shop/mcp", answer, headers=tagged(run, mcp_session_id="one"))
+    world.upstream.go.set()
+    await calling
+    run = await world.again(run)
+    assert "dhp-replayed" in (await run.call("/shop/mcp", tool, headers=tagged(run, mcp_session_id="two"))).headers
+    assert (await run.ask("a joke")).content != sampled.content
+    assert (await world.finish(task, run)).missed == 0
+
+
+async def test_a_single_use_code_is_exchanged_once_and_stored_only_encrypted(world):
+    grant = {"grant_type": "authorization_code", "code": "c0de-once", "reply": {"value": "t0ken-for-ann"}}
+    task, run = await world.begin()
+    first = await run.call("/shop/oauth/token", grant)
+    run = await world.again(run)
+    assert ((await run.call("/shop/oauth/token", grant)).content, len(world.upstream.calls)) == (first.content, 1)
+    await world.finish(task, run)
+    exported = await world.printed(inspect.export, task)
+    assert [each for each in ("c0de-once", "t0ken-for-ann") if each in exported] == []

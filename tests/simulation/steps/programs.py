@@ -13,7 +13,7 @@ KINDS = ("read", "model", "effect", "effect", "keyed")
 EFFECTS = ("effect", "keyed", "tool", "untagged")
 
 
-def generate(seed, extras=()):
+def generate(seed, extras=(), *, asks=True):
     """Returns a program. ``extras`` are further kinds of node."""
     dice, names = random.Random(seed), (f"n{each}" for each in itertools.count())
 
@@ -21,10 +21,14 @@ def generate(seed, extras=()):
         return [node(depth, may_ask=may_ask) for _ in range(dice.randint(*((3, 4), (1, 2), (0, 1))[depth]))]
 
     def node(depth, *, may_ask):
-        forms = ["call"] * 4 + ["race", "draw", "sleep", "say", *extras] + ["both"] * (depth < 2) + ["ask"] * may_ask
+        forms = (
+            ["call"] * 4 + ["race", "draw", "sleep", "say", *extras] + ["both"] * (depth < 2) + ["ask"] * may_ask
+        )
         form, name = dice.choice(forms), next(names)
         inner = [
-            block(depth + 1, may_ask=may_ask and form != "both") if depth < 2 and form not in ("sleep", "say") else []
+            block(depth + 1, may_ask=may_ask and form != "both")
+            if depth < 2 and form not in ("sleep", "say")
+            else []
             for _ in range(2)
         ]
         options = {
@@ -35,14 +39,25 @@ def generate(seed, extras=()):
         }
         return {"form": form, "name": name, "blocks": inner, **options.get(form, {})}
 
-    return block(0, may_ask=True)
+    return block(0, may_ask=asks)
+
+
+def call(name, kind="effect", then=(), otherwise=()):
+    """Returns a node that makes a call, and goes on by whether it succeeds."""
+    return {"form": "call", "name": name, "kind": kind, "tries": 1, "blocks": [then, otherwise]}
+
+
+def race(name, first, second):
+    """Returns a node that reads from two targets at once, and goes on by which answers first."""
+    return {"form": "race", "name": name, "kind": "read", "cancels": False, "blocks": [first, second]}
 
 
 class Agent:
     """Runs a program.
 
     Args:
-        world: has ``call``, ``draw``, ``ask``, ``say`` and ``sleep``. A call returns a receipt, "refused" or "error".
+        world: has ``call``, ``draw``, ``ask``, ``say`` and ``sleep``. A call returns
+            a receipt, "refused" or "error".
 
     Attributes:
         seen: by name, the kind of each call, the values that it carried, and the outcome of each try.
@@ -140,6 +155,16 @@ class Targets:
             self.receipts[receipt] = name, kind, [*values]
             self._keyed[key] = receipt
         return fate, receipt, ms
+
+
+def mixed_paths(program, receipts):
+    """Returns why no run without a kill makes all these effects, or "". This holds also for a task in review."""
+    made = {each[0].rstrip("ab") for each in receipts.values() if each[1] in EFFECTS}
+    for node in nodes_of(program):
+        taken = [made & {each["name"] for each in nodes_of(block)} for block in node["blocks"]]
+        if all(taken) and node["form"] != "both":
+            return f"both branches of {node['name']} have had effects: {taken}"
+    return ""
 
 
 def broken_promise(result, receipts, *, counts_paid_calls):

@@ -1,7 +1,7 @@
 """Kills generated agents at every entry of their journals, and checks the promise of replay.
 
-    python -m tests.simulation.steps.simulate --seeds 200
-    python -m tests.simulation.steps.simulate --first 17 --seeds 1 --trace     prints the journal of a failure
+python -m tests.simulation.steps.simulate --seeds 200
+python -m tests.simulation.steps.simulate --first 17 --seeds 1 --trace     prints the journal of a failure
 """
 
 import argparse
@@ -15,7 +15,7 @@ from unittest import mock
 
 from bridge.journal import Kind
 from bridge.steps import machine
-from tests.simulation.steps.programs import broken_promise, generate
+from tests.simulation.steps.programs import broken_promise, generate, mixed_paths
 from tests.simulation.steps.world import Kill, World
 
 STORIES = ("agent", "agent", "host", "unrecorded", "agent", "mishaps")
@@ -33,7 +33,9 @@ class Tally:
 
     @property
     def unreached(self):
-        return sorted(f"{phase and phase.name} {kind.__name__}" for phase, kind in machine.TABLE.keys() - self.rows)
+        return sorted(
+            f"{phase and phase.name} {kind.__name__}" for phase, kind in machine.TABLE.keys() - self.rows
+        )
 
 
 def is_needless(ending, *, host_died):
@@ -47,9 +49,11 @@ def is_needless(ending, *, host_died):
     return ending.review["reason"] != "unknown_effect" or not (host_died or steps <= failed - followed)
 
 
-def check(seed, tally):
+def check(seed, tally, program=None):
     story, dice = STORIES[seed % len(STORIES)], random.Random(seed)
-    program = generate(seed, ("tool", "tool", "untagged") if story == "mishaps" else ("tool",) * (seed % 4 == 0))
+    program = program or generate(
+        seed, ("tool", "tool", "untagged") if story == "mishaps" else ("tool",) * (seed % 4 == 0)
+    )
 
     def play(*kills):
         mishaps = 0.1 if story == "mishaps" and kills else 0
@@ -62,7 +66,7 @@ def check(seed, tally):
         else:
             counts = story == "agent" and not any(each["kind"] == "tool" for each in ending.result.values())
             problem = broken_promise(ending.result, ending.receipts, counts_paid_calls=counts)
-        if problem:
+        if problem := mixed_paths(program, ending.receipts) or problem:
             tally.failures.append((f"seed {seed} ({story}), {kills}: {problem}", ending))
         return ending
 
@@ -76,7 +80,7 @@ def check(seed, tally):
             play(first, kill(dice.randint(entries + 1, again)))
 
 
-def simulate(seeds, *, until_failure=False):
+def simulate(seeds, program=None, *, until_failure=False):
     tally, advance = Tally(), machine.Machine.advance
 
     def noting(self, event, facts):
@@ -88,7 +92,7 @@ def simulate(seeds, *, until_failure=False):
         try:
             for seed in seeds:
                 if not (until_failure and tally.failures):
-                    check(seed, tally)
+                    check(seed, tally, program)
         finally:
             logging.disable(logging.NOTSET)
     return tally

@@ -290,9 +290,7 @@ class Process:
             return json.loads(body)["result"]["receipt"]
         return "error" if status == 500 else "refused"
 
-    async def _request(self, name, kind, values, **members):
-        world, hung_up, answer = self._world, asyncio.Event(), asyncio.get_running_loop().create_future()
-        world.draws |= self._draws
+    def _described(self, name, kind, values, members, hung_up):
         headers = [JSON, *([] if kind == "untagged" else [("dhp-run", "token")])]
         method, path, body = "POST", f"/{name}", {"name": name, "values": values}
         if kind == "read":
@@ -303,7 +301,12 @@ class Process:
             headers.append(("mcp-session-id", self._session))
             body = {"jsonrpc": "2.0", "id": 1, **(members or {"method": "tools/call", "params": body})}
         target = f"{kind}{'' if kind in ('keyed', 'tool') else len(name) + int(name.strip('nabs')) % 2}"
-        request = Request(target, method, path, f"http://{target}{path}", headers, json.dumps(body).encode(), hung_up)
+        return Request(target, method, path, f"http://{target}{path}", headers, json.dumps(body).encode(), hung_up)
+
+    async def _request(self, name, kind, values, **members):
+        world, hung_up, answer = self._world, asyncio.Event(), asyncio.get_running_loop().create_future()
+        world.draws |= self._draws
+        request = self._described(name, kind, values, members, hung_up)
 
         @asynccontextmanager
         async def send(sent):
@@ -344,7 +347,12 @@ class Process:
             with suppress(UpstreamFailed, ConnectionError):
                 await self._request(name + "s", "model", values)
                 await self._request(name, "tool", values, result={"role": "assistant"})
-        await asyncio.sleep(ms / 1000 + (1.5 * TIMEOUT_S if fate == "slow" else 0))
+        try:
+            await asyncio.sleep(ms / 1000 + (1.5 * TIMEOUT_S if fate == "slow" else 0))
+        except asyncio.CancelledError:
+            if kind == "model":  # its provider stops when the connection closes
+                world.targets.receipts.pop(receipt, None)
+            raise
         if "drop" in str(fate):
             raise UpstreamFailed("dropped", sent=True)
         status = 200 if fate in ("ok", "slow") else int(str(fate)[:3])

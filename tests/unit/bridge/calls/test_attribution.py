@@ -14,7 +14,7 @@ from bridge.calls.attribution import (
     traces_of,
 )
 from bridge.calls.keys import Effect
-from tests.unit.bridge.calls.test_playback import ask, pay
+from tests.unit.bridge.steps.test_history import ask, pay
 
 ONE, TWO, FOREIGN = run_token("a/1"), run_token("a/2"), "1" * 32
 

@@ -26,9 +26,9 @@ from bridge.calls.children import (
 )
 from bridge.calls.keys import CallRules, Effect, describe
 from bridge.calls.ledger import CallLedger
-from bridge.steps.playback import Playback
 from bridge.journal import Kind
 from bridge.lifecycle.push import Outbox, children_body
+from bridge.steps.playback import Playback
 
 A, B, C = (str(uuid.uuid4()) for _ in range(3))
 WIRES = {

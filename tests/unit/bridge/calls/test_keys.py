@@ -10,9 +10,9 @@ import pytest
 from bridge.calls.credentials import identity_of, issued_identities, shown_path
 from bridge.calls.headers import own_key
 from bridge.calls.keys import MASKS, CallContext, CallRules, Effect, describe, differences, outline
-from bridge.steps.playback import Playback, Recording
 from bridge.journal import Kind
 from bridge.jsontext import DEPTH_MAX, parse_stored, write
+from bridge.steps.playback import Playback, Recording
 
 FORM = {"content-type": "application/x-www-form-urlencoded"}
 PLAIN = CallRules()

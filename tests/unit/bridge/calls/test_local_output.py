@@ -6,9 +6,9 @@ import pytest
 
 from bridge.calls.keys import FUNCTION_HEADER, FUNCTIONS, CallRules, Effect, describe, key_without_fresh
 from bridge.calls.local_output import VALUES_MAX, LocalOutput, changed, used
-from bridge.steps.playback import Playback
 from bridge.calls.requests import RequestWriter
 from bridge.journal import Kind
+from bridge.steps.playback import Playback
 
 CHAT = "/v1/chat/completions"
 SHAPES = {

@@ -6,9 +6,9 @@ import pytest
 
 from bridge.calls.keys import CallRules, describe
 from bridge.calls.ledger import content_of
-from bridge.steps.playback import Playback
 from bridge.calls.storage import echoed_content, echoed_headers, fits_request, needs_format_2, stored_answer
 from bridge.journal import Kind
+from bridge.steps.playback import Playback
 
 JSON = ("content-type", "application/json")
 CHAT = "/chat/completions", {"messages": []}

@@ -7,12 +7,12 @@ import pytest
 from bridge.calls.keys import CallRules, describe
 from bridge.calls.ledger import CallLedger
 from bridge.calls.log import CallLog
-from bridge.steps.playback import Playback
 from bridge.calls.requests import RequestWriter, StoredRequest, StoredRequests
 from bridge.forks.copies import GAP_MAX, Copy, Original, possible_forks
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
+from bridge.steps.playback import Playback
 from bridge.workspace.history import History, content_body
 from tests.unit.bridge.support.journals import journal
 
@@ -259,3 +259,16 @@ def test_a_fork_is_incomplete_until_its_last_copy_and_its_copies_are_not_its_out
     cut, whole = (Handoff.fold(json.loads(entries[0].body)["task"], each) for each in (entries[:-1], entries))
     assert (cut.calls.is_copying, whole.calls.is_copying, whole.fork) == (True, False, {"task": "old"})
     assert whole.output < 100 < cut.output
+
+
+def test_a_fork_replays_the_failures_before_its_step_that_the_original_went_on_from():
+    task, numbers = Task(), []
+    for name in "abc":
+        numbers.append(task.begin(call(name=name)))
+        task.add(phase="failed", call=numbers[-1], status=429, ends="returned")
+        task.add(phase="followed", call=numbers[-1])
+    fork = task.fork(numbers[2])
+    history = fork.playback()
+    assert [history.may_replay(history.find(call(name=name))) for name in "ab"] == [True, True]
+    assert history.find(call(name="c")) is None
+    assert [each["format"] for each in fork.bodies() if each["phase"] == "format"] == [6]

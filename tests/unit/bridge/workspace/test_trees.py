@@ -10,11 +10,11 @@ from bridge.a2a.reconciliation.notices import Notices
 from bridge.a2a.reconciliation.outcomes import Show
 from bridge.a2a.turns.conversation import TaskTurns
 from bridge.calls.ledger import FILES_TARGET, CallLedger
-from bridge.steps.playback import Playback
 from bridge.errors import BrokenChain, MalformedJson
 from bridge.journal import NO_FENCE, UNLOADED, Draft, Fence, Kind, chain, genesis, unloaded
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.handoff import Handoff
+from bridge.steps.playback import Playback
 from bridge.workspace import history as histories
 from bridge.workspace.history import TOOL, History, chunks_of, content_body, conversation_length
 from bridge.workspace.steps import steps, summary

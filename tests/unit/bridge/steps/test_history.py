@@ -8,10 +8,10 @@ from bridge.calls.apis import Api
 from bridge.calls.fresh import Fresh
 from bridge.calls.keys import Call, Effect
 from bridge.calls.ledger import FORMAT_ENTRY, STEPS_FORMAT, CallLedger, content_members, content_of
-from bridge.steps.playback import Delivery, Outcome, Playback, Recording, outcome_of
 from bridge.errors import FormatNewer
 from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
+from bridge.steps.playback import Delivery, Outcome, Playback, Recording, outcome_of
 from tests.unit.bridge.support.journals import TASK, journal
 
 

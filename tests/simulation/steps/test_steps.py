@@ -1,0 +1,21 @@
+"""Generated agents keep the promise of replay, and the simulator notices when a rule is taken out."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.simulation.steps.faults import FAULTS
+from tests.simulation.steps.simulate import simulate
+
+
+def test_a_kill_at_any_entry_ends_in_a_possible_run_or_a_review_and_every_row_is_reached():
+    tally = simulate([*range(12), 17, 23, 29, 35])
+    assert [text for text, _ in tally.failures] == []
+    assert tally.unreached == []
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_a_fault_is_found_when_its_fix_is_undone(name):
+    command = [sys.executable, "-m", "tests.simulation.steps.faults", name]
+    assert FAULTS[name][1] in subprocess.run(command, capture_output=True, text=True, check=True).stdout

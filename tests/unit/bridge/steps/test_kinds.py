@@ -1,0 +1,72 @@
+"""Each kind of step describes its own calls."""
+
+import json
+
+import pytest
+
+from bridge.calls.keys import FUNCTION_HEADER, FUNCTIONS, CallRules, Effect, describe
+from bridge.calls.local_output import LocalOutput
+from bridge.calls.storage import asks_for_secret
+from bridge.steps.kinds import child, function, http, mcp, model
+from bridge.steps.kinds.catalog import kind_of
+
+MESSAGE = {
+    "jsonrpc": "2.0",
+    "id": 1,
+    "method": "SendMessage",
+    "params": {"message": {"messageId": "m", "parts": []}},
+}
+OUTPUT = {"messages": [{"role": "tool", "content": "3 passed in 0.42s"}]}
+
+
+def call(body, path="/", target="host:81", method="POST", **rules):
+    headers = {"content-type": "application/json", FUNCTION_HEADER: "pay"}
+    return describe(target, method, path, headers, json.dumps(body).encode(), rules=CallRules(**rules))
+
+
+@pytest.mark.parametrize(
+    ("made", "kind"),
+    [
+        (call({}), http),
+        (call({}, target=FUNCTIONS), function),
+        (call(MESSAGE), child),
+        (call(OUTPUT, "/chat/completions"), model),
+        (call({"jsonrpc": "2.0", "id": 1, "method": "resources/read"}), mcp),
+    ],
+)
+def test_a_call_has_one_kind(made, kind):
+    step = kind.describe(made)
+    assert (kind_of(made), step.key, step.is_paid, step.reattaches) == (
+        kind,
+        made.key,
+        kind is model,
+        kind is child,
+    )
+    assert "receipt" in kind.render(made, "receipt")["text"]
+
+
+def test_only_a_prompt_with_local_output_has_a_steady_key():
+    members = [model.steady_members(LocalOutput(), call(each, "/chat/completions")) for each in (OUTPUT, {})]
+    assert [each.get("local_values") for each in members] == [["0.42"], None]
+
+
+def test_a_pings_answer_is_no_sign_of_work_for_the_server():
+    bodies = ({"id": 1, "result": {"role": "assistant"}}, {"id": 1, "result": {}}, {"id": 1, "method": "ping"})
+    assert [mcp.answers_server(each) for each in bodies] == [True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("rules", "effect"),
+    [
+        ({"effects": ["host/sms"]}, Effect.ONCE),
+        ({"effects": ["host"], "idempotent": ["host:81"]}, Effect.IDEMPOTENT),
+        ({"effects": ["host/other"]}, Effect.NONE),
+    ],
+)
+def test_a_get_can_be_declared_an_effect(rules, effect):
+    assert call(None, "/sms?to=1", method="GET", **rules).effect is effect
+
+
+def test_the_exchange_of_a_code_is_a_secret_read():
+    made = call({"grant_type": "authorization_code", "code": "c"})
+    assert (made.effect, made.is_unjournalled, asks_for_secret(made, {})) == (Effect.NONE, False, True)

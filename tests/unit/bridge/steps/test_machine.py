@@ -1,0 +1,425 @@
+"""The rules of the step machine, as transcripts."""
+
+import pytest
+
+from bridge.calls.keys import Effect
+from bridge.journal import Kind
+from bridge.steps import actions as do
+from bridge.steps import inputs as on
+from bridge.steps import unknown_origin
+from bridge.steps.history import KEY_TRUSTED_MS
+from bridge.steps.kinds import connection
+from bridge.steps.machine import EFFECT_WAIT_MS, ORDER_WAIT_MS, SPACING_MS, STALL_SLACK_MS
+from bridge.steps.model import Outcome
+from bridge.steps.records import HUNG_UP
+from bridge.steps.unknown_origin import Candidate, Choice
+from tests.unit.bridge.steps.transcripts import ANSWER, CUT, TURNED_AWAY, Task, effect, read
+
+PAY, MAIL, KEYED = effect("shop/pay"), effect("mail/send"), effect("bank/pay", Effect.IDEMPOTENT)
+
+
+@pytest.fixture
+def task():
+    return Task()
+
+
+# --- 1. Every outcome that the run went on from ------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("outcome", [TURNED_AWAY, CUT])
+@pytest.mark.parametrize("went_on", ["step", "output", "question"])
+def test_a_failure_that_the_run_went_on_from_is_replayed_to_every_later_run(task, outcome, went_on):
+    task.make(PAY, outcome)
+    task.reload()
+    {
+        "step": lambda: task.make(read("a")),
+        "output": lambda: task.feed(on.Output()),
+        "question": lambda: task.end_turn(is_question=True),
+    }[went_on]()
+    for _ in range(2):
+        assert task.review() is None
+        task.rerun()
+        assert task.history.has_recording_for("shop")
+        assert task.make(PAY) == "failure"
+
+
+@pytest.mark.parametrize(
+    ("step", "outcome", "verdict"),
+    [(read("a"), CUT, "Send"), (PAY, TURNED_AWAY, "Send"), (KEYED, CUT, "Send"), (PAY, CUT, "Hold")],
+)
+def test_a_failure_that_nothing_followed_is_tried_again_only_if_that_is_safe(task, step, outcome, verdict):
+    task.make(step, outcome)
+    task.rerun()
+    assert task.make(step) == verdict
+
+
+def test_a_run_that_may_only_replay_gets_every_failure_and_is_refused_anything_else(task):
+    task.make(PAY, TURNED_AWAY)
+    task.rerun(policy=on.Policy(sends=False))
+    task.reload(is_complete=True)
+    assert [task.make(PAY), task.make(PAY), task.end_turn()] == ["failure", "not_recorded", "Close"]
+
+
+@pytest.mark.parametrize("reloads", [False, True])
+def test_each_try_is_replayed_and_the_next_live_one_has_the_same_key(task, reloads):
+    for _ in range(2):
+        task.make(PAY, CUT)
+    task.make(MAIL)
+    task.rerun()
+    assert [task.make(each) for each in (PAY, PAY, MAIL)] == ["failure", "failure", "Replay"]
+    task.reload() if reloads else None
+    assert task.make(PAY) == "Send"
+    assert len({each["idempotency_key"] for each in task.bodies("intent") if each["target"] == "shop"}) == 1
+
+
+def test_a_librarys_retry_hides_its_first_try(task):
+    task.make(PAY, CUT)
+    task.make(PAY._replace(is_retry=True))
+    task.rerun()
+    assert (task.bodies("followed"), task.make(PAY)) == ([], "Replay")
+
+
+def hang_up(task, step, **seen):
+    request = task.send(step)
+    task.wait(500)
+    task.feed(on.HungUp(request, **seen))
+    task.feed(on.HungUp(request, **seen))
+    return request
+
+
+def test_a_time_out_happens_again_and_the_retry_gets_the_late_answer(task):
+    request = hang_up(task, PAY)
+    task.feed(on.Output())
+    task.feed(on.Finished(request, *ANSWER))
+    assert task.make(PAY) == "Replay"
+    task.rerun()
+    assert task.carry_on(request := task.ask(PAY)) == "Stall"
+    assert isinstance(task.feed(on.HungUp(request)), do.Close)
+    assert [task.make(PAY), task.end_turn()] == ["Replay", "Close"]
+
+
+def test_a_hang_up_that_nothing_followed_is_a_death(task):
+    request = hang_up(task, PAY)
+    task.feed(on.Requested(on.Request(read("a")), is_awaited=False))
+    task.feed(on.Finished(request, *ANSWER))
+    task.rerun()
+    assert task.make(PAY) == "Replay"
+
+
+def test_a_stream_that_the_agent_resumes_is_no_hang_up(task):
+    task.finish(hang_up(task, PAY, saw_start=True, is_stream=True))
+    assert (task.make(PAY), task.bodies("followed")) == ("Send", [])
+
+
+@pytest.mark.parametrize(("outcome", "verdict"), [(ANSWER, "Replay"), (None, "Hold")])
+def test_an_agent_that_does_not_hang_up_again_gets_the_late_answer_or_a_review(task, outcome, verdict):
+    request = hang_up(task, PAY)
+    task.make(read("a"))
+    task.feed(on.Finished(request, *outcome)) if outcome else task.reload()
+    task.rerun()
+    assert task.carry_on(request := task.ask(PAY)) == "Stall"
+    task.wait(500 + STALL_SLACK_MS)
+    assert task.carry_on(request) == verdict
+
+
+def test_a_stream_that_was_closed_early_is_given_again_as_far_as_it_came(task):
+    request = hang_up(task, read("a"), saw_start=True, is_stream=True)
+    task.feed(on.Finished(request, Outcome.UNKNOWN, {"reason": HUNG_UP, "ends": "open"}))
+    task.make(MAIL)
+    task.rerun()
+    assert task.carry_on(request := task.ask(read("a"))) == "Stall"
+    task.wait(500 + STALL_SLACK_MS)
+    assert task.carry_on(request) == "Close"
+
+
+@pytest.mark.parametrize(("outcome", "verdict"), [(ANSWER, "Hold"), (TURNED_AWAY, "Send")])
+def test_a_recording_that_cannot_be_used_is_sent_again_only_if_it_did_not_happen(task, outcome, verdict):
+    task.make(PAY, outcome)
+    task.feed(on.Output())
+    task.rerun()
+    task.feed(on.Unusable(request := task.ask(PAY)))
+    assert task.carry_on(request) == verdict
+
+
+def test_only_a_success_is_kept_for_a_librarys_retry(task):
+    task.feed(on.Finished(request := task.send(read("a")), *ANSWER))
+    task.feed(on.Delivered(request, is_success=False))
+    assert task.history.find(retry := read("a", is_retry=True)) is None
+    task.rerun()
+    task.feed(on.Loaded(request := task.ask(read("a"))))
+    task.feed(on.Delivered(request, is_success=False))
+    assert task.history.find(retry) is None
+
+
+def test_a_refused_miss_says_where_it_differs(task):
+    task.make(read("a"))
+    task.rerun(policy=on.Policy(sends=False))
+    assert task.history.expects(2)
+    task.carry_on(request := task.ask(read("a")._replace(key="b", masked_key="b")))
+    assert (task.verdicts[request].text, task.history.expects(2)) == (
+        "GET a differs from call-2 at nothing",
+        False,
+    )
+
+
+def test_a_failed_connection_is_replayed_when_it_is_next_on_its_target(task):
+    task.make(read("shop"))
+    task.make(connection.describe("shop"), (Outcome.FAILED, connection.failure(timed_out=True)))
+    task.make(MAIL)
+    task.rerun()
+    assert not connection.fails_next(task.history, "shop")
+    task.make(read("shop"))
+    assert connection.fails_next(task.history, "shop")
+
+
+# --- 2. In the recorded order ------------------------------------------------------------------------------------
+
+
+def race(task, loser):
+    requests = [task.send(each) for each in (loser, read("fast"))]
+    task.wait(100)
+    task.finish(requests[1])
+    task.wait(300)
+    task.finish(requests[0])
+    task.rerun()
+
+
+def test_the_first_answer_is_first_again_and_the_second_follows_after_a_pause(task):
+    race(task, read("slow"))
+    slow, fast = task.ask(read("slow")), task.ask(read("fast"))
+    assert [task.carry_on(each) for each in (slow, fast, slow)] == [None, "Replay", None]
+    task.wait(SPACING_MS)
+    assert task.carry_on(slow) == "Replay"
+
+
+def test_a_step_that_is_not_asked_for_is_waited_for_once(task):
+    for name in "abc":
+        task.make(read(name))
+    task.rerun()
+    assert ([task.make(read(name)) for name in "bca"], task.now) == (["Replay"] * 3, ORDER_WAIT_MS)
+
+
+@pytest.mark.parametrize("loser", [PAY, read("slow")])
+@pytest.mark.parametrize("reloads", [False, True])
+def test_a_loser_that_is_cancelled_while_it_waits_is_not_missing(task, loser, reloads):
+    race(task, loser)
+    request = task.ask(loser)
+    task.make(read("fast"))
+    task.feed(on.HungUp(request))
+    task.reload() if reloads else None
+    assert [task.make(MAIL), task.end_turn(), task.make(loser)] == ["Send", "Close", "Replay"]
+
+
+def test_an_effect_that_is_abandoned_during_its_replay_counts_as_made(task):
+    task.make(PAY)
+    task.rerun()
+    task.feed(on.Loaded(request := task.ask(PAY)))
+    task.feed(on.HungUp(request))
+    assert task.end_turn() == "Close"
+
+
+def test_a_request_that_the_driver_drops_leaves_its_recording_in_its_place(task):
+    task.make(PAY, TURNED_AWAY)
+    task.make(PAY)
+    task.rerun()
+    task.feed(on.Dropped(task.ask(PAY)))
+    assert [task.make(PAY), task.make(PAY)] == ["failure", "Replay"]
+
+
+@pytest.mark.parametrize("reloads", [False, True])
+def test_a_replayed_step_uses_up_the_steps_inside_it(task, reloads):
+    tool = task.send(PAY)
+    for each in (read("sample"), MAIL):
+        task.make(each)
+    task.feed(on.Enclosed(tool))
+    task.finish(tool)
+    task.rerun()
+    assert task.make(PAY) == "Replay"
+    task.reload() if reloads else None
+    assert [task.end_turn(), task.make(read("sample")), task.make(MAIL)] == ["Close", "Send", "Hold"]
+
+
+def test_a_step_that_the_agent_has_left_encloses_nothing_more(task):
+    tool = hang_up(task, PAY)
+    task.make(MAIL)
+    task.feed(on.Enclosed(tool))
+    task.feed(on.Finished(tool, *ANSWER))
+    assert "encloses" not in task.bodies("answer")[-1]
+
+
+# --- 3. No effect while the run is behind ------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("policy", "verdict", "ending"),
+    [("review", "Hold", "Hold"), ("refuse", "diverged", "Close"), ("send", "Send", "Close")],
+)
+def test_a_new_effect_on_any_target_meets_the_policy_while_an_earlier_one_is_unused(task, policy, verdict, ending):
+    task.make(PAY)
+    task.rerun(policy=on.Policy(policy))
+    assert [task.make(read("a")), task.make(MAIL), task.end_turn()] == ["Send", verdict, ending]
+
+
+def test_an_effect_waits_for_a_parallel_branch_as_long_as_that_took_before(task):
+    task.make(read("a"))
+    task.wait(9000)
+    task.make(PAY)
+    task.rerun()
+    task.make(read("a"))
+    request = task.ask(MAIL)
+    task.wait(9000 + EFFECT_WAIT_MS - 1)
+    assert [task.carry_on(request), task.make(PAY), task.carry_on(request)] == [None, "Replay", "Send"]
+
+
+def test_an_effect_whose_agent_stops_waiting_is_not_sent(task):
+    task.make(PAY)
+    task.rerun()
+    assert isinstance(task.feed(on.HungUp(task.ask(MAIL))), do.Close)
+
+
+def test_a_failure_of_an_older_journal_is_not_tried_again_before_the_effect_that_followed_it(task):
+    task.make(PAY, (Outcome.FAILED, {"status": 429}))
+    task.make(MAIL)
+    task.rerun()
+    assert task.make(PAY) == "Hold"
+    assert task.review()["effects"][0]["skipped"] == ["call-4 (POST mail/send)"]
+    task.resolve("not_done")
+    assert [task.make(PAY), task.make(effect("other/x")), task.end_turn()] == ["Send", "Send", "Close"]
+
+
+def test_an_open_try_is_completed_although_a_later_effect_is_unused(task):
+    task.send(KEYED)
+    task.make(MAIL)
+    task.rerun()
+    assert task.make(KEYED) == "Send"
+
+
+def test_no_effect_comes_before_an_answered_question(task):
+    task.rerun(owes_question=True)
+    assert task.make(PAY) == "Hold"
+
+
+@pytest.mark.parametrize(("hours", "verdict"), [(0, "Send"), (1, "Hold")])
+def test_a_key_is_trusted_only_for_as_long_as_targets_keep_it(task, hours, verdict):
+    task.send(KEYED)
+    task.now += KEY_TRUSTED_MS + hours
+    task.rerun()
+    assert task.make(KEYED) == verdict
+    if verdict == "Hold":
+        task.resolve("not_done")
+        task.send(KEYED)
+        task.rerun()
+        assert task.make(KEYED) == "Send"
+
+
+@pytest.mark.parametrize("retries", [False, True])
+def test_a_resent_effect_that_is_turned_away_stays_in_doubt_until_a_retry_is_answered(task, retries):
+    task.send(KEYED)
+    task.rerun()
+    task.make(KEYED, TURNED_AWAY)
+    task.feed(on.Output())
+    task.rerun()
+    assert task.make(KEYED) == "failure"
+    task.make(KEYED) if retries else None
+    assert task.end_turn() == ("Close" if retries else "Hold")
+    assert retries or task.review()["reason"] == "unknown_effect"
+
+
+@pytest.mark.parametrize(("is_attached", "verdict"), [(True, "Send"), (False, "Hold")])
+def test_a_child_that_may_have_begun_is_not_begun_again(task, is_attached, verdict):
+    child = KEYED._replace(reattaches=True)
+    task.send(child)
+    task.rerun()
+    assert task.make(child, is_attached=is_attached) == verdict
+
+
+@pytest.mark.parametrize(("first", "verdict"), [(PAY, "Hold"), (read("shop"), "Send")])
+def test_a_lost_session_needs_a_review_if_it_had_state(task, first, verdict):
+    task.make(first._replace(session="old"))
+    task.rerun()
+    task.make(first._replace(session="new"))
+    request = task.send(effect("shop/more", session="new"))
+    task.feed(on.Finished(request, Outcome.FAILED, {"status": 404}))
+    task.feed(on.SessionLost(request))
+    assert task.carry_on(request) == verdict
+
+
+@pytest.mark.parametrize(
+    ("facts", "overspent", "code"),
+    [
+        ({"policy": on.Policy(max_tokens=5), "tokens": 5}, "", "max_tokens"),
+        ({}, "too much", "max_usd"),
+        ({"is_halting": True}, "", "fenced"),
+    ],
+)
+def test_a_cap_or_a_halt_refuses_a_live_step(task, facts, overspent, code):
+    task.facts = facts
+    assert task.carry_on(task.ask(read("a", is_paid=True), overspent=overspent)) == code
+
+
+# --- 4. No turn ends without its effects -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("phase", "result", "verdict"), [("done", None, "Replay"), ("done", 7, "Replay"), ("not_done", None, "Send")]
+)
+def test_an_operator_says_whether_an_effect_that_was_left_out_stands(task, phase, result, verdict):
+    task.make(PAY)
+    task.rerun()
+    assert (task.end_turn(), task.review()["effects"][0]["happened"]) == ("Hold", True)
+    task.resolve(phase, result)
+    assert [task.end_turn(), task.make(PAY)] == ["Close", verdict]
+
+
+def test_a_question_waits_only_for_the_effects_before_its_answer(task):
+    task.make(PAY)
+    task.append({}, Kind.INPUT)
+    task.make(MAIL)
+    task.rerun()
+    task.make(PAY)
+    assert [task.end_turn(is_question=True, answers=0), task.end_turn()] == ["Close", "Hold"]
+
+
+@pytest.mark.parametrize("kind", [Kind.INPUT, Kind.STEP])
+def test_a_run_that_begins_later_need_not_make_the_effects_before(task, kind):
+    task.send(KEYED)
+    task.append({"state": 1}, kind)
+    task.rerun(from_turn=kind is Kind.INPUT)
+    assert [task.make(MAIL), task.end_turn()] == ["Send", "Close"]
+
+
+# --- Effects of unknown origin -----------------------------------------------------------------------------------
+
+
+def choose(tasks, step, recipients=None, waited_ms=0):
+    candidates = [Candidate(str(id(each)), each.history, on.Facts(0, 0, 0, **each.facts)) for each in tasks]
+    choice = unknown_origin.choose({} if recipients is None else recipients, candidates, step, waited_ms)
+    return tasks[candidates.index(choice)] if isinstance(choice, Candidate) else choice
+
+
+@pytest.mark.parametrize(
+    ("step", "policy", "choice"),
+    [(PAY, "send", Choice.WAIT), (MAIL, "review", Choice.WAIT), (MAIL, "send", Choice.SEND)],
+)
+def test_an_effect_of_unknown_origin_waits_for_every_run_that_is_behind(task, step, policy, choice):
+    task.make(PAY)
+    task.rerun(policy=on.Policy(policy))
+    assert choose([Task(), task], step) is choice
+
+
+def test_an_effect_of_unknown_origin_that_may_be_a_repeat_is_held(task):
+    task.make(PAY)
+    task.rerun()
+    assert choose([task], PAY, waited_ms=unknown_origin.WAIT_MS + 1) is Choice.HOLD
+    task.feed(on.Suspected(request := on.Request(PAY)))
+    assert task.carry_on(request) == "Hold"
+
+
+@pytest.mark.parametrize("phase", ["done", "not_done"])
+def test_an_operators_word_answers_or_allows_one_effect_of_unknown_origin(phase):
+    tasks, recipients = [Task(), Task()], {}
+    for each in tasks:
+        each.append(unknown_origin.intent("task", 1, 2, PAY, "origin"))
+        each.resolve(phase)
+    assert choose(tasks, PAY, recipients) == (tasks[0] if phase == "done" else Choice.SEND)
+    assert choose(tasks[1:], PAY, recipients) is Choice.SEND
