@@ -446,7 +446,7 @@ class Machine:
 
 
 def is_behind(history: History, step: Step, facts: Facts) -> bool:
-    """Returns whether a run has yet to make an earlier effect or ask an earlier question, and may not skip them."""
+    """Returns whether a run must still make an earlier effect, or ask an earlier question."""
     if history.is_allowed(step.target):
         return False
     owes_question = facts.owes_question and not history.is_allowed()

@@ -230,7 +230,7 @@ class Proxy:
         return Machine(self._hand.task, history)
 
     def _feed(self, run: str, event: on.Input) -> None:
-        """Drives the step machine. A child is always found again, so every message that is not replayed is sent."""
+        """Drives the step machine. A child is always found again, so nothing is held."""
         hand, calls, now_ms = self._hand, self._runs[run], self._kernel.now // MS
         facts = on.Facts(now_ms, now_ms, len(hand.log) + 1, on.Policy("send"))
         for action in calls.machine.advance(event, facts) if self._is_active(run) else ():

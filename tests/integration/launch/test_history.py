@@ -1,4 +1,4 @@
-"""Agents that branch, as real processes under ``run --``, killed with SIGKILL. Their re-runs take the same path."""
+"""Agents that branch, as real processes under ``run --``, take the same path again after a SIGKILL."""
 
 import asyncio
 import json
@@ -18,7 +18,7 @@ from tests.simulation.steps.programs import Targets, broken_promise, call, gener
 
 
 class Server:
-    """Serves a program's calls. It kills the agent at the first request for ``kill_at``, a name or a number, or else at "last"."""
+    """Kills the agent at the request with the name or number ``kill_at``, or "last"."""
 
     def __init__(self, targets, kill_at, script=None):
         self.targets, self._kill_at, self._script = targets, kill_at, script or {}

@@ -93,7 +93,8 @@ def test_a_time_out_happens_again_and_the_retry_gets_the_late_answer(task):
     task.feed(on.Finished(request, *ANSWER))
     assert task.make(PAY) == "Replay"
     task.rerun()
-    assert task.carry_on(request := task.ask(PAY)) == "Stall"
+    request = task.ask(PAY)
+    assert task.carry_on(request) == "Stall"
     assert isinstance(task.feed(on.HungUp(request)), do.Close)
     assert [task.make(PAY), task.end_turn()] == ["Replay", "Close"]
 
@@ -117,7 +118,8 @@ def test_an_agent_that_does_not_hang_up_again_gets_the_late_answer_or_a_review(t
     task.make(read("a"))
     task.feed(on.Finished(request, *outcome)) if outcome else task.reload()
     task.rerun()
-    assert task.carry_on(request := task.ask(PAY)) == "Stall"
+    request = task.ask(PAY)
+    assert task.carry_on(request) == "Stall"
     task.wait(500 + STALL_SLACK_MS)
     assert task.carry_on(request) == verdict
 
@@ -127,7 +129,8 @@ def test_a_stream_that_was_closed_early_is_given_again_as_far_as_it_came(task):
     task.feed(on.Finished(request, Outcome.UNKNOWN, {"reason": HUNG_UP, "ends": "open"}))
     task.make(MAIL)
     task.rerun()
-    assert task.carry_on(request := task.ask(read("a"))) == "Stall"
+    request = task.ask(read("a"))
+    assert task.carry_on(request) == "Stall"
     task.wait(500 + STALL_SLACK_MS)
     assert task.carry_on(request) == "Close"
 
@@ -144,7 +147,8 @@ def test_a_recording_that_cannot_be_used_is_sent_again_only_if_it_did_not_happen
 def test_only_a_success_is_kept_for_a_librarys_retry(task):
     task.feed(on.Finished(request := task.send(read("a")), *ANSWER))
     task.feed(on.Delivered(request, is_success=False))
-    assert task.history.find(retry := read("a", is_retry=True)) is None
+    retry = read("a", is_retry=True)
+    assert task.history.find(retry) is None
     task.rerun()
     task.feed(on.Loaded(request := task.ask(read("a"))))
     task.feed(on.Delivered(request, is_success=False))

@@ -100,7 +100,8 @@ class Task:
 
     def send(self, step):
         """Returns a request that is sent, and has no outcome yet."""
-        assert self.carry_on(request := self.ask(step), None) == "Send"
+        request = self.ask(step)
+        assert self.carry_on(request, None) == "Send"
         return request
 
     def make(self, step, outcome=ANSWER, **prepared):
