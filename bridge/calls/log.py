@@ -133,8 +133,11 @@ class CallLog:
             begun = CallRow(entry.seq, body["call"], body["run"], entry.at, Source.REPLAYED, body["label"])
             row = self._tries.get(begun.call, begun)
             row = replace(row, entry=entry.seq, run=begun.run, at=entry.at, source=begun.source, miss=None)
-            row.duration_ms, row.problem = None, "" if row.answer_at else "answered by an operator"
-            row.status = row.status if row.answer_at else 0
+            row.duration_ms = None
+            if "failure" in body:
+                row.problem = row.problem or ("the agent hung up" if row.answer_at else "")
+            else:
+                row.problem, row.status = ("", row.status) if row.answer_at else ("answered by an operator", 0)
             self.rows.append(self._metered(row, entry, body))
         elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
             row = self._metered(self._tries[body["call"]], entry, body)

@@ -7,7 +7,7 @@ run once, so a deliberate repeat stays a second step. Of a run's own steps, only
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from hashlib import sha256
 from itertools import islice
 from math import inf
@@ -82,6 +82,7 @@ class History:
         self._due: deque[Recording] = deque()  # of earlier runs, in the order in which they were asked for
         self._effects: deque[Recording] = deque()  # the guarded effects among those
         self._key_uses: dict[str, tuple[int, Recording]] = {}  # since when a target has each key, and its last try
+        self._reported: set[str] = set()  # the effects that the agent has announced, and has no receipt for
         self._inputs: list[int] = []  # the positions of the client's later messages
         self._last_input = 0  # of those, the last one before this run
         self._turn_ms: int | None = None  # when the turn that is being loaded asked for its first step
@@ -126,8 +127,17 @@ class History:
             self._turn_ms = None
         elif kind is Kind.BOUND and body.get("fresh"):
             self._last_input, self._turn_ms = max(self._inputs, default=0), None
-        elif kind is Kind.STEP and self.run and "state" in body:
-            self._apply_checkpoint()
+        elif kind is Kind.STEP and self.run:
+            self._apply_receipts(body.get("receipts") or ())
+            if "state" in body:
+                self._apply_checkpoint()
+
+    def _apply_receipts(self, marks: Sequence[Mapping[str, Any]]) -> None:
+        """An agent that reports its effects through the durability extension skips those that it has made."""
+        for mark in marks:
+            (self._reported.discard if mark["phase"] == DONE else self._reported.add)(mark["step"])
+        while marks and self._effects:
+            self._effects.pop().is_waived = True
 
     def _apply_checkpoint(self) -> None:
         """A run resumes from the checkpoint, so it does not make the calls before it again."""
@@ -174,6 +184,7 @@ class History:
         self._due.append(begun)
         if begun.effect.guarded:
             self._effects.append(begun)
+            begun.is_waived = bool(self._reported)
             sent_ms = begun.first_sent_ms or begun.asked_ms
             since, last = self._key_uses.get(begun.idempotency_key, (sent_ms, begun))
             is_new = last.outcome is Outcome.FAILED
@@ -463,6 +474,11 @@ class History:
             if self._is_expected(each) or each.is_in_doubt
             if not each.is_waived and (each.is_owed or not each.is_copied)
         ]
+
+    def waive(self, is_recorded: Callable[[str], bool]) -> None:
+        """Stops expecting the steps on targets that this sidecar does not record, as an operator has allowed."""
+        for each in self._open.values():
+            each.is_waived |= not is_recorded(each.target)
 
     def is_allowed(self, target: str | None = None) -> bool:
         """Whether an operator has let this run send new effects to a target, or to any."""

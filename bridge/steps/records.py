@@ -57,7 +57,7 @@ class Recording:
         is_retried: the next try is a step of its own.
         encloses: the steps up to this position may have been made on its behalf.
         hides_try: it was turned away, but an earlier try that its run knows nothing of may have happened.
-        is_waived: a re-run need not make it, because of a checkpoint or an operator's word.
+        is_waived: a re-run need not make it, because of a checkpoint, a receipt or an operator's word.
     """
 
     call: int

@@ -161,6 +161,7 @@ class StepDrivers:
         run = journal.run
         history = await journal.playback(is_complete=run.journal is None or self._env.config.offline)
         if not isinstance(run.steps, StepDriver):
+            history.waive(self._env.config.records)
             run.steps = StepDriver(self._env, self.journal(run), history)
         return run.steps
 

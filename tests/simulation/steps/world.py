@@ -71,7 +71,7 @@ class Loop(asyncio.SelectorEventLoop):
 
 @cache
 def config():
-    return Config(record=RecordOptions(hosts="keyed", idempotent="keyed"))
+    return Config(command=("agent",), record=RecordOptions(idempotent="keyed"))
 
 
 class Journal:

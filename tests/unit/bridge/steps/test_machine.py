@@ -3,7 +3,9 @@
 import pytest
 
 from bridge.calls.keys import Effect
-from bridge.journal import Kind
+from bridge.calls.log import CallLog
+from bridge.journal import NO_FENCE, Entry, Kind
+from bridge.jsontext import write
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps import unknown_origin
@@ -390,6 +392,30 @@ def test_a_run_that_begins_later_need_not_make_the_effects_before(task, kind):
     task.append({"state": 1}, kind)
     task.rerun(from_turn=kind is Kind.INPUT)
     assert [task.make(MAIL), task.end_turn()] == ["Send", "Close"]
+
+
+def test_an_agent_may_skip_the_effects_that_it_reports_itself(task):
+    for phase, step in (("intended", PAY), ("done", MAIL)):
+        task.append({"receipts": [{"step": "pay", "phase": phase}]}, Kind.STEP)
+        task.make(step)
+    task.rerun()
+    assert [each.label for each in task.history.unused_effects()] == [MAIL.label]
+    task.history.waive(lambda target: target != "mail")
+    assert task.end_turn() == "Close"
+
+
+def test_the_list_of_calls_shows_a_replayed_failure_as_one(task):
+    task.make(PAY, TURNED_AWAY)
+    task.feed(on.Output())
+    task.rerun()
+    task.make(PAY)
+    entries = [
+        Entry(at, NO_FENCE, kind, 0, "", "", "", write(body)) for at, (kind, body, _) in enumerate(task.entries, 1)
+    ]
+    assert [(row.source, row.status, row.problem) for row in CallLog(entries, None).rows] == [
+        ("live", 429, ""),
+        ("replayed", 429, ""),
+    ]
 
 
 # --- Effects of unknown origin -----------------------------------------------------------------------------------
