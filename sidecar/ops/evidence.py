@@ -90,6 +90,8 @@ def effects(entries: Sequence[Entry]) -> list[Json]:
             CallPhase.DELIVERED,
             CallPhase.REPLAYED,
             CallPhase.CHILD,
+            CallPhase.FOLLOWED,
+            CallPhase.UNUSED,
         ):
             found[body["call"]] |= {**_position(entry), "phase": body["phase"], "status": body.get("status")}
     return [*found.values()]
