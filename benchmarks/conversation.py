@@ -106,7 +106,9 @@ async def measure_round(directory: Path, turns: int) -> dict[str, Sample]:
         stage.processes += (model, sidecar)
         await stage.ready()
         direct = await converse(url, turns, [model.pid])
-        seen = stage.send(sidecar, json.dumps({"turns": turns, "pids": [model.pid, sidecar.pid], "file": str(file)}))
+        seen = stage.send(
+            sidecar, json.dumps({"turns": turns, "pids": [model.pid, sidecar.pid], "file": str(file)})
+        )
         await seen.ended(ROUND_S)
         recorded, replayed = (Sample(*json.loads(each)) for each in file.read_text().splitlines())
         assert (seen.completed, recorded.replayed, replayed.replayed) == (True, 0, turns)
@@ -143,7 +145,9 @@ def main() -> int:
         for _ in range(given.rounds):
             with tempfile.TemporaryDirectory() as directory:
                 rounds.append(asyncio.run(measure_round(Path(directory), given.turns)))
-        print(f"{given.turns} calls whose prompt grows by {TURN_BYTES >> 10} KiB, medians of {given.rounds} rounds")
+        print(
+            f"{given.turns} calls whose prompt grows by {TURN_BYTES >> 10} KiB, medians of {given.rounds} rounds"
+        )
         return 0 if report(rounds) else 1
     return 0
 

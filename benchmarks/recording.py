@@ -1,4 +1,4 @@
-"""Measures what the recording proxy costs: the time of a stream and of a conversation, and memory over many calls.
+"""Measures what the recording proxy costs: the time of a stream, and memory over many calls.
 
     python -m benchmarks.recording
 
@@ -13,7 +13,6 @@ import asyncio
 import sys
 import tempfile
 import time
-from operator import truediv
 from pathlib import Path
 from statistics import median
 
@@ -25,9 +24,6 @@ from tests.integration.support.raw_agent import RawAgent
 
 TOKENS_A_SECOND = 100
 RATIO_MAX = 1.02
-TURN_BYTES = 2 << 10
-"""What each call of the conversation adds to the prompt."""
-CONVERSATION_RATIOS_MAX = {"recorded": 2.5, "replayed": 1.5}
 PARTS = 5
 CALL_BYTES = 16 << 10
 """The size of each prompt and of each answer in the memory measurement."""
@@ -39,7 +35,7 @@ async def model(exchange) -> None:
     """Streams ``tokens`` tokens on a fixed schedule, or answers at once."""
     request = exchange.rpc
     if not (tokens := request.get("tokens")):
-        text = b"a" * request.get("answer_bytes", CALL_BYTES)
+        text = b"a" * CALL_BYTES
         await exchange.answer(b'{"choices":[{"message":{"content":"%b"}}]}' % text)
         return
     await exchange.head()
@@ -77,45 +73,6 @@ async def measure_streams(puppet, direct: str, given: argparse.Namespace) -> boo
     return ratio <= RATIO_MAX
 
 
-async def converse(run, base: str, turns: int) -> tuple[float, int]:
-    """Returns the seconds that a conversation takes, and the number of its answers that were replayed."""
-    messages, replayed, web = [], 0, run.puppet.web
-    body = {"model": "m", "messages": messages, "answer_bytes": TURN_BYTES // 2}
-    headers = {"traceparent": run.headers["traceparent"]}
-    began = time.perf_counter()
-    for turn in range(turns):
-        question = f'Turn {turn}: order 4711 costs 12.50 euros.\nWhat does "net" mean here? ' * 20
-        messages.append({"role": "user", "content": question[: TURN_BYTES // 2]})
-        answer = (await web.post(f"{base}/chat/completions", json=body, headers=headers)).raise_for_status()
-        messages.append({"role": "assistant", **answer.json()["choices"][0]["message"]})
-        replayed += "dhp-replayed" in answer.headers
-    return time.perf_counter() - began, replayed
-
-
-async def measure_conversations(stage, sidecar, puppet, direct: str, given: argparse.Namespace) -> bool:
-    samples = {"direct": [], "recorded": [], "replayed": []}
-    for _ in range(given.rounds):
-        seen = stage.send(sidecar, "converse")
-        run = await puppet.next_run()
-        for way, found in samples.items():
-            if way == "replayed":
-                run.crash()
-                run = await puppet.next_run()
-            seconds, replayed = await converse(
-                run, direct if way == "direct" else f"{puppet.proxy}/llm", given.turns
-            )
-            assert replayed == (given.turns if way == "replayed" else 0)
-            found.append(seconds)
-        await run.finish()
-        await seen.ended()
-    print(f"{given.turns} calls whose prompt grows by {TURN_BYTES >> 10} KiB, medians of {given.rounds} rounds")
-    print(f"  direct    {median(samples['direct']):.3f} s")
-    ratios = {way: median(map(truediv, samples[way], samples["direct"])) for way in CONVERSATION_RATIOS_MAX}
-    for way, ratio_max in CONVERSATION_RATIOS_MAX.items():
-        print(f"  {way:<9} {median(samples[way]):.3f} s, ratio {ratios[way]:.2f} (at most {ratio_max})")
-    return all(ratios[way] <= ratio_max for way, ratio_max in CONVERSATION_RATIOS_MAX.items())
-
-
 async def measure_memory(run, pid: int, calls: int) -> bool:
     print(f"{calls} calls in one task, each with {CALL_BYTES >> 10} KiB of prompt and of answer")
     sizes, each = [], calls // PARTS
@@ -150,8 +107,6 @@ async def measure(directory: Path, given: argparse.Namespace) -> bool:
         assert await stage.metric(sidecar, "calls_recorded") == recorded
         await run.finish()
         await seen.ended()
-        if given.only in (None, "conversation"):
-            met.append(await measure_conversations(stage, sidecar, puppet, upstream.url, given))
     return all(met)
 
 
@@ -159,12 +114,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--tokens", type=int, default=500, help="tokens of each streamed answer (default: 500)")
     parser.add_argument("--rounds", type=int, default=5, help="repetitions of each timing (default: 5)")
-    parser.add_argument("--turns", type=int, default=400, help="calls of the conversation (default: 400)")
-    parser.add_argument("--only", choices=("streams", "conversation", "memory"), help="make one measurement")
+    parser.add_argument("--only", choices=("streams", "memory"), help="make one measurement")
     parser.add_argument("--calls", type=int, default=5000, help="calls for the memory figures (default: 5000)")
     given = parser.parse_args()
-    if min(given.tokens, given.rounds, given.turns, given.calls // PARTS) < 1:
-        parser.error(f"it needs at least one token, one round, one turn and {PARTS} calls")
+    if min(given.tokens, given.rounds, given.calls // PARTS) < 1:
+        parser.error(f"it needs at least one token, one round and {PARTS} calls")
     with tempfile.TemporaryDirectory() as directory:
         return 0 if asyncio.run(measure(Path(directory), given)) else 1
 

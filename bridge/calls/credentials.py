@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import re
 from base64 import urlsafe_b64decode
+from bisect import bisect_right
 from collections.abc import Iterable, Mapping
+from itertools import accumulate
 from typing import Final
 from urllib.parse import quote, unquote
 
@@ -124,6 +126,9 @@ _FORMS: Final = tuple(
         rb"eyj[\w-]{8,1000}+\.eyj[\w-]{8,}\.([\w-]+)",
     )
 )
+_BETWEEN_OBJECTS: Final = b'},{"'
+"""No match of the patterns above reaches beyond this, because each ends before a quote that is not escaped."""
+_PIECES_MAX: Final = 8192
 
 
 def redact(text: bytes, secrets: Iterable[str | bytes]) -> bytes:
@@ -133,16 +138,17 @@ def redact(text: bytes, secrets: Iterable[str | bytes]) -> bytes:
     return text
 
 
-def without_secrets(text: bytes, secrets: Iterable[bytes]) -> bytes:
-    """Replaces the secrets, and each value whose name or form says that it is one. JSON stays JSON."""
+def without_secrets(text: bytes, secrets: Iterable[bytes], clean: set[int] | None = None) -> bytes:
+    """Replaces the secrets, and each value whose name or form says that it is one. JSON stays JSON.
+
+    Args:
+        text: any text.
+        secrets: the values that are known to be secret.
+        clean: the hashes of pieces in which earlier calls found no such value. They are not searched again, and
+            this text's are added. The result is the same without it.
+    """
     text = redact(text, secrets)
-    lowered, spans = text.lower(), list[tuple[int, int]]()
-    for pattern in (*_NAMED_VALUES, *_FORMS):
-        spans += (
-            found.span(found.lastindex or 0)
-            for found in pattern.finditer(lowered)
-            if not _CURSOR.search(lowered[max(0, found.start() - 13) : found.start()])
-        )
+    spans = _secret_spans(text) if clean is None else _spans_outside(text, clean)
     parts, at = list[bytes](), 0
     for start, end in sorted(spans):
         if start >= at:
@@ -150,6 +156,36 @@ def without_secrets(text: bytes, secrets: Iterable[bytes]) -> bytes:
             parts += (text[at:start], b"null" if is_number else _HIDDEN)
         at = max(at, end)
     return b"".join((*parts, text[at:]))
+
+
+def _secret_spans(text: bytes) -> list[tuple[int, int]]:
+    lowered = text.lower()
+    return [
+        found.span(found.lastindex or 0)
+        for pattern in (*_NAMED_VALUES, *_FORMS)
+        for found in pattern.finditer(lowered)
+        if not _CURSOR.search(lowered[max(0, found.start() - 13) : found.start()])
+    ]
+
+
+def _spans_outside(text: bytes, clean: set[int]) -> list[tuple[int, int]]:
+    """Like ``_secret_spans``. The first and the last piece have other surroundings, so they never count as clean."""
+    if len(pieces := text.split(_BETWEEN_OBJECTS, _PIECES_MAX)) == 1:
+        return _secret_spans(text)
+    hashes, last = [*map(hash, pieces)], len(pieces) - 1
+    searched = [0, *(at for at in range(1, last) if hashes[at] not in clean), last]
+    ends = [0, *accumulate(map(len, pieces))]
+    starts = [0, *accumulate(len(pieces[at]) + len(_BETWEEN_OBJECTS) for at in searched)]
+    spans, found_in = [], {0, last}
+    for start, end in _secret_spans(_BETWEEN_OBJECTS.join(pieces[at] for at in searched)):
+        number = bisect_right(starts, start) - 1
+        found_in.add(at := searched[number])
+        shift = ends[at] + at * len(_BETWEEN_OBJECTS) - starts[number]
+        spans.append((start + shift, end + shift))
+    if len(clean) > _PIECES_MAX:
+        clean.intersection_update(hashes)
+    clean.update(hashes[at] for at in searched if at not in found_in)
+    return spans
 
 
 def redacted_address(path: str, *, of_model: bool) -> str:

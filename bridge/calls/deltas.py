@@ -8,6 +8,7 @@ again after text before it was inserted or dropped.
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from hashlib import sha256
@@ -18,6 +19,7 @@ Delta = Sequence[Any]
 
 _PIECE = re.compile(r".{1,64}[^}]{0,192}[^}\\.]{0,1792}", re.DOTALL)
 """Ends at the end of a JSON object, or after 256 characters also at an escape or a sentence's end."""
+_BLOCK: Final = 4096
 _TEXTS_MAX: Final = 256
 _PIECES_MAX: Final = 16_384
 _CHANGED_PIECES: Final = 3
@@ -25,11 +27,16 @@ _CHANGED_PIECES: Final = 3
 
 
 class _Index(NamedTuple):
-    """The pieces of one text: their digests, their offsets, and the first piece with each digest."""
+    """The pieces of one text: their digests, their offsets, and the first piece with each digest.
+
+    Attributes:
+        blocks: the hashes of its stretches of equal length, by which a text with the same start is found.
+    """
 
     digests: list[bytes]
     offsets: list[int]
     first: dict[bytes, int]
+    blocks: list[int]
 
 
 class DeltaWriter:
@@ -40,29 +47,45 @@ class DeltaWriter:
 
     def encode(self, position: int, text: str, new_max: int) -> Delta | None:
         """Returns the delta to store at a position, or None if more than ``new_max`` characters are new."""
-        pieces = _PIECE.findall(text)
-        index = _Index([sha256(each.encode()).digest()[:16] for each in pieces], [0], {})
-        index.offsets.extend(accumulate(map(len, pieces)))
+        blocks = [hash(text[at : at + _BLOCK]) for at in range(0, len(text) - _BLOCK + 1, _BLOCK)]
+        shared, source = self._shared_start(blocks)
+        digests, offsets = list[bytes](), [0]
         spans: list[list[int]] = []  # position, first piece, end; position 0 is this text
         used: dict[int, set[int]] = {}
-        for number, digest in enumerate(index.digests):
-            index.first.setdefault(digest, number)
+        if shared:
+            digests, offsets = self._known[source].digests[:shared], self._known[source].offsets[: shared + 1]
+            spans, used = [[source, 0, shared]], {source: {*range(shared)}}
+        pieces = _PIECE.findall(text, offsets[-1])
+        digests += (sha256(each.encode()).digest()[:16] for each in pieces)
+        offsets += accumulate(map(len, pieces), initial=offsets.pop())
+        first = dict(zip(reversed(digests), reversed(range(len(digests))), strict=True))
+        for number, digest in enumerate(digests[shared:], shared):
             source, at = self._find(digest, spans[-1] if spans else None) or (0, number)
             used.setdefault(source, set()).add(at)
             if spans and (spans[-1][0], spans[-1][2]) == (source, at):
                 spans[-1][2] += 1
             else:
                 spans.append([source, at, at + 1])
-        if sum(len(pieces[at]) for at in used.pop(0, ())) > new_max:
+        if sum(offsets[at + 1] - offsets[at] for at in used.pop(0, ())) > new_max:
             return None
         delta = [
             [source, self._known[source].offsets[start], self._known[source].offsets[end]]
             if source
-            else "".join(pieces[start:end])
+            else text[offsets[start] : offsets[end]]
             for source, start, end in spans
         ]
-        self._remember(position, index, used)
+        self._remember(position, _Index(digests, offsets, first, blocks), used)
         return delta
+
+    def _shared_start(self, blocks: list[int]) -> tuple[int, int]:
+        """Returns the most pieces with which a known text begins as this one does, and that text's position."""
+        found = [(0, 0)]
+        for position, known in self._known.items():
+            pairs = enumerate(zip(blocks, known.blocks, strict=False))
+            equal = next((at for at, (new, old) in pairs if new != old), min(len(blocks), len(known.blocks)))
+            # The character after a piece decides where it ends, so that must be equal too.
+            found.append((bisect_left(known.offsets, equal * _BLOCK) - 1, position))
+        return max(found)
 
     def _find(self, digest: bytes, last: Sequence[int] | None) -> tuple[int, int] | None:
         """Returns a known piece with this digest: the one that continues the last span, or else the newest."""

@@ -58,6 +58,7 @@ class RequestWriter:
     def __init__(self) -> None:
         self._deltas = DeltaWriter()
         self._secrets: dict[bytes, None] = {}  # a prompt may quote the credential of an earlier call
+        self._clean: set[int] = set()
 
     def resume(self, earlier: StoredRequests) -> None:
         """Lets this run's requests refer to the last prompts of the runs and turns before it."""
@@ -97,7 +98,9 @@ class RequestWriter:
         if call.target == FUNCTIONS and isinstance(body, dict):  # the agent's objects may hold secrets by any name
             body = {name: value for name, value in body.items() if name != "state"}
         try:
-            text = without_secrets(data if body is None else write(without_ids(body)), secrets).decode()
+            text = without_secrets(
+                data if body is None else write(without_ids(body)), secrets, self._clean
+            ).decode()
         except UnicodeDecodeError:
             return request._replace(omitted=f"it is {len(data):,} bytes that are not text")
         return request._replace(text=text)

@@ -2,9 +2,14 @@
 
 import json
 import random
+import re
+from itertools import accumulate
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
+from bridge.calls.credentials import without_secrets
 from bridge.calls.deltas import DeltaWriter, text_at
 from bridge.calls.keys import CallRules, describe
 from bridge.calls.requests import RequestWriter, StoredRequest, StoredRequests, diff, diff_values
@@ -177,3 +182,38 @@ def test_the_state_of_a_recorded_function_is_not_stored():
     headers, data = {"x-function": "pay"}, b'{"sum":5,"state":"s3cr3t"}'
     call = describe("@recorded", "POST", "/", headers, data, rules=CallRules())
     assert RequestWriter().redacted(call, "/", headers, data).body == {"sum": 5}
+
+
+FRAGMENTS = st.sampled_from(
+    [
+        '},{"',
+        '},{"',
+        'token":"',
+        "token=",
+        "abc",
+        '"',
+        "\\",
+        "page",
+        'pin": 1234',
+        "bearer ",
+        "x" * 16,
+        "api",
+        "key=",
+    ]
+)
+
+
+@given(st.lists(st.lists(FRAGMENTS, max_size=20).map("".join), min_size=1, max_size=4))
+def test_what_was_searched_before_does_not_change_a_redaction(parts):
+    clean = set()
+    for text in map(str.encode, (*accumulate(parts), *parts)):
+        assert without_secrets(text, (), clean) == without_secrets(text, ())
+
+
+def test_a_growing_conversation_is_redacted_in_every_request_and_remembered_within_bounds():
+    clean, messages = {*range(10_000)}, [{"content": "hello"}]
+    for turn in range(4):
+        messages += [{"content": f"turn {turn}"}, {"content": f"password=hunter{turn}{turn}"}]
+        text = json.dumps(messages, separators=(",", ":")).encode()
+        assert without_secrets(text, (), clean) == re.sub(rb"hunter\d+", b"[redacted]", text)
+    assert len(clean) == 4
