@@ -169,7 +169,7 @@ def _secret_spans(text: bytes) -> list[tuple[int, int]]:
 
 
 def _spans_outside(text: bytes, clean: set[int]) -> list[tuple[int, int]]:
-    """Like ``_secret_spans``. The first and the last piece have other surroundings, so they never count as clean."""
+    """Like ``_secret_spans``. The first and last pieces have other surroundings, and never count as clean."""
     if len(pieces := text.split(_BETWEEN_OBJECTS, _PIECES_MAX)) == 1:
         return _secret_spans(text)
     hashes, last = [*map(hash, pieces)], len(pieces) - 1

@@ -17,7 +17,7 @@ from bridge.calls.keys import Effect
 from bridge.calls.ledger import CallPhase
 from bridge.forks.copies import Copy, Original
 from bridge.journal import Draft
-from bridge.jsontext import Json
+from bridge.jsontext import Json, without_members
 from bridge.steps.model import Outcome
 from bridge.steps.records import Recording
 
@@ -82,6 +82,8 @@ class RetryCopy(Copy):
             return copy | ({"optional": True} if self._begun[call] > self._live_from else {})
         if is_rejected and "effect" in body:  # under the old key, the target would repeat its refusal
             copy |= {"effect": body["effect"], "idempotency_key": ""}
+            if position > self._last_effect:  # its ids may be the agent's own key
+                copy = without_members(copy, "sealed", "in_session")
         if body.get("effect") == Effect.IDEMPOTENT and copy["effect"] is Effect.ONCE and copy["idempotency_key"]:
             copy["effect"] = Effect.ONCE if "child" in body else Effect.IDEMPOTENT
         sent_at = body.get("copied", {}).get("at", self._sent_at[position])

@@ -87,6 +87,16 @@ def test_a_rejection_beside_a_parallel_effect_goes_live_without_its_key():
     assert (found.outcome, found.effect, found.idempotency_key) == (Outcome.FAILED, "once", "")
 
 
+def test_a_retry_draws_the_old_values_for_its_effects_and_new_ones_for_the_calls_that_go_live():
+    task = Task()
+    for name, request, status in (("old", PAY, 200), ("new", SHIP, 422)):
+        task.add(phase="values", run=1, process="a.1", clocks={name: 1})
+        task.made(request, status, sealed=name)
+    bodies = retried(retried(task)).bodies()
+    assert [each["clocks"] for each in bodies if "clocks" in each] == [{"old": 1}]
+    assert [each["sealed"] for each in bodies if "sealed" in each] == ["old"]
+
+
 def test_after_an_open_failure_reads_go_live_and_paid_answers_are_optional():
     task = Task()
     task.made(PAY)
