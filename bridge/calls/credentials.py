@@ -10,6 +10,7 @@ import re
 from base64 import urlsafe_b64decode
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
+from hashlib import sha256
 from itertools import accumulate
 from typing import Final
 from urllib.parse import quote, unquote
@@ -138,13 +139,13 @@ def redact(text: bytes, secrets: Iterable[str | bytes]) -> bytes:
     return text
 
 
-def without_secrets(text: bytes, secrets: Iterable[bytes], clean: set[int] | None = None) -> bytes:
+def without_secrets(text: bytes, secrets: Iterable[bytes], clean: set[bytes] | None = None) -> bytes:
     """Replaces the secrets, and each value whose name or form says that it is one. JSON stays JSON.
 
     Args:
         text: any text.
         secrets: the values that are known to be secret.
-        clean: the hashes of pieces in which earlier calls found no such value. They are not searched again, and
+        clean: the digests of pieces in which earlier calls found no such value. They are not searched again, and
             this text's are added. The result is the same without it.
     """
     text = redact(text, secrets)
@@ -168,12 +169,12 @@ def _secret_spans(text: bytes) -> list[tuple[int, int]]:
     ]
 
 
-def _spans_outside(text: bytes, clean: set[int]) -> list[tuple[int, int]]:
+def _spans_outside(text: bytes, clean: set[bytes]) -> list[tuple[int, int]]:
     """Like ``_secret_spans``. The first and last pieces have other surroundings, and never count as clean."""
     if len(pieces := text.split(_BETWEEN_OBJECTS, _PIECES_MAX)) == 1:
         return _secret_spans(text)
-    hashes, last = [*map(hash, pieces)], len(pieces) - 1
-    searched = [0, *(at for at in range(1, last) if hashes[at] not in clean), last]
+    digests, last = [sha256(each).digest() for each in pieces], len(pieces) - 1
+    searched = [0, *(at for at in range(1, last) if digests[at] not in clean), last]
     ends = [0, *accumulate(map(len, pieces))]
     starts = [0, *accumulate(len(pieces[at]) + len(_BETWEEN_OBJECTS) for at in searched)]
     spans, found_in = [], {0, last}
@@ -183,8 +184,8 @@ def _spans_outside(text: bytes, clean: set[int]) -> list[tuple[int, int]]:
         shift = ends[at] + at * len(_BETWEEN_OBJECTS) - starts[number]
         spans.append((start + shift, end + shift))
     if len(clean) > _PIECES_MAX:
-        clean.intersection_update(hashes)
-    clean.update(hashes[at] for at in searched if at not in found_in)
+        clean.intersection_update(digests)
+    clean.update(digests[at] for at in searched if at not in found_in)
     return spans
 
 

@@ -30,13 +30,13 @@ class _Index(NamedTuple):
     """The pieces of one text: their digests, their offsets, and the first piece with each digest.
 
     Attributes:
-        blocks: the hashes of its stretches of equal length, by which a text with the same start is found.
+        blocks: the digests of its stretches of equal length, by which a text with the same start is found.
     """
 
     digests: list[bytes]
     offsets: list[int]
     first: dict[bytes, int]
-    blocks: list[int]
+    blocks: list[bytes]
 
 
 class DeltaWriter:
@@ -47,7 +47,7 @@ class DeltaWriter:
 
     def encode(self, position: int, text: str, new_max: int) -> Delta | None:
         """Returns the delta to store at a position, or None if more than ``new_max`` characters are new."""
-        blocks = [hash(text[at : at + _BLOCK]) for at in range(0, len(text) - _BLOCK + 1, _BLOCK)]
+        blocks = [_digest(text[at : at + _BLOCK]) for at in range(0, len(text) - _BLOCK + 1, _BLOCK)]
         shared, source = self._shared_start(blocks)
         digests, offsets = list[bytes](), [0]
         spans: list[list[int]] = []  # position, first piece, end; position 0 is this text
@@ -56,7 +56,7 @@ class DeltaWriter:
             digests, offsets = self._known[source].digests[:shared], self._known[source].offsets[: shared + 1]
             spans, used = [[source, 0, shared]], {source: {*range(shared)}}
         pieces = _PIECE.findall(text, offsets[-1])
-        digests += (sha256(each.encode()).digest()[:16] for each in pieces)
+        digests += map(_digest, pieces)
         offsets += accumulate(map(len, pieces), initial=offsets.pop())
         first = dict(zip(reversed(digests), reversed(range(len(digests))), strict=True))
         for number, digest in enumerate(digests[shared:], shared):
@@ -77,7 +77,7 @@ class DeltaWriter:
         self._remember(position, _Index(digests, offsets, first, blocks), used)
         return delta
 
-    def _shared_start(self, blocks: list[int]) -> tuple[int, int]:
+    def _shared_start(self, blocks: list[bytes]) -> tuple[int, int]:
         """Returns the most pieces with which a known text begins as this one does, and that text's position."""
         found = [(0, 0)]
         for position, known in self._known.items():
@@ -103,6 +103,10 @@ class DeltaWriter:
         pieces = sum(len(each.digests) for each in self._known.values())
         while len(self._known) > _TEXTS_MAX or (pieces > _PIECES_MAX and len(self._known) > 2):
             pieces -= len(self._known.popitem(last=False)[1].digests)
+
+
+def _digest(text: str) -> bytes:
+    return sha256(text.encode()).digest()[:16]
 
 
 def text_at(position: int, deltas: Mapping[int, Delta]) -> str:

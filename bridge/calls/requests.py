@@ -58,7 +58,7 @@ class RequestWriter:
     def __init__(self) -> None:
         self._deltas = DeltaWriter()
         self._secrets: dict[bytes, None] = {}  # a prompt may quote the credential of an earlier call
-        self._clean: set[int] = set()
+        self._clean: set[bytes] = set()
 
     def resume(self, earlier: StoredRequests) -> None:
         """Lets this run's requests refer to the last prompts of the runs and turns before it."""

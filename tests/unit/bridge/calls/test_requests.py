@@ -130,6 +130,7 @@ def test_old_texts_are_forgotten():
     for at in range(1, 300):
         writer.encode(at, f"{at}." * 300, 10**6)
     assert writer.encode(300, "298." * 300, 10**6) == [[298, 0, 1200]]
+    assert [writer.encode(at, "short", 9) for at in (302, 303)] == [["short"]] * 2
     assert writer.encode(301, "1." * 300, 10**6) == ["1." * 300]
 
 
