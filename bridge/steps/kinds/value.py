@@ -153,7 +153,8 @@ class DrawnValues:
         """
         known = {each["process"] for each in self.entries.values()} | {each.partition("@")[2] for each in id_keys}
         names = {*scope.split("-")}
-        alike = (each for each in known - self._taken if each and names & {*each.partition(".")[0].split("-")})
+        free = sorted(known - self._taken)
+        alike = (each for each in free if each and names & {*each.partition(".")[0].split("-")})
         process = min(alike, key=lambda each: each.partition(".")[2], default="")
         self._taken.add(process)
         values: Json = {}
