@@ -431,7 +431,7 @@ class Machine:
             yield from self._went_on(hang_ups=True)
 
     def _left_unused(self, request: Request, facts: Facts) -> list[Recording]:
-        if self._was_overruled or not facts.policy.sends or facts.is_halting:
+        if self._was_overruled or not facts.policy.sends:
             return []
         return self.history.unused_effects(answers=request.answers, from_turn=facts.from_turn)
 

@@ -377,6 +377,12 @@ def test_an_operator_says_whether_an_effect_that_was_left_out_stands(task, phase
     assert [task.end_turn(), task.make(PAY)] == ["Close", verdict]
 
 
+def test_a_run_that_is_being_given_up_cannot_end_without_its_effects_either(task):
+    task.make(PAY)
+    task.rerun(is_halting=True)
+    assert (task.end_turn(), task.now) == ("Hold", 0)
+
+
 def test_a_question_waits_only_for_the_effects_before_its_answer(task):
     task.make(PAY)
     task.append({}, Kind.INPUT)
