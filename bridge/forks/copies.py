@@ -66,17 +66,17 @@ class Original:
         self.entries, self.requests = entries, StoredRequests()
         self.calls: dict[int, Json] = {}
         self.shown = ShownOutput.fold(each for each in entries if each.kind is not Kind.CALL)
-        playback = History(0)
+        history = History(0)
         for entry in entries:
             if (
                 entry.kind in (Kind.CALL, Kind.RESOLVED)
                 and entry.body
                 and not entry.body.startswith(CONTENT_BEGINS)
             ):
-                playback.apply(entry.seq, entry.kind, body := parse_stored(entry.body))
+                history.apply(entry.seq, entry.kind, body := parse_stored(entry.body))
                 if entry.kind is Kind.CALL:
                     self.requests.apply(entry.seq, self.calls.setdefault(entry.seq, body))
-        self.recordings = playback.unused
+        self.recordings = history.unused
         self._in_doubt = {each["call"] for each in self.calls.values() if each.get("unknown")}
 
     def may_have_happened(self, recording: Recording) -> bool:

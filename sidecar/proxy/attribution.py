@@ -158,7 +158,7 @@ class Attribution:
     def old_session(self, token: str, target: str, session: str) -> str:
         """Returns the MCP session that a re-run continues in place of its own, or "" if that is not certain."""
         runs = self.runs_of(token)
-        found = {each.playback.sessions.get((target, session)) for each in runs if each.playback}
+        found = {each.history.sessions.get((target, session)) for each in runs if each.history}
         old = {each.id for each in found if each is not None}
         return old.pop() if len(old) == 1 else ""
 

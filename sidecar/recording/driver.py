@@ -159,7 +159,7 @@ class StepDrivers:
             CallRefused, StoreError: the journal cannot be read.
         """
         run = journal.run
-        history = await journal.playback(is_complete=run.journal is None or self._env.config.offline)
+        history = await journal.history(is_complete=run.journal is None or self._env.config.offline)
         if not isinstance(run.steps, StepDriver):
             history.waive(self._env.config.records)
             run.steps = StepDriver(self._env, self.journal(run), history)

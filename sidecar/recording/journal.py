@@ -198,7 +198,7 @@ class CallJournal:
             if may_act:
                 return
 
-    async def playback(self, *, is_complete: bool = False) -> History:
+    async def history(self, *, is_complete: bool = False) -> History:
         """Returns the run's unused recordings, which are loaded at its first call; see ``History``.
 
         Raises:
@@ -206,8 +206,8 @@ class CallJournal:
         """
         run = self.run
         async with run.loading:
-            if run.playback is None:
-                playback, requests = (
+            if run.history is None:
+                history, requests = (
                     History(run.number, is_complete=is_complete or not run.number),
                     StoredRequests(),
                 )
@@ -216,11 +216,11 @@ class CallJournal:
                     if entry.kind in READ_KINDS and entry.body is not None:
                         body = {} if entry.kind is Kind.INPUT else parse_stored(entry.body)
                         opened = body if "status" in body else self._opened(body)
-                        playback.apply(entry.seq, entry.kind, opened, entry.at)
+                        history.apply(entry.seq, entry.kind, opened, entry.at)
                         requests.apply(entry.seq, body if entry.kind is Kind.CALL else {})
                 run.requests.resume(requests)
-                run.playback = playback
-        return run.playback
+                run.history = history
+        return run.history
 
     async def calls(self) -> AsyncIterator[tuple[int, Json]]:
         """Yields the position and body of each committed ``call`` entry, as ``read`` returns it."""

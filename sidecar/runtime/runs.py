@@ -130,7 +130,7 @@ class Run:
         blocks_child: returns whether a child with this group and context would wait for the run's directory.
         turn: returns where it is in the conversation.
         steps: None until its first call.
-        playback: its unused recordings; None until its first call.
+        history: its unused recordings; None until its first call.
         values: the values that it and earlier runs have drawn; None until they are needed.
         files: its workspace, if it has one.
         requests: encodes the requests that are stored.
@@ -157,7 +157,7 @@ class Run:
     blocks_child: Callable[[str, str], bool] = lambda _group, _context: False
     turn: Callable[[], Turn] = Turn
     steps: RunSteps | None = None
-    playback: History | None = None
+    history: History | None = None
     values: DrawnValues | None = None
     files: CallFiles | None = None
     requests: RequestWriter = field(default_factory=RequestWriter)
@@ -283,7 +283,7 @@ class Runs:
         task, number = handoff.task_id, handoff.attempts
         run = Run(task, number, token_of_run(task, number), lambda: messages_of(handoff), journal, halt)
         if handoff.calls is None or not handoff.calls.has_calls:
-            run.playback = History(number)
+            run.history = History(number)
         self.active[run.token] = run
         self.zombies.pop(run.token, None)
         self.waiting.pop(run.token, None)

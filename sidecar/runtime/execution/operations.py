@@ -224,7 +224,7 @@ class AgentOperations:
             if "message" in last and not self.relay.run.shown.begun:
                 context = self._viewer.context_id or context_id_of(last) or self._workspace.context
             await self._workspace.end_turn(
-                run.playback.expects if run and run.playback else lambda _: False, context
+                run.history.expects if run and run.history else lambda _: False, context
             )
         return True
 
