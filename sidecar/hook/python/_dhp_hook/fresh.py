@@ -15,6 +15,10 @@ if TYPE_CHECKING:
 HEADER_BYTES_MAX = 24_000
 BODY_BYTES_MAX = 16 << 20
 _TOO_SHORT = "-"
+_DIGITS = "0123456789"
+_FEW_TEXTS = 16
+_BLOCK, _BLOCKS_KEPT = 8192, 512
+_blocks: dict[str, str] = {}
 _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
 
 
@@ -104,19 +108,44 @@ def decoded(url: str, body: bytes) -> str:
     if re.match(r"[\w%.\[\]+-]+=\S*\Z", text):
         text = unquote_plus(text)
     elif "\\" in text:
-        text = re.sub(
-            r"\\+(?:u([0-9a-fA-F]{4})|([ntrbf/\"]))",
-            lambda found: chr(int(found[1], 16)) if found[1] else _ESCAPES.get(found[2], found[2]),
-            text,
-        )
+        text = _unescaped(text)
     path, _, query = url.partition("?")
     return f"{unquote(path)}\0{unquote_plus(query)}\0{text}"
 
 
-def ids_in(text: str, ids: list[tuple[str, str]]) -> dict[str, str]:
+def _unescaped(text: str) -> str:
+    """Undoes JSON's escapes. It works in blocks, because a prompt repeats those of the one before it."""
     import re
 
-    digits = " ".join(set(re.findall(r"[0-9a-fA-F]{6,}", text))).lower() if ids else ""
+    blocks, at = [], 0
+    while at < len(text):
+        end = text.find("}", at + _BLOCK) + 1 or len(text)
+        if (plain := _blocks.get(block := text[at:end])) is None:
+            plain = re.sub(
+                r"\\\\*(?:u([0-9a-fA-F]{4})|([ntrbf/\"]))",
+                lambda found: chr(int(found[1], 16)) if found[1] else _ESCAPES.get(found[2], found[2]),
+                block,
+            )
+            if end < len(text) and len(block) <= 4 * _BLOCK:
+                if len(_blocks) >= _BLOCKS_KEPT:
+                    _blocks.clear()
+                _blocks[block] = plain
+        blocks.append(plain)
+        at = end
+    return "".join(blocks)
+
+
+def _runs_of(characters: str, text: str, shortest: int) -> set[str]:
+    """Returns the runs of these ASCII characters with at least this length. A pattern with a set is far slower."""
+    import re
+
+    table = bytes(48 if chr(each) in characters else 32 for each in range(256))
+    marks = text.encode("ascii", "replace").translate(table)
+    return {text[found.start() : found.end()] for found in re.finditer(b"0" * shortest + b"0*", marks)}
+
+
+def ids_in(text: str, ids: list[tuple[str, str]]) -> dict[str, str]:
+    digits = " ".join(_runs_of(_DIGITS + "abcdefABCDEF", text, 6)).lower() if ids else ""
     return {key: each for key, each in reversed(ids) if each[:6] in digits or each[-8:] in digits}
 
 
@@ -124,7 +153,11 @@ def _texts_in(text: str, texts: list[tuple[str, str]]) -> tuple[list[str], str]:
     """Returns the texts that occur whole and outside a longer one, newest first, and the text without them."""
     import re
 
-    digits = set(re.findall(r"[0-9]+", text)) | {""} if texts else set()
+    lengths = [len(longest) for _, longest in texts if longest.isdigit()]
+    if len(lengths) > _FEW_TEXTS:  # one pass rules most of them out
+        digits = _runs_of(_DIGITS, text, min(lengths)) | {""}
+    else:
+        digits = {longest for _, longest in texts} - {_TOO_SHORT}
     candidates = [each for each, longest in reversed(texts) if longest in digits]
     found = set()
     for each in sorted(candidates, key=len, reverse=True):
@@ -147,7 +180,8 @@ def _numbers_in(text: str, seconds: list[tuple[float, bool]]) -> list[str]:
         return []
     precise, own = sorted(each for each, _ in seconds), sorted(each for each, library in seconds if not library)
     found = {}
-    for number in set(re.findall(r"(?<![0-9.])[0-9]{10}(?:[0-9]{3}){0,3}(?:\.[0-9]+)?(?![0-9])", text)):
+    numbers = " ".join(_runs_of(_DIGITS + ".", text, 10))
+    for number in set(re.findall(r"(?<![0-9.])[0-9]{10}(?:[0-9]{3}){0,3}(?:\.[0-9]+)?(?![0-9])", numbers)):
         value, step = seconds_of(number)
         readings = precise if step <= 1e-3 else own
         index = bisect_left(readings, value - step / 2)
