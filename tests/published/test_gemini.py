@@ -4,8 +4,6 @@ import json
 
 import pytest
 
-import pytest
-
 from tests import runtimes
 from tests.published.gemini import ANSWER, compare
 
