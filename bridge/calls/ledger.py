@@ -15,6 +15,7 @@ may hold a secret are encrypted together in ``sealed``.
   With ``hides_try``, it was turned away, but an earlier try that its run knows nothing of may have happened.
 - ``followed``: the run went on from that failure, or hung up after ``waited_ms`` and went on. So a re-run fails
   there too, and the next try is a new call, which ``retries`` this one.
+- ``overruled``: ``record.on_divergence`` has refused or sent a new effect, so effects may stay unused.
 - ``unused``: a re-run was about to end its turn without this effect, and waits for an operator.
 - ``delivered``: the agent has received an effect's outcome, so an equal call is a repeat and not a retry.
 - ``replayed``: a run was given the recorded answer, or with ``failure`` the recorded failure.
@@ -116,6 +117,7 @@ class CallPhase(StrEnum):
     FAILED = "failed"
     FOLLOWED = "followed"
     UNUSED = "unused"
+    OVERRULED = "overruled"
     DELIVERED = "delivered"
     REPLAYED = "replayed"
     CHILD = "child"

@@ -55,6 +55,7 @@ class History:
         sessions: the sessions to continue, by target and this run's own session.
         aliases: by target, the message ids and context ids that its children know in place of this run's.
         varying: the fresh texts of earlier runs that a re-run cannot make again.
+        is_overruled: ``record.on_divergence`` has dealt with a divergence, in place of a review.
         last_ms: the wall-clock time of the last entry of an earlier run's steps.
     """
 
@@ -64,7 +65,7 @@ class History:
         self.sessions: dict[tuple[str, str], OldSession] = {}
         self.aliases: dict[str, dict[str, str]] = {}
         self.varying: set[str] = set()
-        self.last_ms = 0
+        self.is_overruled, self.last_ms = False, 0
         self._contexts: set[str] = set()  # that children are known to have
         self._open: OrderedDict[int, Recording] = OrderedDict()
         self._delivered: deque[Recording] = deque(maxlen=_DELIVERED_KEPT)
@@ -82,6 +83,7 @@ class History:
         self._due: deque[Recording] = deque()  # of earlier runs, in the order in which they were asked for
         self._effects: deque[Recording] = deque()  # the guarded effects among those
         self._key_uses: dict[str, tuple[int, Recording]] = {}  # since when a target has each key, and its last try
+        self._repeats: list[Recording] = []  # the replayed failures that a library's further tries must meet too
         self._reported: set[str] = set()  # the effects that the agent has announced, and has no receipt for
         self._inputs: list[int] = []  # the positions of the client's later messages
         self._last_input = 0  # of those, the last one before this run
@@ -113,6 +115,8 @@ class History:
         """Applies an entry that was written before this object was made, with its ``sealed`` members opened."""
         if kind is Kind.CALL and body["phase"] in (CallPhase.INTENT, CallPhase.HELD):
             self._apply_intent(body, at)
+        elif kind is Kind.CALL and body["phase"] == CallPhase.OVERRULED:
+            self.is_overruled = True
         elif kind is Kind.CALL and (recording := self._open.get(body["call"])) is not None:
             self._apply_later(recording, position, body, at)
         elif kind is Kind.RESOLVED or (kind is Kind.CALL and body["phase"] == CallPhase.DECIDED):
@@ -294,7 +298,8 @@ class History:
 
     def find(self, call: Step) -> Recording | None:
         """Returns the recording that answers a call, or else an earlier try of the same call."""
-        found = self._best(call, ())
+        repeats = (each for each in self._repeats if call.is_retry and each.is_for(call))
+        found = next(repeats, None) or self._best(call, ())
         is_known = found is None and self.varying and any(each.label == call.label for each in self._open.values())
         if is_known and call.key_without is not None:
             found = self._best(call, (call.key_without(self.varying),))
@@ -336,8 +341,14 @@ class History:
     def take(self, call: Step) -> Recording | None:
         """Like ``find``, and marks the recording as used."""
         found = self.find(call)
-        if found is not None and self._open.pop(found.call, None) is None:
+        if found is not None and found in self._repeats and call.is_retry:
+            self._open.pop(found.call, None)
+            found.run, found.delivery = self.run - 1, Delivery.WAITING
+        elif found is not None and self._open.pop(found.call, None) is None:
             self._delivered.remove(found)
+        self._repeats = [
+            each for each in self._repeats if each is not found and (call.is_retry or not each.is_for(call))
+        ]
         self._drop_last_answered()
         return found
 
@@ -352,16 +363,17 @@ class History:
             may_have_happened or len(self._open) < _FAILURES_KEPT
         ):
             self._open[recording.call] = recording
+            self._effects.extend([recording] if recording.hides_try else ())
 
     def note_failed_again(self, recording: Recording) -> None:
         """Makes a try that this run has been given a failure of, or has hung up on, its own."""
-        recording.run, recording.in_flight = self.run, False
+        recording.run, recording.in_flight, recording.given = self.run, False, recording.given + 1
+        if recording.given < recording.tries and recording.is_followed:
+            self._repeats.append(recording)
         if recording.waited_ms is not None or not recording.saw_failure:
             recording.delivery = Delivery.SEEN if recording.saw_stream else Delivery.ABANDONED
         self.use_up_inside(recording)
         self.put_back(recording)
-        if recording.hides_try:
-            self._effects.append(recording)
 
     def note_hidden_try(self, recording: Recording) -> None:
         """Counts an effect as unused until a retry finds out what the hidden try did."""
@@ -369,9 +381,9 @@ class History:
         self._effects.append(recording)
 
     def use_up_inside(self, recording: Recording) -> None:
-        """Closes the steps inside a replayed one. An equal effect needs a review: it may have been parallel."""
+        """Closes the reads inside a replayed step. An effect stays unused: it may have been parallel."""
         for each in self._open.values() if recording.encloses else ():
-            each.replaced |= recording.call < each.call <= recording.encloses
+            each.replaced |= recording.call < each.call <= recording.encloses and not each.effect.guarded
 
     def cancel_retry(self, recording: Recording) -> None:
         """Undoes ``put_back``, because the agent has got the answer after all."""
@@ -402,7 +414,7 @@ class History:
 
     def replays_failure(self, recording: Recording) -> bool:
         """Whether the call that takes a recording fails as that one did."""
-        is_earlier = recording.run != self.run and not recording.replaced
+        is_earlier = (recording.run != self.run or recording in self._repeats) and not recording.replaced
         return recording.is_followed and is_earlier and recording.has_failure
 
     def key_is_forgotten(self, key: str, wall_ms: int) -> bool:
@@ -628,6 +640,8 @@ class History:
         body: Json = {"phase": CallPhase.INTENT, "call": number, "run": self.run, "target": call.target}
         body |= {"label": call.label, "key": call.key}
         body |= {"header_keys": sorted({*call.header_keys}), "caller_keys": sorted({*call.caller_keys[:2]})}
+        if call.is_retry and earlier is not None and earlier.run == self.run:
+            body["tries"] = earlier.tries + 1
         if call.masked_key != call.key:
             body["masked_key"] = call.masked_key
         if earlier is not None and retries:

@@ -74,7 +74,7 @@ class Request:
         in_doubt: an earlier try may have happened, so a failure of this one proves nothing.
         hides_try: the run knows nothing of that try.
         answers: for the end of a turn, see ``TurnEnding``.
-        until_ms: when it stops stalling.
+        until_ms: when it stops stalling, or is held after its agent has hung up.
     """
 
     step: Step

@@ -59,7 +59,7 @@ class Machine:
         self._began_ms: int | None = None  # when the turn asked for its first step
         self._progress_ms = 0
         self._released: Recording | None = None
-        self._was_overruled = False  # ``on_divergence`` has dealt with a divergence, in place of a review
+        self._holds: list[Request] = []  # the requests that are held, or about to be
 
     def advance(self, event: on.Input, facts: Facts) -> list[do.Action]:
         """Takes an event, and returns the actions to carry out in order.
@@ -90,7 +90,16 @@ class Machine:
         self._wait(request, Phase.WAITING, facts)
         self._take(request, facts)
         if event.is_awaited:  # a library's retry hides its earlier try from the agent
+            yield from self._settle_abandoned(request.step)
             yield from self._went_on(hang_ups=True, but=request.earlier if request.step.is_retry else None)
+
+    def _settle_abandoned(self, step: Step) -> Actions:
+        """The agent has gone on without an effect that was kept waiting. Only a retry makes up for that."""
+        for request in [each for each in self._waiting if each.hold]:
+            request.until_ms = 0
+            if request.step.masked_key == step.masked_key:
+                self._close(request)
+                yield do.Close(request)
 
     def _take(self, request: Request, facts: Facts) -> None:
         step = request.step
@@ -110,12 +119,15 @@ class Machine:
         for request in self._waiting:
             if request.phase is Phase.WAITING and request.earlier is None:
                 self._take(request, facts)
+        first = min(map(self._order, self._replaying), default=inf)  # of the outcomes that are yet to be given
         for request in sorted(self._waiting, key=self._order):
-            if (deadline := self._deadline(request, facts)) > facts.now_ms:
+            if (deadline := self._deadline(request, first, facts)) > facts.now_ms:
                 deadlines.append(deadline)
             else:
                 self._waiting.remove(request)
                 yield from self._decide(request, facts)
+            if request.phase in (Phase.WAITING, Phase.LOADING):
+                first = min(first, self._order(request))
         if deadlines:
             yield do.SetTimer(min(deadlines))
 
@@ -124,15 +136,21 @@ class Machine:
         earlier = request.earlier
         return earlier.outcome_at or inf if earlier is not None and earlier.run != self.history.run else inf
 
-    def _deadline(self, request: Request, facts: Facts) -> int:
+    def _deadline(self, request: Request, first: float, facts: Facts) -> int:
         if request.phase is Phase.STALLING:
             return request.until_ms
         if facts.is_halting:
             return 0
+        if request.hold:
+            return request.until_ms
+        if request.phase is Phase.ENDING and any(each.phase is not Phase.DONE for each in self._holds):
+            return facts.now_ms + EFFECT_WAIT_MS
         if request.phase is Phase.ENDING:
             unused = self._left_unused(request, facts)
             return self._effect_deadline(request, unused, facts) if unused else 0
-        if (deadline := self._order_deadline(request, facts)) > facts.now_ms or not self._diverges(request, facts):
+        if (deadline := self._order_deadline(request, first, facts)) > facts.now_ms or not self._diverges(
+            request, facts
+        ):
             return deadline
         return self._effect_deadline(request, self.history.unused_effects(from_turn=facts.from_turn), facts)
 
@@ -140,21 +158,20 @@ class Machine:
         """Returns when the run asks for a step at the latest, if it is no slower than the run that it repeats."""
         return (self._began_ms or 0) + recording.offset_ms
 
-    def _order_deadline(self, request: Request, facts: Facts) -> int:
+    def _order_deadline(self, request: Request, first: float, facts: Facts) -> int:
         """Rule 2. A request waits little longer than it took before, so that its client does not time out."""
         history, earlier, order = self.history, request.earlier, self._order(request)
         if earlier is None or earlier.run == history.run or earlier.stalls or earlier.resolved:
             return 0
         limit = request.asked_ms + max(0, (earlier.ended_ms or history.last_ms) - earlier.asked_ms) + ORDER_WAIT_MS
+        if first < order:
+            return limit + ORDER_WAIT_MS
         if (due := history.next_due(order)) is not None:
             is_parallel = max(earlier.call, earlier.encloses) < due.call
             expected = max(self._progress_ms, self._due_ms(due) if is_parallel else 0)
             if (deadline := min(limit, expected + ORDER_WAIT_MS)) > facts.now_ms:
                 return deadline
             history.pass_over(order if order < inf else 0)
-        others = (*self._replaying, *(each for each in self._waiting if each.phase is Phase.WAITING))
-        if any(self._order(each) < order for each in others):
-            return limit + ORDER_WAIT_MS
         last = self._released
         if last is None or not earlier.call < last.outcome_at < order:
             return 0
@@ -171,21 +188,36 @@ class Machine:
     def _on_timer(self, _: on.Input, __: Facts) -> Actions:
         return iter(())
 
-    def _on_replay_abandoned(self, event: on.HungUp, facts: Facts) -> Actions:
-        """The agent has asked for an effect and hung up, as on the loser of a race. So it has made it again."""
+    def _on_abandoned(self, event: on.HungUp, facts: Facts) -> Actions:
+        """The agent hangs up before its request is decided, or during its replay."""
         request, earlier, history = event.request, event.request.earlier, self.history
-        if earlier is None or earlier.run == history.run:
+        if (
+            request.phase is Phase.WAITING
+            and facts.policy.on_divergence == "review"
+            and self._diverges(request, facts)
+        ):
+            # It must not go on as if its target had failed. But it may have died, or may try again.
+            request.hold, request.until_ms = DIVERGED, facts.now_ms + EFFECT_WAIT_MS
+            self._holds.append(request)
+            return
+        if earlier is None or not self._was_left_before(earlier):
+            if earlier is not None and not earlier.effect.guarded:
+                earlier.is_waived = True  # a retry may take it, but nothing waits for one
             yield from self._on_dropped(event, facts)
-        elif not earlier.effect.guarded or (history.needs_review(earlier) and not history.may_replay(earlier)):
-            earlier.is_waived |= not earlier.effect.guarded  # a retry may take it, but nothing waits for one
-            yield from self._on_dropped(event, facts)
-        else:
+        else:  # as on the loser of a race: the agent has made the effect again
             if request.phase is Phase.WAITING:
                 yield do.Append(self._replayed(request) | {"failure": True}, STEPS_FORMAT)
             self._close(request)
-            earlier.saw_failure = False
+            earlier.saw_failure, self._failures[earlier] = False, {"waited_ms": facts.now_ms - request.asked_ms}
             history.note_failed_again(earlier)
         yield do.Close(request)
+
+    def _was_left_before(self, earlier: Recording) -> bool:
+        """Whether an earlier run did not get this effect's answer either, and no review is due for it."""
+        history = self.history
+        lacked_answer = earlier.is_late or earlier.outcome is not Outcome.ANSWERED
+        is_settled = history.may_replay(earlier) or not history.needs_review(earlier)
+        return earlier.run != history.run and earlier.effect.guarded and lacked_answer and is_settled
 
     def _on_dropped(self, event: on.RequestInput, _: Facts) -> Actions:
         """Leaves the request's recording to a retry."""
@@ -197,8 +229,9 @@ class Machine:
 
     def _close(self, request: Request) -> None:
         request.phase = Phase.DONE
-        self._waiting = [each for each in self._waiting if each is not request]
-        self._replaying = [each for each in self._replaying if each is not request]
+        for requests in (self._waiting, self._replaying, self._holds):
+            if request in requests:
+                requests.remove(request)
 
     def _decide(self, request: Request, facts: Facts) -> Actions:
         history, earlier = self.history, request.earlier
@@ -211,7 +244,7 @@ class Machine:
             self._replaying.append(request)
             yield do.Load(request, earlier, history.replays_failure(earlier))
         else:
-            yield self._prepare(request, facts)
+            yield from self._prepare(request, facts)
 
     # --- replaying --------------------------------------------------------------------------------------------
 
@@ -234,7 +267,8 @@ class Machine:
             self._close(request)
             self._wait(request, Phase.STALLING, facts)
             # The agent's time limit may have covered the steps before this one, which are much quicker now.
-            request.until_ms = max(facts.now_ms, self._due_ms(earlier)) + earlier.waited_ms + STALL_SLACK_MS
+            due_ms = min(self._due_ms(earlier), facts.now_ms + EFFECT_WAIT_MAX_MS)
+            request.until_ms = max(facts.now_ms, due_ms) + earlier.waited_ms + STALL_SLACK_MS
             yield do.Stall(request, entry | {"failure": True})
 
     def _on_replayed(self, event: on.Delivered, facts: Facts) -> Actions:
@@ -285,22 +319,26 @@ class Machine:
         if earlier is None:
             return history.diverges(step) or is_behind(history, step, facts)
         # A try whose outcome the agent never got can only be completed, and nothing has depended on it.
-        is_open = earlier.outcome is Outcome.UNKNOWN and not earlier.saw_failure
+        is_open = (earlier.outcome is Outcome.UNKNOWN or earlier.resolved) and not (
+            earlier.saw_failure or earlier.held_for == DIVERGED
+        )
         is_decided = history.may_replay(earlier) or history.needs_review(earlier)
         return not (is_open or is_decided) and is_behind(history, step, facts)
 
-    def _prepare(self, request: Request, facts: Facts) -> do.Prepare:
+    def _prepare(self, request: Request, facts: Facts) -> Actions:
         history, step, earlier = self.history, request.step, request.earlier
         request.phase = Phase.PREPARING
-        if self._diverges(request, facts):
+        if request.hold or self._diverges(request, facts):
             is_fixed = facts.policy.on_divergence == "review" or history.repeats_original(step)
-            self._was_overruled |= not is_fixed
+            if not (is_fixed or history.is_overruled):
+                history.is_overruled = True
+                yield do.Append({"phase": CallPhase.OVERRULED, "call": 0})
             request.hold = DIVERGED if is_fixed or facts.policy.on_divergence == "refuse" else ""
         elif (earlier is not None and history.needs_review(earlier)) or self._key_is_forgotten(request, facts):
             request.hold = UNKNOWN_EFFECT
         near = history.near(step) if earlier is None else [earlier] if request.hold == DIVERGED else []
         may_send = not (request.hold or self._refusal(request, None, facts))
-        return do.Prepare(request, near, may_send, earlier if may_send and _may_have_begun(request) else None)
+        yield do.Prepare(request, near, may_send, earlier if may_send and _may_have_begun(request) else None)
 
     def _key_is_forgotten(self, request: Request, facts: Facts) -> bool:
         step = request.step
@@ -332,6 +370,7 @@ class Machine:
         intent |= {"miss": miss} if miss else {}
         if request.hold:
             request.phase = Phase.DONE
+            self._holds.append(request)
             yield do.Hold(request, [intent | self._held_members(request.hold, facts)])
             return
         request.phase, request.own, request.asked_ms = Phase.SENT, Recording.of(intent), facts.now_ms
@@ -357,7 +396,7 @@ class Machine:
             return do.Refuse(request, "max_usd", request.overspent, stops=True)
         if facts.is_halting:
             return do.Refuse(request, "fenced", "", stops=True)
-        if request.hold == DIVERGED and policy.on_divergence == "refuse" and self._was_overruled:
+        if request.hold == DIVERGED and policy.on_divergence == "refuse" and self.history.is_overruled:
             text = f"the re-run has diverged after an effect, so {step.label} is not sent"
             return None if self.history.repeats_original(step) else do.Refuse(request, DIVERGED, text)
         return None
@@ -420,18 +459,19 @@ class Machine:
             yield do.Prepare(request, [], may_send=False)
         else:
             history.sessions.pop((step.target, step.session), None)
-            yield self._prepare(request, facts)
+            yield from self._prepare(request, facts)
 
     # --- rule 4: the end of a turn ----------------------------------------------------------------------------
 
     def _on_turn_ending(self, event: on.TurnEnding, facts: Facts) -> Actions:
         event.request.answers = event.answers
         self._wait(event.request, Phase.ENDING, facts)
+        yield from self._settle_abandoned(TURN_END)
         if event.is_question:
             yield from self._went_on(hang_ups=True)
 
     def _left_unused(self, request: Request, facts: Facts) -> list[Recording]:
-        if self._was_overruled or not facts.policy.sends:
+        if self.history.is_overruled or not facts.policy.sends:
             return []
         return self.history.unused_effects(answers=request.answers, from_turn=facts.from_turn)
 
@@ -442,7 +482,7 @@ class Machine:
             | {"idempotency_key": each.idempotency_key, "reason": UNKNOWN_EFFECT if each.hides_try else DIVERGED}
             for each in self._left_unused(request, facts)
         ]
-        return do.Hold(request, entries) if entries else do.Close(request)
+        return do.Hold(request, entries) if entries or self._holds else do.Close(request)
 
 
 def is_behind(history: History, step: Step, facts: Facts) -> bool:
@@ -486,13 +526,13 @@ TABLE: Final[dict[tuple[Phase | None, type[on.Input]], Callable[[Machine, Any, F
     (Phase.NEW, on.Requested): Machine._on_requested,
     (Phase.NEW, on.Suspected): Machine._on_suspected,
     (Phase.NEW, on.TurnEnding): Machine._on_turn_ending,
-    (Phase.WAITING, on.HungUp): Machine._on_replay_abandoned,
+    (Phase.WAITING, on.HungUp): Machine._on_abandoned,
     (Phase.WAITING, on.Dropped): Machine._on_dropped,
     (Phase.LOADING, on.Loaded): Machine._on_loaded,
     (Phase.LOADING, on.Unusable): Machine._on_unusable,
     (Phase.LOADING, on.Dropped): Machine._on_dropped,
     (Phase.REPLAYING, on.Delivered): Machine._on_replayed,
-    (Phase.REPLAYING, on.HungUp): Machine._on_replay_abandoned,
+    (Phase.REPLAYING, on.HungUp): Machine._on_abandoned,
     (Phase.REPLAYING, on.Unusable): Machine._on_unusable,
     (Phase.REPLAYING, on.Dropped): Machine._on_dropped,
     (Phase.STALLING, on.HungUp): Machine._on_stalled,

@@ -54,6 +54,8 @@ class Recording:
         is_followed: its run went on from its failure, so a re-run gets that failure too.
         waited_ms: how long the agent waited before it hung up and went on; None if it did not.
         saw_stream: by then the agent could act on a part of the answer.
+        tries: how many tries of a client library it stands for.
+        given: how often this run has been given its failure.
         is_retried: the next try is a step of its own.
         encloses: the steps up to this position may have been made on its behalf.
         hides_try: it was turned away, but an earlier try that its run knows nothing of may have happened.
@@ -104,6 +106,8 @@ class Recording:
     is_followed: bool = False
     waited_ms: int | None = None
     saw_stream: bool = False
+    tries: int = 1
+    given: int = 0
     is_retried: bool = False
     encloses: int = 0
     hides_try: bool = False
@@ -137,6 +141,7 @@ class Recording:
             is_owed="owed" in intent.get("copied", ()),
             first_sent_ms=intent.get("copied", {}).get("at", 0),
             is_withheld="withheld" in intent,
+            tries=intent.get("tries", 1),
         )
 
     @property

@@ -139,6 +139,7 @@ class PendingStep:
                     each.cancel()
         if not self._verdicts:
             self.tell(on.HungUp(self.request))
+            await self._has_verdict.wait()
         return self._verdicts.popleft()
 
 

@@ -16,7 +16,7 @@ NO_FAILURES = Edit(
 )
 NO_ORDER = Edit(MACHINE, "or earlier.stalls or earlier.resolved:", "or True:")
 NO_RULE_3 = Edit(MACHINE, "    if history.is_allowed(step.target):", "    if True:")
-NO_RULE_4 = Edit(MACHINE, "if self._was_overruled or not facts.policy.sends:", "if True:")
+NO_RULE_4 = Edit(MACHINE, "if self.history.is_overruled or not facts.policy.sends:", "if True:")
 NO_HIDDEN_TRY = Edit(MACHINE, "request.in_doubt and is_unseen and", "False and")
 
 TWO_CARDS = [call("n1", "effect", [call("n2")], [call("n3")])]

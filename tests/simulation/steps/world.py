@@ -281,9 +281,16 @@ class Process:
         return self._draws.setdefault(name, world.draws.get(name, new) if replays else new)
 
     async def call(self, name, kind, values):
+        outcome = await self._try(name, kind, values)
+        if kind == "model" and outcome in ("error", "refused"):  # as the providers' clients do
+            await asyncio.sleep(0.5)
+            return await self._try(name, kind, values, ("x-stainless-retry-count", "1"))
+        return outcome
+
+    async def _try(self, name, kind, values, *headers):
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                status, body = await self._request(name, kind, values)
+                status, body = await self._request(name, kind, values, *headers)
         except (TimeoutError, UpstreamFailed, ConnectionError):
             return "error"
         if status == 200:
@@ -303,10 +310,11 @@ class Process:
         target = f"{kind}{'' if kind in ('keyed', 'tool') else len(name) + int(name.strip('nabs')) % 2}"
         return Request(target, method, path, f"http://{target}{path}", headers, json.dumps(body).encode(), hung_up)
 
-    async def _request(self, name, kind, values, **members):
+    async def _request(self, name, kind, values, *headers, **members):
         world, hung_up, answer = self._world, asyncio.Event(), asyncio.get_running_loop().create_future()
         world.draws |= self._draws
         request = self._described(name, kind, values, members, hung_up)
+        request.headers.extend(headers)
 
         @asynccontextmanager
         async def send(sent):

@@ -11,7 +11,7 @@ from bridge.steps import inputs as on
 from bridge.steps import unknown_origin
 from bridge.steps.history import KEY_TRUSTED_MS
 from bridge.steps.kinds import connection
-from bridge.steps.machine import EFFECT_WAIT_MS, ORDER_WAIT_MS, SPACING_MS, STALL_SLACK_MS
+from bridge.steps.machine import EFFECT_WAIT_MS, ORDER_WAIT_MS, SPACING_MS, STALL_SLACK_MS, TURN_END
 from bridge.steps.model import Outcome
 from bridge.steps.records import HUNG_UP
 from bridge.steps.unknown_origin import Candidate, Choice
@@ -79,6 +79,19 @@ def test_a_librarys_retry_hides_its_first_try(task):
     task.make(PAY._replace(is_retry=True))
     task.rerun()
     assert (task.bodies("followed"), task.make(PAY)) == ([], "Replay")
+
+
+@pytest.mark.parametrize("outcome", [TURNED_AWAY, CUT])
+@pytest.mark.parametrize("reloads", [False, True])
+def test_a_library_that_has_used_up_its_retries_does_so_again(task, outcome, reloads):
+    tries = [PAY, *[PAY._replace(is_retry=True)] * 2]
+    for each in tries:
+        task.make(each, outcome)
+    task.make(MAIL)
+    task.rerun()
+    assert task.make(tries[0]) == "failure"
+    task.reload() if reloads else None
+    assert [task.make(each) for each in (*tries[1:], MAIL, tries[1])] == ["failure", "failure", "Replay", "Send"]
 
 
 def hang_up(task, step, **seen):
@@ -181,12 +194,13 @@ def test_a_failed_connection_is_replayed_when_it_is_next_on_its_target(task):
 # --- 2. In the recorded order ------------------------------------------------------------------------------------
 
 
-def race(task, loser):
+def race(task, loser, *, is_cancelled=False):
     requests = [task.send(each) for each in (loser, read("fast"))]
     task.wait(100)
     task.finish(requests[1])
     task.wait(300)
-    task.finish(requests[0])
+    task.feed(on.HungUp(requests[0])) if is_cancelled else None
+    task.feed(on.Finished(requests[0], *ANSWER))
     task.rerun()
 
 
@@ -208,7 +222,7 @@ def test_a_step_that_is_not_asked_for_is_waited_for_once(task):
 @pytest.mark.parametrize("loser", [PAY, read("slow")])
 @pytest.mark.parametrize("reloads", [False, True])
 def test_a_loser_that_is_cancelled_while_it_waits_is_not_missing(task, loser, reloads):
-    race(task, loser)
+    race(task, loser, is_cancelled=True)
     request = task.ask(loser)
     task.make(read("fast"))
     task.feed(on.HungUp(request))
@@ -216,12 +230,13 @@ def test_a_loser_that_is_cancelled_while_it_waits_is_not_missing(task, loser, re
     assert [task.make(MAIL), task.end_turn(), task.make(loser)] == ["Send", "Close", "Replay"]
 
 
-def test_an_effect_that_is_abandoned_during_its_replay_counts_as_made(task):
-    task.make(PAY)
+@pytest.mark.parametrize(("was_late", "ending"), [(True, "Close"), (False, "Hold")])
+def test_an_effect_that_is_abandoned_during_its_replay_is_made_only_if_it_was_left_before(task, was_late, ending):
+    task.feed(on.Finished(hang_up(task, PAY) if was_late else task.send(PAY), *ANSWER))
     task.rerun()
     task.feed(on.Loaded(request := task.ask(PAY)))
     task.feed(on.HungUp(request))
-    assert task.end_turn() == "Close"
+    assert task.end_turn() == ending
 
 
 def test_a_request_that_the_driver_drops_leaves_its_recording_in_its_place(task):
@@ -233,7 +248,7 @@ def test_a_request_that_the_driver_drops_leaves_its_recording_in_its_place(task)
 
 
 @pytest.mark.parametrize("reloads", [False, True])
-def test_a_replayed_step_uses_up_the_steps_inside_it(task, reloads):
+def test_a_replayed_step_uses_up_the_reads_inside_it(task, reloads):
     tool = task.send(PAY)
     for each in (read("sample"), MAIL):
         task.make(each)
@@ -242,7 +257,7 @@ def test_a_replayed_step_uses_up_the_steps_inside_it(task, reloads):
     task.rerun()
     assert task.make(PAY) == "Replay"
     task.reload() if reloads else None
-    assert [task.end_turn(), task.make(read("sample")), task.make(MAIL)] == ["Close", "Send", "Hold"]
+    assert [task.make(read("sample")), task.make(MAIL)] == ["Send", "Replay"]
 
 
 def test_a_step_that_the_agent_has_left_encloses_nothing_more(task):
@@ -263,7 +278,9 @@ def test_a_step_that_the_agent_has_left_encloses_nothing_more(task):
 def test_a_new_effect_on_any_target_meets_the_policy_while_an_earlier_one_is_unused(task, policy, verdict, ending):
     task.make(PAY)
     task.rerun(policy=on.Policy(policy))
-    assert [task.make(read("a")), task.make(MAIL), task.end_turn()] == ["Send", verdict, ending]
+    assert [task.make(read("a")), task.make(MAIL), task.make(effect("other/x"))] == ["Send", verdict, verdict]
+    task.reload()
+    assert task.end_turn() == ending
 
 
 def test_an_effect_waits_for_a_parallel_branch_as_long_as_that_took_before(task):
@@ -277,10 +294,30 @@ def test_an_effect_waits_for_a_parallel_branch_as_long_as_that_took_before(task)
     assert [task.carry_on(request), task.make(PAY), task.carry_on(request)] == [None, "Replay", "Send"]
 
 
-def test_an_effect_whose_agent_stops_waiting_is_not_sent(task):
+@pytest.mark.parametrize(("then", "verdict"), [(PAY, "Hold"), (MAIL, "Close"), (None, "fenced")])
+def test_an_effect_whose_agent_stops_waiting_is_held_unless_it_is_retried_or_the_agent_is_dead(
+    task, then, verdict
+):
     task.make(PAY)
     task.rerun()
-    assert isinstance(task.feed(on.HungUp(task.ask(MAIL))), do.Close)
+    assert task.feed(on.HungUp(request := task.ask(MAIL))) is None
+    task.facts = {"is_halting": then is None}
+    task.ask(then) if then else task.wait(0)
+    assert task.carry_on(request) == verdict
+
+
+def test_a_turn_cannot_end_before_the_effect_that_its_agent_gave_up_is_held(task):
+    task.rerun(owes_question=True)
+    task.feed(on.HungUp(request := task.ask(PAY)))
+    assert task.feed(on.TurnEnding(ending := on.Request(TURN_END))) is None
+    assert [task.carry_on(request), task.carry_on(ending)] == ["Hold", "Hold"]
+
+
+def test_an_effect_that_an_operator_says_did_not_happen_is_sent_in_its_place(task):
+    task.send(PAY)
+    task.make(MAIL)
+    task.resolve("not_done")
+    assert task.make(PAY) == "Send"
 
 
 def test_a_failure_of_an_older_journal_is_not_tried_again_before_the_effect_that_followed_it(task):
