@@ -11,7 +11,7 @@ for each event that a request can meet in each phase.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Any, Final
 
@@ -72,26 +72,29 @@ class Machine:
 
     # --- rule 1: the outcomes that the run goes on from -------------------------------------------------------
 
-    def _went_on(self, *, hang_ups: bool, but: Recording | None = None) -> Actions:
-        """Journals that the run has gone on from its failures. Output may be older than a hang-up."""
-        for recording, members in [*self._failures.items()]:
-            if hang_ups or "waited_ms" not in members:
-                del self._failures[recording]
-                if recording is not but and not (recording.replaced or recording.is_followed):
-                    recording.note_followed(members)
-                    yield do.Append({"phase": CallPhase.FOLLOWED, "call": recording.call, **members}, STEPS_FORMAT)
+    def _went_on(self, failures: Iterable[Recording]) -> Actions:
+        """Journals that the run has gone on from some of its failures."""
+        for recording in [*failures]:
+            members = self._failures.pop(recording, None)
+            if members is not None and not (recording.replaced or recording.is_followed):
+                recording.note_followed(members)
+                yield do.Append({"phase": CallPhase.FOLLOWED, "call": recording.call, **members}, STEPS_FORMAT)
 
     def _on_output(self, _: on.Output, __: Facts) -> Actions:
-        return self._went_on(hang_ups=False)
+        """Output may be older than a hang-up, which may be a death."""
+        return self._went_on(each for each, members in self._failures.items() if "waited_ms" not in members)
 
     def _on_requested(self, event: on.Requested, facts: Facts) -> Actions:
         request = event.request
         self._began_ms = facts.now_ms if self._began_ms is None else self._began_ms
         self._wait(request, Phase.WAITING, facts)
         self._take(request, facts)
-        if event.is_awaited:  # a library's retry hides its earlier try from the agent
+        retried = [] if request.earlier is None else [request.earlier]
+        for each in retried if request.step.is_retry else ():  # a library hides its earlier try from the agent
+            self._failures.pop(each, None)
+        if event.is_awaited:
             yield from self._settle_abandoned(request.step)
-            yield from self._went_on(hang_ups=True, but=request.earlier if request.step.is_retry else None)
+        yield from self._went_on(self._failures if event.is_awaited else retried)
 
     def _settle_abandoned(self, step: Step) -> Actions:
         """The agent has gone on without an effect that was kept waiting. Only a retry makes up for that."""
@@ -468,7 +471,7 @@ class Machine:
         self._wait(event.request, Phase.ENDING, facts)
         yield from self._settle_abandoned(TURN_END)
         if event.is_question:
-            yield from self._went_on(hang_ups=True)
+            yield from self._went_on(self._failures)
 
     def _left_unused(self, request: Request, facts: Facts) -> list[Recording]:
         if self.history.is_overruled or not facts.policy.sends:

@@ -8,7 +8,7 @@ from importlib import import_module
 
 from tests.simulation.mutations.mutation import Edit, Mutation
 from tests.simulation.mutations.patch import apply
-from tests.simulation.steps.programs import call, race
+from tests.simulation.steps.programs import call, draw, race
 
 MACHINE, HISTORY = "bridge.steps.machine", "bridge.steps.history"
 NO_FAILURES = Edit(
@@ -18,15 +18,28 @@ NO_ORDER = Edit(MACHINE, "or earlier.stalls or earlier.resolved:", "or True:")
 NO_RULE_3 = Edit(MACHINE, "    if history.is_allowed(step.target):", "    if True:")
 NO_RULE_4 = Edit(MACHINE, "if self.history.is_overruled or not facts.policy.sends:", "if True:")
 NO_HIDDEN_TRY = Edit(MACHINE, "request.in_doubt and is_unseen and", "False and")
+MASKED_CLOCKS = Edit("bridge.calls.keys", "return call.fresh.replays_clocks and", "return False and")
+NO_CLOCKS = Edit(
+    "bridge.steps.kinds.value", 'each.get("clocks", {}) | each.get("drawn", {})', 'each.get("drawn", {})'
+)
+NO_RESOURCES = Edit(
+    "bridge.calls.apis",
+    "return Api.MCP_CALL\n    if _is(_READ_METHODS",
+    "return Api.MCP_SESSION\n    if _is(_READ_METHODS",
+)
 
 TWO_CARDS = [call("n1", "effect", [call("n2")], [call("n3")])]
 TWO_SHOPS = [race("n1", [call("n2")], [call("n3")])]
 REFUND = [call("n1", "read", [], [call("n2")])]
+INVOICE = [draw("n1", "time", [call("n2"), call("n3")])]
+STOCK = [call("n1", "resource", [call("n2")])]
 
 FAULTS = {
     "A": ((NO_FAILURES, NO_RULE_3, NO_RULE_4), "both branches", 0, TWO_CARDS),
     "B": ((NO_ORDER, NO_RULE_3, NO_RULE_4), "both branches", 0, TWO_SHOPS),
     "C": ((NO_FAILURES, NO_RULE_4), "but the result has", 0, REFUND),
+    "F": ((MASKED_CLOCKS, NO_CLOCKS), "was made with", 0, INVOICE),
+    "resource": ((NO_RESOURCES, NO_RULE_4), "but the result has", 0, STOCK),
     "rule 1": ((NO_FAILURES,), "a needless review", 0, None),
     "rule 2": ((NO_ORDER,), "a needless review", 18, None),
     "rule 3": ((NO_RULE_3,), "both branches", 3, None),

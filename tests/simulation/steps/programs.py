@@ -47,6 +47,11 @@ def call(name, kind="effect", then=(), otherwise=()):
     return {"form": "call", "name": name, "kind": kind, "tries": 1, "blocks": [then, otherwise]}
 
 
+def draw(name, source, block):
+    """Returns a node whose value goes into each call of a block."""
+    return {"form": "draw", "name": name, "source": source, "blocks": [block, block]}
+
+
 def race(name, first, second):
     """Returns a node that reads from two targets at once, and goes on by which answers first."""
     return {"form": "race", "name": name, "kind": "read", "cancels": False, "blocks": [first, second]}
@@ -151,7 +156,9 @@ class Targets:
         fate, ms, receipt = dice.choice(self._fates), dice.uniform(5, 400), f"{name}#{self._tries[name]}"
         if kind == "keyed" and key in self._keyed:
             return fate, self._keyed[key], ms
-        if kind != "read" and (fate in ("ok", "slow") or ("after" in str(fate) and kind != "model")):
+        if kind not in ("read", "resource") and (
+            fate in ("ok", "slow") or ("after" in str(fate) and kind != "model")
+        ):
             self.receipts[receipt] = name, kind, [*values]
             self._keyed[key] = receipt
         return fate, receipt, ms
@@ -162,7 +169,7 @@ def mixed_paths(program, receipts):
     made = {each[0].rstrip("ab") for each in receipts.values() if each[1] in EFFECTS}
     for node in nodes_of(program):
         taken = [made & {each["name"] for each in nodes_of(block)} for block in node["blocks"]]
-        if all(taken) and node["form"] != "both":
+        if all(taken) and node["form"] != "both" and node["blocks"][0] is not node["blocks"][1]:
             return f"both branches of {node['name']} have had effects: {taken}"
     return ""
 

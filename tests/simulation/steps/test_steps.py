@@ -15,6 +15,11 @@ def test_a_kill_at_any_entry_ends_in_a_possible_run_or_a_review_and_every_row_is
     assert tally.unreached == []
 
 
+@pytest.mark.parametrize("name", [name for name, fault in FAULTS.items() if fault[3]])
+def test_the_agent_of_a_fault_keeps_the_promise_with_the_fix(name):
+    assert simulate(range(0, 60, 6), FAULTS[name][3]).failures == []
+
+
 @pytest.mark.parametrize("name", FAULTS)
 def test_a_fault_is_found_when_its_fix_is_undone(name):
     command = [sys.executable, "-m", "tests.simulation.steps.faults", name]

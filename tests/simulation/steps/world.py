@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 import selectors
+from base64 import urlsafe_b64encode
 from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import cache
@@ -116,7 +117,7 @@ class World:
 
     Args:
         kills: in the order in which they strike.
-        records_draws: a re-run gets the values that its journal came after, as the hook gives them.
+        records_draws: the agent's process reports its draws and asks for earlier ones, as the hook does.
         mishaps: the share of reads, keys and replays that fail.
     """
 
@@ -124,7 +125,7 @@ class World:
         self.program, self.kills, self.records_draws = program, [*kills], records_draws
         self.targets = Targets(seed, (*Targets.FATES, "slow"))
         self._mishaps, self.dice = mishaps, random.Random(f"{seed}/{kills}")
-        self.answers, self.draws, self.sessions, self.work = {}, {}, set(), set()
+        self.answers, self.sessions, self.work = {}, set(), set()
         self._loop = Loop()
 
     def play(self):
@@ -161,12 +162,15 @@ class World:
     async def origin_of(self, _call, headers):
         return Origin([self.run], is_certain="dhp-run" in headers)
 
+    async def with_token(self, _):
+        return self.run
+
     def _recorder(self):
         observer = SimpleNamespace(count=lambda *_, **__: None)
         env = SimpleNamespace(config=config(), clock=self, observer=observer, may_repeat=lambda _: True)
         attribution = SimpleNamespace(
             origin_of=self.origin_of, at_work=lambda *_: nullcontext(), note_refusal=lambda _: None,
-            old_session=lambda *_: "",
+            old_session=lambda *_: "", runs_of=lambda _: [self.run], with_token=self.with_token,
         )  # fmt: skip
         self.steps = StepDrivers(env, self.journal, self)
 
@@ -227,11 +231,21 @@ class Process:
 
     def __init__(self, world):
         self._world, self._asked, self._open, self._is_dead = world, set(), set(), False
-        self._draws, self._session = {}, f"session-{world.journal.handoff.attempts}"
+        self._session = f"session-{world.journal.handoff.attempts}"
+        self._report, self._earlier = (
+            {"process": f".{world.journal.handoff.attempts}", "values": {}, "clocks": {}},
+            {},
+        )
         world.sessions.add(self._session)
         self.task = asyncio.ensure_future(self._run())
 
     async def _run(self):
+        if self._world.records_draws and self._world.run.number > 1:
+            taken = await self._world.recorder.exchange_values("token", {"scope": ""})
+            self._report["process"], self._earlier = (
+                taken.get("process") or self._report["process"],
+                taken.get("values", {}),
+            )
         result = await Agent(self).run(self._world.program)
         await self._end_turn(is_question=False)
         return result
@@ -247,7 +261,7 @@ class Process:
 
     async def _end_turn(self, *, is_question):
         world = self._world
-        world.draws |= self._draws
+        await world.recorder.exchange_values("token", self._report)
         if not await world.steps.may_end_turn(world.run, is_question=is_question):
             raise asyncio.CancelledError
 
@@ -266,7 +280,7 @@ class Process:
 
     async def say(self, _name):
         world = self._world
-        world.draws |= self._draws
+        await world.recorder.exchange_values("token", self._report)
         if world.run.steps is not None:
             world.run.steps.note_output()
         world.journal.append(Kind.EVENT, b"{}")
@@ -277,8 +291,11 @@ class Process:
     def draw(self, name, source):
         world = self._world
         new = world.wall_ms() if source == "time" else world.dice.randrange(10**6)
-        replays = world.records_draws and not world.run.has_diverged
-        return self._draws.setdefault(name, world.draws.get(name, new) if replays else new)
+        if name in self._earlier and not world.run.has_diverged:
+            return self._earlier[name]
+        if world.records_draws:
+            self._report["clocks" if source == "time" else "values"][name] = new
+        return new
 
     async def call(self, name, kind, values):
         outcome = await self._try(name, kind, values)
@@ -298,12 +315,16 @@ class Process:
         return "error" if status == 500 else "refused"
 
     def _described(self, name, kind, values, members, hung_up):
-        headers = [JSON, *([] if kind == "untagged" else [("dhp-run", "token")])]
+        fresh = {"exact": True, "varying": [str(each) for each in values if each >= 10**6], "drawn": self._report}
+        tags = [("dhp-run", "token"), ("dhp-fresh", urlsafe_b64encode(json.dumps(fresh).encode()).decode())]
+        headers = [JSON, *([] if kind == "untagged" else tags)]
         method, path, body = "POST", f"/{name}", {"name": name, "values": values}
         if kind == "read":
             method = "GET"
         elif kind == "model":
             path, body = "/chat/completions", {"messages": [body]}
+        elif kind == "resource":
+            body = {"jsonrpc": "2.0", "id": 1, "method": "resources/read", "params": body}
         elif kind == "tool":
             headers.append(("mcp-session-id", self._session))
             body = {"jsonrpc": "2.0", "id": 1, **(members or {"method": "tools/call", "params": body})}
@@ -312,7 +333,6 @@ class Process:
 
     async def _request(self, name, kind, values, *headers, **members):
         world, hung_up, answer = self._world, asyncio.Event(), asyncio.get_running_loop().create_future()
-        world.draws |= self._draws
         request = self._described(name, kind, values, members, hung_up)
         request.headers.extend(headers)
 

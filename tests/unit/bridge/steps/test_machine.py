@@ -122,6 +122,12 @@ def test_a_hang_up_that_nothing_followed_is_a_death(task):
     assert task.make(PAY) == "Replay"
 
 
+def test_a_retry_proves_that_the_agent_went_on_although_it_died_just_then(task):
+    hang_up(task, PAY)
+    task.feed(on.Requested(on.Request(PAY), is_awaited=False))
+    assert [each["waited_ms"] for each in task.bodies("followed")] == [500]
+
+
 def test_a_stream_that_the_agent_resumes_is_no_hang_up(task):
     task.finish(hang_up(task, PAY, saw_start=True, is_stream=True))
     assert (task.make(PAY), task.bodies("followed")) == ("Send", [])
