@@ -14,6 +14,7 @@ import os
 import secrets
 import socket
 from asyncio.selector_events import BaseSelectorEventLoop
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlsplit
@@ -37,7 +38,13 @@ settings.load_profile("patient")
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Adds the marks by which ``suites.py`` leaves tests of a quick suite to a slower one."""
+    cases: Counter[str] = Counter()
     for item in items:
+        if item.get_closest_marker("sampled") and not item.get_closest_marker("matrix"):
+            test = item.nodeid.partition("[")[0]
+            cases[test] += 1
+            if cases[test] % 2 == 0:
+                item.add_marker("matrix")
         is_random = hasattr(getattr(item, "obj", None), "hypothesis") or item.get_closest_marker("no_cover")
         if item.nodeid.startswith("tests/unit/bridge/") and is_random:
             item.add_marker("random")

@@ -84,8 +84,8 @@ SUITES = (
     Suite("unit", 75, BY_FILE, quick=True, marks="not random"),
     Suite("store", 30, PER_CORE, quick=True, directory="contract/store", marks="sqlite"),
     Suite("kills", 30, PER_CORE, quick=True, tests=KILLS),
-    Suite("integration", 720, ("-n", "4", "--dist", "worksteal")),
-    Suite("hosts", 330, PARALLEL),
+    Suite("integration", 600, ("-n", "5", "--dist", "worksteal")),
+    Suite("hosts", 270, ("-n", "4", "--dist", "worksteal")),
     Suite("chaos", 150, PARALLEL),
     Suite("alone", 60),  # measures latencies, so nothing runs beside it
     # Each suite after the background ones leaves much of a core idle.

@@ -202,6 +202,7 @@ async def test_a_sidecar_dies_at_every_point(tmp_path: Path) -> None:
     await play_all(STORIES, tmp_path, both=False)
 
 
+@pytest.mark.matrix
 async def test_a_sidecar_and_its_agent_die_at_every_point(tmp_path: Path) -> None:
     await play_all(STORIES, tmp_path, both=True)
 

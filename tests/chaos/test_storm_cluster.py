@@ -29,6 +29,7 @@ async def test_a_short_storm_over_hosts_breaks_no_promise(tmp_path: Path) -> Non
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("postgres_binaries")
+@pytest.mark.matrix
 async def test_a_storm_on_postgres_survives_a_restart_and_a_failover(tmp_path: Path) -> None:
     plan = Plan(
         15, 10.0, clients=6, topology=Topology(POSTGRES, 2, 1), pace=2.0, hold=0.3, steps=(3, 10), recorded=True

@@ -69,6 +69,7 @@ def _interruptible() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
+@pytest.mark.matrix
 def test_an_interrupted_storm_reports_only_the_interruption(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "sidecar.cli", "chaos", "--shared", "--seconds", "60", "--directory"]
     storm = subprocess.Popen(

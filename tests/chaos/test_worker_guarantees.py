@@ -13,6 +13,7 @@ pytestmark = pytest.mark.chaos
 
 
 @pytest.mark.parametrize("number", KINDS)
+@pytest.mark.sampled
 def test_each_guarantee_holds(tmp_path: Path, number: str) -> None:
     (verdict,) = run_checks(str(tmp_path), [number])
     assert (verdict.result, verdict.reason) == ("passed", "")

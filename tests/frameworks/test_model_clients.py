@@ -224,9 +224,9 @@ async def test_bedrock_accepts_the_signatures_and_its_streams_are_counted_and_re
     assert handoff.calls.tokens == handoff.calls.saved_tokens == 3 * TOKENS
 
 
-async def test_a_bedrock_stream_that_ends_in_an_exception_is_not_replayed(trial):
+async def test_a_bedrock_stream_that_ends_in_an_exception_does_so_again(trial):
     assert (await trial.killed_at_gate("bedrock_exception")).state == "completed"
-    assert ["the stream failed" in each.output for each in trial.agents] == [True, False]
+    assert ["the stream failed" in each.output for each in trial.agents] == [True, True]
     assert trial.got(0) == trial.got(1) == trial.given[1:]
 
 

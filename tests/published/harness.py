@@ -96,12 +96,13 @@ class Served:
         return [each["result"] for each in events]
 
     def calls(self, task_id):
-        """Returns the labels of the calls in a task's journal, such as ``POST 127.0.0.1:8000/pay``."""
+        """Returns the labels of the requests in a task's journal, such as ``POST 127.0.0.1:8000/pay``."""
         with open_journals(self._store) as reader:
             bodies = [
                 json.loads(entry.body) for entry in reader.entries(task_id) if b'"phase"' in (entry.body or b"")
             ]
-        return [each["label"] for each in bodies if each.get("phase") == "intent"]
+        labels = [each["label"] for each in bodies if each.get("phase") == "intent"]
+        return [each for each in labels if not each.startswith("CONNECT ")]  # a connection that was not made
 
 
 class Outcome(NamedTuple):

@@ -20,6 +20,7 @@ def shared(stage, agents, failpoints=None):
 
 
 @pytest.mark.parametrize(("start", "count"), [(shared, 2), (pair, 2), (cluster, 3)])
+@pytest.mark.sampled
 async def test_every_outdated_read_is_marked(stage: Stage, start, count: int) -> None:
     agents = [stage.agent("long") for _ in range(count)]
     owner, *others = start(stage, agents)

@@ -78,6 +78,7 @@ def _agents(stage: Stage, count: int) -> list[AgentProcess]:
 
 
 @pytest.mark.parametrize("hosts_of", [partial(cluster), partial(pair)], ids=["two of three", "of a pair"])
+@pytest.mark.sampled
 async def test_new_work_is_refused_at_once_while_the_others_are_gone(stage: Stage, hosts_of: Any) -> None:
     agents = _agents(stage, 2 if hosts_of.func is pair else 3)
     a, *others = hosts = hosts_of(stage, agents, grpc_port=free_port(), **LEASE)

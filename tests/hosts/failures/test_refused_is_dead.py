@@ -15,6 +15,7 @@ TTL_MS, MARGIN_MS = 5_000, 500
 
 
 @pytest.mark.parametrize("proves", [False, True])
+@pytest.mark.sampled
 async def test_a_host_that_is_destroyed_is_not_waited_for(stage: Stage, proves: bool) -> None:
     agents = [stage.agent("long") for _ in range(3)]
     ttl_ms = 600_000 if proves else TTL_MS  # waiting for ten minutes would fail the test

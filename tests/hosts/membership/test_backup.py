@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from bridge.journal import Kind
 from tests.hosts.support.cluster import cluster, completed, journal, lose_disk, pair, verify
 from tests.integration.support.commands import Done, command, follow, steps
@@ -50,6 +52,7 @@ def lose(stage: Stage, *hosts: SidecarProcess) -> None:
         lose_disk(stage, host)
 
 
+@pytest.mark.matrix
 async def test_backups_of_different_moments_continue_from_the_newest_copies(stage: Stage) -> None:
     agent = stage.agent("steady")
     hosts = a, b, c = cluster(stage, [agent, None, None])

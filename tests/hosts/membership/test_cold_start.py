@@ -50,6 +50,7 @@ async def requests_wait_for(stage: Stage, at: SidecarProcess, late: list[Sidecar
 
 
 @pytest.mark.parametrize("entry", matrix(["host", "gateway", "joined", "pair"], ci=["gateway", "pair"]))
+@pytest.mark.sampled
 async def test_requests_wait_for_the_first_start_and_for_a_restart_of_all_hosts(stage: Stage, entry: str) -> None:
     agent = stage.agent("long")
     await stage.ready()

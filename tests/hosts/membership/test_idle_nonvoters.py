@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
+import pytest
+
 from sidecar.cluster.leases import IDLE_AFTER_MS
 from tests.hosts.membership.test_join import joined_standby
 from tests.hosts.support.cluster import alive, cluster, verify
@@ -47,6 +49,7 @@ async def test_an_idle_standby_sends_almost_nothing_and_still_takes_over(stage: 
     await verify(stage, hosts[1:])
 
 
+@pytest.mark.matrix
 async def test_an_idle_standby_that_dies_is_missed_after_a_lease(stage: Stage) -> None:
     hosts = cluster(stage, [stage.agent("long"), None, None])
     standby = joined_standby(stage, hosts, stage.agent("long"), "standby")

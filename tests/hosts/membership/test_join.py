@@ -8,6 +8,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.hosts.support.cluster import BRIEF, alive, cluster, completed, verify
 from tests.integration.support.agents import free_port
 from tests.integration.support.stage import AgentProcess, SidecarProcess, Stage, wait_for
@@ -241,6 +243,7 @@ async def _gossiped(stage: Stage, at: SidecarProcess) -> float:
     return float(sent.split()[-1])
 
 
+@pytest.mark.matrix
 async def test_a_joined_sidecar_connects_only_to_members(stage: Stage) -> None:
     """However many there are, another one costs those without a vote nothing."""
     hosts = cluster(stage, [stage.agent("long") for _ in range(3)])

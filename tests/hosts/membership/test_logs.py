@@ -7,6 +7,8 @@ import signal
 from functools import partial
 from typing import Any
 
+import pytest
+
 from tests.hosts.support.cluster import cluster
 from tests.integration.ops.test_observability import logged
 from tests.integration.support.agents import free_port
@@ -87,6 +89,7 @@ async def test_a_lost_majority_is_logged_once_with_the_missing_hosts_and_its_end
     assert len(logged(a, "the session is renewed again")) == 1
 
 
+@pytest.mark.matrix
 async def test_an_unformed_cluster_logs_the_missing_hosts_and_why(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(2)]
     nobody = f"http://127.0.0.1:{free_port()}"

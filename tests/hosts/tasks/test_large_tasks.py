@@ -53,6 +53,7 @@ async def test_nothing_of_a_tail_overtakes_a_large_entry() -> None:
 
 
 @pytest.mark.parametrize("streaming", matrix([True, False]))
+@pytest.mark.matrix
 async def test_a_large_request_with_a_large_result_outlives_its_host(stage: Stage, streaming: bool) -> None:
     options = {"agent__event_bytes_max": "16MiB", **LEASE}
     script = LargeAgent()

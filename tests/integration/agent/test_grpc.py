@@ -90,6 +90,7 @@ async def test_requests_and_answers() -> None:
         await asked.close()
 
 
+@pytest.mark.matrix
 async def test_an_agent_that_is_away_has_seen_nothing_and_is_found_when_it_is_back() -> None:
     async def get(_: Any, __: Any) -> pb.Task:
         return ParseDict(TASK, pb.Task())

@@ -51,6 +51,7 @@ async def send(stage, url, way):
         (new_card(), [REST_03], [REST_03, RPC_1]),
     ],
 )
+@pytest.mark.sampled
 async def test_clients_of_the_named_and_of_the_working_interface_are_served(stage: Stage, card, speaks, clients):
     async with LabelledAgent({**card, "x-vendor": {"a": [1]}}, speaks) as agent:
         sidecar = stage.sidecar(agent.url)

@@ -40,6 +40,7 @@ def carried(events):
 
 @pytest.mark.parametrize("seeds", matrix([range(SEEDS // 3), range(SEEDS // 3, SEEDS)]), ids=["first", "further"])
 @pytest.mark.parametrize("version", ["1.0", "0.3"])
+@pytest.mark.sampled
 async def test_direct_and_proxied_answers_agree(stage, version, seeds):
     script = OffSpecAgent(version)
     async with RawAgent(script, **card_for(version)) as agent:

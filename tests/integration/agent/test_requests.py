@@ -102,6 +102,7 @@ async def test_a_cancelled_reader_leaves_no_connection() -> None:
         assert run.end.kind is EndKind.CLOSED
 
 
+@pytest.mark.matrix
 async def test_a_small_pool_survives_a_thousand_aborted_runs() -> None:
     async with Linked(scripts.silent, AgentSettings(connections_max=4), card=True) as (link, agent):
         assert await link.refresh()

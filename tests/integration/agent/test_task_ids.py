@@ -21,6 +21,7 @@ def seen_of(*turns: Recording) -> str:
 
 @pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
 @pytest.mark.parametrize("binding", BINDINGS)
+@pytest.mark.sampled
 async def test_each_turn_has_another_id_and_clients_see_the_first(
     stage: Stage, binding: str, streaming: bool
 ) -> None:
@@ -68,6 +69,7 @@ async def test_reads_subscriptions_and_cancels_reach_the_turn_that_is_at_work(
 
 @pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
 @pytest.mark.parametrize("last", ["first", "second", "second slow"])
+@pytest.mark.sampled
 async def test_a_message_to_a_task_at_work_is_answered_by_another_task(
     stage: Stage, last: str, streaming: bool
 ) -> None:
@@ -144,6 +146,7 @@ async def test_a_message_with_a_context_alone_is_a_task_of_its_own_in_the_agents
 
 @pytest.mark.parametrize("streaming", [True, False], ids=["streaming", "polled"])
 @pytest.mark.parametrize("how", ["stream", "blocking", "REST", "GRPC"])
+@pytest.mark.sampled
 async def test_a_message_with_a_context_alone_that_its_agent_takes_for_an_answer_is_one(
     stage: Stage, how: str, streaming: bool
 ) -> None:
@@ -202,6 +205,7 @@ async def test_the_next_owner_knows_the_ids_of_the_last_turn(stage: Stage, strea
 
 
 @pytest.mark.parametrize("way", [*BINDINGS, "0.3"])
+@pytest.mark.sampled
 async def test_other_tasks_that_a_message_refers_to_are_named_as_the_agent_knows_them(
     stage: Stage, way: str
 ) -> None:

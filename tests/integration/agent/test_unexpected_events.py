@@ -244,6 +244,7 @@ async def test_the_agent_gets_its_callers_headers_and_a_later_run_does_as_well(s
 
 @pytest.mark.parametrize("asks", ["first", "later"])
 @pytest.mark.parametrize("then", ["another question", "the same question", "an artifact", "its task"])
+@pytest.mark.sampled
 async def test_events_after_an_agents_question_are_recorded(stage: Stage, asks: str, then: str) -> None:
     question = status(INPUT_REQUIRED, "which?")
     waits = task(INPUT_REQUIRED, status=question["statusUpdate"]["status"])

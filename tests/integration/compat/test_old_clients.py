@@ -40,6 +40,7 @@ def agent_of_both(stage: Stage) -> AgentProcess:
     return stage.agent("long", "--offer", f"{NEW},{OLD}", "--grpc", f"127.0.0.1:{free_port()}")
 
 
+@pytest.mark.sampled
 async def test_both_versions_follow_one_task_while_its_agent_is_killed(stage: Stage, ask: Ask) -> None:
     agents = [agent_of_both(stage) for _ in range(2)]
     a, b = (stage.sidecar(each, grpc_port=free_port()) for each in agents)
@@ -69,6 +70,7 @@ async def test_both_versions_follow_one_task_while_its_agent_is_killed(stage: St
     await stage.verify()
 
 
+@pytest.mark.sampled
 async def test_a_client_of_0_3_follows_a_task_that_a_client_of_1_0_began(stage: Stage, ask: Ask) -> None:
     a = stage.sidecar(agent_of_both(stage), grpc_port=free_port())
     await stage.ready()

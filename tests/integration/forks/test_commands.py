@@ -149,6 +149,7 @@ async def test_a_changed_agent_fails_with_a_diff_and_sends_nothing(project, expo
     assert not project.sent()
 
 
+@pytest.mark.matrix
 async def test_the_fixture_passes_and_fails_as_the_command_does(
     project, exported, dhp_replay, monkeypatch, tmp_path
 ):
@@ -167,6 +168,7 @@ async def test_a_file_that_was_changed_is_refused(project, exported):
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not on PATH")
+@pytest.mark.matrix
 async def test_a_browser_finds_a_failed_task_and_forks_it_after_a_fix(project):
     task = await project.task("Pay for the zeppelin.", **BUG)
     shots = os.environ.get("FORK_SCREENSHOTS")

@@ -133,6 +133,7 @@ async def test_last_event_id_gives_exactly_the_gap() -> None:
 
 @pytest.mark.parametrize("after_events", [0, 1, 2])
 @pytest.mark.parametrize("request_", [SEND, STREAM])
+@pytest.mark.sampled
 async def test_a_departure_changes_nothing_and_leaks_nothing(request_: Json, after_events: int) -> None:
     """A client's disconnect neither cancels the task nor leaks a subscription."""
     gate = asyncio.Event()

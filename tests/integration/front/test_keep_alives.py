@@ -35,6 +35,7 @@ SILENCE_S = 12.0 / FACTOR
 
 
 @pytest.mark.parametrize("streaming", matrix([True, False]))
+@pytest.mark.sampled
 async def test_a_stock_client_survives_a_silent_stream(client_of: ClientOf, streaming: bool) -> None:
     async with (
         serving(FakeTasks(silent), keep_alive_s=KEEP_ALIVE_S) as served,
@@ -48,6 +49,7 @@ async def test_a_stock_client_survives_a_silent_stream(client_of: ClientOf, stre
 
 @pytest.mark.parametrize("client_of", OVER_HTTP, indirect=True)
 @pytest.mark.parametrize("streaming", matrix([True, False]))
+@pytest.mark.sampled
 async def test_and_dies_without_keep_alives(client_of: ClientOf, streaming: bool) -> None:
     """The other half of the proof: it is the keep-alives that keep it alive. The work goes on."""
     async with (
@@ -78,6 +80,7 @@ async def test_an_outcome_that_is_unknown_is_not_taken_for_an_answer(client_of: 
 
 @pytest.mark.parametrize("streaming", [True, False])
 @pytest.mark.parametrize("late", [False, True])
+@pytest.mark.sampled
 async def test_an_error_is_that_error_before_and_after_the_response_began(
     client_of: ClientOf, request: pytest.FixtureRequest, streaming: bool, late: bool
 ) -> None:

@@ -74,6 +74,7 @@ asyncio.run_coroutine_threadsafe(work_async(directly), began.result())""",
 
 
 @pytest.mark.parametrize("start", STARTS)
+@pytest.mark.sampled
 def test_a_worker_on_an_unseen_queue_doubts_its_first_run(python, proxy, start):
     python(None, SETUP)
     python("a1", STARTS[start])
@@ -260,6 +261,7 @@ def node(node, tmp_path):
         "require('jobs').poll(() => step((name) => require('stripe').later(request, name)))",
     ],
 )
+@pytest.mark.sampled
 def test_a_worker_on_an_unseen_queue_in_node_doubts_its_first_run(node, proxy, start):
     node(None, NODE_SETUP)
     node("a1", start)
@@ -329,6 +331,7 @@ def test_a_pool_of_workers_in_node_stays_in_doubt_although_two_tasks_have_starte
         "await require('util').promisify(setTimeout)(1); await post('own')",
     ],
 )
+@pytest.mark.sampled
 def test_code_that_a_handler_in_node_awaits_keeps_its_run(node, proxy, code):
     node(None, NODE_SETUP)
     node("a1", code)

@@ -62,6 +62,7 @@ def call(request, agent_of):
     return lambda run, url: agent(run, start.format(url) + (PYTHON | NODE)[request.param])
 
 
+@pytest.mark.sampled
 def test_a_call_names_its_run_and_ids_only_to_the_proxy(call, proxy, serve):
     other = serve()
     for url in ("https://shop.test/pay?a=1", "http://shop.test:81/pay", f"http://127.0.0.1:{proxy.port}/route"):

@@ -51,6 +51,7 @@ def differ(first, second):
 
 
 @pytest.mark.parametrize(("language", "expressions"), [("python", PYTHON), ("node", NODE)])
+@pytest.mark.sampled
 def test_own_draws_are_given_again_to_one_asker(agent_of, language, expressions):
     agent, code = agent_of(language), program(language, expressions)
     first, again, later = agent("a1", code), agent("b2", code, rerun=True), agent("b2", code, rerun=True)
@@ -188,6 +189,7 @@ def test_the_agents_own_id_for_its_task_is_new_although_a_call_followed_it(pytho
 
 
 @pytest.mark.parametrize("language", ["python", "node"])
+@pytest.mark.sampled
 def test_equal_processes_of_one_command_each_get_their_own_values(python, proxy, tmp_path, language):
     scripts = {
         "python": "import random, uuid, urllib.request as r\nr.urlopen(f'https://shop.test/{uuid.uuid4()}/{random.random()}')",

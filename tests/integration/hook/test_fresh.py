@@ -128,6 +128,7 @@ SEND = {
 
 
 @pytest.mark.parametrize("language", SEND)
+@pytest.mark.sampled
 def test_readings_of_the_clock_are_listed_and_other_dates_are_not(agent_of, proxy, language):
     agent = agent_of(language)
     for number, expression in enumerate(READINGS[language] + DATA[language]):

@@ -28,6 +28,7 @@ CALLS = {
 
 
 @pytest.mark.parametrize("language", CALLS)
+@pytest.mark.sampled
 async def test_the_copy_sends_routes_and_hosts_to_the_proxy(proxy, tmp_path, language):
     program = COMMANDS[language][0] or pytest.skip("Node.js is not installed")
     options = ["--record", "openai=https://models.test/v1", "--record-hosts", "bank.test"]

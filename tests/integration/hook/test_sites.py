@@ -180,6 +180,7 @@ def run(language, hooked, proxy, tmp_path_factory):
     return run
 
 
+@pytest.mark.sampled
 def test_an_edited_agent_in_another_directory_gets_its_ids_again(language, run):
     first, again = run(FIRST[language]), run(EDITED[language])
 
@@ -188,12 +189,14 @@ def test_an_edited_agent_in_another_directory_gets_its_ids_again(language, run):
     assert len(set(first.values())) == len(first) >= 7
 
 
+@pytest.mark.sampled
 def test_a_new_call_on_an_old_calls_line_does_not_get_its_id(language, run):
     first, again = run(SITES[language][0]), run(*reversed(SITES[language]))
 
     assert again["a"] == first["a"] != again["b"]
 
 
+@pytest.mark.sampled
 def test_equal_statements_get_new_ids_once_their_function_is_edited(language, run):
     a, b = TWINS[language]
     ids = [*run(a, b).values(), *run(b, a).values(), *run(b).values()]
@@ -201,6 +204,7 @@ def test_equal_statements_get_new_ids_once_their_function_is_edited(language, ru
     assert len(set(ids)) == 5
 
 
+@pytest.mark.sampled
 def test_a_file_that_changes_under_a_running_agent_does_not_rename_its_sites(language, run):
     edit = {
         "python": "open(__file__, 'r+').write(SWAPPED)",

@@ -97,6 +97,7 @@ WORKERS = {
         *(("anyio", size) for size in (0, 4)),
     ],
 )
+@pytest.mark.sampled
 def test_a_worker_takes_the_run_of_each_item(python, proxy, library, kind):
     """The worker is started at start-up, and then by a first task."""
     python(None, "import asyncio, threading\ndone, tasks = threading.Semaphore(0), []")
@@ -129,6 +130,7 @@ def test_a_call_for_the_items_of_several_runs_has_no_run(python, proxy, take):
 
 
 @pytest.mark.parametrize("opener", [None, "a1"])
+@pytest.mark.sampled
 def test_an_mcp_session_that_tasks_share(python, proxy, opener):
     code = """
         import asyncio, uuid

@@ -81,6 +81,7 @@ async def test_a_reloader_keeps_running_when_its_server_moves(stage, launch, age
     assert len(sidecar.logged("started the agent")) == 1
 
 
+@pytest.mark.matrix
 async def test_a_slow_import_is_waited_for(stage, launch, agent, tmp_path):
     (tmp_path / "importing").touch()
     sidecar = launch(agent)

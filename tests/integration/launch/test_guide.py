@@ -96,7 +96,7 @@ def test_a_task_is_recorded_inspected_forked_and_kept_as_a_test(follow, provider
     ("page", "tasks"),
     matrix(
         [("getting-started", 1), ("conversations", 2), ("children", 3), ("queue", 2), ("deployment", 1)],
-        ci=["getting-started", "children"],
+        ci=["getting-started"],
     ),
 )
 def test_the_tasks_complete(follow, provider, page, tasks):

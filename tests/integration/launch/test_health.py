@@ -64,6 +64,7 @@ async def test_a_hung_agent_is_replaced_despite_its_threads_and_children_and_the
         assert (len(sidecar.notes("run")), seen.done, bool(other.requests)) == (2, False, True)
 
 
+@pytest.mark.matrix
 async def test_a_stopped_agent_is_replaced_although_its_command_runs(stage, launch, agent):
     sidecar = launch([*agent, "--blocks"], before=options(**IMPATIENT))
     await stage.ready()
@@ -76,6 +77,7 @@ async def test_a_stopped_agent_is_replaced_although_its_command_runs(stage, laun
 
 
 @pytest.mark.parametrize("flags", [[], ["--remembers"]], ids=["forgets the task", "stores it as working"])
+@pytest.mark.sampled
 async def test_a_task_runs_again_if_its_agent_is_back_between_two_polls(stage, launch, agent, flags):
     sidecar = launch([*agent, "--polled", *flags], before=options(poll_interval_ms=1000))
     await stage.ready()

@@ -62,6 +62,7 @@ NODE = {
 
 
 @pytest.mark.parametrize("language", ["python", "node"])
+@pytest.mark.sampled
 async def test_a_rerun_on_changed_files_is_flagged_and_no_other(local, tmp_path, language):
     if language == "node" and not shutil.which("node"):
         pytest.skip("Node.js is not installed")

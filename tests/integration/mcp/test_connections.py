@@ -51,6 +51,7 @@ def server_of(store):
     return process
 
 
+@pytest.mark.matrix
 async def test_a_silent_client_keeps_its_work_beyond_the_lease(served):
     async with (
         connect(served.root) as modern,

@@ -36,6 +36,7 @@ async def killed_at(step, target, handoff):
 
 
 @pytest.mark.parametrize("fleet", FLEETS)
+@pytest.mark.matrix
 async def test_all_work_completes_although_three_agents_in_four_are_killed(served, fleet):
     dice, kind, waits = random.Random(28), f"soak {fleet}", []
 

@@ -146,6 +146,7 @@ async def test_tasks_that_stay_open(stage: Stage, shape: str) -> None:
     await stage.verify()
 
 
+@pytest.mark.matrix
 async def test_a_restarted_sidecar_reattaches_to_all_of_them(stage: Stage) -> None:
     async with RawAgent(script := OutputAgent()) as agent:
         sidecar = stage.sidecar(agent.url, **OPTIONS)
@@ -165,6 +166,7 @@ async def test_a_restarted_sidecar_reattaches_to_all_of_them(stage: Stage) -> No
     await stage.verify()
 
 
+@pytest.mark.matrix
 async def test_a_standby_reruns_all_of_them_in_turn(stage: Stage) -> None:
     script, may_rerun = OutputAgent(), asyncio.Event()
 
@@ -198,6 +200,7 @@ async def test_a_standby_reruns_all_of_them_in_turn(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("start", matrix([cluster, pair], ci=[pair]))
+@pytest.mark.matrix
 async def test_an_owner_among_hosts_unloads_its_copy_of_the_journal(
     stage: Stage, start: Callable[..., Any]
 ) -> None:

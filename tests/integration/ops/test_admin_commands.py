@@ -42,6 +42,7 @@ async def state(stage: Stage, task: str) -> State:
 
 
 @pytest.mark.parametrize(("word", "paid", "receipt"), [("--not-done=pay", 2, "2"), ("--done=pay=17", 1, "17")])
+@pytest.mark.sampled
 async def test_an_unknown_payment_waits_for_a_person_and_happens_once(
     stage: Stage, word: str, paid: int, receipt: str
 ) -> None:

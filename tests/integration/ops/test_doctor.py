@@ -151,6 +151,7 @@ async def test_an_absent_agent_is_a_problem(doctor):
 
 @pytest.mark.parametrize("card", [True, False])
 @pytest.mark.parametrize("script", ["garbage", "http_500", "reset_at_once", "empty_200", "no_answer"])
+@pytest.mark.sampled
 async def test_a_broken_agent_is_a_problem(doctor, script, card):
     async with RawAgent(getattr(raw_scripts, script), card=card) as agent:
         code, text = await doctor(agent.url if card else f"{agent.url}?key=s3cret", "--send", "x", "--wait", "0.2")

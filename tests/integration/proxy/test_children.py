@@ -127,6 +127,7 @@ async def hang_up(call):
     [("sidecar", "streaming"), ("sidecar", "blocking"), ("sidecar", "polling"), ("new", "streaming"),
      ("new", "polling"), ("old", "streaming")],
 )  # fmt: skip
+@pytest.mark.sampled
 async def test_a_rerun_reattaches_to_a_working_child_and_then_replays_its_result(world, route, binding, mode):
     task, run = await world.begin()
     text, call = await working_child(world, run, route, binding=binding, mode=mode)

@@ -69,6 +69,7 @@ async def ended(notes):
     await wait_for(lambda: not running(each["pid"] for each in notes), SLOW_S, "the servers have ended")
 
 
+@pytest.mark.sampled
 async def test_after_a_kill_each_task_continues_with_its_old_server(stage, program):
     sidecar = await launch(stage, program)
     shared = stage.send(sidecar, "add=a hold add=b ask=")
@@ -90,6 +91,7 @@ async def test_after_a_kill_each_task_continues_with_its_old_server(stage, progr
     await ended(servers)  # no open task has used the third
 
 
+@pytest.mark.sampled
 async def test_a_call_that_only_reads_is_made_again_and_an_unknown_effect_is_reviewed(stage, program):
     sidecar = await launch(stage, program)
     reading, paying = stage.send(sidecar, "look=slow"), stage.send(sidecar, "own add=slow")
@@ -109,6 +111,7 @@ async def test_a_call_that_only_reads_is_made_again_and_an_unknown_effect_is_rev
     assert len(sidecar.notes("add")) == 1
 
 
+@pytest.mark.sampled
 async def test_the_server_starts_as_the_agent_asked_and_its_own_calls_are_not_recorded(stage, program):
     class Tool(Handler):
         def answer(self):
@@ -137,6 +140,7 @@ async def test_a_server_of_the_python_sdk_keeps_its_state(stage):
     assert len(sidecar.notes("add")) == 2
 
 
+@pytest.mark.sampled
 async def test_under_exec_the_agent_may_start_first_and_its_server_outlives_the_sidecar(stage, program):
     port, directory = free_port(), stage.directory
     record = {"record": f"unused=http://127.0.0.1:{free_port()}", "record_port": free_port()}
@@ -169,6 +173,7 @@ async def test_under_exec_the_agent_may_start_first_and_its_server_outlives_the_
     await ended(agent.notes("server"))
 
 
+@pytest.mark.sampled
 async def test_a_refusal_reaches_the_client_as_an_error(stage, program):
     (config := stage.directory / "sidecar.toml").write_text('record.on_divergence = "refuse"')
     sidecar = await launch(stage, program, options=["--config", config])

@@ -30,6 +30,7 @@ from sidecar.net.certs import write_files
 from tests.integration.support.puppet import puppet_behind_sidecar
 from tests.integration.support.scripted import WORKING
 from tests.integration.support.stage import staged
+from tests.matrix import matrix
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -231,7 +232,7 @@ async def world(tmp_path_factory):
         yield stage, sidecar, puppet, scripted, trust
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", matrix(SEEDS, ci=SEEDS[::3]))
 async def test_any_traffic_without_a_kill_gives_the_same_bytes_as_directly(world, seed):
     stage, sidecar, puppet, scripted, trust = world
     way = ("route", "http proxy", "https proxy")[seed % 3]

@@ -102,6 +102,7 @@ async def test_delivery_continues_when_an_owner_dies_between_a_post_and_its_mark
 
 @pytest.mark.parametrize("kind", ["push", "pushed"])
 @pytest.mark.parametrize("moment", ["before_commit", "after_commit", "after_publish"])
+@pytest.mark.sampled
 async def test_an_owner_dies_while_recording_delivery_progress(stage: Stage, kind: str, moment: str) -> None:
     receiver, shown = await owner_dies(stage, f"{kind}.{moment}=kill{':3' * (kind == 'push')}")
     assert list(dict.fromkeys(post.seq for post in receiver.posts)) == shown, "in order, and no event is missing"

@@ -218,6 +218,7 @@ def on_store(request, stage):
     return stage
 
 
+@pytest.mark.sampled
 async def test_the_queue_survives_a_kill_and_the_restarted_sidecar_counts_the_living_runs(on_store):
     stage = on_store
     async with BusyAgent() as agent:
@@ -241,6 +242,7 @@ async def has_events(stage, tasks):
     return all([Handoff.fold(each, await stage.journal(each)).accepted for each in tasks])
 
 
+@pytest.mark.sampled
 async def test_sidecars_share_the_queue_of_a_gateway_and_of_a_dead_sidecar(on_store):
     stage = on_store
     async with BusyAgent() as one, BusyAgent() as two:

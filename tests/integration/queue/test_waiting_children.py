@@ -73,6 +73,7 @@ async def first_task(lines):
 @pytest.mark.parametrize(
     ("credentials", "is_canceled"), [(dict, True), (refreshed_token, False), (refreshed_token, True)]
 )
+@pytest.mark.sampled
 async def test_a_rerun_and_a_cancel_reach_a_child_that_no_agent_knows_yet(family, credentials, is_canceled):
     await family.start()
     async with family.open("SendStreamingMessage", message("child"), **credentials()) as answer:

@@ -53,6 +53,7 @@ async def test_an_agent_without_streams_is_polled_over_http_json(stage: Stage) -
 
 
 @pytest.mark.parametrize("binding", BINDINGS)
+@pytest.mark.sampled
 async def test_an_agent_of_the_old_sdk_serves_a_client_of_1_0(stage: Stage, tmp_path: Path, binding: str) -> None:
     logs = [tmp_path / f"{number}.old" for number in range(2)]
     script = [sys.executable, "-m", OLD_AGENT, "--port", "{port}", "--binding", binding, "--log"]

@@ -178,6 +178,7 @@ async def test_without_a_standby_a_task_waits_for_its_agent_and_continues_there(
 
 
 @pytest.mark.parametrize("kind", ["long", "nonstreaming"])
+@pytest.mark.sampled
 async def test_a_hung_agent_is_replaced_and_canceled_when_it_wakes(stage: Stage, kind: str) -> None:
     """The probe's 1 s is 0.2 s here, the limit's 240 s 0.5 s."""
     agents = [stage.agent(kind), stage.agent(kind)]

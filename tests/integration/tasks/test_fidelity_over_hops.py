@@ -11,6 +11,7 @@ from random import Random
 from typing import Any
 
 import httpx
+import pytest
 
 from tests.integration.support.corpus import (
     VALUES,
@@ -142,6 +143,7 @@ async def assert_in_stored_task(stage: Stage, at: SidecarProcess, binding: str, 
     assert same([each["parts"] for each in done["artifacts"]], due)
 
 
+@pytest.mark.matrix
 async def test_everything_arrives_though_the_agent_dies(stage: Stage) -> None:
     binding = "JSONRPC"  # tests/hosts/tasks/test_fidelity.py has the other
     dying, other = Speaker(binding, pause_at=5), Speaker(binding)

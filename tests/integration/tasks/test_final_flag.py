@@ -114,6 +114,7 @@ async def test_a_task_goes_on_after_its_sidecar_is_killed_during_progress(stage,
 
 
 @pytest.mark.parametrize("ending", ["closes at once", "closes later", "stays open", "stays silent"])
+@pytest.mark.sampled
 async def test_a_question_that_is_not_flagged_as_final_is_answered(stage, ending):
     shown = asyncio.Event()
 

@@ -62,6 +62,7 @@ async def spread(stage: Stage, gateway: SidecarProcess, agents: Sequence[RawAgen
 
 
 @pytest.mark.parametrize("layout", ["shared", "peers", "postgres"])
+@pytest.mark.sampled
 async def test_tasks_follow_their_conversation_then_the_load_and_are_claimed_once(
     stage: Stage, layout: str, request: pytest.FixtureRequest
 ) -> None:
@@ -99,6 +100,7 @@ async def test_tasks_follow_their_conversation_then_the_load_and_are_claimed_onc
         ("peers", "accept.after_commit"),
     ],
 )
+@pytest.mark.sampled
 async def test_the_stream_outlives_an_owner_that_dies_before_its_reply(
     stage: Stage, layout: str, point: str
 ) -> None:

@@ -58,6 +58,7 @@ async def reply_to(stage, sidecar, method, params):
 
 @pytest.mark.parametrize("method", ["SendMessage", "SendStreamingMessage"])
 @pytest.mark.parametrize("apart", [False, True], ids=["together", "while the agent is silent"])
+@pytest.mark.sampled
 async def test_of_several_answers_one_becomes_the_result_and_the_others_are_refused(stage, method, apart):
     others_refused = asyncio.Event()
 
@@ -87,6 +88,7 @@ async def test_of_several_answers_one_becomes_the_result_and_the_others_are_refu
 
 
 @pytest.mark.parametrize("fate", ["silence", "broken connection", "late refusal"])
+@pytest.mark.sampled
 async def test_a_message_that_is_passed_on_as_the_turn_ends_is_not_taken_for_accepted(stage, fate):
     passed_on = asyncio.Event()
 
@@ -174,6 +176,7 @@ def then_exits(*texts):
     ],
     ids=["restarted", "restarted twice", "always ends so", "has lived"],
 )
+@pytest.mark.sampled
 async def test_a_clean_close_completes_a_task_only_with_proof(stage, runs, result, get_task):
     play = Play(SendStreamingMessage=in_turn(*runs), **get_task)
     async with RawAgent(play) as agent:
@@ -253,6 +256,7 @@ FAILS, LAGS = answer(error={"code": -32603}), answer(task(WORKING)["task"])
     [(STREAMS_A, FAILS), (STREAMS_A, LAGS), (stream(task(COMPLETED)), FAILS)],
     ids=["an error", "a store that lags", "only the end"],
 )
+@pytest.mark.sampled
 async def test_a_task_completes_only_when_its_stored_task_has_been_read(stage, sent, read):
     play = Play(SendStreamingMessage=sent, GetTask=read)
     async with RawAgent(play) as agent:
@@ -299,6 +303,7 @@ async def test_an_agent_without_a_store_completes_although_it_closes_its_connect
 
 
 @pytest.mark.parametrize("has_task", [True, False], ids=["with its Task", "without it"])
+@pytest.mark.sampled
 async def test_an_agent_that_exits_after_its_last_event_is_waited_for(stage, has_task):
     async def completes_and_exits(exchange):
         agent._server.close()

@@ -179,6 +179,7 @@ async def test_each_change_while_the_sidecar_is_down_causes_a_review_before_any_
 @pytest.mark.parametrize(
     "change", matrix(LATE, ci=["delete", "commit", "staging", "edit with an old time", "new file"])
 )
+@pytest.mark.sampled
 async def test_a_change_after_every_process_was_killed_is_not_undone(desk, stage, change):
     await desk.begin("echo agent >> notes; git commit -qam One\nhold" if change != "staging" else "hold")
     await desk.kill_sidecar(with_keeper=True)
@@ -285,6 +286,7 @@ def after_step(line):
 
 
 @pytest.mark.parametrize("victim", ["agent", "sidecar"])
+@pytest.mark.sampled
 async def test_the_agent_starts_on_restored_files(desk, stage, model, victim):
     (desk.files / "plugin.py").write_text(PLUGIN)
     await desk.begin(
@@ -362,6 +364,7 @@ def checkout(desk, kind: str) -> Path:
 
 
 @pytest.mark.parametrize("kind", ["worktree", "subdirectory", "submodule"])
+@pytest.mark.sampled
 async def test_commits_to_a_repository_outside_the_workspace_happen_once(desk, kind):
     files = checkout(desk, kind)
     await desk.begin(f"{WORK}\ngit mv notes moved; git commit -qm Two\ngit mv moved staged\nhold", files)

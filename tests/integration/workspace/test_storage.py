@@ -46,6 +46,7 @@ async def files_of(stage, task: str, name: str) -> dict[str, bytes]:
     return contents(stage.directory / name)
 
 
+@pytest.mark.sampled
 async def test_tasks_share_their_files_until_the_last_is_erased_and_verify_reads_them(stage, upstream):
     async def erase(task: str) -> None:
         await command(stage, "erase", task, "--yes", "--control-port", sidecar.control.rpartition(":")[2])
@@ -86,6 +87,7 @@ async def test_retention_deletes_only_the_files_that_no_other_task_has(stage, up
         await wait_for(lambda: shared_bytes(stage) == 0)
 
 
+@pytest.mark.sampled
 async def test_a_running_task_gets_its_files_from_a_backup(stage, upstream):
     async with host(stage, upstream) as (puppet, sidecar, files):
         saved, backup = fill(files, 20, 100_000), str(stage.directory / "backup")

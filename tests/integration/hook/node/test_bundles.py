@@ -47,6 +47,7 @@ def run(project, hooked, major):
     return run
 
 
+@pytest.mark.sampled
 def test_requests_that_wait_for_a_pools_connection_keep_their_runs(run, script, project, proxy):
     bundle(project, script(POOL), "pool.cjs")
     run("pool.cjs")

@@ -43,6 +43,7 @@ def as_agent(project, major, hooked, proxy):
 
 
 @pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.sampled
 def test_a_program_prints_what_it_prints_alone(compare, as_agent, script, net, name):
     flags, file = ["--frozen-intrinsics"] * (name == "frozen_intrinsics"), script(START + PROGRAMS[name] + END)
     alone, calls = compare(*flags, file, SHOP=net.http)
