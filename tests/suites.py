@@ -84,7 +84,7 @@ SUITES = (
     Suite("unit", 75, BY_FILE, quick=True, marks="not random"),
     Suite("store", 30, PER_CORE, quick=True, directory="contract/store", marks="sqlite"),
     Suite("kills", 30, PER_CORE, quick=True, tests=KILLS),
-    Suite("integration", 600, ("-n", "5", "--dist", "worksteal")),
+    Suite("integration", 690, ("-n", "4", "--dist", "worksteal")),
     Suite("hosts", 270, ("-n", "4", "--dist", "worksteal")),
     Suite("chaos", 150, PARALLEL),
     Suite("alone", 60),  # measures latencies, so nothing runs beside it

@@ -112,7 +112,9 @@ async def test_a_web_page_can_neither_start_nor_list_tasks(stage):
             await exchange.answer(b"JSON only", status=415, content_type="text/plain")
 
     async with RawAgent(only_json) as agent:
-        sidecar = stage.sidecar(agent.url, public_url="https://agents.example", allowed_hosts="inner.example")
+        hosts = {"public_url": "https://agents.example", "allowed_hosts": "inner.example"}
+        # A keep-alive commits a response to status 200, so the statuses would otherwise depend on speed.
+        sidecar = stage.sidecar(agent.url, **hosts, front__keep_alive_s=60)
         await stage.ready()
 
         async def status(method, params, **headers):
