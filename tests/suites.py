@@ -85,7 +85,7 @@ SUITES = (
     Suite("store", 30, PER_CORE, quick=True, directory="contract/store", marks="sqlite"),
     Suite("kills", 30, PER_CORE, quick=True, tests=KILLS),
     Suite("integration", 690, ("-n", "4", "--dist", "worksteal")),
-    Suite("hosts", 270, ("-n", "4", "--dist", "worksteal")),
+    Suite("hosts", 300, PARALLEL),
     Suite("chaos", 150, PARALLEL),
     Suite("alone", 60),  # measures latencies, so nothing runs beside it
     # Each suite after the background ones leaves much of a core idle.
