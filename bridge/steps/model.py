@@ -22,7 +22,7 @@ class Step(NamedTuple):
         header_keys, caller_keys: digests of its settings and of its caller. One of each must equal a recording's.
         own_key: the idempotency key that the agent chose, or "".
         session: the session at the target in which it is made, or "".
-        message_ids: the ids that the target will know it by, and that a re-run makes anew.
+        message_ids: the message id and context id that the step sends. A re-run generates new ones.
         has_fresh_context: the run may have made up the second of those.
         fresh: the values in it that the run has generated.
         is_retry: a client library says that it repeats the step, so the agent has not seen the earlier try.
