@@ -40,8 +40,6 @@ MASKS: Final = {
 
 FUNCTIONS: Final = "@recorded"
 """The target of the calls to the agent's ``@recorded`` functions. No route or host can have this name."""
-FUNCTION_HEADER: Final = "x-function"
-REPEATABLE_PATH: Final = "/repeatable"
 
 _KEYED_HEADERS: Final = ("range", "soapaction", "x-amz-target", "x-http-method-override")
 """The headers that the key itself covers. Changing them would change the keys of stored recordings."""
@@ -124,6 +122,7 @@ class Call:
         child: the A2A message that it sends, if it does.
         is_subscription: it follows the events of an A2A task.
         credentials: the names and values that ``caller_keys`` cover.
+        private: the members of its body that are never stored.
     """
 
     target: str
@@ -147,6 +146,7 @@ class Call:
     is_subscription: bool = False
     credentials: Sequence[tuple[str, str]] = field(default=(), repr=False)
     context: CallContext = field(default_factory=CallContext, repr=False)
+    private: Collection[str] = ()
 
     @property
     def message_ids(self) -> tuple[str, ...]:
@@ -260,9 +260,6 @@ def _described(  # noqa: PLR0913
     is_effect = is_effect or (api is not Api.MCP_SESSION and _is_listed(names, rules.effects))
     api = Api.HTTP if is_effect and api in UNJOURNALLED else api
     effect = _declared(names, rules) if is_effect else Effect.NONE
-    if target == FUNCTIONS:  # only its decorator declares a function, which gets no idempotency key
-        suffix = f"#{headers[FUNCTION_HEADER]}"
-        effect = Effect.REPEATABLE if bare == REPEATABLE_PATH else Effect.ONCE
     counted = _counted_headers(headers, of_model=of_model)
     credentials = [] if of_model else _credentials(headers, pairs, body)
     call = Call(

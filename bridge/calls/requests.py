@@ -17,7 +17,7 @@ from bridge.calls.answers import without_ids
 from bridge.calls.apis import MODELS, Api
 from bridge.calls.credentials import redacted_address, secrets_of, without_secrets
 from bridge.calls.deltas import Delta, DeltaWriter, text_at
-from bridge.calls.keys import FUNCTIONS, Call, multipart_fields
+from bridge.calls.keys import Call, multipart_fields
 from bridge.calls.storage import asks_for_secret
 from bridge.errors import MalformedJson
 from bridge.jsontext import Json, parse, write
@@ -95,8 +95,8 @@ class RequestWriter:
         if data and asks_for_secret(call, headers):
             return request._replace(omitted="it goes to a store of secrets")
         body = multipart_fields(data, headers.get("content-type", "")) if call.body is None else call.body
-        if call.target == FUNCTIONS and isinstance(body, dict):  # the agent's objects may hold secrets by any name
-            body = {name: value for name, value in body.items() if name != "state"}
+        if call.private and isinstance(body, dict):
+            body = {name: value for name, value in body.items() if name not in call.private}
         try:
             text = without_secrets(
                 data if body is None else write(without_ids(body)), secrets, self._clean

@@ -1,9 +1,6 @@
-"""Finds the run that made a call, and never guesses.
+"""Gathers the evidence with which ``bridge.steps.attribution`` finds the run that made a call.
 
-In order, the evidence is the explicit header, the ``traceparent``, being the only run at the agent, and being the
-only run whose message is in the request. Zombies (``runtime.runs``) count as runs for all four. The token
-of a finished run is no evidence: a worker that the run began may now serve another. Nor is a token that the
-hook has marked as doubtful, unless the call also holds that run's message.
+A token comes from the explicit header or from the ``traceparent``. Zombies (``runtime.runs``) count as runs.
 """
 
 from __future__ import annotations
@@ -17,13 +14,14 @@ from http import HTTPStatus
 from typing import NamedTuple
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, state_of
-from bridge.calls.apis import MODELS
-from bridge.calls.attribution import Sign, is_run_token, quoted_run, sign_of_work, token_in, traces_of
+from bridge.calls.attribution import Sign, is_run_token, sign_of_work, token_in, traces_of
 from bridge.calls.keys import Call
 from bridge.errors import FormatNewer
 from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
+from bridge.steps import attribution as rules
+from bridge.steps.attribution import Doubt, Suspect
 from sidecar.errors import AgentError, StoreError
 from sidecar.ports import WorkScan
 from sidecar.recording.journal import CallRefused, fenced
@@ -97,49 +95,35 @@ class Attribution:
         """
         token, is_doubtful = token_in(headers)
         if not (token := token or await self._traced(call, headers)):
-            return await self._without_token(call, "", "")
+            return await self._without_token(call, "", Doubt.NO_TOKEN)
         run = await (self._with_doubtful_token(token) if is_doubtful else self.with_token(token))
         if run is None:
-            return await self._without_token(
-                call, token, "run_finished" if is_run_token(token) else "invalid_header"
-            )
-        if self._is_shared(run, call):
-            # The text of a call may put its token in doubt, but never gives the call to another run.
-            return await self._without_token(call, token, "ambiguous", only=None if is_doubtful else run)
-        if is_doubtful and not await self._quotes(call, run):
-            return (await self._without_token(call, token, "ambiguous"))._replace(likely=run)
+            return await self._without_token(call, token, rules.doubt_of_unknown(token))
+        suspect, active = _suspect(run), [*map(_suspect, self._runs.active.values())]
+        run.token_is_shared |= rules.contradicts_token(call, suspect, active)
+        if run.token_is_shared:
+            return await self._without_token(call, token, Doubt.AMBIGUOUS, only="" if is_doubtful else token)
+        if is_doubtful and not rules.confirms_token(call, suspect, [*map(_suspect, await self.candidates())]):
+            return (await self._without_token(call, token, Doubt.AMBIGUOUS))._replace(likely=run)
         return Origin([run], is_certain=True)
 
-    async def _without_token(self, call: Call, token: str, reason: str, only: Run | None = None) -> Origin:
-        """Returns the origin of a call that has no token, or one that is no evidence for this reason.
-
-        With ``only``, no other run is ever found for certain.
-        """
+    async def _without_token(self, call: Call, token: str, doubt: Doubt, only: str = "") -> Origin:
         # A worker that outlives its task keeps the token, so the call may be that task's or any other's.
         waiting = [self._runs.waiting[token]] if token in self._runs.waiting else []
         candidates = await self.candidates()
-        if not candidates:
-            return self._uncertain(waiting, reason or "no_run")
-        is_alone = len(candidates) == 1 and not (reason == "run_finished" and call.effect.guarded)
-        found = (
-            candidates[0] if is_alone else quoted_run({each: _messages(each) for each in candidates}, call.body)
-        )
-        if (reason == "ambiguous" and call.effect.guarded and not is_alone) or only not in (None, found):
-            found = None  # its token and its text name different runs
-        if found is not None and not (reason == "run_finished" and isinstance(found, Zombie)):
-            run = await self.with_token(found.token)
-            return Origin([run], is_certain=True) if run else self._uncertain(waiting, "run_finished")
-        # The call may be any candidate's, so it goes out only if that is harmless for all of them.
-        active = [each for each in candidates if isinstance(each, Run)]
-        live = [each for each in active if each.journal and not (each.journal.lost.is_set() or each.recorded_only)]
-        is_harmful = call.effect.guarded and len(live) < len(candidates)
-        if is_harmful or self._lease.lapsed or not (live or reason == "run_finished"):
-            for each in active:
-                if each.recorded_only:
+        active = {each.token: each for each in candidates if isinstance(each, Run)}
+        suspects = [*map(_suspect, candidates)]
+        match rules.without_token(call, doubt, suspects, only=only, may_send=not self._lease.lapsed):
+            case rules.Certain(found):
+                run = await self.with_token(found)
+                return Origin([run], is_certain=True) if run else self._uncertain(waiting, Doubt.FINISHED)
+            case rules.Uncertain(tokens, reason):
+                return self._uncertain([*(active[each] for each in tokens), *waiting], reason)
+            case _:
+                for each in (each for each in active.values() if each.recorded_only):
                     each.note_miss(f"{call.label} cannot be attributed to one run")
-            text = "the call may come from a run that must not send it: pass on the run's traceparent header"
-            raise CallRefused("ambiguous", text, HTTPStatus.SERVICE_UNAVAILABLE)
-        return self._uncertain([*live, *waiting], reason or "ambiguous")
+                text = "the call may come from a run that must not send it: pass on the run's traceparent header"
+                raise CallRefused("ambiguous", text, HTTPStatus.SERVICE_UNAVAILABLE)
 
     async def candidates(self) -> list[Run | Zombie]:
         """Returns the runs that may be at work at the agent.
@@ -161,20 +145,6 @@ class Attribution:
         found = {each.history.sessions.get((target, session)) for each in runs if each.history}
         old = {each.id for each in found if each is not None}
         return old.pop() if len(old) == 1 else ""
-
-    def _is_shared(self, run: Run, call: Call) -> bool:
-        """Returns whether a run's token has been seen on a call that holds only another run's message."""
-        active = self._runs.active
-        is_evidence = call.api in MODELS or (call.effect.guarded and call.child is None)
-        if is_evidence and len(active) > 1 and not quoted_run({run: run.messages()}, call.body):
-            quoted = quoted_run({each: each.messages() for each in active.values()}, call.body)
-            run.token_is_shared |= quoted is not None
-        return run.token_is_shared
-
-    async def _quotes(self, call: Call, run: Run) -> bool:
-        """Returns whether a call holds a run's message. An effect must hold that of no other run."""
-        rivals = await self.candidates() if call.effect.guarded else []
-        return quoted_run({each: _messages(each) for each in (run, *rivals)}, call.body) is run
 
     async def _with_doubtful_token(self, token: str) -> Run | None:
         """Like ``with_token``. A worker still serves other tasks after its first is canceled or forgotten."""
@@ -233,9 +203,9 @@ class Attribution:
         """Notes that a run's call is refused because its task is not owned here."""
         self._agent.refused_runs[token] = None
 
-    def _uncertain(self, runs: list[Run], reason: str) -> Origin:
-        self._env.observer.count("calls.unattributed", reason=reason)
-        if not self._warned and reason != "no_run":
+    def _uncertain(self, runs: list[Run], reason: Doubt) -> Origin:
+        self._env.observer.count("calls.unattributed", reason=reason.value)
+        if not self._warned and reason is not Doubt.NO_RUN:
             self._warned = True
             log.warning(
                 "a call was forwarded unrecorded, because its task is not known (%s). A re-run pays again for "
@@ -303,5 +273,8 @@ class Attribution:
                 runs.add_zombie(Zombie(row.task, token, messages_of(handoff), agent_task, headers, tenant))
 
 
-def _messages(run: Run | Zombie) -> list[Mapping[str, object]]:
-    return [*(run.messages() if isinstance(run, Run) else run.messages)]
+def _suspect(run: Run | Zombie) -> Suspect:
+    if isinstance(run, Zombie):
+        return Suspect(run.token, run.messages, may_send=False, is_zombie=True)
+    may_send = run.journal is not None and not (run.journal.lost.is_set() or run.recorded_only)
+    return Suspect(run.token, run.messages(), may_send)

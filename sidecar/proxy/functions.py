@@ -17,15 +17,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from http import HTTPStatus
 
 from bridge.calls.attribution import RUN_HEADER
-from bridge.calls.fresh import FRESH_HEADER
-from bridge.calls.keys import FUNCTION_HEADER, FUNCTIONS, REPEATABLE_PATH
+from bridge.calls.keys import FUNCTIONS
+from bridge.steps.kinds import function
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.messages import (
     OMITTED_HEADER,
@@ -78,12 +78,11 @@ class FunctionCall:
 
     def _request(self, line: bytes) -> Request:
         call = json.loads(line)
-        name = re.sub(r"[^\w.<>]", "_", call["name"], flags=re.ASCII)
-        headers = [("content-type", "application/json"), (FUNCTION_HEADER, name)]
-        headers += [each for each in ((RUN_HEADER, self._token), (FRESH_HEADER, call["fresh"])) if each[1]]
-        path = REPEATABLE_PATH if call["repeatable"] else "/"
-        url, body = f"python://function{path}", call["body"].encode()
-        return Request(FUNCTIONS, "POST", path, url, headers, body, self._hung_up)
+        body, headers = call["body"].encode(), [(RUN_HEADER, self._token)] if self._token else []
+        identify = partial(function.identify, call["name"], body, call["fresh"], repeatable=call["repeatable"])
+        return Request(
+            FUNCTIONS, "POST", "/", "python://function/", headers, body, self._hung_up, identify=identify
+        )
 
     @asynccontextmanager
     async def _send(self, _request: Request) -> AsyncIterator[Response]:

@@ -9,6 +9,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
+from bridge.calls.keys import Call, CallContext
 from sidecar.records import Json
 from sidecar.util.background import finishes_before
 
@@ -37,6 +38,7 @@ class Request:
             represented by its digest.
         hung_up: set when the agent closes the connection.
         effect: the call gets a new connection. If an idle one turned out to be dead, its outcome would be unknown.
+        identify: for a step that is no HTTP request, returns its identity by the rules of its kind.
     """
 
     target: str
@@ -47,6 +49,7 @@ class Request:
     body: bytes
     hung_up: asyncio.Event = field(default_factory=asyncio.Event)
     effect: bool = False
+    identify: Callable[[CallContext], Call] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -231,6 +231,8 @@ class JournalRecorder:
         context = CallContext(
             request.url, self._digest_keys, self._issued, self._read_only.get(_server(request), ())
         )
+        if request.identify is not None:
+            return request.identify(context)
         return describe(
             request.target, request.method, request.path, headers, request.body if body is None else body,
             rules=self._rules, context=context,

@@ -25,6 +25,7 @@ from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal
+from bridge.steps.regression import Comparison, Expected
 from sidecar.config import Config, load, validate_for_run
 from sidecar.console import (
     EXIT_INTERRUPTED,
@@ -39,7 +40,7 @@ from sidecar.ops.helptext import LOCAL_TOOLS
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.ops.verify import read_export, verify
 from sidecar.ports import Sealer
-from sidecar.proxy.offline import Comparison, Expected, OfflineRecorder
+from sidecar.proxy.offline import OfflineRecorder
 from sidecar.records import Json
 from sidecar.runtime.journal import entries_of
 from sidecar.runtime.views import task_identity

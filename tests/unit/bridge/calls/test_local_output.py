@@ -4,9 +4,8 @@ import json
 
 import pytest
 
-from bridge.calls.keys import FUNCTION_HEADER, FUNCTIONS, CallRules, Effect, describe, key_without_fresh
+from bridge.calls.keys import CallRules, describe, key_without_fresh
 from bridge.calls.local_output import VALUES_MAX, LocalOutput, changed, used
-from bridge.calls.requests import RequestWriter
 from bridge.journal import Kind
 from bridge.steps.playback import Playback
 
@@ -108,16 +107,3 @@ def test_a_recording_answers_one_call_that_differs_only_locally():
     recording.accept(new)
     assert playback.differing_locally(new) == ([], [])
     assert [playback.take(new) for _ in range(2)] == [recording, None]
-
-
-def test_only_its_decorator_makes_a_function_repeatable():
-    rules, headers = CallRules(["*"], ["*"]), {FUNCTION_HEADER: "pay"}
-    calls = [describe(FUNCTIONS, "POST", path, headers, b"{}", rules=rules) for path in ("/", "/repeatable")]
-    assert [each.effect for each in calls] == [Effect.ONCE, Effect.REPEATABLE]
-    assert calls[0].label == "POST @recorded#pay"
-
-
-def test_a_functions_stored_request_lacks_the_agents_own_objects():
-    data, headers = b'{"arg_to": "ann", "state": {"dsn": "hunter2"}}', {FUNCTION_HEADER: "mail"}
-    mail = describe(FUNCTIONS, "POST", "/", headers, data, rules=CallRules())
-    assert RequestWriter().redacted(mail, "/", headers, data).body == {"arg_to": "ann"}

@@ -179,12 +179,6 @@ def test_a_diff_of_long_texts_stays_short_and_quick():
     assert len([*diff_values("a\n" * 3000, "b\n" * 3001)]) == 6004
 
 
-def test_the_state_of_a_recorded_function_is_not_stored():
-    headers, data = {"x-function": "pay"}, b'{"sum":5,"state":"s3cr3t"}'
-    call = describe("@recorded", "POST", "/", headers, data, rules=CallRules())
-    assert RequestWriter().redacted(call, "/", headers, data).body == {"sum": 5}
-
-
 FRAGMENTS = st.sampled_from(
     [
         '},{"',

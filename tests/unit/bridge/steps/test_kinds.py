@@ -4,8 +4,9 @@ import json
 
 import pytest
 
-from bridge.calls.keys import FUNCTION_HEADER, FUNCTIONS, CallRules, Effect, describe
+from bridge.calls.keys import CallContext, CallRules, Effect, describe
 from bridge.calls.local_output import LocalOutput
+from bridge.calls.requests import RequestWriter
 from bridge.calls.storage import asks_for_secret
 from bridge.steps.kinds import child, function, http, mcp, model
 from bridge.steps.kinds.catalog import kind_of
@@ -20,15 +21,35 @@ OUTPUT = {"messages": [{"role": "tool", "content": "3 passed in 0.42s"}]}
 
 
 def call(body, path="/", target="host:81", method="POST", **rules):
-    headers = {"content-type": "application/json", FUNCTION_HEADER: "pay"}
+    headers = {"content-type": "application/json"}
     return describe(target, method, path, headers, json.dumps(body).encode(), rules=CallRules(**rules))
+
+
+def function_call(arguments, *, repeatable=False):
+    return function.identify("pay", arguments, "", CallContext(), repeatable=repeatable)
+
+
+def test_only_its_decorator_makes_a_function_repeatable():
+    calls = [function_call(b"{}", repeatable=each) for each in (False, True)]
+    assert [each.effect for each in calls] == [Effect.ONCE, Effect.REPEATABLE]
+    assert calls[0].label == "POST @recorded#pay"
+
+
+def test_a_function_keeps_the_keys_with_which_releases_have_stored_it():
+    made = function_call(b'{"a": 1}')
+    assert (made.key, made.header_keys[0]) == ("eace5ddd371619f08be539183c3de3c6", "39bfedfd56def721")
+
+
+def test_a_functions_stored_request_lacks_the_agents_own_objects():
+    data = b'{"arg_to": "ann", "state": {"dsn": "hunter2"}}'
+    assert RequestWriter().redacted(function_call(data), "/", {}, data).body == {"arg_to": "ann"}
 
 
 @pytest.mark.parametrize(
     ("made", "kind"),
     [
         (call({}), http),
-        (call({}, target=FUNCTIONS), function),
+        (function_call(b"{}"), function),
         (call(MESSAGE), child),
         (call(OUTPUT, "/chat/completions"), model),
         (call({"jsonrpc": "2.0", "id": 1, "method": "resources/read"}), mcp),

@@ -1,0 +1,106 @@
+"""Decides which run has asked for a step, from the evidence of ``bridge.calls.attribution``.
+
+A token names the run. Without one, a call belongs to the only run at the agent, or to the only run whose message
+it holds. The text of a call may put its token in doubt, but never gives the call to another run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+from bridge.calls.apis import MODELS
+from bridge.calls.attribution import is_run_token, quoted_run
+from bridge.calls.keys import Call
+
+
+class Suspect(NamedTuple):
+    """A run that may be at work at the agent.
+
+    Attributes:
+        messages: the client's messages that it was sent.
+        may_send: it is active, its task is owned here, and it is no rehearsal.
+        is_zombie: the sidecar has given it up.
+    """
+
+    token: str
+    messages: Sequence[Mapping[str, Any]]
+    may_send: bool = True
+    is_zombie: bool = False
+
+
+class Doubt(StrEnum):
+    """Why a call's token is no evidence. The values label the metric ``calls.unattributed``."""
+
+    NO_TOKEN = ""
+    NO_RUN = "no_run"
+    FINISHED = "run_finished"  # a worker that the run began may now serve another
+    INVALID = "invalid_header"
+    AMBIGUOUS = "ambiguous"
+
+
+class Certain(NamedTuple):
+    """This run has made the call."""
+
+    token: str
+
+
+class Uncertain(NamedTuple):
+    """Any of these runs may have made the call, or none. It may go out."""
+
+    tokens: Sequence[str]
+    reason: Doubt
+
+
+class Refused(NamedTuple):
+    """The call may be that of a run which must not send it."""
+
+
+def doubt_of_unknown(token: str) -> Doubt:
+    """Returns the doubt about a token that names no active run."""
+    return Doubt.FINISHED if is_run_token(token) else Doubt.INVALID
+
+
+def contradicts_token(call: Call, run: Suspect, active: Sequence[Suspect]) -> bool:
+    """Returns whether a call with a run's token holds only another run's message."""
+    is_evidence = call.api in MODELS or (call.effect.guarded and call.child is None)
+    return is_evidence and len(active) > 1 and not _quoted(call, [run]) and _quoted(call, active) is not None
+
+
+def confirms_token(call: Call, run: Suspect, candidates: Sequence[Suspect]) -> bool:
+    """Returns whether a call with a doubtful token holds its run's message. An effect must hold no other's."""
+    found = _quoted(call, [run, *(candidates if call.effect.guarded else ())])
+    return found is not None and found.token == run.token
+
+
+def without_token(
+    call: Call, doubt: Doubt, candidates: Sequence[Suspect], *, only: str = "", may_send: bool = True
+) -> Certain | Uncertain | Refused:
+    """Returns the origin of a call whose token is missing or in doubt.
+
+    Args:
+        call: the call.
+        doubt: why its token is no evidence.
+        candidates: the runs that may be at work.
+        only: the token of the only run that may be found for certain, or "" for any.
+        may_send: False while this sidecar's lease has lapsed.
+    """
+    if not candidates:
+        return Uncertain((), doubt or Doubt.NO_RUN)
+    is_guarded, has_finished = call.effect.guarded, doubt is Doubt.FINISHED
+    is_alone = len(candidates) == 1 and not (has_finished and is_guarded)
+    found = candidates[0] if is_alone else _quoted(call, candidates)
+    is_contradicted = doubt is Doubt.AMBIGUOUS and is_guarded and not is_alone
+    if found and not is_contradicted and only in ("", found.token) and not (has_finished and found.is_zombie):
+        return Certain(found.token)
+    # The call may be any candidate's, so it goes out only if that is harmless for all of them.
+    live = [each.token for each in candidates if each.may_send]
+    if (is_guarded and len(live) < len(candidates)) or not may_send or not (live or has_finished):
+        return Refused()
+    return Uncertain(live, doubt or Doubt.AMBIGUOUS)
+
+
+def _quoted(call: Call, runs: Sequence[Suspect]) -> Suspect | None:
+    token = quoted_run({each.token: each.messages for each in runs}, call.body)
+    return next((each for each in runs if each.token == token), None)

@@ -1,0 +1,121 @@
+"""The policy of ``dhp-sidecar test``: each step must have a recording, and nothing is sent."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from bridge.calls.apis import MODELS
+from bridge.calls.keys import Call, differences
+from bridge.calls.requests import StoredRequest, diff
+from bridge.forks.comparison import Tolerance
+from bridge.jsontext import Json
+from bridge.steps.history import History
+from bridge.steps.kinds.catalog import kind_of
+from bridge.steps.records import Recording
+
+_COMPARED_MAX: Final = 64
+_ADDRESS: Final = frozenset({"(path)", "(query)"})
+
+
+class Expected(NamedTuple):
+    """A call of the exported task.
+
+    Attributes:
+        step: its name there.
+        intent: the body of its first entry.
+    """
+
+    step: str
+    intent: Json
+    request: StoredRequest | None
+
+
+class Match(NamedTuple):
+    """The recording that answers a call of the test.
+
+    Attributes:
+        name: for people.
+        status: if the export has no answer, the error with which the call failed. Release 0.3.0 stored no body.
+    """
+
+    recording: Recording
+    name: str
+    status: int = 0
+
+
+@dataclass
+class Comparison:
+    """The calls of one test run.
+
+    Attributes:
+        expected: the calls that it has not made yet, by their numbers in the fork.
+        statuses: those with which calls have failed, by the same numbers.
+        call_count: how many it has made.
+        difference: a heading and the lines of a diff for the first difference; empty while there is none.
+    """
+
+    task: str
+    expected: dict[int, Expected]
+    statuses: Mapping[int, int]
+    tolerance: Tolerance
+    call_count: int = 0
+    difference: list[str] = field(default_factory=list)
+
+    def note_difference(self, *lines: str) -> None:
+        """Notes a difference, unless there is an earlier one."""
+        self.difference = self.difference or [*lines]
+
+    def note_made(self, recording: Recording) -> str:
+        """Counts a recording's call as made, and returns its name."""
+        expected = self.expected.pop(recording.call, None)
+        self.call_count += expected is not None
+        return f"{expected.step} ({recording.label})" if expected else recording.label
+
+    def match(self, history: History, call: Call, path: str, sent: StoredRequest) -> Match | None:
+        """Returns the recording for a call, or notes a difference.
+
+        Args:
+            history: the fork's.
+            call: the call.
+            path: its path and query, as the agent sent them.
+            sent: its request without credentials.
+        """
+        found = history.find(kind_of(call).describe(call)) or self._nearest(history, call, path, sent)
+        if found is None:
+            return None
+        name = self.note_made(found)
+        if history.may_replay(found):
+            return Match(found, name)
+        if (status := self.statuses.get(found.call, 0)) >= 400:
+            return Match(found, name, status)
+        self.note_difference(f"the export has no answer of {name}")
+        return None
+
+    def _nearest(self, history: History, call: Call, path: str, sent: StoredRequest) -> Recording | None:
+        """Returns the recording that differs from a call only in what the test tolerates."""
+        left = [(number, each) for number, each in self.expected.items() if number in history.unused]
+        alike = [each for each in left if each[1].intent["label"] == call.label]
+        first: list[str] = []
+        for number, expected in (alike or left)[:_COMPARED_MAX]:
+            paths, old, lines = differences(expected.intent["outline"], call), expected.request, list[str]()
+            if old is not None:
+                lines = diff(old, self.tolerance.request(old, sent, masked=call.api in MODELS))
+            if old is not None and alike and not lines and self._explains(paths, old, sent, path):
+                (recording := history.unused[number]).accept(kind_of(call).describe(call))
+                recording.header_keys = None
+                return recording
+            heading = f"the agent's call differs from {expected.step} ({expected.intent['label']})"
+            first = first or [heading, *(lines or (f"@ {each}" for each in paths))]
+        extra = [f"the agent made a call that the task did not make: {call.label}", f"+ {sent.line}"]
+        self.note_difference(*(first or [*extra, *(f"+ {each}" for each in sent.text.splitlines())]))
+        return None
+
+    def _explains(self, paths: list[str], old: StoredRequest, sent: StoredRequest, path: str) -> bool:
+        """Whether the stored requests show every place in which two calls differ. Redacted text shows nothing."""
+        in_body = [each for each in paths if each.startswith("$")]
+        in_address = not _ADDRESS.isdisjoint(paths)
+        shows_address = old.line != sent.line or self.tolerance.is_fresh_in(path)
+        shows_body = not (old.omitted or sent.omitted) and old.text != sent.text
+        return (shows_address or not in_address) and (shows_body or not in_body)

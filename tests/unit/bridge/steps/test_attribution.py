@@ -1,0 +1,61 @@
+"""Which run has asked for a step."""
+
+import json
+
+import pytest
+
+from bridge.calls.attribution import run_token
+from bridge.calls.keys import CallRules, describe
+from bridge.steps import attribution as rules
+from bridge.steps.attribution import Certain, Doubt, Refused, Suspect, Uncertain
+
+ANN, BOB = (Suspect(name, [{"parts": [{"text": f"the order of {name}"}]}]) for name in ("ann", "bob"))
+LOST = BOB._replace(may_send=False, is_zombie=True)
+
+
+def prompt(text=""):
+    body = json.dumps({"messages": [{"role": "user", "content": text}]}).encode()
+    return describe("model", "POST", "/chat/completions", {}, body, rules=CallRules())
+
+
+def effect(text=""):
+    return describe("shop", "POST", "/orders", {}, json.dumps({"note": text}).encode(), rules=CallRules())
+
+
+@pytest.mark.parametrize(
+    ("call", "doubt", "candidates", "origin"),
+    [
+        (effect(), Doubt.NO_TOKEN, [], Uncertain((), Doubt.NO_RUN)),
+        (effect(), Doubt.NO_TOKEN, [ANN], Certain("ann")),
+        (effect(), Doubt.FINISHED, [ANN], Uncertain(["ann"], Doubt.FINISHED)),
+        (effect("the order of bob"), Doubt.NO_TOKEN, [ANN, BOB], Certain("bob")),
+        (effect("the order of bob"), Doubt.AMBIGUOUS, [ANN, BOB], Uncertain(["ann", "bob"], Doubt.AMBIGUOUS)),
+        (prompt("the order of bob"), Doubt.AMBIGUOUS, [ANN, BOB], Certain("bob")),
+        (effect(), Doubt.NO_TOKEN, [ANN, LOST], Refused()),
+        (prompt(), Doubt.NO_TOKEN, [ANN, LOST], Uncertain(["ann"], Doubt.AMBIGUOUS)),
+        (prompt(), Doubt.FINISHED, [LOST], Uncertain([], Doubt.FINISHED)),
+    ],
+)
+def test_a_call_without_a_usable_token_is_never_given_to_a_run_by_a_guess(call, doubt, candidates, origin):
+    found = rules.without_token(call, doubt, candidates)
+    assert (type(found), found) == (type(origin), origin)
+
+
+def test_text_never_moves_a_call_away_from_its_token():
+    call = prompt("the order of bob")
+    assert rules.contradicts_token(call, ANN, [ANN, BOB])
+    assert not rules.contradicts_token(prompt("the order of ann, the order of bob"), ANN, [ANN, BOB])
+    assert isinstance(rules.without_token(call, Doubt.AMBIGUOUS, [ANN, BOB], only="ann"), Uncertain)
+
+
+def test_nothing_of_unknown_origin_goes_out_after_the_lease_has_lapsed():
+    assert isinstance(rules.without_token(prompt(), Doubt.NO_TOKEN, [ANN, BOB], may_send=False), Refused)
+
+
+def test_an_effect_confirms_a_doubtful_token_only_if_it_quotes_no_other_run():
+    both = "the order of ann, the order of bob"
+    assert [rules.confirms_token(each(both), ANN, [ANN, BOB]) for each in (prompt, effect)] == [True, False]
+
+
+def test_a_token_that_no_sidecar_has_made_is_told_from_that_of_a_finished_run():
+    assert [*map(rules.doubt_of_unknown, (run_token("t/1"), "x"))] == [Doubt.FINISHED, Doubt.INVALID]

@@ -1,0 +1,70 @@
+"""The comparison of a test run's calls with those of an export."""
+
+import json
+
+from bridge.calls.keys import CallRules, describe, outline
+from bridge.calls.requests import RequestWriter
+from bridge.forks.comparison import Tolerance
+from bridge.journal import Kind
+from bridge.steps.history import History
+from bridge.steps.kinds import http
+from bridge.steps.regression import Comparison, Expected
+
+ANSWER = {"phase": "answer", "call": 5, "status": 200}
+
+
+def order(body, path="/orders"):
+    data = json.dumps(body).encode()
+    call = describe("shop", "POST", path, {}, data, rules=CallRules())
+    return call, path, RequestWriter().redacted(call, path, {}, data)
+
+
+def exported(body, outcome=ANSWER, *, has_request=True):
+    call, _, request = order(body)
+    intent = History(1).intent("t", 5, http.describe(call), "", None) | {"outline": outline(call)}
+    history = History(2)
+    history.apply(5, Kind.CALL, intent)
+    history.apply(6, Kind.CALL, outcome)
+    expected = {5: Expected("call-3", intent, request if has_request else None)}
+    return Comparison("t", expected, {5: outcome["status"]}, Tolerance()), history
+
+
+def test_an_equal_call_gets_its_recording():
+    comparison, history = exported({"item": 1})
+    found = comparison.match(history, *order({"item": 1}))
+    assert (found.name, found.status, comparison.call_count) == ("call-3 (POST shop/orders)", 0, 1)
+
+
+def test_a_tolerated_difference_does_not_count():
+    comparison, history = exported({"file": "/old/a"})
+    comparison.tolerance.renamed["/new"] = "/old"
+    assert comparison.match(history, *order({"file": "/new/a"})).recording.call == 5
+
+
+def test_only_the_first_difference_is_reported():
+    comparison, history = exported({"item": 1})
+    assert [comparison.match(history, *order({"item": each})) for each in (2, 3)] == [None, None]
+    assert comparison.difference[1:] == ["@ $.item", "- 1", "+ 2"]
+
+
+def test_without_a_stored_request_the_paths_are_reported():
+    comparison, history = exported({"item": 1}, has_request=False)
+    assert comparison.match(history, *order({"item": 2})) is None
+    assert comparison.difference[1:] == ["@ $.item"]
+
+
+def test_a_call_beyond_the_export_is_a_difference():
+    comparison = Comparison("t", {}, {}, Tolerance())
+    assert comparison.match(History(2), *order({"item": 1})) is None
+    assert comparison.difference[0] == "the agent made a call that the task did not make: POST shop/orders"
+
+
+def test_a_failure_without_a_body_is_replayed_by_its_status():
+    comparison, history = exported({}, {"phase": "failed", "call": 5, "status": 429})
+    assert comparison.match(history, *order({})).status == 429
+
+
+def test_a_call_without_a_stored_answer_is_a_difference():
+    comparison, history = exported({}, ANSWER | {"omitted": "too large"})
+    assert comparison.match(history, *order({})) is None
+    assert comparison.difference == ["the export has no answer of call-3 (POST shop/orders)"]
