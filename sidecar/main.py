@@ -65,6 +65,7 @@ from sidecar.proxy.recorder import JournalRecorder
 from sidecar.proxy.server import ProxyServer
 from sidecar.push import HttpPushSender, Vault
 from sidecar.recording.driver import StepDrivers
+from sidecar.recording.secrets import OutputSecrets
 from sidecar.records import Session, TaskView
 from sidecar.resources import memory
 from sidecar.routing.endpoint import RouteEndpoint
@@ -256,7 +257,8 @@ class Sidecar:
         claimer = self.claimer = Claimer(env, lease, agent, store)
         self.credentials = ClientCredentials(env, self.push_sender, link)
         self.steps = StepDrivers(env, store, self.push_sender)
-        self.sweep_requested, self.runs = asyncio.Event(), Runs(self.steps.may_end_turn)
+        self.sweep_requested = asyncio.Event()
+        self.runs = Runs(self.steps.may_end_turn, OutputSecrets(self.steps, store))
         self.traces = TraceReservations(env, lease, agent, store, self.runs)
         lookup = ContextLookup(env, agent, store, BindingCache(store), self._visible_tasks)
         slots, lane_keys = scheduler.slots, partial(self.keys.derive, "queue lanes")

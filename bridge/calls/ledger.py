@@ -49,7 +49,9 @@ NOT_RECORDED_HERE: Final = "not_recorded_here"
 WORKSPACE: Final = "workspace"
 """The reason of a review of a task's files, and its only step."""
 SECRET_REUSED: Final = "secret_reused"  # noqa: S105
-"""The reason of a review of a call that was not sent because of a replayed secret in it, and its step."""
+"""The reason of a review of a call or an output that was not sent because of a replayed secret, and its step."""
+SECRET_SHARED: Final = "secret_shared"  # noqa: S105
+"""The same, if the secret was replayed to another task."""
 FILES_TARGET: Final = "--workspace"
 """Stands for the files among the targets that a sidecar must record to run a task again."""
 MISSES_KEPT: Final = 20
@@ -98,8 +100,13 @@ _DETAILS: Final = {
         "begins with the saved files. With --done workspace, it begins with the directory as it is then."
     ),
     SECRET_REUSED: (
-        "A re-run was given a secret that an earlier run had drawn, and used it in a different call. It may be a "
-        "key or a nonce, so the call was not sent. With --not-done secret_reused, the next run draws a new one."
+        "A re-run was given a secret that an earlier run had drawn, and used it with other content. It may be a "
+        "key or a nonce, so that was not sent. With --not-done secret_reused, the next run draws a new one."
+    ),
+    SECRET_SHARED: (
+        "The agent has kept a secret that was replayed to another run, and used it in this one. It may be a key "
+        "or a nonce, so that was not sent. Restart the agent, so that it draws a new one, and give --not-done "
+        "secret_shared. If tasks may share the value, as with an id or a token, give --done secret_shared."
     ),
     NOT_RECORDED_HERE: (
         "The task had effects on targets that this sidecar does not record, so a re-run here would repeat them. "
@@ -228,9 +235,8 @@ class CallLedger:
         elif phase in (CallPhase.FILES, CallPhase.UNPROTECTED):
             self.affected.add(FILES_TARGET)
         elif phase == CallPhase.VALUES and "refused" in body:
-            self.unsettled[SECRET_REUSED] = _mark(
-                SECRET_REUSED, {"label": body["refused"], "reason": SECRET_REUSED}
-            )
+            reason = SECRET_SHARED if "shared" in body else SECRET_REUSED
+            self.unsettled[reason] = _mark(reason, {"label": body["refused"], "reason": reason})
         elif phase == CallPhase.DOUBT:
             self.unsettled[WORKSPACE] = {"step": WORKSPACE, "call": body["reason"], "key": "", "reason": WORKSPACE}
         elif phase == CallPhase.CHILD:
@@ -320,6 +326,13 @@ class CallLedger:
             return {"reason": reason, "detail": detail, "effects": effects}
         if rerun and (targets := sorted(each for each in self.affected if not records(each))):
             return {"reason": NOT_RECORDED_HERE, "detail": f"{_DETAILS[NOT_RECORDED_HERE]} ({', '.join(targets)})"}
+        return None
+
+    def secret_review(self) -> Json | None:
+        """Like ``review``, only for a replayed secret. Until it is resolved, the agent's output is withheld."""
+        for reason in (SECRET_REUSED, SECRET_SHARED):
+            if reason in self.unsettled:
+                return {"reason": reason, "detail": _DETAILS[reason], "effects": [self.unsettled[reason]]}
         return None
 
     def totals(self) -> Json:

@@ -19,7 +19,7 @@ from typing import Any
 
 import orjson
 
-from bridge.calls.ledger import DIVERGED, SECRET_REUSED, SESSION_LOST, UNKNOWN_ORIGIN
+from bridge.calls.ledger import DIVERGED, SECRET_REUSED, SECRET_SHARED, SESSION_LOST, UNKNOWN_ORIGIN
 from bridge.consensus.placement import MEMBERS
 from bridge.consensus.tombstone import Tombstone
 from bridge.errors import BridgeError
@@ -296,7 +296,7 @@ def _questions(details: Json, widest: int = _WIDEST) -> Iterator[str]:
             call = f" {visible(str(effect['call']), widest)}" if "call" in effect else ""
             if "happened" in effect:
                 yield f"the re-run has left out {step}; does it stand?{call}{key}"
-            elif effect.get("reason") in (DIVERGED, SECRET_REUSED, SESSION_LOST):
+            elif effect.get("reason") in (DIVERGED, SECRET_REUSED, SECRET_SHARED, SESSION_LOST):
                 yield f"{step} was not sent:{call}{key}"
             elif effect.get("reason") == UNKNOWN_ORIGIN:
                 yield f"did this task make {step}?{call}{key}"

@@ -44,7 +44,7 @@ from sidecar.proxy.messages import (
     with_header,
     without,
 )
-from sidecar.proxy.secret_reuse import checked_send
+from sidecar.proxy.secret_reuse import checked_send, unattributed_send, unshared_send, watched_reply
 from sidecar.proxy.steps import StepCall
 from sidecar.proxy.unknown_origin import OwnedJournalOf, UnattributedEffects
 from sidecar.recording import connections
@@ -115,6 +115,8 @@ class JournalRecorder:
             elif call.is_unjournalled:
                 await self._forward_session_call(call, request, headers, send, reply)
             elif function in self.functions:  # part of that function's call
+                if (run := self._run_of(self.functions[function].removesuffix("?"))) is not None:
+                    _, send, reply = self._guarded(run, call, request, send, reply)
                 await forward(request, send, reply)
             else:
                 await self._answer(call, request, headers, send, reply)
@@ -139,7 +141,7 @@ class JournalRecorder:
                 run = await self._attribution.with_token(token)
             if run is None:
                 return {}
-            values = ValueJournal(self._steps.journal(run), self._store)
+            values = ValueJournal(self._steps.journal(run), self._store, self._steps.secrets)
             if (report := Report.parse(request)) is not None:
                 values.record(report)
             taken = {} if scope is None else await values.take(str(scope), await self.recorded_ids(token))
@@ -243,7 +245,19 @@ class JournalRecorder:
     ) -> None:
         origin = await self._attribution.origin_of(call, headers)
         with self._attribution.at_work(origin, call, headers, request.hung_up):
+            if not origin.is_certain:
+                send = unattributed_send(
+                    self._steps.secrets, origin.runs, token_in(headers)[0], call, request, send
+                )
             await self._answer_from(origin, call, request, send, reply)
+
+    def _guarded(
+        self, run: Run, call: Call, request: Request, send: Send, reply: Reply
+    ) -> tuple[Call, Send, Reply]:
+        """Returns the call, ``send`` and ``reply`` for a run that must not use other tasks' replayed secrets."""
+        secrets = self._steps.secrets
+        values = ValueJournal(self._steps.journal(run), self._store, secrets)
+        return *unshared_send(secrets, values, run, call, request, send), watched_reply(secrets, run, reply)
 
     async def _answer_from(self, origin: Origin, call: Call, request: Request, send: Send, reply: Reply) -> None:
         runs, is_certain, likely = origin
@@ -257,7 +271,9 @@ class JournalRecorder:
             try:
                 driver = await self._steps.of(journal)
                 self._unattributed.note_taken(driver.history, runs[0].task, call)
-                async with checked_send(ValueJournal(journal, self._store), call, send) as checked:
+                call, send, reply = self._guarded(runs[0], call, request, send, reply)
+                values = ValueJournal(journal, self._store, self._steps.secrets)
+                async with checked_send(values, call, send) as checked:
                     await StepCall(
                         self._env, self._shared, journal, driver, call, request, checked, reply
                     ).answer()

@@ -14,6 +14,7 @@ from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps.history import History
 from bridge.steps.kinds import connection
+from bridge.steps.kinds.secret import ProcessSecrets
 from bridge.steps.machine import TURN_END, Machine
 from bridge.steps.model import Outcome, Step
 from sidecar.errors import StoreError
@@ -144,10 +145,15 @@ class PendingStep:
 
 
 class StepDrivers:
-    """Makes each run's driver when it is first needed."""
+    """Makes each run's driver when it is first needed.
+
+    Attributes:
+        secrets: those that the runs have been given again.
+    """
 
     def __init__(self, env: Environment, store: EntryReader, sealer: Sealer) -> None:
         self._env, self._store, self._sealer = env, store, sealer
+        self.secrets = ProcessSecrets()
 
     def journal(self, run: Run, hung_up: asyncio.Event | None = None) -> CallJournal:
         """Returns a run's journal, for a call whose agent may hang up."""

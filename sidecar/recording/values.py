@@ -2,25 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import AsyncIterator, Iterable
+import time
+from collections.abc import AsyncIterator, Iterable, Sequence
 
 from bridge.calls.keys import Call
 from bridge.calls.ledger import STEPS_FORMAT
 from bridge.journal import CONTENT_BEGINS, Kind
 from bridge.jsontext import parse_stored
+from bridge.steps.kinds.secret import ProcessSecrets, Replayed
 from bridge.steps.kinds.value import READ_KINDS, DrawnValues, Report
 from sidecar.ports import EntryReader
 from sidecar.recording.journal import CallJournal
 from sidecar.records import Json
 from sidecar.runtime.journal import entries_of
-from sidecar.runtime.runs import HALT_S
+from sidecar.runtime.runs import HALT_S, POLL_S
 from sidecar.util.background import wait_for_event
 
 log = logging.getLogger(__name__)
 
 REPORT_BYTES_MAX = 8 << 20
-_READ = ("phase", "run", "miss", "fresh", "state", "effects")
+OUTPUT_WAIT_S = 5.0
+"""How long a call with a replayed secret waits for an output that it may have overtaken."""
+_READ = ("phase", "run", "miss", "fresh", "state", "effects", "event")
+_REUSED = "uses a replayed secret for other content"
 
 
 class ValueJournal:
@@ -29,16 +35,17 @@ class ValueJournal:
     Its methods raise ``CallRefused`` if the run may no longer write, and ``StoreError`` if the store fails.
     """
 
-    def __init__(self, journal: CallJournal, store: EntryReader) -> None:
-        self._journal, self._store, self._run = journal, store, journal.run
+    def __init__(self, journal: CallJournal, store: EntryReader, secrets: ProcessSecrets) -> None:
+        self._journal, self._store, self._run, self._secrets = journal, store, journal.run, secrets
         if self._run.values is None:
             self._run.values = DrawnValues(self._run.number)
         self._values = self._run.values
 
     async def take(self, scope: str, id_keys: Iterable[str]) -> Json:
         """Returns the name and the values of the earlier process whose place a process of this scope takes."""
-        await self._load()
+        await self.load()
         process, values = self._values.take(scope, id_keys)
+        self._secrets.add(self._run.user, self._run.token, self._values.given_marks())
         if process and self._run.journal is not None:  # so that a restarted sidecar gives them to no other
             self._append(self._values.body(process))
         return {"process": process, "values": values}
@@ -51,7 +58,10 @@ class ValueJournal:
     async def record_call(self, report: Report, call: Call) -> bool:
         """Like ``record``. Returns whether the call uses a replayed secret for other content."""
         if report.secrets and self._run.follows_others:
-            await self._load()
+            await self.load()
+        deadline = time.monotonic() + OUTPUT_WAIT_S
+        while self._values.awaits_output(report, call) and self._run.is_wanted and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S / 5)
         is_misuse = bool(self._values.misused(report, call))
         self.record(report, call)
         return is_misuse
@@ -62,10 +72,38 @@ class ValueJournal:
 
     async def refuse(self, report: Report, call: Call) -> None:
         """Starts a review in place of such a call. Returns once the agent's reaction cannot end the task."""
-        run = self._run
-        text = "task %s: %r was not sent, because it uses a replayed secret for other content"
-        log.warning(text, run.task, call.label, extra={"task": run.task, "fence": 0})
+        self._warn(call.label, _REUSED)
         self._append(self._values.body(report.process, refused=call.label))
+        await self._halt()
+
+    async def refuse_shared(self, secrets: Sequence[Replayed], call: Call) -> None:
+        """Like ``refuse``, for a call that holds other tasks' secrets."""
+        self.note_shared(secrets, call.label)
+        await self._halt()
+
+    def note_shared(self, secrets: Sequence[Replayed], label: str) -> None:
+        """Appends the entry that asks for a review of a call or an output with other tasks' secrets."""
+        self._warn(label, f"holds a secret that was replayed to task {secrets[0].task}")
+        marks = sorted(mark for each in secrets for mark in each.marks)
+        self._append(self._values.body("", refused=label, shared=True), {"marks": marks})
+
+    def check_output(self, event: Json, label: str) -> bool:
+        """Returns whether an event may be shown. Otherwise the journal asks for a review."""
+        entries = self._values.check_output(event, label)
+        for body in entries:
+            self._append(body)
+        if is_refused := any("refused" in each for each in entries):
+            self._warn(label, _REUSED)
+        return not is_refused
+
+    def _warn(self, label: str, reason: str) -> None:
+        task = self._run.task
+        log.warning(
+            "task %s: %r was not sent, because it %s", task, label, reason, extra={"task": task, "fence": 0}
+        )
+
+    async def _halt(self) -> None:
+        run = self._run
         if not run.halting:  # ``Run.stop`` would wait for this very call
             run.halting = True
             run.halt("")
@@ -75,7 +113,8 @@ class ValueJournal:
         self._journal.require_format(STEPS_FORMAT)
         self._journal.append(body, private)
 
-    async def _load(self) -> None:
+    async def load(self) -> None:
+        """Reads the values of earlier runs, once."""
         async with self._run.loading:
             if self._values.is_loaded:
                 return
@@ -85,13 +124,19 @@ class ValueJournal:
             entries = [each async for each in self._entries()] if has_values else []
             for entry in entries:
                 self._values.apply(*entry)
-            self._values.is_loaded = True
+            self._values.end_loading()
+            # The process that took them may have outlived an earlier sidecar.
+            self._secrets.add(self._run.user, self._run.token, self._values.given_marks())
+            self._secrets.revoke(self._values.shown.withdrawn)
+            self._secrets.release(self._values.released)
 
     async def _entries(self) -> AsyncIterator[tuple[int, Kind, Json]]:
         """Yields the entries that ``DrawnValues`` reads, without the members of calls that it does not need."""
+        has_secrets = False
         async for entry in entries_of(self._store, self._run.task):
             if entry.kind in READ_KINDS and entry.body and not entry.body.startswith(CONTENT_BEGINS):
-                body = {} if entry.kind is Kind.EVENT else parse_stored(entry.body)
+                body = {} if entry.kind is Kind.EVENT and not has_secrets else parse_stored(entry.body)
+                has_secrets |= "secret" in body
                 if "process" in body:
                     yield entry.seq, entry.kind, await self._journal.read(entry.seq) if "sealed" in body else body
                 else:

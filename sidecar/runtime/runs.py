@@ -23,6 +23,7 @@ from bridge.forks.retries import RETRY
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.steps.history import History
+from bridge.steps.kinds.secret import User
 from bridge.steps.kinds.value import DrawnValues
 from sidecar.records import Json
 from sidecar.runtime.journal import OwnedJournal
@@ -89,6 +90,23 @@ async def _may_always_end(run: Run, *, is_question: bool) -> bool:  # noqa: ARG0
     return True
 
 
+class OutputGuard(Protocol):
+    """Finds replayed secrets in outputs that must not hold them."""
+
+    async def prepare(self, run: Run, life: int) -> None:
+        """Loads what ``check`` needs, before each request to the agent.
+
+        Args:
+            run: the run that the request belongs to.
+            life: changes when the agent's process is known to have ended.
+        """
+        ...
+
+    def check(self, run: Run, event: Json) -> None:
+        """Notes an event. If it must be withheld, the ledger then has a ``secret_review``."""
+        ...
+
+
 class Turn(NamedTuple):
     """Where a run is in its task's conversation.
 
@@ -129,6 +147,7 @@ class Run:
         has_slot: waits some seconds for the slot of a run whose children have ended; returns whether it may go on.
         blocks_child: returns whether a child with this group and context would wait for the run's directory.
         turn: returns where it is in the conversation.
+        context: returns its task's context id, or "".
         steps: None until its first call.
         history: its unused recordings; None until its first call.
         values: the values that it and earlier runs have drawn; None until they are needed.
@@ -156,6 +175,7 @@ class Run:
     has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
     blocks_child: Callable[[str, str], bool] = lambda _group, _context: False
     turn: Callable[[], Turn] = Turn
+    context: Callable[[], str] = str
     steps: RunSteps | None = None
     history: History | None = None
     values: DrawnValues | None = None
@@ -181,6 +201,13 @@ class Run:
             return False
         handoff = self.journal.handoff
         return handoff.cancel is None and (handoff.terminal is not None or handoff.state is State.SUSPENDED)
+
+    @property
+    def user(self) -> User:
+        """Its task and conversation, as the users of a secret."""
+        if self.journal is None or not (context := self.context()):
+            return User(self.task)
+        return User(self.task, f"{self.journal.handoff.dispatched['key']['principal']}\0{context}")
 
     @property
     def follows_others(self) -> bool:
@@ -268,8 +295,8 @@ class Runs:
         passes_state: whether the agent's calls carry their run's ``tracestate``; None before the first one.
     """
 
-    def __init__(self, may_end_turn: TurnGuard = _may_always_end) -> None:
-        self.may_end_turn = may_end_turn
+    def __init__(self, may_end_turn: TurnGuard = _may_always_end, outputs: OutputGuard | None = None) -> None:
+        self.may_end_turn, self.outputs = may_end_turn, outputs
         self.active: dict[str, Run] = {}
         self.zombies = BoundedDict[str, Zombie](ZOMBIES_MAX)
         self.ended = BoundedDict[str, bool](ENDED_MAX)

@@ -6,8 +6,11 @@ The hook gives each draw a key, and reports it with the run's next call or befor
 - ``clocks``: readings by key, in clear.
 - ``drawn``: other values by key, encrypted. With ``secret``, they come from a source of keys and nonces, and
   ``content`` identifies the call in which they occurred. ``null`` withdraws a value.
-- ``misused``: the keys of replayed secrets that have occurred in another call than before.
-- ``refused``: the label of such a call, which was not sent.
+- ``texts``: by key, how those secrets begin where they occurred; encrypted.
+- ``misused``: the keys of replayed secrets that have occurred in another call or output than before.
+- ``cleared``: the keys of replayed secrets whose outputs this run has repeated.
+- ``refused``: the label of a call or an output that was not sent. With ``shared``, it held another task's secrets,
+  whose ``marks`` are encrypted.
 
 An entry with none of them says that a process of this run has taken that process's values. A process is named
 ``SCOPE.START``: equal commands have one scope, and take the earlier processes' values in starting order.
@@ -20,10 +23,11 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.keys import Call
-from bridge.calls.ledger import CallPhase
+from bridge.calls.ledger import SECRET_SHARED, CallPhase
 from bridge.journal import TERMINAL, Kind
 from bridge.jsontext import Json, object_at
 from bridge.review import DONE
+from bridge.steps.kinds.secret import Name, ShownSecrets, marks_of
 
 OUTPUT: Final = "output"
 """The ``content`` of a secret that has occurred in the agent's output."""
@@ -43,6 +47,7 @@ class Report(NamedTuple):
         clocks, values: those of the agent's own code, and the ids that a library has put into a question.
         secrets: the secret draws that occur in this call or output.
         reached: the clock readings of libraries that occur in this call. Only an effect needs them again.
+        texts: how the secrets begin where they occur.
     """
 
     process: str
@@ -50,6 +55,7 @@ class Report(NamedTuple):
     values: Json
     secrets: Json
     reached: Json
+    texts: Json
 
     @classmethod
     def parse(cls, found: object) -> Report | None:
@@ -76,22 +82,28 @@ class DrawnValues:
     Attributes:
         entries: the bodies of the entries whose values are given again, by position.
         is_loaded: the journal has been applied.
+        shown: the outputs that hold those entries' secrets.
+        released: the marks of other tasks' secrets that an operator has allowed.
     """
 
     def __init__(self, run: int) -> None:
         self.run, self.is_loaded = run, False
         self.entries: dict[int, Json] = {}
+        self.shown, self.released = ShownSecrets(), set[str]()
+        self._shared: list[str] = []  # the marks that await an operator
         self._unfollowed: dict[int, Json] = {}  # no step or output has come after them yet
         self._taken: set[str] = set()
         self._journalled: set[tuple[str, ...]] = set()
-        self._in_place: set[tuple[str, str]] = set()  # the secrets that this run has used as they were used before
-        self._misused: set[tuple[str, str]] = set()
+        self._in_place: set[Name] = set()  # the secrets that this run has sent in the same calls as before
+        self._announced: set[Name] = set()  # those in its outputs, which may still be on their way
+        self._misused: set[Name] = set()
         self._has_checkpoint = self._is_offset = False
 
     # --- loading ----------------------------------------------------------------------------------------------
 
     def apply(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
         """Applies an entry of ``READ_KINDS``, with its ``sealed`` members opened."""
+        self.shown.apply(body.get("event"))
         if kind is Kind.BOUND:
             if body.get("fresh"):
                 self._unfollowed.clear()
@@ -101,6 +113,9 @@ class DrawnValues:
         elif kind is Kind.RESOLVED:
             if any(each["phase"] != DONE for each in body.get("effects") or ()):  # the other call will be sent
                 self._withdraw_misused()
+            if any((each["step"], each["phase"]) == (SECRET_SHARED, DONE) for each in body.get("effects") or ()):
+                self.released.update(self._shared)
+            self._shared = []
         elif kind is Kind.CALL and body["phase"] == CallPhase.VALUES:
             self._apply_values(position, dict(body))
         elif kind is not Kind.CALL or body["phase"] in _STEPS:
@@ -113,6 +128,13 @@ class DrawnValues:
             self.entries |= self._unfollowed
             self._unfollowed.clear()
 
+    def end_loading(self) -> None:
+        """Notes that the whole journal has been applied."""
+        self.is_loaded = True
+        self.shown.keep(
+            {(each["process"], key) for each in self.entries.values() for key in each.get("drawn", ())}
+        )
+
     def _apply_step(self, body: Mapping[str, Any]) -> None:
         # Keys count from a run's start. So a run that resumes from a checkpoint shares them only with its like.
         self._has_checkpoint |= "state" in body
@@ -124,22 +146,31 @@ class DrawnValues:
     def _apply_values(self, position: int, body: Json) -> None:
         process = body["process"]
         self._misused.update((process, key) for key in body.get("misused", ()))
-        if "refused" in body:
+        if "shared" in body:
+            self._shared += body.get("marks", ())
+        elif "refused" in body:
             self._withdraw_misused()
         elif body["run"] == self.run:
             self._taken.add(process)
-            self._in_place.update((process, key) for key in body.get("drawn", ()) if "secret" in body)
+            is_sent = "secret" in body and body.get("content") != [OUTPUT]
+            self._in_place.update((process, key) for key in body.get("drawn", ()) if is_sent)
+            self.shown.cleared.update((process, key) for key in body.get("cleared", ()))
         elif (
             not self._is_offset
             and (self.run or "secret" not in body)
             and body.keys() & {"clocks", "drawn", "sealed"}
         ):
             (self.entries if "copied" in body else self._unfollowed)[position] = body
+            for key, value in body.get("drawn", {}).items() if "secret" in body else ():
+                if marks := marks_of(body.get("texts", {}).get(key), value):
+                    self.shown.add((process, key), marks)
 
     def _withdraw_misused(self) -> None:
         for body in self.entries.values():
             kept = body.get("drawn", {}).items()
             body["drawn"] = {key: each for key, each in kept if (body["process"], key) not in self._misused}
+        for name in self._misused:
+            self.shown.remove(name)
         self._misused.clear()
 
     # --- giving -----------------------------------------------------------------------------------------------
@@ -163,6 +194,27 @@ class DrawnValues:
                 values |= each.get("clocks", {}) | each.get("drawn", {})
         return process, values
 
+    def given_marks(self) -> list[frozenset[str]]:
+        """Returns the marks of each secret that this run's processes have been given."""
+        return [marks for (process, _), marks in self.shown.marks.items() if process in self._taken]
+
+    def _is_in_place(self, name: Name) -> bool:
+        if name in self._announced and not self.shown.was_shown(name):  # its output cannot be recognised
+            return name in self._in_place or name not in self.shown.marks
+        return name in self._in_place or name in self.shown.repeated or name in self.shown.cleared
+
+    def awaits_output(self, report: Report, call: Call) -> bool:
+        """Returns whether a call may have overtaken the output that puts its secrets in place."""
+        return any((report.process, key) in self._announced for key in self.misused(report, call))
+
+    def check_output(self, event: Json, label: str) -> list[Json]:
+        """Returns the entries that must precede an event. If the last has ``refused``, the event is withheld."""
+        before = {*self.shown.cleared}
+        misused = self.shown.misused(event, self._in_place)
+        entries = [self.body(process, cleared=[key]) for process, key in sorted(self.shown.cleared - before)]
+        entries += [self.body(process, misused=[key]) for process, key in misused]
+        return [*entries, *(self.body(process, refused=label) for process, _ in misused[:1])]
+
     def misused(self, report: Report, call: Call) -> list[str]:
         """Returns the replayed secrets that a call uses for other content. Each may be a key or a nonce.
 
@@ -178,7 +230,7 @@ class DrawnValues:
                 and each["drawn"][key] == value
                 for content in each.get("content", ())
             }
-            if contents and contents.isdisjoint(_content(call)) and (report.process, key) not in self._in_place:
+            if contents and contents.isdisjoint(_content(call)) and not self._is_in_place((report.process, key)):
                 found.append(key)
         return found
 
@@ -199,13 +251,15 @@ class DrawnValues:
         reached = report.reached if call is not None and call.effect else {}
         clocks, values = self._new(report.clocks | reached, process), self._new(report.values, process)
         secrets = {key: each for key, each in report.secrets.items() if key not in misused}
-        self._in_place.update((process, key) for key in secrets)
+        (self._announced if call is None else self._in_place).update((process, key) for key in secrets)
         entries = []
         if clocks or values:
             public = {"clocks": clocks} if clocks else {}
             entries.append(NewEntry(self.body(process, **public), {"drawn": values} if values else {}))
         if secrets := self._new(secrets, process, *content):
-            entries.append(NewEntry(self.body(process, secret=True), {"drawn": secrets, "content": content}))
+            texts = {key: each for key, each in report.texts.items() if key in secrets}
+            private = {"drawn": secrets, "content": content, "texts": texts}
+            entries.append(NewEntry(self.body(process, secret=True), private))
         if misused:
             entries.append(NewEntry(self.body(process, misused=misused), {}))
         return entries

@@ -192,7 +192,7 @@ class Draws {
     this.#reported = new Set(this.ids.values());
     const [secrets, texts] = occurrences.secretsIn(this.secrets, text, headers, body);
     if (JSON.stringify(this.#report() ?? 0).length > HEADER_BYTES_MAX) this.flush();
-    const drawn = this.#report({ secrets, reached: occurrences.sourcesOf(this.sources, varying) });
+    const drawn = this.#report({ ...secrets, reached: occurrences.sourcesOf(this.sources, varying) });
     // Otherwise these draws are not replayed.
     const fits = JSON.stringify([drawn, texts]).length <= 2 * HEADER_BYTES_MAX;
     if (!fits) this.flush();
@@ -208,15 +208,15 @@ class Draws {
       else if (output.namesTask(id)) this.note(key, null); // a second task must not get the same id
     }
     const unsent = this.secrets.filter((each) => !each.isReported);
-    const [secrets] = unsent.length ? occurrences.secretsIn(unsent, output.content, '', Buffer.alloc(0)) : [new Map()];
+    const [secrets] = unsent.length ? occurrences.secretsIn(unsent, output.content, '', Buffer.alloc(0)) : [{}];
     const asked = output.isQuestion ? occurrences.inQuestion(this.#run, this.sources, output.content) : [];
     for (const [key, value] of asked) this.note(key, value);
-    if (this.flush(secrets)) for (const each of unsent) each.isReported = secrets.has(each.key);
+    if (this.flush(secrets)) for (const each of unsent) each.isReported = secrets.secrets.has(each.key);
   }
 
   /** Sends the unconfirmed draws to the sidecar, and returns whether it has them. It blocks. */
-  flush(secrets = new Map()) {
-    const report = this.#report({ secrets });
+  flush(secrets = {}) {
+    const report = this.#report(secrets);
     if (report && !('follows' in this.#ask(report))) return false;
     for (const each of [this.clocks, this.values]) each.clear();
     this.ids = new Map([...this.ids].slice(-IDS_KEPT));

@@ -6,6 +6,8 @@ const { BY_SITE } = require('./runs.cjs');
 
 /** A secret occurs where this many of its first characters do, because programs often cut a token. */
 const PREFIX = 8;
+/** The sidecar recognises a replayed secret by this many characters. */
+const START = 12;
 /** A longer draw may be a pool that other tasks draw from, so all of it must occur. */
 const CUT_BYTES_MAX = 64;
 /** Single digits of one line occur where this many of them follow each other. */
@@ -94,9 +96,9 @@ function* spelled(line, text) {
   }
 }
 
-/** Returns the entropy of the secrets that occur, by key, and their texts. */
+/** Returns a report's members `secrets` and `texts` for the secrets that occur, and their whole texts. */
 function secretsIn(secrets, text, headers, body) {
-  const [entropy, texts, lines] = [new Map(), new Set(), []];
+  const [entropy, starts, texts, lines] = [new Map(), new Map(), new Set(), []];
   for (const each of secrets) {
     each.forms ??= formsOf(each);
     if (lines.at(-1)?.[0].line === each.line) lines.at(-1).push(each);
@@ -107,10 +109,14 @@ function secretsIn(secrets, text, headers, body) {
     const found = isSpelled ? spelled(line, text + headers) : line.map((each) => [[each], foundIn(each, text, headers, body)]);
     for (const [members, forms] of found) {
       for (const each of forms.filter(Boolean)) texts.add(each);
-      for (const each of forms.length ? members : []) if (!each.isShared) entropy.set(each.key, each.entropy);
+      const long = [...new Set(forms.filter((each) => each.length >= PREFIX).map((each) => each.slice(0, START)))];
+      for (const each of forms.length ? members.filter(({ isShared }) => !isShared) : []) {
+        entropy.set(each.key, each.entropy);
+        if (long.length) starts.set(each.key, long);
+      }
     }
   }
-  return [entropy, [...texts]];
+  return [{ secrets: entropy, texts: starts }, [...texts]];
 }
 
 /** Returns the libraries' draws that are rendered as these texts, by key. */

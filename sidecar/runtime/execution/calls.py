@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 
 from bridge.a2a.auth.credentials import Pairs
 from bridge.a2a.protocol.dialect import COMPLETED, EXTENSIONS_HEADER, state_of
@@ -244,6 +245,13 @@ class TaskAgentClient(StoredHeaders):
         """See ``TurnGuard``."""
         run = self.recorded_run
         return run is None or await self._runs.may_end_turn(run, is_question=is_question)
+
+    async def guard_output(self, relay: Relay) -> None:
+        """Has a relay's events checked; see ``OutputGuard``."""
+        if (run := self.recorded_run) is not None and (guard := self._runs.outputs) is not None:
+            # Only a launched agent is certain to have ended when it refuses a connection.
+            await guard.prepare(run, self._agent.link.refused_at if self._env.config.command else 0)
+            relay.check_output = partial(guard.check, run)
 
     def note_output(self) -> None:
         """See ``RunSteps.note_output``."""

@@ -184,6 +184,7 @@ class AgentOperations:
         self.client.attach_run(halt)
         if (run := self.client.recorded_run) is not None:
             run.turn, run.files = self._turn, None if self._workspace is None else self._workspace.calls
+            run.context = lambda: self._viewer.context_id
 
     def _turn(self) -> Turn:
         run = self.relay.run
@@ -243,6 +244,7 @@ class AgentOperations:
     async def send(self, request: Request, *, watch_server: bool) -> on.Input:
         """Carries out ``Send``."""
         self._stream = None
+        await self.client.guard_output(self.relay)
         if self._workspace is not None and request.kind is RequestKind.FOLLOW:
             await self._workspace.continue_with(request.input["id"], self._is_stopped)
             if not await self._journal.may_act():
@@ -371,6 +373,7 @@ class AgentOperations:
     async def read_task(self, operation: do.ReadTask) -> on.Input:
         """Carries out ``ReadTask``."""
         relay = self.relay
+        await self.client.guard_output(relay)
         if self.client.recorded_run is not None:
             self.client.recorded_run.recorded_only = False  # a run that is reattached to cannot fall back
         self.output.free_memory(relay.run)

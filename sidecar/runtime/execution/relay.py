@@ -7,7 +7,7 @@ the event with what clients have already seen, and journals the result in one ap
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from bridge.a2a.protocol import extension
@@ -70,6 +70,7 @@ class Relay:
     Attributes:
         entry_count: the number of entries that this run has produced, as a measure of progress.
         part_ids: translates the ids in a re-run's data parts; None for a first run, or without masks.
+        check_output: see ``runs.OutputGuard.check``.
     """
 
     def __init__(
@@ -81,6 +82,7 @@ class Relay:
         self._restores = env.config.restores or "restored" in (journal.handoff.bound or ())
         masks = () if run.fresh else env.config.record.rules().masks
         self.part_ids = PartIds(run.shown.statuses, masks) if masks else None
+        self.check_output: Callable[[Json], None] = lambda _: None
         self._outcome: on.Input | None = None
         self._answered = False
         self._continuation: SideResponse | None = None
@@ -216,7 +218,7 @@ class Relay:
             try:
                 self._unnamed.name(event)
                 _, event = extension.take(event)  # noqa: PLW2901
-                converted = side.take(event)
+                converted = None if self._withholds(event) else side.take(event)
                 outcomes.extend([] if converted is None else self.run.receive(converted))
             except BridgeError as error:
                 self._drop(error)
@@ -238,6 +240,8 @@ class Relay:
             self._to_public(task)
             self._record_binding(binding)
             ended = self._ended_by_cancel({"task": task})
+            if ended is None and self._withholds({"task": task}):
+                ended = []
             outcomes = self.run.snapshot(self._defer_ending({"task": task})["task"]) if ended is None else ended
         except BridgeError as error:
             self._drop(error)
@@ -295,8 +299,23 @@ class Relay:
         ended = self._ended_by_cancel(event)
         if ended is not None:
             return ended
-        missed = [] if stored is None else self.run.stored_artifacts(self._to_public({**stored, "contextId": ""}))
+        task = None if stored is None else self._to_public({**stored, "contextId": ""})
+        if self._withholds(event) or (task is not None and self._withholds({"task": task})):
+            return []
+        missed = [] if task is None else self.run.stored_artifacts(task)
         return [*missed, *self.run.receive(self._defer_ending(event), marks)]
+
+    def _withholds(self, event: Json) -> bool:
+        """Returns whether this event or anything before it has misused a replayed secret, and starts a review."""
+        if self._secret_review() is None:
+            self.check_output(event)
+        if (review := self._secret_review()) is not None:
+            self._outcome = on.EffectUnknown(review)
+        return review is not None
+
+    def _secret_review(self) -> Json | None:
+        calls = self.journal.handoff.calls
+        return None if calls is None else calls.secret_review()
 
     def _prepare(self, event: Json) -> None:
         self._unnamed.name(event)

@@ -17,6 +17,9 @@ async function waitForGo() {
   while (isFirstRun()) await sleep(10);
 }
 
+let key;
+const processKey = () => (key ??= randomBytes(16).toString('hex'));
+
 const scenarios = {
   async invoice(shop, { wait }) {
     const reference = `INV-${Math.floor(Date.now() / 1000)}-${new Date().toISOString()}`;
@@ -44,6 +47,24 @@ const scenarios = {
   async nonce(shop, { wait }) {
     await (await fetch(`${shop}/read?iv=${randomBytes(12).toString('hex')}&text=${isFirstRun()}`)).text();
     await wait();
+  },
+  async sealed(_, { say }) {
+    say(`${randomBytes(12).toString('hex')} ${isFirstRun()}`);
+    await waitForGo();
+  },
+  async voucher(shop, { say, wait }) {
+    const code = randomBytes(16).toString('base64url');
+    say(`your code: ${code}`);
+    await wait();
+    await post(`${shop}/vouchers`, code);
+    say(`${code} is valid`);
+  },
+  async keeper(shop, { wait }) {
+    await post(`${shop}/keys`, processKey());
+    await wait();
+  },
+  async teller(_, { say }) {
+    say(processKey());
   },
   async processes(shop, { wait }) {
     execFileSync('sh', ['-c', '"$0" -e "$1" "$2"; "$0" -e "$1" "$2"', process.execPath, PUT, shop]);

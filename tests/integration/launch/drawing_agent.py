@@ -3,6 +3,7 @@
 A message is ``SCENARIO SHOP``. Each scenario says ``waiting`` and waits for the file ``go``, where tests kill it.
 """
 
+import functools
 import json
 import os
 import random
@@ -69,6 +70,34 @@ def password(shop):
 def nonce(shop):
     urllib.request.urlopen(f"{shop}/read?iv={os.urandom(12).hex()}&text={is_first_run()}").read()
     yield WAIT
+
+
+def sealed(_):
+    yield f"{os.urandom(12).hex()} {is_first_run()}"
+    while is_first_run():
+        time.sleep(0.01)
+
+
+def voucher(shop):
+    code = secrets.token_urlsafe(16)
+    yield f"your code: {code}"
+    yield WAIT
+    post(f"{shop}/vouchers", code)
+    yield f"{code} is valid"
+
+
+@functools.cache
+def process_key():
+    return secrets.token_hex(16)
+
+
+def keeper(shop):
+    post(f"{shop}/keys", process_key())
+    yield WAIT
+
+
+def teller(_):
+    yield process_key()
 
 
 def processes(shop):

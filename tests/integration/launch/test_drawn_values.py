@@ -6,6 +6,7 @@ All scenarios of one language share an agent and its kill.
 import asyncio
 import json
 import os
+import re
 import shutil
 import signal
 import sys
@@ -29,7 +30,18 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 HERE = Path(__file__).parent
 AGENTS = {"python": [sys.executable, HERE / "drawing_agent.py"], "node": ["node", HERE / "drawing_agent.cjs"]}
-SCENARIOS = ("invoice", "branches", "lottery", "password", "nonce", "processes", "approval")
+SCENARIOS = (
+    "invoice",
+    "branches",
+    "lottery",
+    "password",
+    "nonce",
+    "sealed",
+    "voucher",
+    "keeper",
+    "processes",
+    "approval",
+)
 
 
 class World(SimpleNamespace):
@@ -44,6 +56,16 @@ class World(SimpleNamespace):
         handoff = await self.rests(self.seen[name].task_id)
         assert handoff.state is State.COMPLETED, handoff.review
         return self.requests[name]
+
+    async def ends(self, text, **options):
+        """Sends a new task, and returns it once it has ended or is in review."""
+        seen = self.stage.send(self.sidecar, text, **options)
+        await wait_for(lambda: seen.task_id)
+        return await self.rests(seen.task_id)
+
+    async def shown(self, task):
+        """Returns all that a task's journal holds in clear."""
+        return b"".join(each.body or b"" for each in await self.stage.journal(task)).decode()
 
     async def order(self, *words):
         done = await command(*words, "--store", self.stage.store_url, "--control-port", self.sidecar.control_port)
@@ -78,7 +100,9 @@ async def world(request, tmp_path_factory):
         await wait_for(lambda: int(time.time()) > second)
         os.kill(int((directory / "pid").read_text()), signal.SIGKILL)
         (directory / "go").touch()
-        yield World(stage=stage, sidecar=sidecar, seen=seen, requests=requests, directory=directory)
+        yield World(
+            stage=stage, sidecar=sidecar, seen=seen, requests=requests, directory=directory, url=target.url
+        )
 
 
 async def test_a_reference_from_the_clock_is_mailed_as_it_was_posted(world):
@@ -142,3 +166,44 @@ async def test_a_nonce_is_never_sent_with_other_content(world):
     await world.order("review", "resolve", task, "--not-done", "secret_reused")
     first, second = (path.partition("&")[0] for path, _ in await world.completes("nonce"))
     assert first != second
+
+
+async def test_a_nonce_is_never_shown_with_other_content(world):
+    task = world.seen["sealed"].task_id
+    assert (await world.rests(task)).review["reason"] == "secret_reused"
+    assert len(re.findall(r"[0-9a-f]{24} [A-Za-z]", await world.shown(task))) == 1
+    await world.order("review", "resolve", task, "--not-done", "secret_reused")
+    await world.completes("sealed")
+    first, second = re.findall(r"([0-9a-f]{24}) [A-Za-z]", await world.shown(task))
+    assert first != second
+
+
+async def test_a_secret_that_is_shown_as_before_needs_no_review(world):
+    ((_, code),) = await world.completes("voucher")
+    assert f"your code: {json.loads(code)}" in await world.shown(world.seen["voucher"].task_id)
+
+
+async def test_a_secret_that_the_process_keeps_reaches_only_its_conversation_and_tasks_that_are_told_it(world):
+    ((_, key),) = await world.completes("keeper")
+    context = (await world.stage.task(world.sidecar, world.seen["keeper"].task_id))["contextId"]
+    caller, teller, later, told = await asyncio.gather(
+        world.ends(f"keeper {world.url}/other"),
+        world.ends("teller -"),
+        world.ends(f"keeper {world.url}/later", context_id=context),
+        world.ends(f"keeper {world.url}/told {key}"),
+    )
+
+    assert (later.state, told.state) == (State.COMPLETED, State.COMPLETED)
+    assert caller.review["reason"] == teller.review["reason"] == "secret_shared"
+    assert not world.requests["other"]
+    assert json.loads(key) not in await world.shown(teller.task_id) + await world.shown(caller.task_id)
+
+
+@pytest.mark.matrix
+async def test_an_operator_lets_all_tasks_use_a_secret_that_the_process_keeps(world):
+    ((_, key),) = await world.completes("keeper")
+    caller = await world.ends(f"keeper {world.url}/allowed")
+    await world.order("review", "resolve", caller.task_id, "--done", "secret_shared")
+    assert (await world.rests(caller.task_id)).state is State.COMPLETED
+    assert world.requests["allowed"] == [("keys", key)]
+    assert (await world.ends("teller -")).state is State.COMPLETED

@@ -193,7 +193,7 @@ class Draws:
         reached = occurrences.sources_of(self.sources, varying) if occurrences else {}
         if len(json.dumps(self._report())) > HEADER_BYTES_MAX:
             self.flush()
-        report = self._report(secrets=secrets, reached=reached)
+        report = self._report(**secrets, reached=reached)
         if len(json.dumps([report, texts])) > 2 * HEADER_BYTES_MAX:  # these draws are not replayed
             report, texts = self._report() if self.flush() else {}, texts[:16]
         return ({"drawn": report} if report else {}) | ({"secrets": texts} if texts else {})
@@ -216,12 +216,12 @@ class Draws:
                 self.note(key, value)
         if self.flush(secrets):
             for each in unsent:
-                each.is_reported |= each.key in secrets
+                each.is_reported |= each.key in secrets["secrets"]
 
     def flush(self, secrets: "dict[str, Any] | None" = None) -> bool:
         """Sends the unconfirmed draws to the sidecar, and returns whether it has them. It blocks."""
         with self._lock:
-            if (report := self._report(secrets=secrets)) and "follows" not in self._ask(report):
+            if (report := self._report(**secrets or {})) and "follows" not in self._ask(report):
                 return False
             self.clocks, self.values, self.ids = {}, {}, dict([*self.ids.items()][-IDS_KEPT:])
             self._reported = {*self.ids.values()}

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 PREFIX = 8
 """A secret occurs where this many of its first characters do, because programs often cut a token."""
+START = 12
+"""The sidecar recognises a replayed secret by this many characters."""
 CUT_BYTES_MAX = 64
 """A longer draw may be a pool that other tasks draw from, so all of it must occur."""
 WINDOW = 4
@@ -132,8 +134,9 @@ def _is_imported(frame: Any) -> bool:
 
 
 def secrets_in(secrets: list[Secret], text: str, headers: str, body: bytes) -> tuple[dict[str, Any], list[str]]:
-    """Returns the entropy of the secrets that occur, by key, and their texts."""
+    """Returns a report's members ``secrets`` and ``texts`` for the secrets that occur, and their whole texts."""
     entropy: dict[str, Any] = {}
+    starts: dict[str, list[str]] = {}
     texts = []
     for _, group in groupby([*secrets], lambda each: each.line):
         line = [*group]
@@ -147,7 +150,9 @@ def secrets_in(secrets: list[Secret], text: str, headers: str, body: bytes) -> t
             texts += forms
             if forms and not members[0].is_shared(forms):
                 entropy.update((each.key, each.entropy) for each in members)
-    return entropy, [*dict.fromkeys(filter(None, texts))]
+                if long := sorted({each[:START] for each in forms if len(each) >= PREFIX}):
+                    starts.update((each.key, long) for each in members)
+    return {"secrets": entropy, "texts": starts}, [*dict.fromkeys(filter(None, texts))]
 
 
 def _spelled(line: list[Secret], text: str) -> Iterator[tuple[list[Secret], list[str]]]:

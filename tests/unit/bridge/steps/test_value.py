@@ -52,6 +52,7 @@ def loaded(task, run):
     values = DrawnValues(run)
     for entry in numbered(task.drafts):
         values.apply(entry.seq, entry.kind, json.loads(entry.body))
+    values.end_loading()
     return values
 
 
