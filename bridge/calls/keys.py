@@ -457,11 +457,11 @@ def _digest(value: object, length: int = 32) -> str:
 def outline(call: Call) -> Json:
     """Returns the outline of a call."""
     headers = {name[:_NAME_MAX]: _digest(value, 6) for name, value in call.headers.items()}
-    content = {name: _outline(value, _OUTLINE_NODES) for name, value in call.content.items()}
+    content = {name: _outline(value, _OUTLINE_NODES, call.fresh.secrets) for name, value in call.content.items()}
     return content | {"counted": headers}
 
 
-def _outline(value: object, nodes: int) -> object:
+def _outline(value: object, nodes: int, secrets: Sequence[str]) -> object:
     if not isinstance(value, dict | list) or not 0 < len(value) <= nodes:
         return _digest(value, 6)
     if isinstance(value, list) and len(value) > _OUTLINE_ITEMS:
@@ -469,10 +469,10 @@ def _outline(value: object, nodes: int) -> object:
     children = value.values() if isinstance(value, dict) else value
     share = (nodes - len(value)) // max(1, sum(isinstance(each, dict | list) for each in children))
     if isinstance(value, list):
-        return [_outline(each, share) for each in value]
-    if any(len(name) > _NAME_MAX for name in value):  # such a name is data
+        return [_outline(each, share, secrets) for each in value]
+    if any(len(name) > _NAME_MAX or any(each in name for each in secrets) for name in value):  # it is data
         return _digest(value, 6)
-    return {name: _outline(each, share) for name, each in value.items()}
+    return {name: _outline(each, share, secrets) for name, each in value.items()}
 
 
 def differences(recorded: Json, call: Call) -> list[str]:

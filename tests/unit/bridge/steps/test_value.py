@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from bridge.calls.keys import CallRules, describe
+from bridge.calls.keys import CallRules, describe, outline
 from bridge.calls.ledger import STEPS_FORMAT, CallLedger
 from bridge.calls.requests import RequestWriter
 from bridge.journal import Kind
@@ -214,6 +214,10 @@ def test_a_secret_draw_is_redacted_in_a_stored_request():
     request = call({"text": "use 5f3a9c2e"}, secrets=["5f3a9c2e"])
 
     assert "5f3a9c2e" not in RequestWriter().redacted(request, "/pay", {}, b"{}").text
+
+
+def test_a_secret_draw_is_no_name_in_an_outline():
+    assert "5f3a9c2e" not in json.dumps(outline(call({"codes": {"5f3a9c2e": 1}}, secrets=["5f3a9c2e"])))
 
 
 def test_a_reading_counts_in_an_effect_but_an_older_recording_still_matches():
