@@ -77,6 +77,8 @@ $(READY): requirements.lock pyproject.toml
 	@echo "making $(VENV) with $$($(PYTHON) -V) from requirements.lock (once, about a minute) ..."
 	@rm -rf $(VENV)
 	@$(PYTHON) -m venv $(VENV)
-	@$(PIP) install --require-hashes --no-deps -r requirements.lock
+	@$(PIP) install --require-hashes --no-deps --no-compile -r requirements.lock
+	@# pip compiles on one core. Like pip, ignore the files that are not valid in this version of Python.
+	@$(BIN)/python -W ignore -m compileall -qq -j 0 $(VENV)/lib || true
 	@$(PIP) install --no-deps --no-build-isolation -e .
 	@touch $(READY)
