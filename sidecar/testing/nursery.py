@@ -126,10 +126,12 @@ class ForkServer:
 
 def main() -> None:
     """Runs the fork server."""
+    gc.disable()  # imports make little garbage
     for name in sys.argv[1:]:
         importlib.import_module(name)
     gc.collect()
     gc.freeze()  # the children share these objects, and never scan them
+    gc.enable()
     signals, wakeup = os.pipe()
     os.set_blocking(wakeup, False)
     signal.set_wakeup_fd(wakeup)
