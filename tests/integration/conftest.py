@@ -13,7 +13,15 @@ import pytest
 from sidecar.testing.processes import Running
 from tests.integration.support.front_clients import BINDINGS, ClientOf, clients_over
 from tests.integration.support.processes import Process
+from tests.integration.support.sharing import (
+    deployments,
+    pytest_collection_modifyitems,
+    pytest_runtest_teardown,
+    shared,
+)
 from tests.integration.support.stage import Stage, staged
+
+__all__ = ["deployments", "pytest_collection_modifyitems", "pytest_runtest_teardown", "shared"]
 
 
 @pytest.fixture(autouse=True, scope="session")

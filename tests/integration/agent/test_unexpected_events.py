@@ -22,6 +22,7 @@ from tests.integration.support.scripted import (
     stream,
     task,
 )
+from tests.integration.support.sharing import Shared, shares_processes
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -120,32 +121,32 @@ async def test_the_first_terminal_status_wins_and_later_events_are_counted(stage
     await stage.verify()
 
 
+@shares_processes
 async def test_ids_are_filled_and_events_about_something_else_are_dropped_and_counted(
-    stage: Stage,
+    shared: Shared,
 ) -> None:
     other = status(WORKING, "of another task", taskId="t2")
     elsewhere = chunk(" in any context", contextId="c2")
     nameless = [status(WORKING, "nameless", taskId="", contextId=""), chunk("kept", append=False, taskId="")]
     del nameless[1]["artifactUpdate"]["contextId"]
     play = Play(SendStreamingMessage=stream(task(WORKING), other, *nameless, elsewhere, status(COMPLETED)))
-    async with RawAgent(play) as agent:
-        sidecar = stage.sidecar(agent.url)
-        await stage.ready()
-        seen = stage.stream(sidecar, "SendStreamingMessage", message("go", contextId="mine"))
-        await seen.ended()
-        assert seen.completed
-        assert seen.said == ["nameless"]
-        assert seen.text == "kept in any context"
-        for frame in seen.frames:
-            (body,) = frame.event.values()
-            assert (body.get("taskId") or body.get("id")) == seen.task_id
-            assert body["contextId"] == "mine"
-        assert await stage.metric(sidecar, "events_dropped") == 1
-        assert "another task" not in str(await stage.task(sidecar, seen.task_id))
+    stage, _, sidecar = await shared.scripted(play)
+    seen = stage.stream(sidecar, "SendStreamingMessage", message("go", contextId="mine"))
+    await seen.ended()
+    assert seen.completed
+    assert seen.said == ["nameless"]
+    assert seen.text == "kept in any context"
+    for frame in seen.frames:
+        (body,) = frame.event.values()
+        assert (body.get("taskId") or body.get("id")) == seen.task_id
+        assert body["contextId"] == "mine"
+    assert await stage.metric(sidecar, "events_dropped") == 1
+    assert "another task" not in str(await stage.task(sidecar, seen.task_id))
     await stage.verify()
 
 
-async def test_an_agent_that_changes_its_ids_is_one_task_to_the_client(stage: Stage) -> None:
+@shares_processes
+async def test_an_agent_that_changes_its_ids_is_one_task_to_the_client(shared: Shared) -> None:
     turn = 0
 
     async def another_id_each_turn(exchange: Exchange) -> None:
@@ -156,22 +157,20 @@ async def test_an_agent_that_changes_its_ids_is_one_task_to_the_client(stage: St
         await stream(task(WORKING, **ids), status(state, f"turn {turn}", taskId=f"t{turn}"))(exchange)
 
     play = Play(SendStreamingMessage=another_id_each_turn)
-    async with RawAgent(play) as agent:
-        sidecar = stage.sidecar(agent.url)
-        await stage.ready()
-        first = stage.send(sidecar, "go")
-        await first.ended()
-        told = []
-        for answer in ("one", "two"):
-            seen = stage.send(sidecar, answer, taskId=first.task_id)
-            await seen.ended()
-            told.append(seen)
-        assert [each.state for each in (first, *told)] == [INPUT_REQUIRED, INPUT_REQUIRED, COMPLETED]
-        assert {each.task_id for each in (first, *told)} == {first.task_id}
-        assert [each["message"].get("taskId") for each in play.params if "message" in each] == [None, "t1", "t2"]
-        done = await stage.task(sidecar, first.task_id)
-        assert all(each["taskId"] == first.task_id for each in done["history"] if "taskId" in each)
-        assert "t1" not in str(done).replace(first.task_id, "")
+    stage, _, sidecar = await shared.scripted(play)
+    first = stage.send(sidecar, "go")
+    await first.ended()
+    told = []
+    for text in ("one", "two"):
+        seen = stage.send(sidecar, text, taskId=first.task_id)
+        await seen.ended()
+        told.append(seen)
+    assert [each.state for each in (first, *told)] == [INPUT_REQUIRED, INPUT_REQUIRED, COMPLETED]
+    assert {each.task_id for each in (first, *told)} == {first.task_id}
+    assert [each["message"].get("taskId") for each in play.params if "message" in each] == [None, "t1", "t2"]
+    done = await stage.task(sidecar, first.task_id)
+    assert all(each["taskId"] == first.task_id for each in done["history"] if "taskId" in each)
+    assert "t1" not in str(done).replace(first.task_id, "")
     await stage.verify()
 
 
@@ -188,8 +187,9 @@ async def test_a_synthesized_task_is_in_the_agents_context(stage: Stage) -> None
         await stage.verify()
 
 
+@shares_processes
 async def test_chunks_for_no_artifact_after_the_last_one_and_in_place_of_all_are_kept(
-    stage: Stage,
+    shared: Shared,
 ) -> None:
     """An artifact that begins with a continuation, goes on after its last chunk, and is then replaced."""
     odd = (
@@ -199,21 +199,21 @@ async def test_chunks_for_no_artifact_after_the_last_one_and_in_place_of_all_are
         chunk("anew", append=False),
         chunk(", all of it"),
     )
-    async with RawAgent(Play(SendStreamingMessage=stream(task(WORKING), *odd, status(COMPLETED)))) as agent:
-        sidecar = stage.sidecar(agent.url)
-        await stage.ready()
-        seen = stage.send(sidecar, "go")  # the stock client refuses to append to what it does not know
-        await seen.ended()
-        assert seen.completed
-        updates = [frame.event["artifactUpdate"] for frame in seen.frames if "artifactUpdate" in frame.event]
-        assert ["".join(part["text"] for part in each["artifact"]["parts"]) for each in updates] == [
-            "one ", "two", " more", "anew", ", all of it",
-        ]  # fmt: skip
-        assert [each.get("append", False) for each in updates] == [False, True, True, False, True]
-        assert seen.text == "anew, all of it"
-        (made,) = (await stage.task(sidecar, seen.task_id))["artifacts"]
-        assert "".join(part["text"] for part in made["parts"]) == "anew, all of it"
-        assert await stage.metric(sidecar, "events_dropped") == 0
+    stage, _, sidecar = await shared.scripted(
+        Play(SendStreamingMessage=stream(task(WORKING), *odd, status(COMPLETED)))
+    )
+    seen = stage.send(sidecar, "go")  # the stock client refuses to append to what it does not know
+    await seen.ended()
+    assert seen.completed
+    updates = [frame.event["artifactUpdate"] for frame in seen.frames if "artifactUpdate" in frame.event]
+    assert ["".join(part["text"] for part in each["artifact"]["parts"]) for each in updates] == [
+        "one ", "two", " more", "anew", ", all of it",
+    ]  # fmt: skip
+    assert [each.get("append", False) for each in updates] == [False, True, True, False, True]
+    assert seen.text == "anew, all of it"
+    (made,) = (await stage.task(sidecar, seen.task_id))["artifacts"]
+    assert "".join(part["text"] for part in made["parts"]) == "anew, all of it"
+    assert await stage.metric(sidecar, "events_dropped") == 0
     await stage.verify()
 
 

@@ -12,6 +12,7 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox
 from tests.integration.support.raw_agent import Exchange, RawAgent
 from tests.integration.support.scripted import COMPLETED, WORKING, Play, chunk, status, stream, task
+from tests.integration.support.sharing import Shared, shares_processes
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.support.webhook import Receiver, receiving
 from tests.matrix import matrix
@@ -38,10 +39,9 @@ def in_order(receiver: Receiver, path: str = "/") -> list[str]:
     return [post.says for post in posts]
 
 
-async def test_every_event_is_posted_in_order_with_both_proofs(stage: Stage) -> None:
-    agent = stage.agent("long", "--push")
-    sidecar = stage.sidecar(agent, **LOCAL)
-    await stage.ready()
+@shares_processes
+async def test_every_event_is_posted_in_order_with_both_proofs(shared: Shared) -> None:
+    stage, _, sidecar = await shared.sdk_agent("long", "--push", **LOCAL)
     async with receiving() as receiver:
         proofs = {"token": "to-ken", "authentication": {"scheme": "Bearer", "credentials": "cre-dentials"}}
         task = await send(stage, sidecar, "steps=3 pace=0.01", receiver.url, **proofs)
@@ -160,10 +160,9 @@ async def test_a_dead_receiver_is_given_up_and_tried_again_for_the_end(stage: St
     await stage.verify()
 
 
-async def test_a_receiver_that_comes_back_gets_everything(stage: Stage) -> None:
-    agent = stage.agent("long", "--push")
-    sidecar = stage.sidecar(agent, **LOCAL)
-    await stage.ready()
+@shares_processes
+async def test_a_receiver_that_comes_back_gets_everything(shared: Shared) -> None:
+    stage, _, sidecar = await shared.sdk_agent("long", "--push", **LOCAL)
     async with receiving() as receiver:
         receiver.status = 503
         task = await send(stage, sidecar, "steps=2 pace=0", receiver.url)
@@ -174,10 +173,9 @@ async def test_a_receiver_that_comes_back_gets_everything(stage: Stage) -> None:
     assert in_order(receiver) == ["submitted", "working"] + ["working", "artifactUpdate"] * 2 + ["completed"]
 
 
-async def test_a_slow_receiver_holds_neither_the_task_nor_others_up_and_is_deleted(stage: Stage) -> None:
-    agent = stage.agent("long", "--push")
-    sidecar = stage.sidecar(agent, **LOCAL)
-    await stage.ready()
+@shares_processes
+async def test_a_slow_receiver_holds_neither_the_task_nor_others_up_and_is_deleted(shared: Shared) -> None:
+    stage, _, sidecar = await shared.sdk_agent("long", "--push", **LOCAL)
     async with receiving() as slow, receiving() as quick:
         slow.delay_s = 600
         seen = stage.send(sidecar, "steps=5 pace=0.05 hold=2")

@@ -19,6 +19,7 @@ from tests.integration.push.test_delivery import LOCAL
 from tests.integration.support.agent_card import NEW, OLD, REST_PATH
 from tests.integration.support.agents import free_port
 from tests.integration.support.grpc_client import GrpcClient
+from tests.integration.support.sharing import Shared, shares_processes
 from tests.integration.support.stage import V1, Stage, message, wait_for
 from tests.integration.support.webhook import receiving
 from tests.integration.takeover.test_grpc_clients import address
@@ -71,10 +72,9 @@ def named(value: Any, old: str, new: str) -> Any:
     return value.replace(old, new) if isinstance(value, str) else value
 
 
-async def test_the_same_answers_over_http(stage: Stage) -> None:
-    agent = stage.agent("long", "--push")
-    sidecar = stage.sidecar(agent, **LOCAL)
-    await stage.ready()
+@shares_processes
+async def test_the_same_answers_over_http(shared: Shared) -> None:
+    stage, agent, sidecar = await shared.sdk_agent("long", "--push", **LOCAL)
     answers: list[list[Any]] = []
     for where in (agent, sidecar):
         sent = message("steps=1 pace=0")
@@ -154,10 +154,9 @@ def hidden(answer: Any) -> Any:
     return [hidden(each) for each in answer] if isinstance(answer, list) else answer
 
 
-async def test_the_same_posts(stage: Stage) -> None:
-    agent = stage.agent("long", "--push")
-    sidecar = stage.sidecar(agent, **LOCAL)
-    await stage.ready()
+@shares_processes
+async def test_the_same_posts(shared: Shared) -> None:
+    stage, agent, sidecar = await shared.sdk_agent("long", "--push", **LOCAL)
     async with receiving() as theirs, receiving() as ours:
         for where, receiver in ((agent, theirs), (sidecar, ours)):
             config = {"url": receiver.url, "token": "t", "authentication": SECRET}
@@ -183,10 +182,9 @@ def shape(value: Any, name: str = "") -> Any:
     return name if name in ("id", "taskId", "contextId", "messageId", "timestamp") else value
 
 
-async def test_the_stock_client_receives_push_notifications(stage: Stage) -> None:
-    agent = stage.agent("long", "--push")
-    sidecar = stage.sidecar(agent, **LOCAL)
-    await stage.ready()
+@shares_processes
+async def test_the_stock_client_receives_push_notifications(shared: Shared) -> None:
+    stage, _, sidecar = await shared.sdk_agent("long", "--push", **LOCAL)
     client = await create_client(sidecar.url)
     async with receiving() as receiver:
         seen = stage.send(sidecar, "steps=4 pace=0.05 hold=2")

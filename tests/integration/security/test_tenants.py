@@ -20,6 +20,7 @@ from tests.integration.support.scripted import (
     stream,
     task,
 )
+from tests.integration.support.sharing import Shared, shares_processes
 from tests.integration.support.stage import V1, Stage, message, wait_for
 from tests.integration.support.tenancy import ask, is_seen_by_its_tenant_alone, listed, waiting
 
@@ -164,10 +165,9 @@ async def test_operators_see_the_tasks_of_every_tenant(stage: Stage) -> None:
     assert await asyncio.to_thread(seen) == begun[::-1]
 
 
-async def test_a_task_that_only_the_agent_knows_is_taken_in_for_its_own_tenant(stage: Stage) -> None:
-    agent = stage.agent("input", "--by-tenant")
-    at = stage.sidecar(agent)
-    await stage.ready()
+@shares_processes
+async def test_a_task_that_only_the_agent_knows_is_taken_in_for_its_own_tenant(shared: Shared) -> None:
+    stage, agent, at = await shared.sdk_agent("input", "--by-tenant")
     params = {**message("questions=1"), "tenant": "acme"}
     asked = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": params}
     answer = await stage.web.post(agent.url + RPC_PATH, json=asked, headers=V1)
@@ -178,10 +178,10 @@ async def test_a_task_that_only_the_agent_knows_is_taken_in_for_its_own_tenant(s
     assert (await ask(stage, at, "JSONRPC", "GetTask", "other", named))["reason"] == "TASK_NOT_FOUND"
 
 
-async def test_no_header_names_a_tenant(stage: Stage) -> None:
+@shares_processes
+async def test_no_header_names_a_tenant(shared: Shared) -> None:
     """A2A has none (§3.2.6): whatever one says, path and body decide."""
-    at = stage.sidecar(stage.agent("input", "--by-tenant"))
-    await stage.ready()
+    stage, _, at = await shared.sdk_agent("input", "--by-tenant")
     task_id = await waiting(stage, at, "x")
     for path, said, expected in (("/x", "y", 200), ("/y", "x", 404), ("", "x", 404)):
         headers = V1 | dict.fromkeys(("A2A-Tenant", "X-A2A-Tenant", "X-Tenant-Id", "Tenant"), said)

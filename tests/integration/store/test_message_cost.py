@@ -6,6 +6,7 @@ import asyncio
 import uuid
 
 from tests.integration.support.scripted import COMPLETED
+from tests.integration.support.sharing import Shared, shares_processes
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 
 CLIENTS = 4
@@ -45,10 +46,9 @@ async def test_a_message_and_its_reply_cost_two_commits(stage: Stage) -> None:
     await stage.verify()
 
 
-async def test_an_id_reused_right_after_its_response_is_a_new_message(stage: Stage) -> None:
-    agent = stage.agent("long")
-    sidecar = stage.sidecar(agent)
-    await stage.ready()
+@shares_processes
+async def test_an_id_reused_right_after_its_response_is_a_new_message(shared: Shared) -> None:
+    stage, agent, sidecar = await shared.sdk_agent("long")
     params = message("steps=1 pace=0", messageId=str(uuid.uuid4()))
     seen = [(await stage.rpc(sidecar, "SendMessage", params))["task"] for _ in range(10)]
     assert len({task["id"] for task in seen}) == len(seen)
@@ -57,10 +57,9 @@ async def test_an_id_reused_right_after_its_response_is_a_new_message(stage: Sta
     await stage.verify()
 
 
-async def test_one_message_sent_many_times_at_once_is_one_task(stage: Stage) -> None:
-    agent = stage.agent("long")
-    sidecar = stage.sidecar(agent)
-    await stage.ready()
+@shares_processes
+async def test_one_message_sent_many_times_at_once_is_one_task(shared: Shared) -> None:
+    stage, agent, sidecar = await shared.sdk_agent("long")
     params = message("steps=5 pace=0.05", messageId=str(uuid.uuid4()))
     answers = await asyncio.gather(*(stage.rpc(sidecar, "SendMessage", params) for _ in range(8)))
     assert len({answer["task"]["id"] for answer in answers}) == 1

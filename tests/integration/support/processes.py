@@ -31,6 +31,11 @@ class AgentProcess(processes.AgentProcess):
         self._read_to = 0
         super().__init__(name, port, command, directory, rpc_path, env)
 
+    def skip_journal(self) -> None:
+        """Makes ``journal`` leave out the lines written so far."""
+        self.journal()
+        self._lines.clear()
+
     def journal(self, event: str = "exec") -> list[Json]:
         """Its ``--exec-log`` over all its lives: ``exec``, ``done`` or ``cancel`` lines.
 

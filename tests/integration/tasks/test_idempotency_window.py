@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from bridge.a2a.protocol.extension import URI
+from tests.integration.support.sharing import Shared, shares_processes
 from tests.integration.support.stage import Stage, message
 
 Json = dict[str, Any]
@@ -30,12 +31,11 @@ async def asked(stage: Stage, where: Any, params: Json, *, durable: bool) -> str
         ("1", True, True),  # a client that activates the extension does not reuse ids, whatever their shape
     ],
 )
+@shares_processes
 async def test_a_repeat_of_an_answered_message(
-    stage: Stage, message_id: str, durable: bool, attaches: bool
+    shared: Shared, message_id: str, durable: bool, attaches: bool
 ) -> None:
-    agent = stage.agent("long")
-    a = stage.sidecar(agent)
-    await stage.ready()
+    stage, agent, a = await shared.sdk_agent("long")
     params = message("steps=1 pace=0", messageId=message_id or str(uuid.uuid4()))
     first = await asked(stage, a, params, durable=durable)
     second = await asked(stage, a, params, durable=durable)

@@ -20,6 +20,7 @@ from tests.integration.support.scripted import (
     stream,
     task,
 )
+from tests.integration.support.sharing import shares_processes
 from tests.integration.support.stage import message, wait_for
 
 RESULT = [{"artifactId": "r", "parts": [{"text": "the result"}]}]
@@ -115,15 +116,17 @@ async def test_a_question_includes_output_found_only_in_the_stored_task(stage):
     await stage.verify()
 
 
-async def test_a_stream_that_stays_open_after_its_end_does_not_hold_the_client(stage):
+@shares_processes
+async def test_a_stream_that_stays_open_after_its_end_does_not_hold_the_client(shared):
     play = Play(SendStreamingMessage=stream(task(WORKING), chunk("all", last=True), status(COMPLETED), end=False))
-    async with RawAgent(play) as agent:
-        seen = await streamed(stage, await started(stage, agent))
-        assert (seen.state, seen.text) == (COMPLETED, "all")
-        await wait_for(lambda: play.following == 0)
+    stage, _, sidecar = await shared.scripted(play)
+    seen = await streamed(stage, sidecar)
+    assert (seen.state, seen.text) == (COMPLETED, "all")
+    await wait_for(lambda: play.following == 0)
 
 
-async def test_messages_arrive_live_and_a_rerun_does_not_repeat_them(stage):
+@shares_processes
+async def test_messages_arrive_live_and_a_rerun_does_not_repeat_them(shared):
     go_on = asyncio.Event()
 
     async def breaks(exchange):
@@ -134,13 +137,13 @@ async def test_messages_arrive_live_and_a_rerun_does_not_repeat_them(stage):
         exchange.reset()
 
     play = Play(SendStreamingMessage=in_turn(breaks, stream(*map(reply, ("one ", "two ", "three")), pause_s=0.1)))
-    async with RawAgent(play) as agent:
-        seen = stage.stream(await started(stage, agent), "SendStreamingMessage", message("go"))
-        await wait_for(lambda: len(seen.frames) == 2)
-        go_on.set()
-        await seen.ended()
-        assert seen.rpc_error is None
-        assert [all_text(frame.event["message"]) for frame in seen.frames] == ["one ", "two ", "three"]
+    stage, _, sidecar = await shared.scripted(play)
+    seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
+    await wait_for(lambda: len(seen.frames) == 2)
+    go_on.set()
+    await seen.ended()
+    assert seen.rpc_error is None
+    assert [all_text(frame.event["message"]) for frame in seen.frames] == ["one ", "two ", "three"]
     await stage.verify()
 
 
@@ -154,7 +157,8 @@ async def test_an_agent_without_gettask_completes_when_its_stream_closes(stage):
         assert play.asked.count("SendStreamingMessage") == 1
 
 
-async def test_an_error_in_the_middle_of_a_stream_fails_the_task_once(stage):
+@shares_processes
+async def test_an_error_in_the_middle_of_a_stream_fails_the_task_once(shared):
     async def fails(exchange):
         await exchange.head()
         await exchange.event(task(WORKING))
@@ -162,11 +166,11 @@ async def test_an_error_in_the_middle_of_a_stream_fails_the_task_once(stage):
         await exchange.end()
 
     play = Play(SendStreamingMessage=fails)
-    async with RawAgent(play) as agent:
-        seen = await streamed(stage, await started(stage, agent))
-        assert seen.state == FAILED
-        assert "out of credit" in seen.said[-1]
-        assert play.asked.count("SendStreamingMessage") == 1
+    stage, _, sidecar = await shared.scripted(play)
+    seen = await streamed(stage, sidecar)
+    assert seen.state == FAILED
+    assert "out of credit" in seen.said[-1]
+    assert play.asked.count("SendStreamingMessage") == 1
 
 
 @pytest.mark.parametrize(("version", "method"), [("0.3", "message/send"), ("1.0", "SendMessage")])
