@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-import os
 import shutil
-import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -14,8 +11,8 @@ from bridge.consensus.voterset import Voters, VoterSets
 from bridge.journal import Entry
 from sidecar.testing.processes import AgentProcess
 from sidecar.testing.stage import Stage as Theatre
+from tests.integration.support import commands
 from tests.integration.support.agents import free_port
-from tests.integration.support.processes import ROOT
 from tests.integration.support.stage import SidecarProcess, Stage
 
 BRIEF: dict[str, Any] = {"lease__ttl_ms": 800, "lease__margin_ms": 100}
@@ -96,15 +93,7 @@ def another(
 
 async def command(at: SidecarProcess, *arguments: str) -> tuple[int, str, str]:
     """(exit code, standard output, standard error) of ``dhp-sidecar cluster``, run by an operator on that host."""
-    env = {name: value for name, value in os.environ.items() if not name.startswith("DHP_SIDECAR_")}
-    port = at.control.rpartition(":")[2]
-    done = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "sidecar.cli", "cluster", *arguments, stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE, cwd=ROOT, env={**env, "DHP_SIDECAR_CONTROL_PORT": port},
-    )  # fmt: skip
-    out, err = await done.communicate()
-    assert done.returncode is not None
-    return done.returncode, out.decode(), err.decode()
+    return await commands.command("cluster", *arguments, DHP_SIDECAR_CONTROL_PORT=at.control.rpartition(":")[2])
 
 
 async def order(stage: Stage, at: SidecarProcess, action: str, what: str) -> dict[str, Any]:
