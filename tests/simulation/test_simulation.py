@@ -8,12 +8,13 @@ import pytest
 
 from bridge.run.machine import TABLE
 from bridge.run.state import RunPhase
+from tests.matrix import matrix
 from tests.simulation.run_adapter import row_name
 from tests.simulation.scenarios import rare_runs
 from tests.simulation.scenarios.scenario import play
 from tests.simulation.simulate import run_range, run_seed
 
-SEEDS, SLICE = 900, 100
+SEEDS, SEEDS_IN_CI, SLICE = 900, 400, 100
 
 #: What must have happened, or the worlds prove nothing.
 EXPECTED = (
@@ -45,7 +46,7 @@ EXPECTED = (
 FIRED: Counter[str] = Counter()
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, SLICE))
+@pytest.mark.parametrize("first", matrix(range(0, SEEDS, SLICE), ci=range(0, SEEDS_IN_CI, SLICE)))
 def test_promises_hold_whatever_fails(first: int) -> None:
     found = run_range(first, SLICE)
     FIRED.update(found.fired)
@@ -57,7 +58,7 @@ def test_promises_hold_whatever_fails(first: int) -> None:
 @pytest.fixture
 def fired() -> Counter[str]:
     if not FIRED:
-        FIRED.update(run_range(0, 400).fired)
+        FIRED.update(run_range(0, SEEDS_IN_CI).fired)
     return FIRED
 
 
