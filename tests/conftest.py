@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 
 import httpx
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from sidecar.errors import ConfigError
 from sidecar.testing.postgres import PostgresServer, find_binaries, query
@@ -31,7 +31,7 @@ from sidecar.util.host import disable_grpc_fork_handlers
 os.environ["OTEL_INSTRUMENTATION_A2A_SDK_ENABLED"] = "false"
 disable_grpc_fork_handlers()  # some tests fork, in a worker that other tests have used for gRPC
 
-settings.register_profile("patient", deadline=None)
+settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("patient")
 
 

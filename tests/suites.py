@@ -46,8 +46,10 @@ class Suite(NamedTuple):
         tests: node ids of the tests that it takes out of other suites' directories.
         directory: below ``tests``, if it shares that with another suite.
         marks: pytest's expression that selects its part of that directory.
-        background: it only computes, so it may run at the lowest priority beside the suites after it.
-        paired: it and the next suite use one core each, so they run together.
+        background: it only computes, so it may run at the lowest priority beside the suites after it. Its
+            budget is one of CPU time, and its tests have no timeout, because they may wait long for a core.
+        paired: it and the next suite use about one core each, so they run together. At most one of them may use
+            a default port.
     """
 
     name: str
@@ -84,24 +86,24 @@ SUITES = (
     Suite("unit", 75, BY_FILE, quick=True, marks="not random"),
     Suite("store", 30, PER_CORE, quick=True, directory="contract/store", marks="sqlite"),
     Suite("kills", 30, PER_CORE, quick=True, tests=KILLS),
-    Suite("integration", 690, ("-n", "4", "--dist", "worksteal")),
-    Suite("hosts", 300, PARALLEL),
-    Suite("chaos", 150, PARALLEL),
     Suite("alone", 60),  # measures latencies, so nothing runs beside it
-    # Each suite after the background ones leaves much of a core idle.
+    # These use the time that the suites after them spend waiting.
     Suite("simulation", 240, background=True),
     Suite("model", 150, background=True),  # skipped where spin or a C compiler is missing
     Suite("rules", 240, (*BY_FILE, *COVERAGE), directory="unit/bridge", background=True),  # with the random tests
     Suite("architecture", 90, background=True),
-    Suite("contract", 120, PARALLEL, marks="not sqlite"),
+    Suite("integration", 690, ("-n", "4", "--dist", "worksteal")),
+    Suite("hosts", 300, PARALLEL),
+    Suite("chaos", 150, PARALLEL),
     Suite("package", 120, paired=True),  # includes installing into a clean environment
     Suite("container", 240),  # skipped where no engine runs
+    Suite("malformed", 60, PARALLEL, paired=True),  # nonsense at every endpoint
     Suite("kubernetes", 60, ("-n", "3", "--dist", "loadgroup")),  # skipped where Helm or the API server is missing
-    Suite("conformance", 60, BY_FILE),  # what A2A demands, of an agent and through the sidecar
-    Suite("malformed", 60, PARALLEL),  # nonsense at every endpoint
+    Suite("contract", 120, PARALLEL, marks="not sqlite", paired=True),
     Suite("frameworks", 300, BY_GROUP),
-    Suite("tour", 120, PARALLEL),  # the demo and the benchmarks
+    Suite("conformance", 60, BY_FILE, paired=True),  # what A2A demands, of an agent and through the sidecar
     Suite("published", 150, PARALLEL),  # other people's agents and test suites
+    Suite("tour", 120, PARALLEL),  # the demo and the benchmarks
 )
 
 
@@ -220,7 +222,7 @@ def run(suite: Suite) -> Result:
     begin = time.monotonic()
     log = REPORTS / f"{suite.name}.log"
     with log.open("w") as file:
-        command = ["nice", "-n", "19", *command] if suite.background else command
+        command = ["nice", "-n", "19", *command, "--timeout=0"] if suite.background else command
         output = file if suite.background or suite.paired else None
         process = subprocess.Popen(command, cwd=ROOT, env=environment, stdout=output)
     with process:
@@ -233,9 +235,10 @@ def run(suite: Suite) -> Result:
     seconds = time.monotonic() - begin
     hangs = seconds >= budget_s * HANGS
     state, words = ("failed", "stopped: it hangs") if hangs else judge(process.returncode, report)
-    if state == "ok" and seconds > budget_s:
+    cpu_s = usage.ru_utime + usage.ru_stime
+    if state == "ok" and (cpu_s if suite.background else seconds) > budget_s:
         words += ", but OVER ITS BUDGET"
-    cost = f"{seconds:6.1f} s of {budget_s:4} s, CPU {usage.ru_utime + usage.ru_stime:4.0f} s"
+    cost = f"{seconds:6.1f} s of {budget_s:4} s, CPU {cpu_s:4.0f} s"
     result = Result(state, f"{suite.name:<14}{cost}  {words}")
     sys.stdout.write(f"{log.read_text()}== {result.line}\n")
     sys.stdout.flush()
