@@ -1,4 +1,4 @@
-"""The recorder of ``dhp-sidecar test``: carries out ``bridge.steps.regression``."""
+"""The recorder of ``dhp-sidecar test``: carries out ``bridge.forks.regression``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import NoReturn
 
 from bridge.calls.keys import Call
-from bridge.steps.regression import Comparison
+from bridge.forks.regression import Comparison
 from sidecar.proxy import local_output
 from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, single_chunk
 from sidecar.proxy.recorder import JournalRecorder

@@ -19,13 +19,13 @@ from bridge.calls.ledger import CallPhase, step_of
 from bridge.calls.requests import diff_values
 from bridge.forks.comparison import Tolerance, result_of
 from bridge.forks.copies import Copy, Original
+from bridge.forks.regression import Comparison, Expected
 from bridge.journal import Entry
 from bridge.lifecycle.envelope import beginning_known
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal
-from bridge.steps.regression import Comparison, Expected
 from sidecar.config import Config, load, validate_for_run
 from sidecar.console import (
     EXIT_INTERRUPTED,

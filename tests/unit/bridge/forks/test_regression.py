@@ -5,10 +5,10 @@ import json
 from bridge.calls.keys import CallRules, describe, outline
 from bridge.calls.requests import RequestWriter
 from bridge.forks.comparison import Tolerance
+from bridge.forks.regression import Comparison, Expected
 from bridge.journal import Kind
 from bridge.steps.history import History
 from bridge.steps.kinds import http
-from bridge.steps.regression import Comparison, Expected
 
 ANSWER = {"phase": "answer", "call": 5, "status": 200}
 
