@@ -30,9 +30,9 @@ class Api(StrEnum):
     MODEL = "model"
     """Any other model call: embeddings, token counts, audio, images, Ollama, Bedrock."""
     MCP_CALL = "mcp_call"
-    """The call of an MCP tool, or the read of a resource, a prompt or a task."""
+    """The call of an MCP tool, or the read of a list, a resource, a prompt or a task."""
     MCP_SESSION = "mcp_session"
-    """MCP's handshake, listings and notifications, which belong to one connection."""
+    """MCP's handshake and notifications, which belong to one connection."""
     A2A_MESSAGE = "a2a_message"
     """A message to another agent; see ``children``."""
     READ = "read"
@@ -287,10 +287,10 @@ ENDPOINTS: Final = (
 
 # JSON-RPC methods. Sources: MCP's schema, A2A's specification, Ethereum's execution APIs.
 _MCP_SESSION_METHODS = re.compile(
-    r"ping|server/discover|subscriptions/listen|logging/setLevel"
-    r"|(tools|prompts|resources/templates)/list|resources/(subscribe|unsubscribe)"
+    r"ping|server/discover|subscriptions/listen|logging/setLevel|resources/(subscribe|unsubscribe)"
 )
-_MCP_READ_METHODS = re.compile(r"resources/(list|read)|prompts/get|completion/complete")
+_MCP_LIST_METHODS = re.compile(r"(tools|prompts|resources|resources/templates)/list")
+_MCP_READ_METHODS = re.compile(r"resources/read|prompts/get|completion/complete")
 _MCP_TASK_READS = re.compile(r"tasks/(get|list|result)")
 _READ_METHODS = re.compile(
     r"tasks/(get|list|result)|GetTask|ListTasks"
@@ -377,6 +377,11 @@ def is_model_path(path: str) -> bool:
     )
 
 
+def is_mcp_list(body: object) -> bool:
+    """Returns whether a JSON-RPC message asks an MCP server for its tools, prompts, resources or templates."""
+    return _is(_MCP_LIST_METHODS, object_at(body).get("method"))
+
+
 def _endpoint(request: _Request) -> Api | None:
     if len(request.path) > _PATH_MAX:
         return None
@@ -424,6 +429,8 @@ def _protocol(request: _Request, body: object) -> Api | None:
         return Api.MCP_SESSION if speaks_mcp and request.method in ("GET", "DELETE") else None
     messages = [object_at(each) for each in body] if isinstance(body, list) and body else [request.members]
     if messages[0].get("jsonrpc") == "2.0":
+        if is_mcp_list(body):
+            return Api.MCP_CALL
         first, *others = {_json_rpc(each, speaks_mcp=speaks_mcp) for each in messages}
         return Api.HTTP if others or (first is Api.MCP_CALL and isinstance(body, list)) else first
     if not request.query.keys() & _GRAPHQL_MEMBERS and all(map(_is_graphql_query, messages)):
@@ -439,6 +446,8 @@ def _json_rpc(message: Mapping[str, Any], *, speaks_mcp: bool) -> Api:
         return Api.MCP_CALL
     if _is(_READ_METHODS, called):
         return Api.READ
+    if is_mcp_list(message):  # in a batch, which must not count as an effect
+        return Api.MCP_SESSION
     # Other JSON-RPC services may have an `initialize` or a `notifications/send` that acts.
     if called == "initialize":
         session = speaks_mcp or "protocolVersion" in object_at(message, "params")

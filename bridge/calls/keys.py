@@ -20,7 +20,7 @@ from urllib.parse import parse_qsl, unquote
 
 from bridge.calls import headers as known_headers
 from bridge.calls.answers import without_ids
-from bridge.calls.apis import MODELS, UNJOURNALLED, Api, classify
+from bridge.calls.apis import MODELS, UNJOURNALLED, Api, classify, is_mcp_list
 from bridge.calls.children import ChildMessage, subscribed_task
 from bridge.calls.credentials import cookies_of, identity_of, is_credential, is_secret_header, shown_path
 from bridge.calls.fresh import FRESH_HEADER, Fresh, masked, masked_metadata
@@ -173,6 +173,11 @@ class Call:
         """Whether the call belongs to a process and not to a task: a handshake, a token request or telemetry."""
         return self.api in UNJOURNALLED
 
+    @property
+    def is_optional(self) -> bool:
+        """Whether a run may leave it out. It asks an MCP server for a list, and clients cache those."""
+        return self.api is Api.MCP_CALL and is_mcp_list(self.body)
+
     def key_without(self, earlier: Iterable[str]) -> str:
         """Returns ``key_without_fresh`` of this call."""
         return key_without_fresh(self, earlier)
@@ -257,7 +262,8 @@ def _described(  # noqa: PLR0913
     suffix = "" if tool is None else f"#{tool}"
     names = _names(target, bare, suffix)
     is_effect = is_effect and tool not in context.read_only
-    is_effect = is_effect or (api is not Api.MCP_SESSION and _is_listed(names, rules.effects))
+    may_be_declared = api is not Api.MCP_SESSION and not (api is Api.MCP_CALL and is_mcp_list(body))
+    is_effect = is_effect or (may_be_declared and _is_listed(names, rules.effects))
     api = Api.HTTP if is_effect and api in UNJOURNALLED else api
     effect = _declared(names, rules) if is_effect else Effect.NONE
     counted = _counted_headers(headers, of_model=of_model)

@@ -6,7 +6,7 @@ may hold a secret are encrypted together in ``sealed``.
 - ``intent``: the call is about to be sent. A retry of a failure that is not ``followed`` has another intent for
   the same call. If the agent gave that call up, or it may have happened, the retry is a new call, which
   ``replaces`` it. With ``origin``, the effect may be another task's, and is in the journal of each task that may
-  have made it. Its ``request`` is described in ``requests``.
+  have made it. Its ``request`` is described in ``requests``. With ``optional``, a re-run need not make it.
 - ``held``: the call was not sent, and waits for an operator.
 - ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
   its content is complete is stored ``again`` at its end.
@@ -68,7 +68,8 @@ KEPT_FORMAT: Final = 5
 STEPS_FORMAT: Final = 6
 """The format of a run that went on from a failure or a drawn value. A reader of format 5 replays neither.
 
-A retry of a dead letter has it too: such a reader would let it skip the effects that it has inherited.
+A retry of a dead letter has it too: such a reader would let it skip the effects that it has inherited. So has a
+task with an ``optional`` call: such a reader would expect that call, and never replay it.
 """
 
 _KNOWN: Final = ("task", "state")

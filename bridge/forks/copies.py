@@ -185,7 +185,7 @@ class Copy:
                 drafts += self._decisions(body)
             elif entry.kind is Kind.CALL and entry.seq <= files_end:
                 drafts += self._files(entry, body)
-        if values:
+        if values or any(each.is_optional for each in self.kept.values()):
             drafts.append(Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT})))
         if messages:
             drafts.append(Draft(Kind.EVENT, write(_status_event({"state": WORKING}, ids))))

@@ -73,12 +73,14 @@ class History:
         self._originals_targets: set[str] = set()  # on which the original of a fork had an effect
         self._allowed: set[tuple[str, str]] = set()  # the reasons and targets of calls that an operator let pass
         self._checkpoint_sessions: dict[str, str] = {}  # by target: a session with state from before a checkpoint
+        self._cursor_sessions: dict[tuple[str, str], str] = {}  # of a list's last page, by label and own session
         self._without_cookies: set[str] = set()  # targets whose cookies this run was not given
         self._journalled: set[str] = set()  # fresh values
         self._first_keys: dict[str, str] = {}  # by the idempotency keys that this run sent in their place
         self._last_answered = 0  # this run's newest answer: a sidecar that died may not have delivered it
         self._last_effect_at = 0  # the position of this run's newest effect that is no retry
         self._superseded_before = -inf  # a run has diverged from the runs before this one
+        self._reached = 0.0  # the newest recording that this run has taken, optional ones apart; inf beyond them
         self._resumes = False
         self._due: deque[Recording] = deque()  # of earlier runs, in the order in which they were asked for
         self._effects: deque[Recording] = deque()  # the guarded effects among those
@@ -305,7 +307,14 @@ class History:
             found = self._best(call, (call.key_without(self.varying),))
         if found is None and call.is_retry:  # the client's time ran out just as its answer was written
             found = next((each for each in reversed(self._delivered) if each.is_for(call)), None)
-        return found
+        return found or (self._taken_early(call) if call.is_optional else None)
+
+    def _taken_early(self, call: Step) -> Recording | None:
+        """Returns the answer that this run has used to fill a cache, although later steps may depend on it."""
+        last = next((each for each in reversed(self._delivered) if each.is_for(call)), None)
+        if last is None or last.run == self.run or last.is_given_twice or last.call < self._reached:
+            return None
+        return last if self.next_due(inf) is not None else None
 
     def _best(self, call: Step, other_keys: Collection[str]) -> Recording | None:
         best, best_rank, own_key = None, 0, self._first_keys.get(call.own_key, call.own_key)
@@ -346,6 +355,9 @@ class History:
             found.run, found.delivery = self.run - 1, Delivery.WAITING
         elif found is not None and self._open.pop(found.call, None) is None:
             self._delivered.remove(found)
+            found.is_given_twice = call.is_optional
+        if not call.is_optional:
+            self._reached = max(self._reached, inf if found is None else found.call)
         self._repeats = [
             each for each in self._repeats if each is not found and (call.is_retry or not each.is_for(call))
         ]
@@ -462,11 +474,12 @@ class History:
 
     def _is_due(self, recording: Recording) -> bool:
         is_left_out = recording.is_waived or recording.is_withheld or recording.missed
-        return not is_left_out and (self._is_expected(recording) or self.replays_failure(recording))
+        return not is_left_out and (self._was_relied_on(recording) or self.replays_failure(recording))
 
     def pass_over(self, before: float) -> None:
         """Stops waiting for the steps that were asked for before a position. They can still be taken."""
-        while self.next_due(before) is not None:
+        while (due := self.next_due(before)) is not None:
+            due.is_late |= due.is_optional  # the client had it cached, so a later answer goes first
             self._due.popleft()
 
     def unused_effects(self, *, answers: int | None = None, from_turn: bool = False) -> list[Recording]:
@@ -502,7 +515,10 @@ class History:
         """Returns the unused recordings that a call without one may have been meant to match.
 
         There are none if the run has passed the end of its recordings. The call is then new, and not a miss.
+        Nor is an optional call ever a miss.
         """
+        if call.is_optional:
+            return []
         expected = [
             each
             for each in self._open.values()
@@ -569,6 +585,9 @@ class History:
 
     def _is_expected(self, recording: Recording) -> bool:
         """Whether this run would make the call if it did the same as the runs before it."""
+        return not recording.is_optional and self._was_relied_on(recording)
+
+    def _was_relied_on(self, recording: Recording) -> bool:
         if recording.run == self.run or recording.replaced or recording.outcome in (Outcome.FAILED, Outcome.HELD):
             return False
         if recording.effect.guarded or recording.is_withheld:
@@ -580,6 +599,9 @@ class History:
 
     def inherit(self, recording: Recording, session: str, own_key: str, message_ids: Sequence[str] = ()) -> None:
         """Notes that a call with this MCP session, idempotency key and A2A ids has taken a recording's place."""
+        if recording.is_optional:  # it has left nothing in its session but a cursor
+            self._cursor_sessions[recording.label, session] = recording.session
+            return
         if recording.outcome is not Outcome.FAILED and recording.delivery is Delivery.WAITING:
             for new, old in zip(message_ids, recording.message_ids, strict=False):
                 self.aliases.setdefault(recording.target, {})[new] = old
@@ -642,6 +664,7 @@ class History:
         body |= {"header_keys": sorted({*call.header_keys}), "caller_keys": sorted({*call.caller_keys[:2]})}
         if call.is_retry and earlier is not None and earlier.run == self.run:
             body["tries"] = earlier.tries + 1
+        body |= {"optional": True} if call.is_optional else {}
         if call.masked_key != call.key:
             body["masked_key"] = call.masked_key
         if earlier is not None and retries:
@@ -666,7 +689,11 @@ class History:
         message_ids = [aliases.get(each, each) for each in call.message_ids]
         self._contexts.update(message_ids[1:])
         body |= {"message_ids": message_ids} if message_ids else {}
-        optional = {"session": old.id if old else call.session, "ids": ids, "varying": varying}
+        session = old.id if old else call.session
+        if call.is_optional:
+            last = self._cursor_sessions.get((call.label, call.session), session)
+            session = self._cursor_sessions[call.label, call.session] = last if call.has_cursor else session
+        optional = {"session": session, "ids": ids, "varying": varying}
         return body | {name: value for name, value in optional.items() if value}
 
 

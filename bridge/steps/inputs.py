@@ -73,6 +73,7 @@ class Request:
         hold: the reason for which it is going to be held, or "".
         in_doubt: an earlier try may have happened, so a failure of this one proves nothing.
         hides_try: the run knows nothing of that try.
+        in_own_session: it is sent in the run's own session, because the earlier run's is lost.
         answers: for the end of a turn, see ``TurnEnding``.
         until_ms: when it stops stalling, or is held after its agent has hung up.
     """
@@ -87,6 +88,7 @@ class Request:
     in_doubt: bool = False
     hides_try: bool = False
     is_delivered: bool = False
+    in_own_session: bool = False
     answers: int | None = None
     until_ms: int = 0
 

@@ -371,6 +371,7 @@ class Machine:
         taken = None if request.hold == DIVERGED else earlier  # that try keeps its own outcome
         intent = history.intent(self._task, facts.position, step, step.own_key, taken)
         intent |= {"miss": miss} if miss else {}
+        intent |= {"session": step.session} if request.in_own_session else {}
         if request.hold:
             request.phase = Phase.DONE
             self._holds.append(request)
@@ -390,6 +391,8 @@ class Machine:
 
     def _refusal(self, request: Request, miss: Json | None, facts: Facts) -> do.Refuse | None:
         step, policy = request.step, facts.policy
+        if step.is_optional and (facts.is_halting or not policy.sends):
+            return do.Refuse(request, "optional", f"{step.label} has no recording")
         if not policy.sends:
             return do.Refuse(request, "not_recorded", f"{step.label} {explained(miss)}")
         if step.is_paid and 0 < policy.max_tokens <= facts.tokens:
@@ -457,7 +460,10 @@ class Machine:
         """Sends the step again in the run's own session, unless the lost one had state."""
         request, step, history = event.request, event.request.step, self.history
         request.earlier, request.own = history.take(step), None
-        if (old := history.sessions.get((step.target, step.session))) is not None and old.has_state:
+        if step.is_optional:  # the run's next other step finds out whether the loss matters
+            request.in_own_session = True
+            yield from self._prepare(request, facts)
+        elif (old := history.sessions.get((step.target, step.session))) is not None and old.has_state:
             request.phase, request.hold = Phase.PREPARING, SESSION_LOST
             yield do.Prepare(request, [], may_send=False)
         else:

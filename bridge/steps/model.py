@@ -28,6 +28,8 @@ class Step(NamedTuple):
         is_retry: a client library says that it repeats the step, so the agent has not seen the earlier try.
         is_paid: it counts against the task's caps.
         reattaches: sending it again can continue an earlier try, in place of an idempotency key.
+        is_optional: it is a read that a client may answer from its cache, so any run may make it or leave it out.
+        has_cursor: as such, it continues an earlier answer, and only that answer's session may understand it.
         key_without: returns its key without these fresh texts of earlier runs.
     """
 
@@ -47,6 +49,8 @@ class Step(NamedTuple):
     is_retry: bool = False
     is_paid: bool = False
     reattaches: bool = False
+    is_optional: bool = False
+    has_cursor: bool = False
     key_without: Callable[[Iterable[str]], str] | None = None
 
 

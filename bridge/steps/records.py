@@ -60,6 +60,8 @@ class Recording:
         encloses: the steps up to this position may have been made on its behalf.
         hides_try: it was turned away, but an earlier try that its run knows nothing of may have happened.
         is_waived: a re-run need not make it, because of a checkpoint, a receipt or an operator's word.
+        is_optional: see ``Step``.
+        is_given_twice: as such, it has also answered a step that the earlier run did not make.
     """
 
     call: int
@@ -112,6 +114,8 @@ class Recording:
     encloses: int = 0
     hides_try: bool = False
     is_waived: bool = False
+    is_optional: bool = False
+    is_given_twice: bool = False
 
     @classmethod
     def of(cls, intent: Mapping[str, Any]) -> Recording:
@@ -142,6 +146,7 @@ class Recording:
             first_sent_ms=intent.get("copied", {}).get("at", 0),
             is_withheld="withheld" in intent,
             tries=intent.get("tries", 1),
+            is_optional="optional" in intent,
         )
 
     @property

@@ -98,6 +98,8 @@ class Relay:
             tag = meta.pop(TAG)
             if not meta:
                 del message["params"]["_meta"]
+            if not message["params"]:
+                del message["params"]
             line = _line(message)
         if method in ("tools/list", "tools/call"):
             self._named = True

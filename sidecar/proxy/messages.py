@@ -39,6 +39,7 @@ class Request:
         hung_up: set when the agent closes the connection.
         effect: the call gets a new connection. If an idle one turned out to be dead, its outcome would be unknown.
         identify: for a step that is no HTTP request, returns its identity by the rules of its kind.
+        is_from_sidecar: the sidecar asks for itself, so the call is no step of any run.
     """
 
     target: str
@@ -50,6 +51,7 @@ class Request:
     hung_up: asyncio.Event = field(default_factory=asyncio.Event)
     effect: bool = False
     identify: Callable[[CallContext], Call] | None = None
+    is_from_sidecar: bool = False
 
 
 @dataclass(frozen=True, slots=True)

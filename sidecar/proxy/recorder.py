@@ -15,7 +15,7 @@ from http import HTTPStatus
 
 from bridge.calls.answers import AnswerReader
 from bridge.calls.apis import Api
-from bridge.calls.attribution import RUN_HEADER, token_in
+from bridge.calls.attribution import RUN_HEADER, token_in, traces_of
 from bridge.calls.credentials import issued_identities
 from bridge.calls.headers import SESSION_HEADER
 from bridge.calls.keys import Call, CallContext, describe
@@ -85,6 +85,7 @@ class JournalRecorder:
         self.functions: dict[str, str] = {}
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
         self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
+        self._listed_live = BoundedDict[str, set[str]](REMEMBERED_MAX)
         for target in () if env.config.command else env.config.record.unmatched_declarations():
             log.warning(
                 "%r in record.idempotent, record.repeatable or record.effects is no route and no recorded host, "
@@ -118,6 +119,8 @@ class JournalRecorder:
                 if (run := self._run_of(self.functions[function].removesuffix("?"))) is not None:
                     _, send, reply = self._guarded(run, call, request, send, reply)
                 await forward(request, send, reply)
+            elif call.is_optional:
+                await self._answer_listing(call, request, headers, send, reply)
             else:
                 await self._answer(call, request, headers, send, reply)
         except CallRefused as refusal:
@@ -259,6 +262,18 @@ class JournalRecorder:
         values = ValueJournal(self._steps.journal(run), self._store, secrets)
         return *unshared_send(secrets, values, run, call, request, send), watched_reply(secrets, run, reply)
 
+    async def _answer_listing(
+        self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
+    ) -> None:
+        """Answers a run's request for an MCP list as a step. Forwards any other: an agent needs it to start."""
+        names_run = bool(token_in(headers)[0] or traces_of(headers, call.body))
+        if not request.is_from_sidecar and (names_run or len(self._attribution.runs_of("")) == 1):
+            with suppress(CallRefused, StoreError):
+                if (origin := await self._attribution.origin_of(call, headers)).runs:
+                    await self._answer_from(origin, call, request, send, reply)
+                    return
+        await self._forward_session_call(call, request, headers, send, reply)
+
     async def _answer_from(self, origin: Origin, call: Call, request: Request, send: Send, reply: Reply) -> None:
         runs, is_certain, likely = origin
         if likely is not None and not is_certain:
@@ -299,9 +314,8 @@ class JournalRecorder:
     async def _forward_session_call(
         self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
     ) -> None:
-        """Forwards a handshake, a token request or telemetry."""
-        method = call.body.get("method") if isinstance(call.body, dict) else None
-        if call.api is Api.MCP_SESSION and request.method == "POST" and not str(method).endswith("/list"):
+        """Forwards a handshake, a token request, telemetry or a list that is no step."""
+        if call.api is Api.MCP_SESSION and request.method == "POST":
             if mcp.answers_server(call.body):
                 self.note_server_answered(call.target, call.session)
             # An answer to the server's question or a cancellation belongs with the run's tool calls.
@@ -322,20 +336,24 @@ class JournalRecorder:
                 # A chunk that ends otherwise cannot complete it, and parsing each would take quadratic time.
                 if "content-encoding" in headers or chunk.rstrip()[-1:] in (b"}", b""):
                     plain = decoded(content, headers.get("content-encoding", ""), bytes_max) or b""
-                    self._note_answer(call, request, headers.get("content-type", ""), plain)
+                    self._note_answer(call, request, headers, plain)
             yield chunk
 
-    def _note_answer(self, call: Call, request: Request, content_type: str, content: bytes) -> None:
+    def _note_answer(self, call: Call, request: Request, headers: Mapping[str, str], content: bytes) -> None:
         if call.api in (Api.CREDENTIAL, Api.CODE_EXCHANGE):
             with suppress(MalformedJson):
                 self._issued |= issued_identities(
                     request.url, dict(request.headers), call.body, parse(content), self._issued
                 )
         else:
-            reader = AnswerReader.of_whole(Api.MCP_CALL, call.body, content_type, content)
+            reader = AnswerReader.of_whole(Api.MCP_CALL, call.body, headers.get("content-type", ""), content)
             known = self._read_only.setdefault(_server(request), set())
+            live, is_replayed = self._listed_live.setdefault(_server(request), set()), "dhp-replayed" in headers
             with suppress(AttributeError, LookupError, TypeError):
                 for tool in (reader.result or {})["result"]["tools"]:
+                    if is_replayed and tool["name"] in live:  # the server's own word is newer
+                        continue
+                    live.update([] if is_replayed else [tool["name"]])
                     is_read_only = (tool.get("annotations") or {}).get("readOnlyHint") is True
                     (known.add if is_read_only else known.discard)(tool["name"])
 

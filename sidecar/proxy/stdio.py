@@ -45,8 +45,8 @@ TASKS_MAX = 256
 """With more tasks noted for a server, the finished ones are looked up and dropped."""
 
 _RECORDED = (
-    "tools/list", "tools/call", "resources/list", "resources/read", "prompts/get", "completion/complete",
-    "tasks/get", "tasks/list", "tasks/result", "tasks/cancel",
+    "tools/list", "tools/call", "resources/list", "resources/templates/list", "resources/read", "prompts/list",
+    "prompts/get", "completion/complete", "tasks/get", "tasks/list", "tasks/result", "tasks/cancel",
 )  # fmt: skip
 _INTERNAL_ERROR = -32603
 _JSON = ("content-type", "application/json")
@@ -255,7 +255,7 @@ class StdioServers:
         # Two servers of one name may act for different accounts, so their arguments count like a credential.
         headers = [_JSON, (SESSION_HEADER, relay.session), ("authorization", f"Arguments {relay.identity}")]
         headers += [each for each in tags.items() if each[1]]
-        request = Request(relay.target, "POST", "/", url, headers, line, call.hung_up)
+        request = Request(relay.target, "POST", "/", url, headers, line, call.hung_up, is_from_sidecar=call.silent)
         try:
             with memory.Reservation(accepted=True):
                 await memory.reserve(memory.json_cost(line, memory.ANSWER_COPIES))

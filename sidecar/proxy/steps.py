@@ -55,6 +55,8 @@ class StepCall:
         self._call, self._request, self._headers = call, request, dict(request.headers)
         self._send, self._plain_reply, self._kind = send, reply, kind_of(call)
         self._step, self._is_own = self._kind.describe(call), True
+        # An optional call may come at another point than before, so it must not restore or save any files.
+        self._workspace = None if self._step.is_optional else run.files
         self._files: Json | None = None  # the members that name the snapshot before a live call
         self._stored: Json = {}
         self._child: ChildCall | None = None
@@ -73,7 +75,7 @@ class StepCall:
         if (cap := self._config.record.max_usd) and self._step.is_paid and self._run.journal is not None:
             overspent = (await self._journal.spend()).refusal(cap)
         await local_output.match(self._journal, self._driver, self._call)
-        if (files := self._run.files) is None:
+        if (files := self._workspace) is None:
             await self._ask(overspent)
             return
         try:
@@ -181,8 +183,8 @@ class StepCall:
             return on.Unusable(request)
         paid = stored.get("copied", stored)
         members = {"usage": paid.get("usage", (0, 0))} | ({"meter": paid["meter"]} if "meter" in paid else {})
-        if self._run.files is not None and not is_failure:
-            members |= await self._run.files.before_replay(call, recording.call)
+        if self._workspace is not None and not is_failure:
+            members |= await self._workspace.before_replay(call, recording.call)
         return on.Loaded(request, members)
 
     async def _commit_replay(self, entry: Json) -> None:
@@ -245,8 +247,8 @@ class StepCall:
 
     async def _prepare(self, prepare: do.Prepare) -> on.Prepared:
         run, is_attached, children = self._run, False, self._shared.children
-        if run.files is not None and self._files is None and self._is_own and not run.recorded_only:
-            await self._snapshot(run.files, prepare.request.earlier)
+        if self._workspace is not None and self._files is None and self._is_own and not run.recorded_only:
+            await self._snapshot(self._workspace, prepare.request.earlier)
         miss = await self._miss(prepare.near)
         if self._call.child is not None and prepare.may_send:
             child = self._child = ChildCall(children, self._journal, self._call, self._request, self._send)

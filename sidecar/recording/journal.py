@@ -11,7 +11,7 @@ from http import HTTPStatus
 
 from bridge.calls.children import Progress
 from bridge.calls.keys import Call
-from bridge.calls.ledger import FORMAT, FORMAT_ENTRY, CallLedger, CallPhase, step_of
+from bridge.calls.ledger import FORMAT, FORMAT_ENTRY, STEPS_FORMAT, CallLedger, CallPhase, step_of
 from bridge.calls.requests import StoredRequest, StoredRequests
 from bridge.calls.spend import Spend
 from bridge.calls.storage import PRIVATE, needs_format_2
@@ -161,6 +161,8 @@ class CallJournal:
         position = self.append(intent)
         if "child" in intent:
             self.run.on_children()
+        if "optional" in intent:
+            return self.require_format(STEPS_FORMAT) or position
         return self.require_format() or position if needs_format_2(call, intent) else position
 
     def request_member(self, request: StoredRequest, bytes_max: int, task_bytes_max: int) -> Json:

@@ -1,15 +1,22 @@
-"""A request to an MCP server, over HTTP or stdio: the call of a tool, or the read of a resource or a task."""
+"""A request to an MCP server, over HTTP or stdio: a tool's call, or the read of a list, a resource or a task."""
 
 from __future__ import annotations
 
+from bridge.calls.keys import Call
 from bridge.jsontext import object_at
 from bridge.steps.kinds import http
-from bridge.steps.model import Outcome
+from bridge.steps.model import Outcome, Step
 
 IS_TOOL = True
 REPLAYS_FAILURES = True
 
-describe, render = http.describe, http.render
+render = http.render
+
+
+def describe(call: Call) -> Step:
+    """See ``StepKind.describe``."""
+    has_cursor = call.is_optional and object_at(call.body, "params").get("cursor") is not None
+    return http.describe(call)._replace(is_optional=call.is_optional, has_cursor=has_cursor)
 
 
 def outcome(status: int, *, key_may_be_in_use: bool = False) -> Outcome:

@@ -518,6 +518,42 @@ async def test_a_lost_mcp_session_needs_a_review_unless_it_was_only_read(world, 
     await world.finish(task, run)
 
 
+async def test_a_replayed_list_does_not_overrule_what_the_server_has_said_since(world):
+    async def server(exchange):
+        await exchange.answer(
+            exchange.frame({"tools": [{"name": "show", "annotations": {"readOnlyHint": reads}}]})
+        )
+
+    async def listed(headers):
+        body = {"jsonrpc": "2.0", "id": 1, "method": "tools/list"}
+        return (await run.call("/shop/changing", body, headers=headers)).json()["result"]
+
+    world.upstream.script, reads = server, True
+    task, run = await world.begin()
+    first = await listed(tagged(run))
+    run, reads = await world.again(run), False
+    other, its_run = await world.begin()
+    assert await listed({}) != first  # as at a process's start
+    assert await listed(tagged(run)) == first
+    body = {"jsonrpc": "2.0", "id": 2, "method": "tools/call", "params": {"name": "show"}}
+    await its_run.call("/shop/changing", body)
+    assert len(world.upstream.idempotency_keys()) == 1
+    ledger = await world.finish(task, run)
+    assert (ledger.sent, ledger.replayed, ledger.format) == (1, 1, 6)
+    assert (await world.finish(other, its_run)).sent == 1
+
+
+async def test_a_list_that_only_the_rerun_asks_for_needs_no_review_of_a_lost_session(world):
+    server = world.upstream.script = Carts(one=[], two=[])
+    task, run = await world.begin()
+    await mcp(run, "one", "add")
+    del server.carts["one"]
+    run = await world.again(run)
+    await mcp(run, "two", "add")
+    assert "tools" in (await mcp(run, "two", method="tools/list"))["result"]
+    assert (await world.finish(task, run)).missed == 0
+
+
 async def test_only_values_that_the_hook_saw_generated_may_differ(world):
     async def calls(run, now, reference, due):
         headers = fresh(run, ids={"site": reference}, varying=[now])

@@ -127,8 +127,27 @@ async def test_the_server_starts_as_the_agent_asked_and_its_own_calls_are_not_re
     assert len(tool.seen) == 1
     assert "HTTP_PROXY" in sidecar.notes("server")[1]["env"]
     [task] = await stage.task_ids()
-    assert [each["target"] for each in await intents(stage, task)] == ["stdio:the-shop"]
+    assert [each["target"] for each in await intents(stage, task)] == ["stdio:the-shop"] * 2
     await ended(sidecar.notes("server")[1:])
+
+
+@pytest.mark.sampled
+async def test_after_a_kill_each_task_gets_the_lists_that_it_saw(stage, program):
+    sidecar = await launch(stage, program)
+    tasks = [stage.send(sidecar, "hold")]  # so that only the hook's tag tells whose a list is
+    await noted(sidecar, "hold", 1)
+    tasks.append(stage.send(sidecar, "lists hold look=a lists"))
+    await noted(sidecar, "hold", 2)
+    await kill_and_go_on(sidecar)
+
+    def listed(server):
+        return ",".join(["add,look,ask,of-{0}", *["first-{0},next-{0}"] * 3]).format(server["pid"])
+
+    texts = [await result(each) for each in tasks]
+    old, new = sidecar.notes("server")
+    assert texts == ["", f"{listed(old)}|0 items|{listed(new)}"]
+    assert len(sidecar.notes("list")) == 12
+    assert await intents(stage, tasks[0].task_id) == []
 
 
 async def test_a_server_of_the_python_sdk_keeps_its_state(stage):
@@ -188,7 +207,7 @@ async def test_a_refusal_reaches_the_client_as_an_error(stage, program):
 async def test_a_fork_and_a_test_replay_the_tool_calls(stage, monkeypatch):
     program = [sys.executable, PROGRAMS / "agent.py"]
     sidecar = await launch(stage, program)
-    await result(seen := stage.send(sidecar, "add=a add=uuid"))
+    await result(seen := stage.send(sidecar, "add=a lists add=uuid"))
     store = ["--store", stage.store_url]
     fork = (await command("fork", seen.task_id, *store, f"--control-port={sidecar.control_port}")).out.strip()
 

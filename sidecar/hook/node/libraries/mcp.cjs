@@ -13,7 +13,20 @@ const sources = require('../sources.cjs');
 
 const { DHP_PROXY: PROXY, DHP_RELAY_PYTHON: PYTHON } = process.env;
 const TAG = 'dhp-sidecar/run';
-const TAGGED = ['tools/call', 'resources/read', 'prompts/get'];
+const TAGGED = [
+  'tools/list',
+  'tools/call',
+  'resources/list',
+  'resources/templates/list',
+  'resources/read',
+  'prompts/list',
+  'prompts/get',
+  'completion/complete',
+  'tasks/get',
+  'tasks/list',
+  'tasks/result',
+  'tasks/cancel',
+];
 
 /**
  * Whether an MCP client's transport is the caller. ES modules cannot be patched, so the stack must tell. A minifier
@@ -83,7 +96,8 @@ function tagged(line) {
   const run = runs.current();
   if (!run || typeof line !== 'string' || !TAGGED.some((each) => line.includes(each))) return line;
   const message = JSON.parse(line);
-  if (!TAGGED.includes(message.method) || !message.params) return line;
+  if (!TAGGED.includes(message.method)) return line;
+  message.params ??= {};
   const values = fresh.header(run, '', Buffer.from(JSON.stringify(message.params)));
   message.params._meta = { ...message.params._meta, [TAG]: [background.tokenOf(run), values] };
   return `${JSON.stringify(message)}\n`;

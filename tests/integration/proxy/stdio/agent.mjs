@@ -20,11 +20,25 @@ async function connect() {
   return client;
 }
 
+async function names(client) {
+  const found = [];
+  for (const kind of ['tools', 'prompts', 'resources', 'resourceTemplates']) {
+    let cursor;
+    do {
+      const page = await client[`list${kind[0].toUpperCase()}${kind.slice(1)}`](cursor && { cursor });
+      found.push(...page[kind].map((each) => each.name));
+      cursor = page.nextCursor;
+    } while (cursor);
+  }
+  return found.join(',');
+}
+
 async function work(text) {
   let client = shared;
   const results = [];
   for (const [name, item] of text.split(' ').map((each) => each.split('='))) {
     if (name === 'own') client = await connect();
+    else if (name === 'lists') results.push(await names(client));
     else if (name === 'hold') for (note('hold'); !existsSync(`${cwd}/go`); ) await sleep(10);
     else {
       const call = client.callTool({ name, arguments: { item: { uuid: randomUUID(), pid: `${process.pid}` }[item] ?? item } });

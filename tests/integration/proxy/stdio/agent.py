@@ -1,8 +1,8 @@
 """An A2A agent that calls an MCP server over stdio: ``agent.py DIRECTORY PORT SERVER...``.
 
-Each word of a message is a step: ``TOOL=ITEM``; ``own``, which starts a server for this task alone; or ``hold``,
-which waits for the file ``go``. The answer lists the tools' results. A file ``inherit`` gives the server the
-agent's whole environment.
+Each word of a message is a step: ``TOOL=ITEM``; ``own``, which starts a server for this task alone; ``lists``,
+which reads every page of the server's lists; or ``hold``, which waits for the file ``go``. The answer lists the
+results. A file ``inherit`` gives the server the agent's whole environment.
 """
 
 import asyncio
@@ -43,12 +43,24 @@ async def connect(stack):
     return client
 
 
+async def names(client):
+    found = []
+    for kind in ("tools", "prompts", "resources", "resource_templates"):
+        page = None
+        while page is None or page.next_cursor:
+            page = await getattr(client, f"list_{kind}")(cursor=page and page.next_cursor)
+            found += [each.name for each in getattr(page, kind)]
+    return ",".join(found)
+
+
 async def work(text):
     client, results = shared[0], []
     async with AsyncExitStack() as stack:
         for tool, _, item in (each.partition("=") for each in text.split()):
             if tool == "own":
                 client = await connect(stack)
+            elif tool == "lists":
+                results.append(await names(client))
             elif tool == "hold":
                 note("hold")
                 while not (DIRECTORY / "go").exists():

@@ -11,6 +11,7 @@ import time
 import urllib.request
 from pathlib import Path
 
+LISTS = {"prompts/list": "prompts", "resources/list": "resources", "resources/templates/list": "resourceTemplates"}
 cart, answers = [], {}
 
 
@@ -44,6 +45,17 @@ def look(item: str) -> str:
     return f"{len(cart)} items"
 
 
+def page(method, params):
+    """Returns one of a list's two pages. Its names tell the servers apart."""
+    note("list", method=method)
+    name, more = (
+        f"{params.get('cursor', 'first')}-{os.getpid()}",
+        {} if "cursor" in params else {"nextCursor": "next"},
+    )
+    item = {"name": name, "uri": "shop://a", "uriTemplate": "shop://{a}"}
+    return {LISTS[method]: [item], **more}
+
+
 def send(**message):
     os.write(1, json.dumps({"jsonrpc": "2.0", **message}).encode() + b"\n")
 
@@ -69,9 +81,11 @@ def serve():
         elif method == "tools/list":
             tools = [
                 {"name": name, "inputSchema": {"type": "object"}, "annotations": {"readOnlyHint": name == "look"}}
-                for name in ("add", "look", "ask")
+                for name in ("add", "look", "ask", f"of-{os.getpid()}")
             ]
             send(id=number, result={"tools": tools})
+        elif method in LISTS:
+            send(id=number, result=page(method, message.get("params", {})))
         elif method == "tools/call":
             threading.Thread(target=call, args=(number, message["params"]), daemon=True).start()
         elif method is None:

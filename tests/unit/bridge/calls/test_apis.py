@@ -154,10 +154,10 @@ HARMLESS = {
     Api.MCP_CALL: [
         ("/mcp", {"jsonrpc": "2.0", "id": 1, "method": method}, {"mcp-session-id": "s"})
         for method in ("resources/read", "resources/list", "prompts/get", "tasks/get", "tasks/result")
-    ],
+    ]
+    + [("/mcp", rpc(f"{each}/list")) for each in ("tools", "prompts", "resources/templates")],
     Api.MCP_SESSION: [
         ("/mcp", rpc("initialize", params={"protocolVersion": "2025-03-26"})),
-        ("/mcp", rpc("tools/list")),
         ("/mcp", {"jsonrpc": "2.0", "method": "notifications/initialized"}),
         ("/mcp", {"jsonrpc": "2.0", "method": "notifications/cancelled"}, MCP),
         ("/mcp", {"jsonrpc": "2.0", "id": 1, "result": {}}, MCP),

@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 _PYTHON = variables.HOOK["DHP_RELAY_PYTHON"]
 _RELAY = os.path.abspath(os.path.join(__file__, "..", "..", "..", "..", "relay.py"))
 _TAG = "dhp-sidecar/run"
-_TAGGED = ("tools/call", "resources/read", "prompts/get")
+_TAGGED = (
+    "tools/list", "tools/call", "resources/list", "resources/templates/list", "resources/read", "prompts/list",
+    "prompts/get", "completion/complete", "tasks/get", "tasks/list", "tasks/result", "tasks/cancel",
+)  # fmt: skip
 
 
 def patch(module: Any) -> None:
@@ -88,8 +91,9 @@ class _Tagging:
 
         message = getattr(item, "message", item)
         request, run = getattr(message, "root", message), runs.current()  # mcp 1 wraps it
-        if run is not None and getattr(request, "method", "") in _TAGGED and isinstance(request.params, dict):
-            values = fresh.header(run, "", json.dumps(request.params, default=str).encode())
-            meta = {**(request.params.get("_meta") or {}), _TAG: [runs.token_of(run), values]}
-            request.params = {**request.params, "_meta": meta}
+        params = getattr(request, "params", None) or {}
+        if run is not None and getattr(request, "method", "") in _TAGGED and isinstance(params, dict):
+            values = fresh.header(run, "", json.dumps(params, default=str).encode())
+            meta = {**(params.get("_meta") or {}), _TAG: [runs.token_of(run), values]}
+            request.params = {**params, "_meta": meta}
         await self._stream.send(item)
