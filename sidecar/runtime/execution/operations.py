@@ -229,6 +229,15 @@ class AgentOperations:
             )
         return True
 
+    async def may_suspend_at_question(self) -> bool:
+        """Returns False if the run is at an interim question, and ending its turn there leaves effects unused."""
+        checked = None
+        while self.relay is not checked and self.relay.at_interim_question:  # a re-run may begin meanwhile
+            checked = self.relay
+            if not await self.client.may_end_turn(is_question=True):
+                return False
+        return True
+
     async def _check_task(self, task: Json) -> bool:
         """Like ``_check_ending`` if the agent's Task ends the turn. Takes the files of a run that is at work."""
         if self.relay.run.owes(task) is not None:

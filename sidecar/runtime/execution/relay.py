@@ -201,9 +201,14 @@ class Relay:
         if not self.is_terminal:
             self._journal([], self.run.close_turn())
 
+    @property
+    def at_interim_question(self) -> bool:
+        """Whether the run's last status is an input-required that has not ended the turn."""
+        return self.journal.handoff.state is State.RUNNING and self.run.at_interim_question
+
     def suspend_at_question(self) -> None:
         """Takes an interim input-required, if the run is at one, for the question that ends the turn."""
-        if self.journal.handoff.state is State.RUNNING and self.run.at_interim_question:
+        if self.at_interim_question:
             self._journal([], [Suspend(INPUT_REQUIRED)])
 
     def open_side_response(self) -> SideResponse:

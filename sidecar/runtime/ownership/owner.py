@@ -127,6 +127,7 @@ class Owner:
         self.idle_since = env.clock.monotonic()
         self._answered: set[KeyRow] = set()
         self._asked_at, self._askings_in_vain = float("-inf"), 0  # about children; infinite during an asking
+        self._is_suspending = False
         journal.on_lost = partial(driver.feed, on.Fenced())
         driver.on_rest = self._at_rest
 
@@ -210,13 +211,15 @@ class Owner:
         Raises:
             A2AFault: the task has ended.
         """
+        is_new = not (already_delivered or input_generation(self.journal.handoff.inputs, body["id"], key)[1])
+        may_suspend = is_new and await self._may_suspend()
         # There is no await between this check and the write, so two copies of a message cannot both pass.
         generation, journalled = input_generation(self.journal.handoff.inputs, body["id"], key)
         if journalled:
             return await self._position_of_repeat(body, inbox)
         if self.is_terminal:
             raise notices.task_ended_error(self.task_id, self.viewer.fold.state)
-        if not already_delivered:
+        if may_suspend:
             self._driver.agent.relay.suspend_at_question()
         was_suspended = self.journal.handoff.state is State.SUSPENDED
         earlier = next(iter(due_messages(self.journal.handoff)), None)
@@ -234,6 +237,13 @@ class Owner:
         if was_suspended:
             self._driver.feed(on.Answer(request, earlier))
         return position
+
+    async def _may_suspend(self) -> bool:
+        """Returns whether an interim question may end the turn. If not, asks for a review of unused effects."""
+        if await self._driver.agent.may_suspend_at_question():
+            return True
+        self._driver.feed(on.CallUnsettled())
+        return False
 
     async def _position_of_repeat(self, body: Json, inbox: Sequence[int]) -> int | None:
         if inbox:
@@ -297,14 +307,29 @@ class Owner:
         if self._driver.phase in OWNED and self.journal.handoff.output > self._env.config.journal.task_bytes_max:
             self._env.observer.count("oversized")
             self._driver.feed(on.Abort(FAILED, notices.ENDLESS))
-        elif min(self.silent_s, self._driver.since_wait_s) <= limit_s:
+        elif not self._is_overdue:
             self._askings_in_vain = 0
         elif calls is None or not calls.has_child_at_work or self._askings_in_vain >= 2:
-            self._driver.agent.relay.suspend_at_question()
-            self._driver.feed(on.Stalled())
+            if not self._driver.agent.relay.at_interim_question:
+                self._driver.feed(on.Stalled())
+            elif not self._is_suspending:
+                self._is_suspending = True
+                self._background.start(self._suspend_silent_run())
         elif self._env.clock.monotonic() - self._asked_at > limit_s:
             self._asked_at = float("inf")
             self._background.start(self._ask_children(children))
+
+    @property
+    def _is_overdue(self) -> bool:
+        return min(self.silent_s, self._driver.since_wait_s) > self._env.config.agent.progress_limit_s
+
+    async def _suspend_silent_run(self) -> None:
+        try:
+            if await self._may_suspend() and self._is_overdue:
+                self._driver.agent.relay.suspend_at_question()
+                self._driver.feed(on.Stalled())
+        finally:
+            self._is_suspending = False
 
     async def _ask_children(self, children: RemoteChildren) -> None:
         try:
