@@ -250,7 +250,8 @@ async def test_stripe_accounts_in_the_other_order_are_each_charged_once(trial):
 
 
 async def test_mcp_results_are_replayed_with_the_new_ids_in_every_transport(trial):
-    trial.assert_replayed(await trial.killed_at_gate("mcp_transports", sidecar=True), 3)
+    trial.assert_replayed(handoff := await trial.killed_at_gate("mcp_transports", sidecar=True), 3)
+    assert (handoff.calls.sent, handoff.calls.replayed) == (6, 6)  # after each call, the SDK lists the tools
 
 
 async def test_a_cart_in_an_mcp_session_survives_a_kill(trial):
