@@ -336,6 +336,28 @@ def test_a_failure_of_an_older_journal_is_not_tried_again_before_the_effect_that
     assert [task.make(PAY), task.make(effect("other/x")), task.end_turn()] == ["Send", "Send", "Close"]
 
 
+def test_effects_that_differ_in_every_run_are_each_sent_only_on_an_operators_word(task):
+    def run():
+        verdicts = []
+        for step in (PAY, MAIL):
+            if "Hold" not in verdicts:
+                key = f"{step.key} {task.number}"
+                verdicts.append(task.make(step._replace(key=key, masked_key=key)))
+        return verdicts
+
+    assert run() == ["Send", "Send"]
+    task.rerun()
+    assert run() == ["Hold"]
+    task.resolve("not_done")
+    assert run() == ["Send", "Hold"]
+    task.resolve("not_done")
+    assert run() == ["Hold"]  # or it would pay a third time
+    task.resolve("done")
+    assert run() == ["Replay", "Hold"]
+    task.resolve("not_done")
+    assert (run(), task.end_turn()) == (["Replay", "Send"], "Close")
+
+
 def test_an_open_try_is_completed_although_a_later_effect_is_unused(task):
     task.send(KEYED)
     task.make(MAIL)
