@@ -252,7 +252,7 @@ class JournalRecorder:
                 send = unattributed_send(
                     self._steps.secrets, origin.runs, token_in(headers)[0], call, request, send
                 )
-            await self._answer_from(origin, call, request, send, reply)
+            await self._answer_from(await self._confirmed(origin, call, request), call, request, send, reply)
 
     def _guarded(
         self, run: Run, call: Call, request: Request, send: Send, reply: Reply
@@ -269,18 +269,23 @@ class JournalRecorder:
         names_run = bool(token_in(headers)[0] or traces_of(headers, call.body))
         if not request.is_from_sidecar and (names_run or len(self._attribution.runs_of("")) == 1):
             with suppress(CallRefused, StoreError):
-                if (origin := await self._attribution.origin_of(call, headers)).runs:
+                origin = await self._confirmed(await self._attribution.origin_of(call, headers), call, request)
+                if origin.is_certain:
                     await self._answer_from(origin, call, request, send, reply)
                     return
         await self._forward_session_call(call, request, headers, send, reply)
 
-    async def _answer_from(self, origin: Origin, call: Call, request: Request, send: Send, reply: Reply) -> None:
-        runs, is_certain, likely = origin
-        if likely is not None and not is_certain:
+    async def _confirmed(self, origin: Origin, call: Call, request: Request) -> Origin:
+        """Returns an origin, made certain if its likely run has a recording that answers the call."""
+        if (likely := origin.likely) is not None and not origin.is_certain:
             history = (await self._steps.of(self._steps.journal(likely, request.hung_up))).history
             found = history.find(kind_of(call).describe(call))
             if found is not None and not found.origin and history.may_replay(found):
-                runs, is_certain = [likely], True
+                return Origin([likely], is_certain=True)
+        return origin
+
+    async def _answer_from(self, origin: Origin, call: Call, request: Request, send: Send, reply: Reply) -> None:
+        runs, is_certain, _ = origin
         if is_certain:
             journal = self._steps.journal(runs[0], request.hung_up)
             try:

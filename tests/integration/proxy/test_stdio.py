@@ -18,6 +18,7 @@ from tests.integration.support import commands
 from tests.integration.support.commands import command
 from tests.integration.support.origin import Handler, origin
 from tests.integration.support.typescript import installed
+from tests.matrix import matrix
 
 PROGRAMS = Path(__file__).with_name("stdio")
 SERVER = [sys.executable, "-S", str(PROGRAMS / "server.py")]
@@ -204,10 +205,17 @@ async def test_a_refusal_reaches_the_client_as_an_error(stage, program):
     assert len(sidecar.notes("add")) == 1
 
 
-async def test_a_fork_and_a_test_replay_the_tool_calls(stage, monkeypatch):
+@pytest.mark.parametrize("lists", matrix(["both times", "only at first", "only later"]))
+async def test_a_fork_and_a_test_replay_the_tool_calls(stage, monkeypatch, lists):
     program = [sys.executable, PROGRAMS / "agent.py"]
     sidecar = await launch(stage, program)
-    await result(seen := stage.send(sidecar, "add=a lists add=uuid"))
+    flag = stage.directory / "uncached"
+    if lists == "only at first":
+        flag.touch()
+    await result(
+        seen := stage.send(sidecar, "add=a lists add=uuid" if lists == "both times" else "add=a add=uuid")
+    )
+    flag.touch() if lists == "only later" else flag.unlink(missing_ok=True)
     store = ["--store", stage.store_url]
     fork = (await command("fork", seen.task_id, *store, f"--control-port={sidecar.control_port}")).out.strip()
 

@@ -2,7 +2,8 @@
 
 Each word of a message is a step: ``TOOL=ITEM``; ``own``, which starts a server for this task alone; ``lists``,
 which reads every page of the server's lists; or ``hold``, which waits for the file ``go``. The answer lists the
-results. A file ``inherit`` gives the server the agent's whole environment.
+results. A file ``inherit`` gives the server the agent's whole environment, and with a file ``uncached`` each
+task begins by reading the lists.
 """
 
 import asyncio
@@ -55,6 +56,8 @@ async def names(client):
 
 async def work(text):
     client, results = shared[0], []
+    if (DIRECTORY / "uncached").exists():
+        await names(client)
     async with AsyncExitStack() as stack:
         for tool, _, item in (each.partition("=") for each in text.split()):
             if tool == "own":
