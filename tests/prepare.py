@@ -22,7 +22,8 @@ from tests.container import engine
 from tests.frameworks import environments
 from tests.integration.support import old_sdk, typescript
 from tests.overlay import ROOT, overlay
-from tests.published import gemini, node_suites, python_suites, pythons
+from tests.published import node_suites, python_suites, pythons
+from tests.published.coding_agents.catalog import AGENTS
 
 INTEGRATION = ROOT / "tests" / "integration"
 FRAMEWORKS_IN_CI = ("langgraph", "langgraph_server", "model_clients", "openai_agents", "dhp_protocol")
@@ -47,7 +48,7 @@ GROUPS = {
     "matrix": {
         **{name: step for name, step in FRAMEWORKS.items() if name not in FRAMEWORKS_IN_CI},
         **{f"suite of {name}": step for name, step in SUITES.items() if name not in python_suites.LIBRARIES_IN_CI},
-        "Gemini CLI": partial(environments.node_modules, gemini.PINS),
+        **{f"coding agent {name}": each.install for name, each in AGENTS.items()},
     },
 }
 

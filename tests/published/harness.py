@@ -38,10 +38,10 @@ class Served:
         url: where clients reach the agent.
     """
 
-    def __init__(self, command, directory, *, sidecar, env=None, options=(), cwd=None):
+    def __init__(self, command, directory, *, sidecar, env=None, options=(), cwd=None, store=None):
         for name in ("home", "tmp"):
             (directory / name).mkdir(parents=True, exist_ok=True)
-        port, self._log, self._store = free_port(), directory / "log", f"sqlite:///{directory}/journal.db"
+        port, self._log, self._store = free_port(), directory / "log", store or f"sqlite:///{directory}/journal.db"
         own = {"PATH": os.environ["PATH"], "HOME": directory / "home", "TMPDIR": directory / "tmp"}
         env = {**NO_TELEMETRY, **own, "LANG": "C.UTF-8", **(env or {})}
         self.url = f"http://127.0.0.1:{port}"
@@ -52,25 +52,35 @@ class Served:
             run = [Path(sys.executable).with_name("dhp-sidecar"), "run", "--agent", self.url, *ports]
             command = [*run, "--store", self._store, *options, "--", *command]
             self.url, self._probe = f"http://127.0.0.1:{front}", f"http://127.0.0.1:{control}/readyz"
-        with self._log.open("a") as log:
-            self.process = subprocess.Popen(
-                [str(each).replace("{port}", str(port)) for each in command],
-                env={name: str(value).replace("{port}", str(port)) for name, value in env.items()},
-                cwd=cwd or directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-            )  # fmt: skip
+        self._command = [str(each).replace("{port}", str(port)) for each in command]
+        self._env = {name: str(value).replace("{port}", str(port)) for name, value in env.items()}
+        self._cwd = cwd or directory
         self.web = httpx.Client(trust_env=False, timeout=TIMEOUT_S, verify=False)
+        self.start()
 
     def __enter__(self):
         return self
 
     def __exit__(self, *_):
         self.web.close()
-        family = psutil.Process(self.process.pid).children(recursive=True) if self.process.poll() is None else []
-        self.process.kill()
-        self.process.wait()
-        for each in family:
+        for each in self.family():
             with suppress(psutil.NoSuchProcess):
                 each.kill()
+        self.process.wait()
+
+    def start(self):
+        """Starts the command, also again after it was killed."""
+        with self._log.open("a") as log:
+            self.process = subprocess.Popen(
+                self._command, env=self._env, cwd=self._cwd, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
+
+    def family(self):
+        """Returns the command's process and its descendants, parents first."""
+        if self.process.poll() is not None:
+            return []
+        first = psutil.Process(self.process.pid)
+        return [first, *first.children(recursive=True)]
 
     def ready(self):
         """Waits until the agent serves."""

@@ -11,25 +11,25 @@ import sys
 
 from tests.overlay import ROOT
 
-UNSHARE = ["unshare", "--map-root-user", "--net"]
+# Postgres does not run as root, so no other user may be mapped to root.
+UNSHARE = (["unshare", "--net"], ["unshare", "--map-current-user", "--keep-caps", "--net"])
 _VARIABLE = "DHP_TESTS_ISOLATED"
 
 
 def output_of(module, *arguments):
-    """Returns the JSON that a module prints. Where namespaces are not permitted, it runs without one."""
-    command, env = [sys.executable, "-m", module, *arguments], dict(os.environ)
-    if (
-        shutil.which("unshare")
-        and not subprocess.run([*UNSHARE, "true"], capture_output=True, check=False).returncode
-    ):
-        command, env[_VARIABLE] = [*UNSHARE, *command], "1"
-    done = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True, check=False)
+    """Returns the JSON that a module prints."""
+    command = [sys.executable, "-m", module, *map(str, arguments)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
 
 
-def enable_loopback():
-    """Such a module calls this first."""
+def enter():
+    """Starts this program again in a namespace, unless it is in one or the system permits none."""
     if _VARIABLE in os.environ:
         with socket.socket() as any_socket:
             fcntl.ioctl(any_socket, 0x8914, struct.pack("16sH14x", b"lo", 0x41))  # SIOCSIFFLAGS: up and running
+        return
+    for command in UNSHARE if shutil.which("unshare") else ():
+        if not subprocess.run([*command, "true"], capture_output=True, check=False).returncode:
+            os.execvpe(command[0], [*command, sys.executable, *sys.orig_argv[1:]], {**os.environ, _VARIABLE: "1"})

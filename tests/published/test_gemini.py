@@ -5,7 +5,8 @@ import json
 import pytest
 
 from tests import runtimes
-from tests.published.gemini import ANSWER, compare
+from tests.published.coding_agents.comparison import ANSWER
+from tests.published.gemini import compare
 
 
 @pytest.mark.matrix
@@ -17,7 +18,7 @@ def test_a_task_with_approvals_goes_as_it_does_alone_and_its_calls_are_recorded(
     assert "issue 7" in alone["seen"]["requests"][-1][1]
     assert ANSWER in json.dumps(alone["seen"]["turns"][-1])
     assert inside["seen"] == alone["seen"]
-    assert len(inside["calls"]) == len(alone["seen"]["requests"]) == 5
+    assert len(inside["calls"]) == len(alone["seen"]["requests"]) + 1 == 5  # and the issue
     assert "not protected, because" not in inside["log"]
 
 
@@ -30,4 +31,4 @@ def test_an_approval_fits_the_question_of_a_rerun(tmp_path):
     assert inside["seen"]["approved"].count("replace") == 1
     assert inside["seen"]["file"] == "hello\n"
     assert ANSWER in json.dumps(inside["seen"]["turns"][-1])
-    assert len(inside["calls"]) == len(inside["seen"]["requests"]) == 5
+    assert len(inside["calls"]) == len(inside["seen"]["requests"]) + 1 == 5

@@ -1,7 +1,13 @@
-"""The Claude Agent SDK or deepagents behind an a2a-sdk executor: ``coding_agent.py claude|deepagents PORT``."""
+"""A published agent behind an a2a-sdk executor: ``coding_agent.py claude|codex|deepagents PORT [CLI]``.
 
+It works in the directory ``WORKSPACE``, in which ``{context}`` stands for the id of the conversation.
+"""
+
+import asyncio
+import json
+import os
 import sys
-from pathlib import Path
+from subprocess import PIPE
 
 import uvicorn
 from a2a.helpers import new_task_from_user_message
@@ -13,11 +19,11 @@ from a2a.types import AgentCapabilities, AgentCard, AgentInterface, Part
 from starlette.applications import Starlette
 
 
-async def claude(prompt):
+async def claude(prompt, directory):
     from claude_agent_sdk import ClaudeAgentOptions, query
 
     options = ClaudeAgentOptions(
-        cwd=Path.cwd(),
+        cwd=directory,
         setting_sources=[],
         allowed_tools=["Bash", "Read", "Edit"],
         system_prompt={"type": "preset", "preset": "claude_code"},
@@ -25,12 +31,22 @@ async def claude(prompt):
     return [each async for each in query(prompt=prompt, options=options)][-1].result
 
 
-async def deepagents(prompt):
+async def codex(prompt, directory):
+    command = [sys.argv[3], "exec", "--json", "--cd", directory]
+    process = await asyncio.create_subprocess_exec(*command, cwd=directory, stdin=PIPE, stdout=PIPE)
+    output, _ = await process.communicate(prompt.encode())
+    if process.returncode:
+        raise RuntimeError(f"codex ended with status {process.returncode}: {output[-1000:]}")
+    items = [json.loads(line).get("item", {}) for line in output.splitlines()]
+    return [each["text"] for each in items if each.get("type") == "agent_message"][-1]
+
+
+async def deepagents(prompt, directory):
     from deepagents import create_deep_agent
     from deepagents.backends import LocalShellBackend
     from langchain_openai import ChatOpenAI
 
-    backend = LocalShellBackend(root_dir=Path.cwd(), virtual_mode=False)
+    backend = LocalShellBackend(root_dir=directory, virtual_mode=False)
     agent = create_deep_agent(ChatOpenAI(model="gpt-4o"), backend=backend)
     return (await agent.ainvoke({"messages": [("user", prompt)]}))["messages"][-1].content
 
@@ -40,7 +56,8 @@ class Executor(AgentExecutor):
         task = new_task_from_user_message(context.message)
         await event_queue.enqueue_event(task)
         updater = TaskUpdater(event_queue, task.id, task.context_id)
-        answer = await globals()[sys.argv[1]](context.get_user_input())
+        directory = os.environ["WORKSPACE"].format(context=task.context_id)
+        answer = await globals()[sys.argv[1]](context.get_user_input(), directory)
         await updater.add_artifact([Part(text=answer)], name="result")
         await updater.complete()
 

@@ -1,0 +1,168 @@
+"""How each published agent is installed, started offline and told to use its tools."""
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import NamedTuple
+
+from tests import runtimes
+from tests.frameworks.environments import cached, node_modules, python_of
+from tests.published.pythons import PINS, PROGRAMS
+
+STATISTICS = b"usageStatisticsEnabled ?? true"
+
+
+class Agent(NamedTuple):
+    """One agent.
+
+    ``{model}``, ``{port}`` and ``{tmp}`` in ``env`` and ``home`` stand for the model's URL, the agent's port and
+    its temporary directory.
+
+    Attributes:
+        install: installs it, and returns its command line.
+        tools: for ``shell``, ``read`` and ``edit``, the tool's name and arguments. These may name ``{command}``,
+            ``{path}``, ``{old}`` and ``{new}``.
+        home: the files that it needs in its home directory.
+        cli: the name of the child process that does its work, if it has one.
+        version: that of the A2A protocol.
+        metadata: that of a message, which may name ``{workspace}``.
+        ends_in: the state of its journal after a turn.
+    """
+
+    install: Callable[[], list]
+    tools: Mapping[str, tuple[str, dict]]
+    env: Mapping[str, str]
+    home: Mapping[str, str] = {}
+    cli: str = ""
+    version: str = "1.0"
+    metadata: Mapping[str, object] = {}
+    ends_in: str = "completed"
+
+    def prepare(self, directory, model):
+        """Fills the home directory in ``directory``, and returns the agent's variables."""
+        places = {"model": model, "tmp": directory / "tmp", "port": "{port}"}
+        for name, text in filled(self.home, **places).items():
+            (file := directory / "home" / name).parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(text)
+        return filled(self.env, **places)
+
+    def order(self, tool, **values):
+        """Returns the name and the arguments with which the model calls a tool."""
+        name, arguments = self.tools[tool]
+        return name, filled(arguments, **values)
+
+
+def filled(template, **values):
+    """Returns a JSON value with ``str.format`` applied to its strings."""
+    if isinstance(template, Mapping):
+        return {name: filled(each, **values) for name, each in template.items()}
+    return template.format(**values) if isinstance(template, str) else template
+
+
+def executor(kind, *arguments):
+    """Returns the command of the a2a-sdk executor that wraps an agent without a server of its own."""
+    return [python_of("coding_agents", PINS), PROGRAMS / "coding_agent.py", kind, "{port}", *arguments]
+
+
+def gemini_bundle():
+    """Returns Gemini CLI's server without its usage statistics, which have no switch."""
+    modules = node_modules(PINS / "gemini")
+
+    def build(target):
+        source = Path(modules, "@google/gemini-cli-a2a-server/dist/a2a-server.mjs").read_bytes()
+        assert source.count(STATISTICS) == 1
+        target.mkdir()
+        (target / "a2a-server.mjs").write_bytes(source.replace(STATISTICS, b"usageStatisticsEnabled ?? false"))
+        (target / "node_modules").symlink_to(modules.resolve())
+
+    return cached("quiet_gemini", modules.parent.name.encode(), build) / "a2a-server.mjs"
+
+
+_FILE = {"file_path": "{path}"}
+_EDIT = {**_FILE, "old_string": "{old}", "new_string": "{new}"}
+_SHELL = {"command": "{command}"}
+_CLAUDE_QUIET = (
+    "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC", "CLAUDE_CODE_DISABLE_OFFICIAL_MARKETPLACE_AUTOINSTALL",
+    "DISABLE_TELEMETRY", "DISABLE_ERROR_REPORTING", "DISABLE_AUTOUPDATER",
+)  # fmt: skip
+_CODEX_CONFIG = """
+model = "gpt-5"
+model_provider = "fake"
+approval_policy = "never"
+sandbox_mode = "danger-full-access"
+web_search = "disabled"
+check_for_update_on_startup = false
+analytics.enabled = false
+feedback.enabled = false
+
+[model_providers.fake]
+name = "fake"
+base_url = "{model}/v1"
+env_key = "OPENAI_API_KEY"
+wire_api = "responses"
+
+[otel]
+exporter = "none"
+trace_exporter = "none"
+metrics_exporter = "none"
+
+[features]
+plugins = false
+remote_plugin = false
+apps = false
+daemon_auto_start = false
+daemon_updates = false
+in_app_updates = false
+api_key_model_discovery = false
+api_key_cyber_access_programs = false
+"""
+
+AGENTS = {
+    "gemini": Agent(
+        install=lambda: [runtimes.node(24), gemini_bundle()],
+        tools={
+            "shell": ("run_shell_command", _SHELL),
+            "read": ("read_file", _FILE),
+            "edit": ("replace", {**_EDIT, "instruction": "Fix it."}),
+        },
+        env={
+            "CODER_AGENT_PORT": "{port}",
+            "GEMINI_API_KEY": "key",
+            "GOOGLE_GEMINI_BASE_URL": "{model}",
+            "GEMINI_YOLO_MODE": "true",
+            "EMAIL": "ada@example.com",
+            "GIT_AUTHOR_NAME": "Ada",
+            "GIT_COMMITTER_NAME": "Ada",
+        },
+        home={".gemini/tmp/bin/rg": ""},  # otherwise it downloads ripgrep
+        version="0.3",
+        metadata={"coderAgent": {"kind": "agent-settings", "workspacePath": "{workspace}"}},
+        ends_in="suspended",
+    ),
+    "claude": Agent(
+        install=lambda: executor("claude"),
+        tools={"shell": ("Bash", _SHELL), "read": ("Read", _FILE), "edit": ("Edit", _EDIT)},
+        env={
+            "ANTHROPIC_BASE_URL": "{model}",
+            "ANTHROPIC_API_KEY": "key",
+            "CLAUDE_CODE_TMPDIR": "{tmp}",
+            **dict.fromkeys(_CLAUDE_QUIET, "1"),
+        },
+        cli="claude",
+    ),
+    "codex": Agent(
+        install=lambda: executor("codex", node_modules(PINS / "codex") / ".bin" / "codex"),
+        tools={
+            "shell": ("exec_command", {"cmd": "{command}"}),
+            "read": ("exec_command", {"cmd": "cat {path}"}),
+            "edit": ("exec_command", {"cmd": "sed -i s/{old}/{new}/ {path}"}),
+        },
+        env={"OPENAI_API_KEY": "key"},
+        home={".codex/config.toml": _CODEX_CONFIG},
+        cli="codex",
+    ),
+    "deepagents": Agent(
+        install=lambda: executor("deepagents"),
+        tools={"shell": ("execute", _SHELL), "read": ("read_file", _FILE), "edit": ("edit_file", _EDIT)},
+        env={"OPENAI_BASE_URL": "{model}/v1", "OPENAI_API_KEY": "key"},
+    ),
+}

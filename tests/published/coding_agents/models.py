@@ -1,0 +1,106 @@
+"""A fake model that speaks the APIs of Anthropic, OpenAI (Chat Completions and Responses) and Gemini."""
+
+import json
+from typing import NamedTuple
+
+from tests.published.servers import Shop
+
+
+class Answer(NamedTuple):
+    """What the model says: a text, and the name and arguments of a tool, if it calls one."""
+
+    id: str
+    text: str
+    tool: str = ""
+    arguments: object = None
+
+
+class Model(Shop):
+    """Answers with ``server.reply(request, results)``, where ``results`` are the tools' results so far.
+
+    ``server.seen`` gets the path, the body and the headers of each request.
+    """
+
+    def do_POST(self):
+        request = json.loads(self.body())
+        self.server.seen.append([self.path, request, dict(self.headers)])
+        api = next(each for name, each in APIS.items() if name in self.path)
+        written = api(self.server.reply(request, [*results_in(request)]))
+        body = (json.dumps(written) if isinstance(written, dict) else "".join(written)).encode()
+        self.send_response(200)
+        self.send_header("Content-Type", "application/json" if isinstance(written, dict) else "text/event-stream")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def do_GET(self):
+        self.answer(404)
+
+
+def results_in(value):
+    """Yields each tool result in a request, as JSON text."""
+    if isinstance(value, list):
+        for each in value:
+            yield from results_in(each)
+    elif isinstance(value, dict):
+        is_result = value.get("role") == "tool" or value.get("type") in ("tool_result", "function_call_output")
+        yield from (
+            [json.dumps(value)] if is_result or "functionResponse" in value else results_in([*value.values()])
+        )
+
+
+def _event(kind, **rest):
+    return f"event: {kind}\ndata: {json.dumps({'type': kind, **rest})}\n\n"
+
+
+def _anthropic(answer):
+    usage = {"input_tokens": 1, "output_tokens": 1}
+    message = {"id": f"msg_{answer.id}", "type": "message", "role": "assistant", "model": "claude", "content": []}
+    blocks = [({"type": "text", "text": ""}, {"type": "text_delta", "text": answer.text})]
+    if answer.tool:
+        block = {"type": "tool_use", "id": f"toolu_{answer.id}", "name": answer.tool, "input": {}}
+        blocks.append((block, {"type": "input_json_delta", "partial_json": json.dumps(answer.arguments)}))
+    yield _event("message_start", message={**message, "usage": usage})
+    for index, (block, delta) in enumerate(blocks):
+        yield _event("content_block_start", index=index, content_block=block)
+        yield _event("content_block_delta", index=index, delta=delta)
+        yield _event("content_block_stop", index=index)
+    yield _event("message_delta", delta={"stop_reason": "tool_use" if answer.tool else "end_turn"}, usage=usage)
+    yield _event("message_stop")
+
+
+def _chat(answer):
+    message = {"role": "assistant", "content": answer.text}
+    if answer.tool:
+        function = {"name": answer.tool, "arguments": json.dumps(answer.arguments)}
+        message["tool_calls"] = [{"id": f"call_{answer.id}", "type": "function", "function": function}]
+    choice = {"index": 0, "message": message, "finish_reason": "tool_calls" if answer.tool else "stop"}
+    return {"id": answer.id, "object": "chat.completion", "created": 0, "model": "gpt-4o", "choices": [choice]}
+
+
+def _responses(answer):
+    content = [{"type": "output_text", "text": answer.text}]
+    items = [{"type": "message", "id": f"msg_{answer.id}", "role": "assistant", "content": content}]
+    if answer.tool:
+        call = {"type": "function_call", "id": f"fc_{answer.id}", "call_id": f"call_{answer.id}"}
+        items.append({**call, "name": answer.tool, "arguments": json.dumps(answer.arguments)})
+    response = {"id": f"resp_{answer.id}", "object": "response"}
+    usage = {"input_tokens": 1, "output_tokens": 1, "total_tokens": 2}
+    yield _event("response.created", response=response)
+    for index, item in enumerate(items):
+        yield _event("response.output_item.done", output_index=index, item=item)
+    yield _event(
+        "response.completed", response={**response, "status": "completed", "output": items, "usage": usage}
+    )
+
+
+def _gemini(answer):
+    parts = [{"text": answer.text}]
+    if answer.tool:
+        parts.append({"functionCall": {"name": answer.tool, "args": answer.arguments}})
+    candidate = {"content": {"role": "model", "parts": parts}, "finishReason": "STOP"}
+    yield f"data: {json.dumps({'candidates': [candidate], 'responseId': answer.id})}\r\n\r\n"
+
+
+APIS = {"/messages": _anthropic, "/chat/completions": _chat, "/responses": _responses, "GenerateContent": _gemini}
+"""By a part of the path. Each returns a JSON answer, or the events of a stream."""
