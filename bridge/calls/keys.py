@@ -25,6 +25,7 @@ from bridge.calls.children import ChildMessage, subscribed_task
 from bridge.calls.credentials import cookies_of, identity_of, is_credential, is_secret_header, shown_path
 from bridge.calls.fresh import FRESH_HEADER, Fresh, masked, masked_metadata
 from bridge.calls.lenient import parse_leniently
+from bridge.calls.volatile import steady_body, steady_headers
 from bridge.canonical import canonical, canonical_items
 from bridge.errors import MalformedJson
 from bridge.jsontext import Json, object_at, parse
@@ -109,9 +110,11 @@ class Call:
     Attributes:
         label: method, target and path or tool, without anything secret.
         body: the parsed JSON or form body, or None.
-        content: the parts of the request that the key covers, with the operator's masks applied.
+        content: the parts of the request that the key covers, with the operator's masks applied and without
+            a model call's volatile parts.
         key: equal for equal requests.
-        masked_key: equal for requests that differ only in masked text, fresh values and JSON-RPC ids.
+        masked_key: equal for requests that differ only in masked text, volatile parts, fresh values and
+            JSON-RPC ids.
         other_keys: further digests that a recording's ``masked_key`` may equal.
         headers: the headers that count, without credentials.
         header_keys: their digests, exact and without fresh values.
@@ -123,6 +126,7 @@ class Call:
         is_subscription: it follows the events of an A2A task.
         credentials: the names and values that ``caller_keys`` cover.
         private: the members of its body that are never stored.
+        verbatim: the same call with its volatile parts, if it has any. Earlier releases stored the keys of that.
     """
 
     target: str
@@ -147,6 +151,7 @@ class Call:
     credentials: Sequence[tuple[str, str]] = field(default=(), repr=False)
     context: CallContext = field(default_factory=CallContext, repr=False)
     private: Collection[str] = ()
+    verbatim: Call | None = field(default=None, repr=False)
 
     @property
     def message_ids(self) -> tuple[str, ...]:
@@ -178,9 +183,14 @@ class Call:
         """Whether a run may leave it out. It asks an MCP server for a list, and clients cache those."""
         return self.api is Api.MCP_CALL and is_mcp_list(self.body)
 
-    def key_without(self, earlier: Iterable[str]) -> str:
-        """Returns ``key_without_fresh`` of this call."""
-        return key_without_fresh(self, earlier)
+    @property
+    def forms(self) -> tuple[Call, ...]:
+        """The forms in which this call may have been recorded."""
+        return (self,) if self.verbatim is None else (self, self.verbatim)
+
+    def keys_without(self, earlier: Collection[str]) -> list[str]:
+        """Returns ``key_without_fresh`` of each of its forms."""
+        return [key_without_fresh(each, earlier) for each in self.forms]
 
 
 _NO_CONTEXT = CallContext()
@@ -278,7 +288,7 @@ def _described(  # noqa: PLR0913
         key,
         masked_key,
         headers=counted,
-        header_keys=(_digest(counted, 16), _digest(masked(counted, [*fresh.varying, *fresh.id_texts()]), 16)),
+        header_keys=_header_keys(counted, fresh),
         caller_keys=_caller_keys(credentials, context),
         address=[unquote(content["path"], errors="backslashreplace"), parameters],
         fresh=fresh,
@@ -290,13 +300,39 @@ def _described(  # noqa: PLR0913
         credentials=credentials,
         context=context,
     )
-    if not (fresh.varying or fresh.ids):
+    return _with_loose_keys(call)
+
+
+def _with_loose_keys(call: Call) -> Call:
+    """Returns a call whose ``masked_key`` and ``header_keys`` leave out its fresh values and volatile parts."""
+    verbatim = _without_fresh(call)
+    if call.api not in MODELS or call.effect:
+        return verbatim
+    body, counted = steady_body(call.api, call.content["body"]), steady_headers(call.headers)
+    if body == call.content["body"] and counted == call.headers:
+        return verbatim
+    content = call.content | {"body": body}
+    steady = _without_fresh(replace(call, content=content, masked_key=_digest(content), headers=counted))
+    return replace(
+        steady,
+        other_keys=(*steady.other_keys, verbatim.masked_key, *verbatim.other_keys),
+        header_keys=(*_header_keys(counted, call.fresh), *verbatim.header_keys),
+        verbatim=verbatim,
+    )
+
+
+def _header_keys(counted: Mapping[str, str], fresh: Fresh) -> tuple[str, str]:
+    return _digest(counted, 16), _digest(masked(counted, [*fresh.varying, *fresh.id_texts()]), 16)
+
+
+def _without_fresh(call: Call) -> Call:
+    if not ((fresh := call.fresh).varying or fresh.ids):
         return call
     # Recordings before format 6 have no clock reading in their keys.
     older = (
         [key_without_fresh(replace(call, fresh=fresh._replace(replays_clocks=False)))] if _is_exact(call) else []
     )
-    return replace(call, masked_key=key_without_fresh(call), other_keys=(masked_key, *older))
+    return replace(call, masked_key=key_without_fresh(call), other_keys=(call.masked_key, *older))
 
 
 def _is_exact(call: Call) -> bool:

@@ -37,6 +37,7 @@ NAMES: Final = (
     r"/pytest-of-[\w.-]{1,40}/(pytest-\d{1,9})",
     r" at 0x([0-9a-f]{8,16})>",  # the address in a Python object's repr
     r"\[[\w./-]{1,100} (?:\(root-commit\) )?([0-9a-f]{7,12})\] ",  # git commit, whose hash covers the time
+    r"\nProcess Group PGID: (\d{1,9})\Z",  # Gemini CLI
 )
 """Each pattern's one group is the value."""
 

@@ -62,6 +62,7 @@ class CallRow:
     tokens: tuple[int, int] | None = None
     cost: Cost | None = None
     miss: Json | None = None
+    api: str = ""
 
     @property
     def step(self) -> str:
@@ -119,7 +120,10 @@ class CallLog:
             return []
         nearest = self._tries.get(row.miss["nearest"])
         old, new = nearest and self.request(nearest), self.request(row)
-        return (diff(old, new) if old and new else []) or [f"@ {each}" for each in row.miss["paths"]]
+        api = "" if row.is_effect else row.api
+        return (diff(old.steady(api), new.steady(api)) if old and new else []) or [
+            f"@ {each}" for each in row.miss["paths"]
+        ]
 
     def _apply(self, entry: Entry, text: bytes) -> None:
         body = parse_stored(text)
@@ -162,4 +166,5 @@ def _begun(entry: Entry, body: Mapping[str, Any]) -> CallRow:
         body.get("model", ""), body["api"] in MODELS if "api" in body else is_model_path(body["label"]),
         "effect" in body, body.get("idempotency_key", ""), entry.seq,
         problem=f"not sent: {body['reason']}" if is_held else "no answer", miss=body.get("miss"),
+        api=body.get("api", ""),
     )  # fmt: skip

@@ -19,6 +19,7 @@ from bridge.calls.credentials import redacted_address, secrets_of, without_secre
 from bridge.calls.deltas import Delta, DeltaWriter, text_at
 from bridge.calls.keys import Call, multipart_fields
 from bridge.calls.storage import asks_for_secret
+from bridge.calls.volatile import steady_body, steady_headers
 from bridge.errors import MalformedJson
 from bridge.jsontext import Json, parse, write
 
@@ -50,6 +51,14 @@ class StoredRequest(NamedTuple):
         with suppress(MalformedJson):
             return parse(self.text)
         return self.text
+
+    def steady(self, api: str) -> StoredRequest:
+        """Returns the request without a model call's volatile parts, which would only clutter a diff."""
+        if api not in MODELS:
+            return self
+        body = steady_body(Api(api), self.body)
+        text = write(body).decode() if isinstance(body, dict) else self.text
+        return self._replace(headers=steady_headers(self.headers), text=text)
 
 
 class RequestWriter:

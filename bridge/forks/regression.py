@@ -101,7 +101,8 @@ class Comparison:
         for number, expected in (alike or left)[:_COMPARED_MAX]:
             paths, old, lines = differences(expected.intent["outline"], call), expected.request, list[str]()
             if old is not None:
-                lines = diff(old, self.tolerance.request(old, sent, masked=call.api in MODELS))
+                was, now = (each if call.effect else each.steady(call.api) for each in (old, sent))
+                lines = diff(was, self.tolerance.request(was, now, masked=call.api in MODELS))
             if old is not None and alike and not lines and self._explains(paths, old, sent, path):
                 (recording := history.unused[number]).accept(kind_of(call).describe(call))
                 recording.header_keys = None

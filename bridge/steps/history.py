@@ -303,8 +303,8 @@ class History:
         repeats = (each for each in self._repeats if call.is_retry and each.is_for(call))
         found = next(repeats, None) or self._best(call, ())
         is_known = found is None and self.varying and any(each.label == call.label for each in self._open.values())
-        if is_known and call.key_without is not None:
-            found = self._best(call, (call.key_without(self.varying),))
+        if is_known and call.keys_without is not None:
+            found = self._best(call, call.keys_without(self.varying))
         if found is None and call.is_retry:  # the client's time ran out just as its answer was written
             found = next((each for each in reversed(self._delivered) if each.is_for(call)), None)
         return found or (self._taken_early(call) if call.is_optional else None)

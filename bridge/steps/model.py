@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from enum import Enum, StrEnum, auto
 from typing import NamedTuple
 
@@ -30,7 +30,7 @@ class Step(NamedTuple):
         reattaches: sending it again can continue an earlier try, in place of an idempotency key.
         is_optional: it is a read that a client may answer from its cache, so any run may make it or leave it out.
         has_cursor: as such, it continues an earlier answer, and only that answer's session may understand it.
-        key_without: returns its key without these fresh texts of earlier runs.
+        keys_without: returns its keys without these fresh texts of earlier runs.
     """
 
     target: str
@@ -51,7 +51,7 @@ class Step(NamedTuple):
     reattaches: bool = False
     is_optional: bool = False
     has_cursor: bool = False
-    key_without: Callable[[Iterable[str]], str] | None = None
+    keys_without: Callable[[Collection[str]], Collection[str]] | None = None
 
 
 class Outcome(Enum):

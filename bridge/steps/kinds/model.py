@@ -31,8 +31,11 @@ def differing_locally(history: History, output: LocalOutput, call: Call) -> tupl
     """Returns the recordings that differ from an unmatched call only in local output, and its values."""
     step = describe(call)
     known = [each for each in history.unused.values() if each.steady_key and each.run != history.run]
-    steady, values = output.without_values(call) if known and not history.find(step) else (call, [])
-    keys = {key_without_fresh(steady, each) for each in ((), history.varying)} if values else ()
+    if not known or history.find(step):
+        return [], []
+    forms = [output.without_values(each) for each in call.forms]
+    values = forms[0][1]
+    keys = {key_without_fresh(steady, each) for steady, _ in forms for each in ((), history.varying) if values}
     return [
         each
         for each in known
