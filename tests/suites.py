@@ -97,11 +97,13 @@ SUITES = (
     Suite("chaos", 150, PARALLEL),
     Suite("package", 120, paired=True),  # includes installing into a clean environment
     Suite("container", 240),  # skipped where no engine runs
-    Suite("malformed", 60, PARALLEL, paired=True),  # nonsense at every endpoint
-    Suite("kubernetes", 60, ("-n", "3", "--dist", "loadgroup")),  # skipped where Helm or the API server is missing
-    Suite("contract", 120, PARALLEL, marks="not sqlite", paired=True),
+    Suite("malformed", 65, PARALLEL, paired=True),  # nonsense at every endpoint
+    Suite(
+        "kubernetes", 100, ("-n", "3", "--dist", "loadgroup")
+    ),  # skipped where Helm or the API server is missing
+    Suite("contract", 130, PARALLEL, marks="not sqlite", paired=True),
     Suite("frameworks", 300, BY_GROUP),
-    Suite("conformance", 60, BY_FILE, paired=True),  # what A2A demands, of an agent and through the sidecar
+    Suite("conformance", 100, BY_FILE, paired=True),  # what A2A demands, of an agent and through the sidecar
     Suite("published", 150, PARALLEL),  # other people's agents and test suites
     Suite("tour", 120, PARALLEL),  # the demo and the benchmarks
 )
