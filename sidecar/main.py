@@ -685,6 +685,7 @@ def _launcher(
     launcher = Launcher(config, env, sidecar.link, sidecar.supervisor.crash_guard.agent_exited, serving, restore)
     if proxy is not None:
         proxy.processes.members = launcher.processes
+        launcher.spared = proxy.commands.spared if proxy.commands else launcher.spared
     return launcher
 
 

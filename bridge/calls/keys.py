@@ -41,6 +41,8 @@ MASKS: Final = {
 
 FUNCTIONS: Final = "@recorded"
 """The target of the calls to the agent's ``@recorded`` functions. No route or host can have this name."""
+COMMANDS: Final = "@commands"
+"""The target of the programs that the agent starts."""
 
 _KEYED_HEADERS: Final = ("range", "soapaction", "x-amz-target", "x-http-method-override")
 """The headers that the key itself covers. Changing them would change the keys of stored recordings."""
@@ -127,6 +129,7 @@ class Call:
         credentials: the names and values that ``caller_keys`` cover.
         private: the members of its body that are never stored.
         verbatim: the same call with its volatile parts, if it has any. Earlier releases stored the keys of that.
+        parent: the step of the command that makes it, or 0.
     """
 
     target: str
@@ -152,6 +155,7 @@ class Call:
     context: CallContext = field(default_factory=CallContext, repr=False)
     private: Collection[str] = ()
     verbatim: Call | None = field(default=None, repr=False)
+    parent: int = 0
 
     @property
     def message_ids(self) -> tuple[str, ...]:

@@ -13,6 +13,9 @@ may hold a secret are encrypted together in ``sealed``.
 - ``failed``: the try has failed. With ``unknown``, an effect may still have happened. With ``ends``, the entry
   holds what the agent was given.
   With ``hides_try``, it was turned away, but an earlier try that its run knows nothing of may have happened.
+- ``effect``: a command is about to ``use`` more than the workspace, and is an effect from here on. The intents of
+  the calls that it makes name it as their ``parent``.
+- ``left``: of the paths and processes that commands have left, those that are ``gone`` while the run lives.
 - ``followed``: the run went on from that failure, or hung up after ``waited_ms`` and went on. So a re-run fails
   there too, and the next try is a new call, which ``retries`` this one.
 - ``overruled``: ``record.on_divergence`` has refused or sent a new effect, so effects may stay unused.
@@ -71,6 +74,8 @@ STEPS_FORMAT: Final = 6
 A retry of a dead letter has it too: such a reader would let it skip the effects that it has inherited. So has a
 task with an ``optional`` call: such a reader would expect that call, and never replay it.
 """
+COMMANDS_FORMAT: Final = 7
+"""The format of a task with a recorded command. A reader of format 6 would run the command again."""
 
 _KNOWN: Final = ("task", "state")
 _FORK_DIVERGED: Final = (
@@ -80,6 +85,10 @@ _FORK_DIVERGED: Final = (
 _LEFT_UNUSED: Final = (
     "A re-run has ended its turn without making these effects of an earlier run, so its result may not fit them. "
     "--done lets the next run end without one; --not-done says that it did not happen or has been undone."
+)
+_COMMAND_IN_DOUBT: Final = (
+    "A command cannot be replayed, and running it again may repeat an effect: {}. --not-done runs it again; "
+    "--done answers it with status 0. To avoid this review, use --record-repeatable '@commands#TEXT'."
 )
 _NOT_ATTEMPTED: Final = frozenset({501, 503})
 _DETAILS: Final = {
@@ -123,6 +132,8 @@ class CallPhase(StrEnum):
     HELD = "held"
     ANSWER = "answer"
     FAILED = "failed"
+    EFFECT = "effect"
+    LEFT = "left"
     FOLLOWED = "followed"
     UNUSED = "unused"
     OVERRULED = "overruled"
@@ -217,7 +228,7 @@ class CallLedger:
         phase, step = body.get("phase"), step_of(body.get("call", 0))
         used_in, used_out = body.get("usage") or (0, 0)
         if phase == CallPhase.FORMAT:
-            if body["format"] > STEPS_FORMAT:
+            if body["format"] > COMMANDS_FORMAT:
                 raise FormatNewer(f"its calls are recorded in format {body['format']}; upgrade this sidecar")
             self.format = body["format"]
         elif phase == CallPhase.FORK:
@@ -229,6 +240,9 @@ class CallLedger:
             self._begin(step, body)
         elif phase == CallPhase.FOLLOWED:  # a re-run gets the failure, and sends nothing
             self.unsettled.pop(step, None)
+        elif phase == CallPhase.EFFECT:
+            self.affected.add(body["target"])
+            self.unsettled |= {} if "has_ended" in body else {step: self.unsettled.get(step) or _mark(step, body)}
         elif phase == CallPhase.UNUSED:
             self.unsettled[step] = _mark(step, body) | ({"happened": True} if body["reason"] == DIVERGED else {})
         elif phase == CallPhase.LOCAL:
@@ -246,17 +260,21 @@ class CallLedger:
             self.replayed += 1
             self.saved_tokens += used_in + used_out
         elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
-            self.recorded += phase == CallPhase.ANSWER and "omitted" not in body and "again" not in body
-            earlier_in, earlier_out = body.get("again", (0, 0))
-            self.input_tokens += used_in - earlier_in
-            self.output_tokens += used_out - earlier_out
-            mark = None if body.get("unknown") else self.unsettled.pop(step, None)
-            self._failed.update([step] if body.get("unknown") and step in self.unsettled else ())
-            is_clear = "unknown" not in body and "omitted" not in body
-            if is_clear and step in self.children and not any(map(self.children[step].get, _KNOWN)):
-                del self.children[step]  # its agent has refused the message
-            if phase == CallPhase.ANSWER and mark is not None and mark["reason"] == UNKNOWN_ORIGIN:
-                self.unattributed[step] = mark
+            self._end(step, body)
+
+    def _end(self, step: str, body: Mapping[str, Any]) -> None:
+        phase, (used_in, used_out) = body["phase"], body.get("usage") or (0, 0)
+        self.recorded += phase == CallPhase.ANSWER and "omitted" not in body and "again" not in body
+        earlier_in, earlier_out = body.get("again", (0, 0))
+        self.input_tokens += used_in - earlier_in
+        self.output_tokens += used_out - earlier_out
+        mark = None if body.get("unknown") else self.unsettled.pop(step, None)
+        self._failed.update([step] if body.get("unknown") and step in self.unsettled else ())
+        is_clear = "unknown" not in body and "omitted" not in body
+        if is_clear and step in self.children and not any(map(self.children[step].get, _KNOWN)):
+            del self.children[step]  # its agent has refused the message
+        if phase == CallPhase.ANSWER and mark is not None and mark["reason"] == UNKNOWN_ORIGIN:
+            self.unattributed[step] = mark
 
     def _begin(self, step: str, body: Mapping[str, Any]) -> None:
         self.has_calls = True
@@ -324,6 +342,8 @@ class CallLedger:
             reason = reasons.pop() if len(reasons) == 1 else UNKNOWN_EFFECT
             detail = _FORK_DIVERGED if self._is_fork and reason == DIVERGED else _DETAILS[reason]
             detail = _LEFT_UNUSED if all("happened" in each for each in effects) else detail
+            if reason == UNKNOWN_EFFECT and all("use" in each for each in effects):
+                detail = _COMMAND_IN_DOUBT.format("; ".join(each["use"] for each in effects))
             return {"reason": reason, "detail": detail, "effects": effects}
         if rerun and (targets := sorted(each for each in self.affected if not records(each))):
             return {"reason": NOT_RECORDED_HERE, "detail": f"{_DETAILS[NOT_RECORDED_HERE]} ({', '.join(targets)})"}
@@ -363,4 +383,4 @@ def _mark(step: str, body: Mapping[str, Any]) -> Json:
     mark = {"step": step, "call": body["label"], "key": body.get("idempotency_key", ""), "reason": reason}
     if body.get("miss", {}).get("paths"):
         mark["differs"] = body["miss"]["paths"]
-    return mark | ({"skipped": body["skipped"]} if "skipped" in body else {})
+    return mark | {name: body[name] for name in ("skipped", "use") if name in body}

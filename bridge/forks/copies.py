@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from bridge.a2a.protocol.dialect import WORKING
 from bridge.a2a.reconciliation.shown import ShownOutput
-from bridge.calls.keys import Effect
-from bridge.calls.ledger import FORMAT_ENTRY, STEPS_FORMAT, CallPhase, step_of
+from bridge.calls.keys import COMMANDS, Effect
+from bridge.calls.ledger import COMMANDS_FORMAT, FORMAT_ENTRY, STEPS_FORMAT, CallPhase, step_of
 from bridge.calls.requests import RequestWriter, StoredRequests
 from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
@@ -177,6 +177,8 @@ class Copy:
                 drafts += self._decisions(parse_stored(entry.body or b"{}"))
             elif body is not None and body["call"] in self.kept and body["phase"] in (*_BEGINS, *_OUTCOMES):
                 drafts.append(Draft(Kind.CALL, write(self._call(entry.seq, body))))
+            elif body is not None and body["phase"] in (CallPhase.EFFECT, CallPhase.LEFT):
+                drafts += self._about_commands(entry.seq, body)
             elif body is not None and body["phase"] == CallPhase.FOLLOWED:
                 drafts += self._followed(body)
             elif body is not None and entry.seq in values:
@@ -187,11 +189,23 @@ class Copy:
                 drafts += self._files(entry, body)
         if values or any(each.is_optional for each in self.kept.values()):
             drafts.append(Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT})))
+        if any(each.target == COMMANDS for each in self.kept.values()):
+            drafts.append(Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": COMMANDS_FORMAT})))
         if messages:
             drafts.append(Draft(Kind.EVENT, write(_status_event({"state": WORKING}, ids))))
         if (receipts := original.shown.receipts) and not self._calls_only:
             drafts.append(Draft(Kind.STEP, write({"receipts": receipts})))
         return drafts
+
+    def _about_commands(self, position: int, body: Json) -> Iterator[Draft]:
+        """Yields the entry that makes a command an effect, or says what was left of it before the fork's step."""
+        new = self.positions
+        if body["call"] in self.kept:
+            yield Draft(Kind.CALL, write(body | {"call": new[body["call"]], "effect": Effect.ONCE, "copied": {}}))
+        elif body["phase"] == CallPhase.LEFT and position < self._step:
+            gone = [[new[call], path] for call, path in body.get("gone", ()) if call in self.kept]
+            late = [new[call] for call in body.get("late", ()) if call in self.kept]
+            yield Draft(Kind.CALL, write(body | {"gone": gone, "late": late}))
 
     def _followed(self, body: Json) -> Iterator[Draft]:
         """Yields the entries that make a failure before the fork's step happen again."""
@@ -211,6 +225,7 @@ class Copy:
             "replaces",
             "retries",
             "encloses",
+            "parent",
             "files",
             "again",
             *_PAID,
@@ -224,7 +239,9 @@ class Copy:
             copy |= {"encloses": new[body["encloses"]]} if "encloses" in body else {}
             return copy | {"run": recording.run - self._runs, "copied": paid}
         copy |= {name: body[name] - self._runs for name in ("run", "key_run") if name in body}
-        copy |= {name: new[body[name]] for name in ("replaces", "retries") if body.get(name) in self.kept}
+        copy |= {
+            name: new[body[name]] for name in ("replaces", "retries", "parent") if body.get(name) in self.kept
+        }
         if body.get("miss", {}).get("nearest") in self.kept:
             copy["miss"] = body["miss"] | {"nearest": new[body["miss"]["nearest"]]}
         if Effect(body.get("effect", "")).guarded:

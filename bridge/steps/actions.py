@@ -83,7 +83,7 @@ class Send(Verdict):
 
 @dataclass(frozen=True, slots=True)
 class Record(Verdict):
-    """Commits the outcome's entry. The agent gets the end of the outcome only afterwards."""
+    """Commits the entry of an outcome, or of an escalation. The agent or the step goes on only afterwards."""
 
     entry: Json
 

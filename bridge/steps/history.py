@@ -56,6 +56,7 @@ class History:
         aliases: by target, the message ids and context ids that its children know in place of this run's.
         varying: the fresh texts of earlier runs that a re-run cannot make again.
         is_overruled: ``record.on_divergence`` has dealt with a divergence, in place of a review.
+        targets: those of all recordings, used or not.
         last_ms: the wall-clock time of the last entry of an earlier run's steps.
     """
 
@@ -65,6 +66,7 @@ class History:
         self.sessions: dict[tuple[str, str], OldSession] = {}
         self.aliases: dict[str, dict[str, str]] = {}
         self.varying: set[str] = set()
+        self.targets: set[str] = set()
         self.is_overruled, self.last_ms = False, 0
         self._contexts: set[str] = set()  # that children are known to have
         self._open: OrderedDict[int, Recording] = OrderedDict()
@@ -163,6 +165,7 @@ class History:
 
     def _apply_intent(self, body: Mapping[str, Any], at: int) -> None:
         begun = self._open[body["call"]] = Recording.of(body)
+        self.targets.add(begun.target)
         self._turn_ms = at if self._turn_ms is None else self._turn_ms
         begun.asked_ms, begun.offset_ms = at, at - self._turn_ms
         if (retried := self._open.get(body.get("retries", 0))) is not None:
@@ -202,7 +205,10 @@ class History:
 
     def _apply_later(self, recording: Recording, position: int, body: Mapping[str, Any], at: int) -> None:
         phase = body["phase"]
-        if phase == CallPhase.CHILD:
+        recording.parent = body.get("parent", 0) if phase == CallPhase.REPLAYED else recording.parent
+        if phase == CallPhase.EFFECT:
+            self._apply_escalation(recording)
+        elif phase == CallPhase.CHILD:
             self._contexts.add(body["context"])
         elif phase == CallPhase.UNUSED:
             recording.held_for = CallPhase.UNUSED
@@ -222,6 +228,20 @@ class History:
             if phase in (CallPhase.ANSWER, CallPhase.FAILED):
                 recording.ended_ms, recording.encloses = at, body.get("encloses", 0)
             self._apply_outcome(recording, position, body)
+
+    def _apply_escalation(self, recording: Recording) -> None:
+        recording.effect = Effect.ONCE
+        if recording.run != self.run:
+            self._effects.append(recording)
+            recording.is_waived |= bool(self._reported)
+            self._originals_targets.update([recording.target] if recording.is_copied else ())
+            self._affected.update([recording.target] if recording.answer_at else ())
+
+    def escalate(self, recording: Recording, position: int) -> Json:
+        """Makes a live step an effect, and returns the body of its ``effect`` entry."""
+        recording.effect, self._last_effect_at = Effect.ONCE, position
+        body = {"phase": CallPhase.EFFECT, "call": recording.call, "target": recording.target}
+        return body | {"label": recording.label} | ({} if recording.in_flight else {"has_ended": True})
 
     def _note_intent(self, body: Mapping[str, Any]) -> None:
         if Effect(body.get("effect", "")).guarded and "replaces" not in body:
@@ -393,7 +413,9 @@ class History:
         self._effects.append(recording)
 
     def use_up_inside(self, recording: Recording) -> None:
-        """Closes the reads inside a replayed step. An effect stays unused: it may have been parallel."""
+        """Closes the steps that a replayed one has made, and the reads that it may have made."""
+        for call in [call for call, each in self._open.items() if each.parent == recording.call]:
+            del self._open[call]
         for each in self._open.values() if recording.encloses else ():
             each.replaced |= recording.call < each.call <= recording.encloses and not each.effect.guarded
 
@@ -473,7 +495,7 @@ class History:
         return due[0] if due and due[0].call < before else None
 
     def _is_due(self, recording: Recording) -> bool:
-        is_left_out = recording.is_waived or recording.is_withheld or recording.missed
+        is_left_out = recording.is_waived or recording.is_withheld or recording.missed or recording.parent
         return not is_left_out and (self._was_relied_on(recording) or self.replays_failure(recording))
 
     def pass_over(self, before: float) -> None:
@@ -693,7 +715,8 @@ class History:
         if call.is_optional:
             last = self._cursor_sessions.get((call.label, call.session), session)
             session = self._cursor_sessions[call.label, call.session] = last if call.has_cursor else session
-        optional = {"session": session, "ids": ids, "varying": varying}
+        optional: Json = {"session": session, "ids": ids, "varying": varying}
+        optional["parent"] = call.parent
         return body | {name: value for name, value in optional.items() if value}
 
 

@@ -70,6 +70,7 @@ class Request:
         overspent: the reason why the task may pay for nothing more, or "".
         earlier: the recording that it has taken: its answer, or an earlier try.
         own: its recording, once it is sent.
+        escalates: see ``Escalating``.
         hold: the reason for which it is going to be held, or "".
         in_doubt: an earlier try may have happened, so a failure of this one proves nothing.
         hides_try: the run knows nothing of that try.
@@ -84,6 +85,7 @@ class Request:
     asked_ms: int = 0
     earlier: Recording | None = None
     own: Recording | None = None
+    escalates: Recording | None = None
     hold: str = ""
     in_doubt: bool = False
     hides_try: bool = False
@@ -120,6 +122,13 @@ class Requested(RequestInput):
     """The agent asks for a step. Without ``is_awaited`` it has hung up already, so it may be dead."""
 
     is_awaited: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Escalating(RequestInput):
+    """A live step that was repeatable is about to have an effect. This request is decided like a new effect."""
+
+    recording: Recording
 
 
 @dataclass(frozen=True, slots=True)

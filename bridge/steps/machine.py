@@ -96,6 +96,11 @@ class Machine:
             yield from self._settle_abandoned(request.step)
         yield from self._went_on(self._failures if event.is_awaited else retried)
 
+    def _on_escalating(self, event: on.Escalating, facts: Facts) -> Actions:
+        event.request.escalates = event.recording
+        self._wait(event.request, Phase.WAITING, facts)
+        return iter(())
+
     def _settle_abandoned(self, step: Step) -> Actions:
         """The agent has gone on without an effect that was kept waiting. Only a retry makes up for that."""
         for request in [each for each in self._waiting if each.hold]:
@@ -120,7 +125,7 @@ class Machine:
         """Decides the requests that need not wait any longer, and sets the timer for the others."""
         deadlines: list[int] = []
         for request in self._waiting:
-            if request.phase is Phase.WAITING and request.earlier is None:
+            if request.phase is Phase.WAITING and request.earlier is None and request.escalates is None:
                 self._take(request, facts)
         first = min(map(self._order, self._replaying), default=inf)  # of the outcomes that are yet to be given
         for request in sorted(self._waiting, key=self._order):
@@ -255,6 +260,7 @@ class Machine:
         step, call = request.step, _taken(request).call
         entry: Json = {"phase": CallPhase.REPLAYED, "call": call, "run": self.history.run, "label": step.label}
         own_key = step.own_key if step.effect else ""
+        entry |= {"parent": step.parent} if step.parent else {}
         return entry | {"session": step.session, "message_ids": step.message_ids, "own_key": own_key}
 
     def _on_loaded(self, event: on.Loaded, facts: Facts) -> Actions:
@@ -320,7 +326,8 @@ class Machine:
         if not (step.effect.guarded and facts.policy.sends):
             return False
         if earlier is None:
-            return history.diverges(step) or is_behind(history, step, facts)
+            is_escalation = request.escalates is not None
+            return history.diverges(step) or is_behind(history, step, facts, is_escalation=is_escalation)
         # A try whose outcome the agent never got can only be completed, and nothing has depended on it.
         is_open = (earlier.outcome is Outcome.UNKNOWN or earlier.resolved) and not (
             earlier.saw_failure or earlier.held_for == DIVERGED
@@ -339,7 +346,8 @@ class Machine:
             request.hold = DIVERGED if is_fixed or facts.policy.on_divergence == "refuse" else ""
         elif (earlier is not None and history.needs_review(earlier)) or self._key_is_forgotten(request, facts):
             request.hold = UNKNOWN_EFFECT
-        near = history.near(step) if earlier is None else [earlier] if request.hold == DIVERGED else []
+        is_new = earlier is None and (request.escalates is None or request.hold)
+        near = history.near(step) if is_new else [earlier] if earlier and request.hold == DIVERGED else []
         may_send = not (request.hold or self._refusal(request, None, facts))
         yield do.Prepare(request, near, may_send, earlier if may_send and _may_have_begun(request) else None)
 
@@ -368,6 +376,10 @@ class Machine:
         if earlier is not None and _may_have_begun(request) and step.effect.guarded and not event.is_attached:
             is_agents_choice = earlier.run == history.run and not earlier.in_flight
             request.hold = request.hold or ("" if is_agents_choice else UNKNOWN_EFFECT)
+        if request.escalates is not None and not request.hold:
+            request.phase = Phase.DONE
+            yield do.Record(request, history.escalate(request.escalates, facts.position))
+            return
         taken = None if request.hold == DIVERGED else earlier  # that try keeps its own outcome
         intent = history.intent(self._task, facts.position, step, step.own_key, taken)
         intent |= {"miss": miss} if miss else {}
@@ -400,7 +412,7 @@ class Machine:
             return do.Refuse(request, "max_tokens", text, stops=True)
         if request.overspent:
             return do.Refuse(request, "max_usd", request.overspent, stops=True)
-        if facts.is_halting:
+        if facts.is_halting and not step.parent:  # a step in flight is finished with those inside it
             return do.Refuse(request, "fenced", "", stops=True)
         if request.hold == DIVERGED and policy.on_divergence == "refuse" and self.history.is_overruled:
             text = f"the re-run has diverged after an effect, so {step.label} is not sent"
@@ -494,12 +506,16 @@ class Machine:
         return do.Hold(request, entries) if entries or self._holds else do.Close(request)
 
 
-def is_behind(history: History, step: Step, facts: Facts) -> bool:
-    """Returns whether a run must still make an earlier effect, or ask an earlier question."""
+def is_behind(history: History, step: Step, facts: Facts, *, is_escalation: bool = False) -> bool:
+    """Returns whether a run must still make an earlier effect, or ask an earlier question.
+
+    A step that escalates has yet to make the effects inside it.
+    """
     if history.is_allowed(step.target):
         return False
     owes_question = facts.owes_question and not history.is_allowed()
-    return owes_question or bool(history.unused_effects(from_turn=facts.from_turn))
+    unused = history.unused_effects(from_turn=facts.from_turn)
+    return owes_question or any(not is_escalation or each.parent != step.parent for each in unused)
 
 
 def explained(miss: Json | None) -> str:
@@ -533,6 +549,7 @@ TABLE: Final[dict[tuple[Phase | None, type[on.Input]], Callable[[Machine, Any, F
     (None, on.Timer): Machine._on_timer,
     (None, on.Output): Machine._on_output,
     (Phase.NEW, on.Requested): Machine._on_requested,
+    (Phase.NEW, on.Escalating): Machine._on_escalating,
     (Phase.NEW, on.Suspected): Machine._on_suspected,
     (Phase.NEW, on.TurnEnding): Machine._on_turn_ending,
     (Phase.WAITING, on.HungUp): Machine._on_abandoned,

@@ -31,6 +31,7 @@ class Step(NamedTuple):
         is_optional: it is a read that a client may answer from its cache, so any run may make it or leave it out.
         has_cursor: as such, it continues an earlier answer, and only that answer's session may understand it.
         keys_without: returns its keys without these fresh texts of earlier runs.
+        parent: the live step that makes it, or 0. Replaying that step uses this one up.
     """
 
     target: str
@@ -52,6 +53,7 @@ class Step(NamedTuple):
     is_optional: bool = False
     has_cursor: bool = False
     keys_without: Callable[[Collection[str]], Collection[str]] | None = None
+    parent: int = 0
 
 
 class Outcome(Enum):

@@ -58,6 +58,7 @@ class Recording:
         given: how often this run has been given its failure.
         is_retried: the next try is a step of its own.
         encloses: the steps up to this position may have been made on its behalf.
+        parent: the step that has made it, or 0.
         hides_try: it was turned away, but an earlier try that its run knows nothing of may have happened.
         is_waived: a re-run need not make it, because of a checkpoint, a receipt or an operator's word.
         is_optional: see ``Step``.
@@ -112,6 +113,7 @@ class Recording:
     given: int = 0
     is_retried: bool = False
     encloses: int = 0
+    parent: int = 0
     hides_try: bool = False
     is_waived: bool = False
     is_optional: bool = False
@@ -146,6 +148,7 @@ class Recording:
             first_sent_ms=intent.get("copied", {}).get("at", 0),
             is_withheld="withheld" in intent,
             tries=intent.get("tries", 1),
+            parent=intent.get("parent", 0),
             is_optional="optional" in intent,
         )
 

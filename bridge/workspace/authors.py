@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from stat import S_IMODE
 
+from bridge.calls.keys import COMMANDS
 from bridge.workspace.git import is_bookkeeping, is_stored
 from bridge.workspace.history import TICK_MS, History, Wait
 from bridge.workspace.tree import Node, Tree, differing, escaped, is_directory, is_git_data, same
@@ -15,6 +16,7 @@ from bridge.workspace.tree import Node, Tree, differing, escaped, is_directory, 
 Times = Mapping[str, int]
 """When paths were last changed, in nanoseconds since 1970 UTC. A missing path has the time of its directory."""
 
+COMMAND_SLACK_NS = 250_000_000
 NEW_FILE_MODE, NEW_DIRECTORY_MODE = 0o600, 0o700
 """The permissions of a node while a restore creates it."""
 
@@ -28,6 +30,16 @@ def last_seen(history: History, directory: str) -> Tree:
     """Returns the files as a task has last seen them in a directory; none if it has never been there."""
     seen = [each.position for each in history.snapshots.values() if each.directory == directory]
     return history.tree(seen[-1] if seen else 0)
+
+
+def alive_until(history: History, sign_ns: int) -> int:
+    """Returns until when a run may have changed files, given its last sign of life or 0.
+
+    A command that was interrupted may have been writing right until its end, which came between two heartbeats.
+    """
+    run = max((each.run for each in history.points.values()), default=0)
+    points = (each for each in history.points.values() if each.run == run and each.target == COMMANDS)
+    return sign_ns + COMMAND_SLACK_NS if sign_ns and any(not each.ended_at for each in points) else sign_ns
 
 
 def after_death(seen: Tree, current: Tree, times: Times, alive_ns: int) -> list[str]:

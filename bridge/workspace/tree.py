@@ -112,6 +112,11 @@ class Exclusions:
         self._names = _any_of(each for each in bare if "/" not in each)
         self._paths = _any_of(each.removeprefix("./").lstrip("/") for each in bare if "/" in each)
 
+    @property
+    def expressions(self) -> tuple[str, str]:
+        """The regular expressions for names, and for paths from the root."""
+        return self._names.pattern, self._paths.pattern
+
     def matches(self, path: str) -> bool:
         """Returns whether a pattern names this path itself."""
         by_name = self._names.match(path.rpartition("/")[2]) and not is_git_data(path)

@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 from typing import Literal
 from urllib.parse import urlsplit
 
-from bridge.calls.keys import FUNCTIONS, MASKS, CallRules
+from bridge.calls.keys import COMMANDS, FUNCTIONS, MASKS, CallRules
 from sidecar.config.options import authority, is_loopback, option, plain_url
 from sidecar.errors import ConfigError
 
@@ -138,6 +138,10 @@ class RecordOptions:
         "", "targets whose calls all count as effects, also a GET; written like record.idempotent",
         flag="--record-effects", shape="list", shown="none"
     )
+    commands: Literal["observe", "record", "off"] = option(
+        "observe", "the programs that an agent under run -- starts: observe records them and sees what they use; "
+        "record counts each as an effect; off lets a re-run start them again", flag="--record-commands"
+    )
     on_divergence: Literal["review", "refuse", "send"] = option(
         "review", "what happens to a new effect of a re-run that has left the path of an earlier run"
     )
@@ -248,6 +252,8 @@ class RecordOptions:
         """Returns whether a route or a host is recorded. A stdio server or a function always is."""
         if target in self.upstreams() or target.startswith("stdio:") or target == FUNCTIONS:
             return True
+        if target == COMMANDS:
+            return every_host and self.commands != "off"
         address = urlsplit(f"//{target}")
         name, ports = address.hostname or "", [address.port] if address.port else [80, 443]
         listed, excepted = (

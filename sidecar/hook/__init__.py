@@ -2,7 +2,8 @@
 
 It carries each run's token from the sidecar's message to the agent's outgoing calls, and reports the ids and clock
 readings in them. ``python/`` and ``node/`` run in the agent's process, so they import nothing of ours.
-``relay.py`` is the process through which they start an MCP server over stdio.
+``relay.py`` is the process through which they start an MCP server over stdio, and ``commands`` the one
+through which they start any other program.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 _HERE = Path(__file__).absolute().parent
+STAND_IN = _HERE / "commands" / "__main__.py"
 
 
 def environment(env: Mapping[str, str]) -> dict[str, str]:

@@ -7,7 +7,7 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 
 import psutil
@@ -44,6 +44,9 @@ class Launcher:
         exited: called when a serving agent has ended, with whether it failed by itself.
         serving: called with a line about the agent when it first serves.
         before_start: awaited before each start, while none of the agent's processes is left.
+
+    Attributes:
+        spared: returns the processes that outlive a dead agent, with their descendants. It blocks.
     """
 
     def __init__(
@@ -63,6 +66,7 @@ class Launcher:
         hints = hinted_bases(config.command, config.agent.endpoint)
         self._discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints)
         self._program, self._link, self._exited, self._serving = config.command[0], link, exited, serving
+        self.spared: Callable[[], Collection[int]] = set
         self._restarts = Restarts()
         self._stopping = False
         self._has_served = False
@@ -113,7 +117,7 @@ class Launcher:
                 return ended.result()
             serving.result()
             log.warning("the agent's command still runs, but its server no longer answers; killing it")
-            await self._process.kill()
+            await self._process.kill(spared=self.spared)
             await ended
             return Exit(-signal.SIGKILL)
         finally:
@@ -127,7 +131,7 @@ class Launcher:
         served_s = None if self._serving_since is None else time.monotonic() - self._serving_since
         if served_s is not None:
             self._exited(end.crashed)
-        await self._process.kill()
+        await self._process.kill(spared=self.spared)
         delay_s = self._restarts.after_exit(served_s, killed=end.killed)
         if delay_s is None:
             raise self._failure(end)

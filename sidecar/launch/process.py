@@ -12,7 +12,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -101,9 +101,9 @@ class AgentProcess:
         """Waits until the started command has ended. Its descendants may live on."""
         return Exit((await self._receive())["status"])
 
-    async def kill(self, *, relays: bool = False) -> None:
+    async def kill(self, *, relays: bool = False, spared: Callable[[], Collection[int]] = set) -> None:
         """Kills the agent's processes, and waits until they have released their ports."""
-        if left := await asyncio.to_thread(self.tree.kill, relays=relays):
+        if left := await asyncio.to_thread(self.tree.kill, relays=relays, spared=spared):
             log.warning("cannot end these processes of the agent: %s", ", ".join(map(str, left)))
 
     async def stop(self, grace_s: float, kill_now: asyncio.Event) -> None:

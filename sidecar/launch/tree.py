@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import signal
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
 import psutil
@@ -65,18 +65,31 @@ class ProcessTree:
             with suppress(psutil.Error):
                 process.send_signal(signal.SIGTERM)
 
-    def kill(self, *, relays: bool, pause: Callable[[float], None] = time.sleep) -> list[int]:
+    def kill(
+        self,
+        *,
+        relays: bool,
+        pause: Callable[[float], None] = time.sleep,
+        spared: Callable[[], Collection[int]] = set,
+    ) -> list[int]:
         """Kills the processes, including any that they start meanwhile, and waits until they are gone.
 
         Args:
             relays: also kill the relays and their descendants.
             pause: waits for a number of seconds between two rounds.
+            spared: returns the processes that stay, with their descendants.
 
         Returns:
             The ids of the processes that are left.
         """
         deadline, denied = time.monotonic() + KILL_WITHIN_S, set[psutil.Process]()
-        while (left := self.members(relays=relays) - denied) and time.monotonic() < deadline:
+
+        def due() -> set[psutil.Process]:
+            found, pids = self.members(relays=relays), spared()
+            kept = {each for each in found if each.pid in pids}
+            return found - kept - _descendants(kept) - denied
+
+        while (left := due()) and time.monotonic() < deadline:
             for process in left:
                 try:
                     process.kill()

@@ -69,13 +69,13 @@ class Capture:
     ) -> None:
         self._call, self._request, self._response, self._is_resumed = call, request, response, resumed is not None
         headers = dict(response.headers)
-        self._content_type = headers.get("content-type", "").lower()
+        self.content_type = headers.get("content-type", "").lower()
         self._decoder = Decoder(headers.get("content-encoding", ""), bytes_max)
         self._bytes_max, self._raw, self._decoded = bytes_max, bytearray(), bytearray()
         is_empty = request.method == "HEAD" or response.status in (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
         length = headers.get("content-length", "")
         self._length = 0 if is_empty else int(length) if length.isdecimal() else -1
-        self.reader = resumed or AnswerReader(call.api, call.body, self._content_type)
+        self.reader = resumed or AnswerReader(call.api, call.body, self.content_type)
         self.ended, self.omitted = False, headers.get(OMITTED_HEADER, "")
         if self._length == 0:
             self.finish()
@@ -94,6 +94,11 @@ class Capture:
     def is_whole(self) -> bool:
         """Whether the answer so far may be replayed."""
         return self.reader.complete or (self.ended and self._response.status >= HTTPStatus.MULTIPLE_CHOICES)
+
+    @property
+    def content(self) -> bytes:
+        """The decoded answer so far."""
+        return bytes(self._raw if self._decoder.is_identity else self._decoded)
 
     def feed(self, chunk: bytes) -> None:
         """Takes the next bytes as the upstream sent them."""
@@ -120,12 +125,12 @@ class Capture:
     def members(self, *, is_failure: bool = False) -> tuple[Json, Json]:
         """Returns the members of the entry: those that are stored in clear, and those to encrypt."""
         headers, raw = self._response.headers, bytes(self._raw)
-        content = raw if self._decoder.is_identity else bytes(self._decoded)
+        content = raw if self._decoder.is_identity else self.content
         if is_failure:
             pass  # half an event must stay one
         elif self._is_resumed:  # the earlier streams may have ended within an event
             content = b"event: message\ndata: %b\n\n" % write(self.reader.result)
-        elif not self.ended and EVENT_STREAM in self._content_type and not content.endswith((b"\n\n", b"\n\r\n")):
+        elif not self.ended and EVENT_STREAM in self.content_type and not content.endswith((b"\n\n", b"\n\r\n")):
             content += b"\n\n"  # some clients drop an event without its blank line
         if self._is_resumed or not self.ended:  # half a compressed stream cannot be read
             headers, raw = without(headers, "content-encoding"), content

@@ -74,11 +74,18 @@ class Client:
             self.dialer = self.dialer.through(proxy, no_proxy=no_proxy, loopback=False)
             self.own_cas = changed.own_cas
 
+    async def program(self) -> Program:
+        """Returns the client's process, or an empty one if it is not among the agent's."""
+        if self._program is None:
+            found = await self._processes.client(self._port) if self._processes else None
+            self._program = found or Program("", [], {})
+        return self._program
+
     async def program_dialer(self, scheme: str) -> Dialer:
         """Returns the dialer with the settings of the client's process, for a program without the hook."""
         if self._processes is None:
             return self.dialer
-        program = self._program = self._program or await self._processes.client(self._port) or Program("", [], {})
+        program = await self.program()
         proxy, dialer = self.dialer.proxies.get(scheme), self.dialer
         # curl ignores HTTP_PROXY in upper case, so only the other spelling leads loopback through that proxy.
         loopback = scheme == "https" or bool(users_value(program.env, "http_proxy"))

@@ -126,6 +126,10 @@ class Exchange:
             else:
                 self._run.in_flight.discard(self._settled)
 
+    def so_far(self) -> tuple[str, bytes]:
+        """Returns the answer's content type, and as much of its decoded content as has arrived."""
+        return ("", b"") if self._capture is None else (self._capture.content_type, self._capture.content)
+
     def note_enclosed(self) -> None:
         """Notes that the client has answered a request of the server, which may have been for this call."""
         self._pending.tell(on.Enclosed(self._pending.request))

@@ -10,7 +10,11 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from bridge.calls.keys import Call, CallContext
+from bridge.steps.records import Recording
+from sidecar.recording.driver import StepDrivers
+from sidecar.recording.journal import CallJournal
 from sidecar.records import Json
+from sidecar.runtime.runs import Run
 from sidecar.util.background import finishes_before
 
 Headers = Sequence[tuple[str, str]]
@@ -22,6 +26,33 @@ OMITTED_HEADER = "dhp-omitted"
 """On an answer that the sidecar has made or marked: the reason why it cannot be stored."""
 FUNCTION_TOKEN = re.compile(r"fn[0-9a-f]{32}")
 """The token of a running function. It stands in place of the run's, and of the user in the proxy's URL."""
+
+
+class LiveStep(Protocol):
+    """A repeatable step that has been sent.
+
+    Attributes:
+        is_held: an escalation has been held or refused, and its run is being stopped.
+    """
+
+    is_held: bool
+
+    async def escalate(self, use: str) -> None:
+        """Returns once the step is journalled as an effect, for this reason.
+
+        Raises:
+            CallRefused, StoreError: it must not have the effect.
+        """
+
+
+class Transport(Protocol):
+    """Carries a step that happens on this machine, and so may leave more than its answer."""
+
+    async def objection(self, journal: CallJournal, recording: Recording, stored: Json) -> str:
+        """Prepares the replay of a stored answer. Returns why it cannot be used, or ""."""
+
+    def on_sent(self, step: LiveStep, journal: CallJournal, recording: Recording) -> None:
+        """Notes that the step is about to be sent for a run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +70,8 @@ class Request:
         hung_up: set when the agent closes the connection.
         effect: the call gets a new connection. If an idle one turned out to be dead, its outcome would be unknown.
         identify: for a step that is no HTTP request, returns its identity by the rules of its kind.
+        transport: for such a step, if it has a say in its replay.
+        parent: the step of the command that makes the call, or 0.
         is_from_sidecar: the sidecar asks for itself, so the call is no step of any run.
     """
 
@@ -51,6 +84,8 @@ class Request:
     hung_up: asyncio.Event = field(default_factory=asyncio.Event)
     effect: bool = False
     identify: Callable[[CallContext], Call] | None = None
+    transport: Transport | None = None
+    parent: int = 0
     is_from_sidecar: bool = False
 
 
@@ -110,9 +145,14 @@ class Recorder(Protocol):
 
     Attributes:
         functions: by the token of each ``@recorded`` function that is running, that of the run which called it.
+        steps: has the state of each run.
     """
 
     functions: dict[str, str]
+    steps: StepDrivers
+
+    def runs_of(self, token: str) -> list[Run]:
+        """Returns the active run with this token, or else all active runs."""
 
     async def handle(self, request: Request, send: Send, reply: Reply) -> None:
         """Answers one call through ``reply``, which is called at most once.

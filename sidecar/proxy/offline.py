@@ -62,11 +62,11 @@ class OfflineRecorder(JournalRecorder):
             self._turn_away(call, "it belongs to no task")
         if not self._env.config.records(call.target):
             self._turn_away(call, "its host is in --record-except")
-        journal = self._steps.journal(run)
+        journal = self.steps.journal(run)
         with ExitStack() as choosing:
             await self._choosing.acquire()
             choosing.callback(self._choosing.release)
-            driver = await self._steps.of(journal)
+            driver = await self.steps.of(journal)
             comparison.tolerance.note(call.fresh)
             await local_output.match(journal, driver, call)
             data = decoded(request.body, headers.get("content-encoding", ""), len(request.body) << 8)
@@ -90,7 +90,7 @@ class OfflineRecorder(JournalRecorder):
         async with self.comparing:
             comparison, run = self.comparison, self._run_of(token)
         if comparison is not None and run is not None and await self.fails_next(token, target):
-            found = (await self._steps.of(self._steps.journal(run))).history.next_on(target)
+            found = (await self.steps.of(self.steps.journal(run))).history.next_on(target)
             if found is not None:
                 comparison.note_made(found)
         return await super().connection_failure(token, target)

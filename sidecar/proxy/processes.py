@@ -71,18 +71,18 @@ class AgentProcesses:
 
     def _client(self, client_port: int) -> Program | None:
         with suppress(psutil.Error, OSError):
-            if process := _with_socket(self.members(), client_port, psutil.CONN_ESTABLISHED):
+            if process := with_socket(self.members(), client_port, psutil.CONN_ESTABLISHED):
                 return Program(process.name(), process.cmdline(), process.environ())
         return None
 
     def _listener(self, address: Origin, client_port: int) -> ServerOwner:
         members = self.members()
-        if (server := _with_socket(members, address.port, psutil.CONN_LISTEN, address.host)) is None:
+        if (server := with_socket(members, address.port, psutil.CONN_LISTEN, address.host)) is None:
             return ServerOwner.FOREIGN
         if not _variable(server, COMMAND):
             return ServerOwner.AGENT
         with suppress(psutil.Error, OSError):
-            client = _with_socket(members, client_port, psutil.CONN_ESTABLISHED)
+            client = with_socket(members, client_port, psutil.CONN_ESTABLISHED)
             if client is not None and _share_command(client, server):
                 return ServerOwner.SAME_COMMAND
         return ServerOwner.OTHER_COMMAND
@@ -101,9 +101,10 @@ def _share_command(client: psutil.Process, server: psutil.Process) -> bool:
     return len(shared) > 1 and is_related
 
 
-def _with_socket(
+def with_socket(
     processes: Collection[psutil.Process], port: int, status: str, host: str = "localhost"
 ) -> psutil.Process | None:
+    """Returns the one of some processes that has a TCP socket in a state, with this local port. It blocks."""
     hosts = (host, *_ANY, *(_LOCALHOST if host.endswith("localhost") else ()))
     for process in sorted(processes, key=lambda each: each.pid, reverse=True):  # tools are newer than the agent
         with suppress(psutil.Error):

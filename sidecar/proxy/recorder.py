@@ -81,7 +81,7 @@ class JournalRecorder:
         children = self._children = Children(env.config.children, sender.cancel_child)
         self._sealer, self._digest_keys, self._rules = sender, digest_keys, env.config.record.rules()
         self._shared = Exchanges(link, env.observer, env.config.record.answer_bytes_max, children)
-        self._steps, self._unattributed = steps, UnattributedEffects(env, self._shared, store, steps, journal_of)
+        self.steps, self._unattributed = steps, UnattributedEffects(env, self._shared, store, steps, journal_of)
         self.functions: dict[str, str] = {}
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
         self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
@@ -104,6 +104,7 @@ class JournalRecorder:
         if FUNCTION_TOKEN.fullmatch(function):
             del headers[RUN_HEADER]
         call = self._describe(request, headers)
+        call = replace(call, parent=request.parent) if request.parent else call
         request = replace(request, headers=without(request.headers, *OWN_HEADERS))
         if call.api in (Api.CREDENTIAL, Api.CODE_EXCHANGE) or object_at(call.body).get("method") == "tools/list":
             reply = partial(self._learning, call, request, reply)
@@ -132,7 +133,7 @@ class JournalRecorder:
         """Returns the ids that a task's earlier runs sent out; see ``Recorder.recorded_ids``."""
         with suppress(CallRefused, StoreError):
             if (run := await self._attribution.with_token(token)) is not None:
-                return (await self._steps.of(self._steps.journal(run))).history.ids
+                return (await self.steps.of(self.steps.journal(run))).history.ids
         return {}
 
     async def exchange_values(self, token: str, request: Json) -> Json:
@@ -144,7 +145,7 @@ class JournalRecorder:
                 run = await self._attribution.with_token(token)
             if run is None:
                 return {}
-            values = ValueJournal(self._steps.journal(run), self._store, self._steps.secrets)
+            values = ValueJournal(self.steps.journal(run), self._store, self.steps.secrets)
             if (report := Report.parse(request)) is not None:
                 values.record(report)
             taken = {} if scope is None else await values.take(str(scope), await self.recorded_ids(token))
@@ -171,8 +172,8 @@ class JournalRecorder:
             return True
         try:
             for run in self._attribution.runs_of(self.functions.get(token, token).removesuffix("?")):
-                journal = self._steps.journal(run)
-                history = (await self._steps.of(journal)).history if journal.ledger else None
+                journal = self.steps.journal(run)
+                history = (await self.steps.of(journal)).history if journal.ledger else None
                 if run.recorded_only or (history is not None and history.has_recording_for(target)):
                     return True
         except (CallRefused, StoreError):  # the call itself will meet this
@@ -182,23 +183,27 @@ class JournalRecorder:
     async def fails_next(self, token: str, target: str) -> bool:
         """Returns whether a run's next connection to a target fails again; see ``Recorder.fails_next``."""
         with suppress(CallRefused, StoreError):
-            return (run := self._run_of(token)) is not None and await self._steps.refused_before(run, target)
+            return (run := self._run_of(token)) is not None and await self.steps.refused_before(run, target)
         return False
 
     async def connection_failure(self, token: str, target: str) -> UpstreamFailed | None:
         """Replays a failed connection; see ``Recorder.connection_failure``."""
         with suppress(CallRefused, StoreError):
             if await self.fails_next(token, target) and (run := self._run_of(token)) is not None:
-                journal = self._steps.journal(run)
-                return replies.failure(await connections.fail(journal, await self._steps.of(journal), target))
+                journal = self.steps.journal(run)
+                return replies.failure(await connections.fail(journal, await self.steps.of(journal), target))
         return None
 
     async def note_not_connected(self, token: str, target: str, *, timed_out: bool) -> None:
         """Commits a failed connection; see ``Recorder.note_not_connected``."""
         with suppress(CallRefused, StoreError):
             if (run := self._run_of(token)) is not None and self._env.config.records(target):
-                journal = self._steps.journal(run)
-                await connections.fail(journal, await self._steps.of(journal), target, timed_out=timed_out)
+                journal = self.steps.journal(run)
+                await connections.fail(journal, await self.steps.of(journal), target, timed_out=timed_out)
+
+    def runs_of(self, token: str) -> list[Run]:
+        """Returns the active run with this token, or else all active runs."""
+        return self._attribution.runs_of(token)
 
     def _run_of(self, token: str) -> Run | None:
         return next((each for each in self._attribution.runs_of(token) if each.token == token), None)
@@ -250,7 +255,7 @@ class JournalRecorder:
         with self._attribution.at_work(origin, call, headers, request.hung_up):
             if not origin.is_certain:
                 send = unattributed_send(
-                    self._steps.secrets, origin.runs, token_in(headers)[0], call, request, send
+                    self.steps.secrets, origin.runs, token_in(headers)[0], call, request, send
                 )
             await self._answer_from(await self._confirmed(origin, call, request), call, request, send, reply)
 
@@ -258,8 +263,8 @@ class JournalRecorder:
         self, run: Run, call: Call, request: Request, send: Send, reply: Reply
     ) -> tuple[Call, Send, Reply]:
         """Returns the call, ``send`` and ``reply`` for a run that must not use other tasks' replayed secrets."""
-        secrets = self._steps.secrets
-        values = ValueJournal(self._steps.journal(run), self._store, secrets)
+        secrets = self.steps.secrets
+        values = ValueJournal(self.steps.journal(run), self._store, secrets)
         return *unshared_send(secrets, values, run, call, request, send), watched_reply(secrets, run, reply)
 
     async def _answer_listing(
@@ -278,7 +283,7 @@ class JournalRecorder:
     async def _confirmed(self, origin: Origin, call: Call, request: Request) -> Origin:
         """Returns an origin, made certain if its likely run has a recording that answers the call."""
         if (likely := origin.likely) is not None and not origin.is_certain:
-            history = (await self._steps.of(self._steps.journal(likely, request.hung_up))).history
+            history = (await self.steps.of(self.steps.journal(likely, request.hung_up))).history
             found = history.find(kind_of(call).describe(call))
             if found is not None and not found.origin and history.may_replay(found):
                 return Origin([likely], is_certain=True)
@@ -287,12 +292,12 @@ class JournalRecorder:
     async def _answer_from(self, origin: Origin, call: Call, request: Request, send: Send, reply: Reply) -> None:
         runs, is_certain, _ = origin
         if is_certain:
-            journal = self._steps.journal(runs[0], request.hung_up)
+            journal = self.steps.journal(runs[0], request.hung_up)
             try:
-                driver = await self._steps.of(journal)
+                driver = await self.steps.of(journal)
                 self._unattributed.note_taken(driver.history, runs[0].task, call)
                 call, send, reply = self._guarded(runs[0], call, request, send, reply)
-                values = ValueJournal(journal, self._store, self._steps.secrets)
+                values = ValueJournal(journal, self._store, self.steps.secrets)
                 async with checked_send(values, call, send) as checked:
                     await StepCall(
                         self._env, self._shared, journal, driver, call, request, checked, reply

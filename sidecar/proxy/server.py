@@ -14,8 +14,11 @@ from http import HTTPStatus
 from urllib.parse import parse_qsl
 
 import h11
+import psutil
 
+from bridge.calls.attribution import is_run_token
 from bridge.calls.headers import SESSION_HEADER
+from bridge.calls.keys import COMMANDS
 from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
 from sidecar import hook
@@ -26,6 +29,9 @@ from sidecar.net.server import ClientLimits, bind
 from sidecar.proxy import environment, handshake
 from sidecar.proxy.addresses import Addresses
 from sidecar.proxy.client import Client
+from sidecar.proxy.commands.service import Commands
+from sidecar.proxy.commands.session import CommandSession
+from sidecar.proxy.commands.shells import DIRECTORY, PART, Shells
 from sidecar.proxy.connection import READ_BYTES, Connection
 from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.dialer import Dialer
@@ -39,6 +45,7 @@ from sidecar.proxy.messages import (
     Send,
     UpstreamFailed,
     forward,
+    with_header,
     without,
 )
 from sidecar.proxy.processes import AgentProcesses, ServerOwner
@@ -55,7 +62,16 @@ from sidecar.util.background import cancel_and_wait, finishes_before, spawn
 log = logging.getLogger(__name__)
 
 _JSON = ("content-type", "application/json")
-_DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function", "/.dhp/local", "/.dhp/note")
+_DOCUMENTS = (
+    "/",
+    "/ca.pem",
+    "/.dhp/ids",
+    "/.dhp/stdio",
+    "/.dhp/function",
+    "/.dhp/command",
+    "/.dhp/local",
+    "/.dhp/note",
+)
 _ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected")
 """Refusals that clients answer by themselves."""
 NOTE_CHARACTERS_MAX = 500
@@ -72,6 +88,7 @@ class ProxyServer:
     Attributes:
         processes: those of an agent that the sidecar has started.
         env: the user's variables.
+        commands: the agent's, if they are recorded.
 
     Raises:
         ConfigError: the port, the CA's files or the user's own proxy cannot be used.
@@ -97,6 +114,10 @@ class ProxyServer:
             raise ConfigError("the agent's calls cannot be recorded through a SOCKS proxy", hint)
         self.dialer, self.addresses, self.unprotected = dialer, Addresses(self.routes), UnprotectedWarnings()
         self.tunnels = Tunnels(self.credentials, self.unprotected, discovers=self.private)
+        self.commands: Commands | None = None
+        if config.records(COMMANDS) and not config.observes:
+            shells = Shells(self.credentials.directory / "commands", record.port, self.credentials.userinfo, env)
+            self.commands = Commands(config, shells)
         self._connections: set[asyncio.Task[None]] = set()
         self._limits = ClientLimits(config.front.connections_max, config.front.body_timeout_s)
 
@@ -119,8 +140,11 @@ class ProxyServer:
         others = {
             name: url for name, url in environment.provider_variables(routes, env).items() if name not in named
         }
+        shells = self.commands.shells if self.commands else None
+        others |= shells.intercepting(env) if shells else {}
         return {
             **env,
+            **({DIRECTORY: str(shells.directory)} if shells else {}),
             **named,
             **environment.restorable(others, env),
             **environment.proxy_variables(routes, credentials, env, offline=self.config.offline),
@@ -181,6 +205,7 @@ class _Session:
         self._stdio, self._upstream = stdio, UpstreamClient()
         processes = proxy.processes if proxy.private else None
         self._client = Client(connection.client_port, proxy.dialer, proxy.credentials, processes, proxy.env)
+        self._command: asyncio.Task[CommandSession | None] | None = None
 
     @property
     def _is_hooked(self) -> bool:
@@ -336,6 +361,8 @@ class _Session:
         elif path == "/.dhp/function":
             streams = await self._connection.hand_over()
             await FunctionCall(self._recorder, headers.get("dhp-run", ""), streams).serve()
+        elif path == "/.dhp/command" and self._proxy.commands is not None:
+            await self._proxy.commands.serve(self._recorder, await self._connection.hand_over())
         else:
             await self._stdio.serve(headers.get(SESSION_HEADER, ""), await self._connection.hand_over())
 
@@ -450,6 +477,7 @@ class _Session:
                 chunks, bytes_max = connection.body(paced=not proxy.private), proxy.config.front.request_bytes_max
                 body = await read_body(chunks, envelope, bytes_max, files if proxy.private else None)
                 request = proxy.addresses.request(replace(request, body=body), destination)
+                request = await self._with_origin(request, origin, listener)
                 read.set()
             elif envelope.upgrade:
                 await connection.skip_body()
@@ -464,6 +492,27 @@ class _Session:
                 raise
             finally:
                 await cancel_and_wait(watcher)
+
+    async def _with_origin(self, request: Request, server: Origin, listener: ServerOwner | None) -> Request:
+        """Adds the run and the step of the command that makes a call, or the run that has started its program."""
+        if (commands := self._proxy.commands) is None:
+            return request
+        if self._command is None:
+            self._command = spawn(commands.with_socket(self._connection.client_port, psutil.CONN_ESTABLISHED))
+        command, token = await self._command, dict(request.headers).get("dhp-run", "")
+        if command is not None and command.token and token.removesuffix("?") in ("", command.token):
+            if listener is ServerOwner.OTHER_COMMAND and request.method not in ("GET", "HEAD"):
+                await command.note_server(server.port)
+            is_sure = not (command.is_talked_to or token.endswith("?")) or len(self._recorder.runs_of("")) == 1
+            if is_sure:
+                return replace(with_header(request, "dhp-run", command.token), parent=command.call)
+        elif (
+            not token
+            and commands.has_parts
+            and is_run_token(part := (await self._client.program()).env.get(PART, ""))
+        ):
+            return with_header(request, "dhp-run", f"{part}?")
+        return request
 
     async def _reply(
         self,

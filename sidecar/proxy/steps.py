@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 
-from bridge.calls.keys import Call, Effect, differences, outline
+from bridge.calls.keys import COMMANDS, Call, Effect, differences, outline
 from bridge.calls.ledger import step_of
 from bridge.calls.spend import model_of
 from bridge.calls.storage import fits_request
@@ -41,6 +41,7 @@ class StepCall:
 
     Attributes:
         on_taken: called once the call has taken its recording, if it has one.
+        is_held: see ``LiveStep``, which this class implements.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
@@ -60,6 +61,9 @@ class StepCall:
         self._files: Json | None = None  # the members that name the snapshot before a live call
         self._stored: Json = {}
         self._child: ChildCall | None = None
+        self._own: Recording | None = None
+        self._use, self.is_held = "", False  # why a step of this machine is not simply repeated or replayed
+        self._orders = self._step.is_paid and not call.parent and env.config.records(COMMANDS)
         self.on_taken: Callable[[], None] = lambda: None
 
     async def answer(self) -> None:
@@ -70,6 +74,9 @@ class StepCall:
             UpstreamFailed, ConnectionError: see ``Recorder.handle``.
         """
         overspent = ""
+        if not self._call.parent:
+            self._driver.commands.model_calls += self._orders
+            await self._driver.commands.before_step()
         if self._config.stores_requests:
             self._run.requests.note_secrets(self._call, self._request.path, self._headers)
         if (cap := self._config.record.max_usd) and self._step.is_paid and self._run.journal is not None:
@@ -95,6 +102,14 @@ class StepCall:
         self._is_own = False
         with self._driver.begin(self._step) as pending:
             pending.tell(on.Suspected(pending.request))
+            await self._follow(pending)
+
+    async def escalate(self, use: str) -> None:
+        """See ``LiveStep.escalate``."""
+        assert self._own is not None
+        self._use = use
+        with self._driver.begin(self._step._replace(effect=Effect.ONCE, parent=self._own.call)) as pending:
+            pending.tell(on.Escalating(pending.request, self._own))
             await self._follow(pending)
 
     async def _prepare_files(self, files: CallFiles) -> None:
@@ -127,19 +142,25 @@ class StepCall:
                     pending.tell(await self._load(pending.request, recording, is_failure=is_failure))
                 case do.Replay(_, entry):
                     if await self._replay(pending, entry):
-                        return
+                        return None
                 case do.Stall(_, entry):
                     await self._stall(pending, entry)
                 case do.Prepare() as prepare:
                     pending.tell(await self._prepare(prepare))
                 case do.Send(_, intent):
                     if await self._carry_out(pending, intent):
-                        return
+                        return None
+                case do.Record(_, entry):
+                    return await self._journal.committed(self._journal.append(entry | {"use": self._use}))
                 case do.Hold(_, [intent]):
+                    self.is_held = True
+                    intent.pop("parent", None)
+                    intent |= {"use": self._use} if self._use else {}
                     self._journal.append_intent(self._call, self._described(intent))
                     await self._run.stop()
                     raise in_review()
                 case do.Refuse() as refusal:
+                    self.is_held = True
                     raise await self._refused(refusal)
                 case _:
                     raise ConnectionResetError("the agent has closed the connection")
@@ -181,6 +202,12 @@ class StepCall:
             self._history.note_lost_cookies(call.target)
         if "headers" in stored and not fits_request(stored, self._headers):
             return on.Unusable(request)
+        if (transport := self._request.transport) is not None:
+            self._use = await transport.objection(self._journal, recording, stored)
+            if self._use:
+                return on.Unusable(request)
+        if self._orders:
+            self._driver.commands.note_answer(recording)
         paid = stored.get("copied", stored)
         members = {"usage": paid.get("usage", (0, 0))} | ({"meter": paid["meter"]} if "meter" in paid else {})
         if self._workspace is not None and not is_failure:
@@ -249,7 +276,12 @@ class StepCall:
         run, is_attached, children = self._run, False, self._shared.children
         if self._workspace is not None and self._files is None and self._is_own and not run.recorded_only:
             await self._snapshot(self._workspace, prepare.request.earlier)
-        miss = await self._miss(prepare.near)
+        # An agent's housekeeping differs between its processes, so a new command that may run is no miss.
+        miss = await self._miss(() if self._request.transport and prepare.may_send else prepare.near)
+        if prepare.may_send and not self._call.parent and self._own is None:
+            await self._driver.commands.journal_changes(self._journal)
+            if self._orders and self._driver.commands.may_be_bypassed:
+                await self._driver.commands.note_bypassed(self._journal, self._request.body)
         if self._call.child is not None and prepare.may_send:
             child = self._child = ChildCall(children, self._journal, self._call, self._request, self._send)
             await child.prepare()
@@ -266,12 +298,21 @@ class StepCall:
             request, send = child.begin(intent), child.send
         else:
             send = self._shared.children.for_reads(self._call, request, self._send, self._journal)
+        exchange, own = Exchange(self._shared, self._journal, pending, self._call, intent), pending.request.own
+        assert own is not None
+        if request.transport is not None:
+            self._own = own
+            request.transport.on_sent(self, self._journal, own)
+        if self._orders:
+            self._driver.commands.note_answer(own, exchange.so_far)
         try:
-            exchange = Exchange(self._shared, self._journal, pending, self._call, intent)
             await exchange.carry_out(request, send, self._reply, child)
         except SessionLost:
             pending.tell(on.SessionLost(pending.request))
             return False
+        finally:
+            if self._orders:
+                self._driver.commands.note_answer(own)
         return True
 
     def _described(self, intent: Json) -> Json:

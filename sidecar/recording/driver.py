@@ -19,11 +19,14 @@ from bridge.steps.machine import TURN_END, Machine
 from bridge.steps.model import Outcome, Step
 from sidecar.errors import StoreError
 from sidecar.ports import EntryReader, Sealer
+from sidecar.recording.commands import RunCommands
 from sidecar.recording.journal import CallJournal, CallRefused
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.runs import Run
+from sidecar.util.caches import BoundedDict
 
 RELOAD_S = 0.5
+RUNS_KEPT = 10_000
 HANG_UP_TURNS = 8
 """More turns of the event loop than lie between a closed connection and its transport noting it."""
 
@@ -32,12 +35,13 @@ class StepDriver:
     """Runs the machine of one active run. It implements ``runs.RunSteps``.
 
     Attributes:
+        commands: the run's.
         local_output: the varying values in the run's prompts.
         last_uses: by such a value, the position of the last answer that uses it. None until it is needed.
     """
 
-    def __init__(self, env: Environment, journal: CallJournal, history: History) -> None:
-        self._env, self._journal, self._run = env, journal, journal.run
+    def __init__(self, env: Environment, journal: CallJournal, history: History, commands: RunCommands) -> None:
+        self._env, self._journal, self._run, self.commands = env, journal, journal.run, commands
         self.history, self._machine = history, Machine(journal.run.task, history)
         self.local_output = LocalOutput()
         self.last_uses: dict[str, int] | None = None
@@ -154,6 +158,14 @@ class StepDrivers:
     def __init__(self, env: Environment, store: EntryReader, sealer: Sealer) -> None:
         self._env, self._store, self._sealer = env, store, sealer
         self.secrets = ProcessSecrets()
+        self._commands = BoundedDict[str, RunCommands](RUNS_KEPT)
+
+    def commands(self, run: Run) -> RunCommands:
+        """Returns the commands of a run. An answer of one turn may order a command of the next."""
+        if run.token not in self._commands:
+            self._commands[run.token] = RunCommands()
+        self._commands.move_to_end(run.token)
+        return self._commands[run.token]
 
     def journal(self, run: Run, hung_up: asyncio.Event | None = None) -> CallJournal:
         """Returns a run's journal, for a call whose agent may hang up."""
@@ -169,7 +181,7 @@ class StepDrivers:
         history = await journal.history(is_complete=run.journal is None or self._env.config.offline)
         if not isinstance(run.steps, StepDriver):
             history.waive(self._env.config.records)
-            run.steps = StepDriver(self._env, self.journal(run), history)
+            run.steps = StepDriver(self._env, self.journal(run), history, self.commands(run))
         return run.steps
 
     async def may_end_turn(self, run: Run, *, is_question: bool) -> bool:
@@ -179,6 +191,7 @@ class StepDrivers:
         while (run.steps is not None or has_effects) and run.is_wanted:
             with suppress(CallRefused, StoreError):
                 driver = await self.of(journal)
+                await driver.commands.end_turn(journal, is_question=is_question)
                 await driver.notice_hang_ups()
                 with driver.begin(TURN_END) as pending:
                     answers = run.turn().answers if is_question else None

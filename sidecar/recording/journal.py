@@ -10,8 +10,8 @@ from copy import deepcopy
 from http import HTTPStatus
 
 from bridge.calls.children import Progress
-from bridge.calls.keys import Call
-from bridge.calls.ledger import FORMAT, FORMAT_ENTRY, STEPS_FORMAT, CallLedger, CallPhase, step_of
+from bridge.calls.keys import COMMANDS, Call
+from bridge.calls.ledger import COMMANDS_FORMAT, FORMAT, FORMAT_ENTRY, STEPS_FORMAT, CallLedger, CallPhase, step_of
 from bridge.calls.requests import StoredRequest, StoredRequests
 from bridge.calls.spend import Spend
 from bridge.calls.storage import PRIVATE, needs_format_2
@@ -161,6 +161,8 @@ class CallJournal:
         position = self.append(intent)
         if "child" in intent:
             self.run.on_children()
+        if call.target == COMMANDS:
+            return self.require_format(COMMANDS_FORMAT) or position
         if "optional" in intent:
             return self.require_format(STEPS_FORMAT) or position
         return self.require_format() or position if needs_format_2(call, intent) else position
@@ -224,10 +226,11 @@ class CallJournal:
                 run.history = history
         return run.history
 
-    async def calls(self) -> AsyncIterator[tuple[int, Json]]:
-        """Yields the position and body of each committed ``call`` entry, as ``read`` returns it."""
+    async def calls(self, *phases: str) -> AsyncIterator[tuple[int, Json]]:
+        """Yields the position and body of each committed ``call`` entry, or of those of some phases."""
+        starts = tuple(f'{{"phase":"{each}"'.encode() for each in phases) or b""
         async for entry in entries_of(self._store, self.run.task):
-            if entry.kind is Kind.CALL and entry.body is not None:
+            if entry.kind is Kind.CALL and entry.body is not None and entry.body.startswith(starts):
                 yield entry.seq, self._opened(parse_stored(entry.body))
 
     async def spend(self) -> Spend:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 from uuid import uuid4
@@ -25,6 +25,7 @@ from bridge.lifecycle.states import State
 from bridge.steps.history import History
 from bridge.steps.kinds.secret import User
 from bridge.steps.kinds.value import DrawnValues
+from bridge.workspace.tree import Exclusions
 from sidecar.records import Json
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.util.background import wait_for_event
@@ -63,6 +64,26 @@ class CallFiles(Protocol):
 
     async def after_answer(self, call: Call) -> Json:
         """Takes a snapshot after a tool."""
+        ...
+
+    async def root(self) -> str:
+        """Returns the directory's path."""
+        ...
+
+    def exclusions(self) -> Exclusions:
+        """Returns the paths in it that are not saved. Call ``root`` first."""
+        ...
+
+    def contains(self, path: str) -> bool:
+        """Returns whether a path is known to be in the directory."""
+        ...
+
+    async def are_as_before(self, recorded: int) -> bool:
+        """Returns whether the files are as they were when a recorded call was made."""
+        ...
+
+    def undoing(self) -> AbstractAsyncContextManager[None]:
+        """Takes back the changes to the saved files that are made meanwhile, unless another call is open."""
         ...
 
     def let_go(self) -> None:

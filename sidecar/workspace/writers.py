@@ -16,6 +16,7 @@ from sidecar.util import host
 from sidecar.util.files import opened
 
 RUN_VARIABLE, RELAY_VARIABLE = "DHP_HOOK_RUN", "DHP_STDIO_RELAY"
+PART_VARIABLE = "DHP_HOOK_PART"
 START_TICK_S = 0.05
 """The start of a process is known no better than this."""
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh", "fish"})
@@ -64,9 +65,14 @@ def programs(root: Path, since_s: float) -> list[psutil.Process]:
 
 
 def is_busy(root: Path, since_s: float) -> bool:
-    """Returns whether one of ``programs`` is at work. A shell without a child waits for its next command."""
+    """Returns whether one of ``programs`` is at work. A shell without a child waits for its next command.
+
+    A coding agent's own process is no tool, although it works in the directory.
+    """
     for process in programs(root, since_s):
         with suppress(psutil.Error):
+            if PART_VARIABLE in process.environ():
+                continue
             if process.name() not in _SHELLS or process.status() == psutil.STATUS_RUNNING or process.children():
                 return True
     return False

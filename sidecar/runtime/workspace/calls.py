@@ -11,9 +11,10 @@ from functools import partial
 from bridge.calls.apis import MODELS
 from bridge.calls.keys import Call
 from bridge.steps.kinds.catalog import kind_of
+from bridge.workspace.git import is_bookkeeping
 from bridge.workspace.history import MODEL, READ, TOOL, conversation_length
 from bridge.workspace.replay import TURN_END, FileReplay, Unused
-from bridge.workspace.tree import Tree, changes, escaped
+from bridge.workspace.tree import Exclusions, Tree, changes, differing, escaped
 from sidecar.errors import FilesInDoubt, WorkspaceError
 from sidecar.records import Json
 from sidecar.runtime.workspace.files import FileJournal, TaskFiles
@@ -79,6 +80,41 @@ class RunFiles:
         finally:
             self._open_calls -= counts
             self._asked.discard(id(call))
+
+    async def root(self) -> str:
+        """See ``CallFiles.root``."""
+        if self._following is not None:
+            return str(self._following[0].root)
+        async with self.held() as (files, _):
+            return str(files.root)
+
+    def exclusions(self) -> Exclusions:
+        """See ``CallFiles.exclusions``."""
+        assert self._following is not None
+        return self._following[0].exclusions
+
+    def contains(self, path: str) -> bool:
+        """See ``CallFiles.contains``."""
+        return self._following is not None and f"{path}/".startswith(f"{self._following[0].root}/")
+
+    async def are_as_before(self, recorded: int) -> bool:
+        """See ``CallFiles.are_as_before``."""
+        async with self.held() as (files, _):
+            history = self._journal.history
+            if (point := history.points.get(recorded)) is None:
+                return False
+            return all(map(is_bookkeeping, differing(await files.scan(), history.tree(point.before))))
+
+    @asynccontextmanager
+    async def undoing(self) -> AsyncIterator[None]:
+        """See ``CallFiles.undoing``."""
+        async with self.held() as (files, _):
+            before, was_alone = await files.scan(), self._open_calls == 1
+        yield
+        async with self.held() as (files, replay):
+            if was_alone and self._open_calls == 1:
+                current = await files.scan()
+                await files.restore(current, before, self._journal.history, replay.at, base=current)
 
     def let_go(self) -> None:
         """See ``CallFiles.let_go``."""

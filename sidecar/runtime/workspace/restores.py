@@ -99,6 +99,7 @@ class Restorer:
     def _late(self, last_user: History, current: Tree, target: Tree, moved: Collection[str]) -> list[str]:
         files, own, marker = self._files, self._task.history, self._files.marker
         times, alive_ns = files.directory.change_times, files.pulse.last_ns() if marker.task else 0
+        alive_ns = authors.alive_until(last_user, alive_ns)
         seen = authors.last_seen(last_user, marker.id)
         late = authors.after_death(seen, current, times(differing(seen, current)), alive_ns)
         late = [path for path in late if path in moved]

@@ -121,7 +121,7 @@ class Trial:
         expected = {
             copy.positions[call]: Expected(step_of(call), original.calls[call], original.requests.get(call))
             for call in calls
-            if call in copy.kept and not copy.kept[call].is_optional
+            if call in copy.kept and not (copy.kept[call].is_optional or copy.kept[call].parent)
         }
         statuses = {copy.positions[call]: each.get("status", 0) for call, each in outcomes.items()}
         tolerance = Tolerance(sidecar.config.record.rules().masks)

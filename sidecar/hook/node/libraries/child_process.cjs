@@ -6,6 +6,7 @@
 const childProcess = require('node:child_process');
 const { randomBytes } = require('node:crypto');
 const background = require('../background.cjs');
+const commands = require('../commands.cjs');
 const { noteProgram } = require('./fs.cjs');
 const fresh = require('../fresh.cjs');
 const { nextKeys } = require('../ids.cjs');
@@ -33,7 +34,8 @@ function inherit() {
 /** Returns a child's environment. `trust` is 'own' or 'background', or undefined if the child gets no run. */
 function environmentOf(given, trust, words) {
   if (given.DHP_PROXY !== proxy.URL_TEXT) {
-    if (runs.current() && !proxy.COMMAND && !given.DHP_STDIO_RELAY) proxy.note(OWN_ENVIRONMENT);
+    if (runs.current() && !proxy.COMMAND && !given.DHP_STDIO_RELAY && !commands.isEnabled)
+      proxy.note(OWN_ENVIRONMENT);
     return given;
   }
   const [env, run] = [{ ...variables.forChild(given) }, runs.current()];
@@ -51,11 +53,22 @@ function environmentOf(given, trust, words) {
   return { ...env, [VARIABLE]: description.join('.') };
 }
 
+const parsed = (pairs) =>
+  Object.fromEntries(pairs.map((each) => [each.split('=', 1)[0], each.slice(each.indexOf('=') + 1)]));
+
 /** The same for an environment that is a list of NAME=VALUE. */
 function pairsOf(pairs, trust, words) {
-  const given = Object.fromEntries(pairs.map((each) => [each.split('=', 1)[0], each.slice(each.indexOf('=') + 1)]));
+  const given = parsed(pairs);
   const env = environmentOf(given, trust, words);
   return env === given ? pairs : Object.entries(env).map(([name, value]) => `${name}=${value}`);
+}
+
+/** Returns Node's own options of a start, for the stand-in. A program with further descriptors or another user has none. */
+function withStandIn(options) {
+  const { file, args, envPairs, cwd, uid, gid } = options;
+  const isPlain = [options.stdio].flat().length <= 3 && (uid ?? gid ?? null) === null;
+  const line = isPlain && guarded('a command', () => commands.throughStandIn(file, args, parsed(envPairs), cwd));
+  return line ? { ...options, file: line[0], args: line } : options;
 }
 
 /** Every asynchronous start passes here, also that of exec(), execFile() and fork(). */
@@ -71,14 +84,26 @@ function spawn(original, args) {
         (each) => each.getFunctionName() === 'execFile' && each.getFileName() === 'node:child_process',
       );
     const serves = streams.includes('ipc') || ['pipe', 'overlapped'].includes(streams[0] ?? 'pipe');
-    return [
-      {
-        ...options,
-        envPairs: pairsOf(options.envPairs, isAwaited ? 'own' : serves ? undefined : 'background', options.args ?? []),
-      },
-    ];
+    const trust = isAwaited ? 'own' : serves ? undefined : 'background';
+    return [withStandIn({ ...options, envPairs: pairsOf(options.envPairs, trust, options.args ?? []) })];
   });
-  return original.apply(this, changed ?? args);
+  const result = original.apply(this, changed ?? args);
+  if (changed) Object.assign(this, { spawnfile: args[0].file, spawnargs: args[0].args ?? [] });
+  return result;
+}
+
+/** Every synchronous start passes here, after Node has checked its arguments and chosen its shell. */
+function coverSynchronousStarts() {
+  const { noDeprecation } = process;
+  Reflect.set(process, 'noDeprecation', true);
+  try {
+    wrap(process.binding('spawn_sync'), 'spawn', function (original, [options]) {
+      return original.call(this, withStandIn(options));
+    });
+  } finally {
+    if (noDeprecation === undefined) delete process.noDeprecation;
+    else Reflect.set(process, 'noDeprecation', noDeprecation);
+  }
 }
 
 /** Returns the arguments of a synchronous start with the child's environment, or undefined if Node will refuse them. */
@@ -104,7 +129,10 @@ function coverTerminals(addon) {
   wrap(addon, 'fork', function (original, args) {
     const pairs =
       Array.isArray(args[2]) && guarded('a terminal', () => (noteProgram(args[0], false), pairsOf(args[2])));
-    return original.apply(this, pairs ? Object.assign([...args], { 2: pairs }) : args);
+    if (!pairs) return original.apply(this, args);
+    const [file, words, , cwd, , , uid] = args;
+    const start = withStandIn({ file, args: [file, ...words], envPairs: pairs, cwd, uid: uid < 0 ? null : uid });
+    return original.apply(this, Object.assign([...args], [start.file, start.args.slice(1), pairs]));
   });
 }
 
@@ -113,6 +141,7 @@ function install() {
   if (process.env.DHP_HOOK_SEED) for (const name of ['DHP_HOOK_SEED', 'PYTHONHASHSEED']) delete process.env[name];
   guarded('the run of a child process', inherit);
   wrap(childProcess.ChildProcess.prototype, 'spawn', spawn);
+  if (commands.isEnabled) guarded('synchronous commands', coverSynchronousStarts);
   for (const name of ['spawnSync', 'execSync', 'execFileSync']) {
     wrap(childProcess, name, function (original, args) {
       return original.apply(this, guarded('a child process', () => withEnvironment(args, name === 'execSync')) ?? args);

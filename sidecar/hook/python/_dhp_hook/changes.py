@@ -57,12 +57,12 @@ def _inspect(event: str, arguments: tuple[Any, ...]) -> None:
     if event in _TEMPORARY:
         _remember(_temporary, os.fsdecode(arguments[0]))
     elif event in _PROGRAMS:
-        if not _has_harmless_caller():
+        if not has_harmless_caller():
             note_program("sh" if event == "os.system" else arguments[_PROGRAMS[event]])
     elif not isinstance(name := arguments[_FILES[event]], int) and (event != "open" or arguments[2] & _WRITES):
         path = os.path.abspath(os.fsdecode(name))
         changes_nothing = event == "os.mkdir" and os.path.isdir(path)
-        if not (changes_nothing or _is_ignored(path) or _has_harmless_caller()):
+        if not (changes_nothing or _is_ignored(path) or has_harmless_caller()):
             _report("wrote", path)
 
 
@@ -74,7 +74,7 @@ def _is_ignored(path: str) -> bool:
     return is_temporary or "__pycache__" in parts
 
 
-def _has_harmless_caller() -> bool:
+def has_harmless_caller() -> bool:
     """Whether a harmless function is among the innermost callers that belong to the standard library."""
     frame: Any = sys._getframe(1)
     library, depth = os.path.dirname(os.__file__), _FRAMES_MAX

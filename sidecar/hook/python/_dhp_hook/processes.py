@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     Call = tuple[Function, tuple[Any, ...]]
 
 _DIRECTORY = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+_RECORDS_COMMANDS = bool(variables.HOOK["DHP_COMMANDS"])
 PIPE = -1
 _OWN_ENVIRONMENT = (
     "the calls of a program that the agent starts with an environment of its own are not protected; a re-run "
@@ -49,7 +50,7 @@ def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[st
     """Returns the variables to add for a child. If the agent has removed the proxy, there are none."""
     run = runs.current()
     if env.get("DHP_PROXY") != variables.HOOK["DHP_PROXY"]:
-        if run is not None and not runs.IS_COMMAND and "DHP_STDIO_RELAY" not in env:
+        if run is not None and not runs.IS_COMMAND and "DHP_STDIO_RELAY" not in env and not _RECORDS_COMMANDS:
             log_once(_OWN_ENVIRONMENT)
         return {}
     function = run.token if run is not None and run.token.startswith("fn") else ""
@@ -111,28 +112,37 @@ def options_of(function: Function, command: Any, options: dict[str, Any], *, ser
 def prepare_execv(original: Function, /, *args: Any) -> Call:
     """For ``os.execv``."""
     env = environment_of(None, args[1:], serves=False)
+    if len(args) == 2 and (line := _stand_in(os.path.abspath(args[0]), args[1], env)):
+        args = (line[0], line)
     return (original, args) if env is None or len(args) != 2 else (os.execve, (*args, env))
 
 
-def prepare_execve(original: Function, /, *args: Any, **_: Any) -> Call:
+def prepare_execve(original: Function, /, *args: Any, **options: Any) -> Call:
     """For ``os.execve`` and ``os.posix_spawn``. If ``subprocess`` calls them, it has chosen the child's run."""
     if len(args) != 3 or not hasattr(args[2], "get"):
         return original, args
-    return original, (
-        *args[:2],
-        environment_of(args[2], args[1], serves=caller().f_globals.get("__name__") == "subprocess"),
-    )
+    is_chosen = caller().f_globals.get("__name__") == "subprocess"
+    env = environment_of(args[2], args[1], serves=is_chosen)
+    program = args[0] if original.__name__.endswith("p") or isinstance(args[0], int) else os.path.abspath(args[0])
+    line = None if is_chosen or options or isinstance(program, int) else _stand_in(program, args[1], env)
+    return original, (*((line[0], line) if line else args[:2]), env)
 
 
 prepare_posix_spawn = prepare_posix_spawnp = prepare_execve
 
 
+def _stand_in(program: Any, arguments: Any, env: Any) -> list[str] | None:
+    return load("commands").through_stand_in(program, arguments, env) if _RECORDS_COMMANDS else None
+
+
 def prepare_system(original: Function, /, *args: Any, **_: Any) -> Call:
     """For ``os.system``."""
     if runs.current() is not None and len(args) == 1 and type(args[0]) is str:
-        from shlex import quote
+        from shlex import join, quote
 
         added = _added(os.environ, args[0], serves=False, waits=True)
+        if line := _stand_in("/bin/sh", ["sh", "-c", args[0]], {**os.environ, **added}):
+            args = (f"exec {join(line)}",)
         if names := [
             name for name, value in added.items() if variables.native.get(name, os.environ.get(name)) != value
         ]:

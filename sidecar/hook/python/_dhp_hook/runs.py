@@ -1,6 +1,7 @@
 """The runs that this process works for, and which of them the current code belongs to."""
 
 import os
+import sys
 import time
 from _contextvars import ContextVar
 from _thread import RLock
@@ -150,6 +151,8 @@ _of_process = Work(None)
 work: "ContextVar[Work]" = ContextVar("dhp_work", default=_of_process)
 inherited: "list[Run]" = []
 """The run for which this process was started."""
+before_fork = [""]
+"""In a forked child, which may be about to become a program: the doubtful token of the run that has forked it."""
 _known: "Any" = None
 _recent: "list[Run]" = []  # a run goes on with its next message
 
@@ -233,6 +236,10 @@ def enter_process(description: str) -> None:
 def after_fork() -> None:
     """Resets a forked child. Another thread may have held the lock, and the child may be any kind of worker."""
     lock._at_fork_reinit()  # type: ignore[attr-defined]
+    if IS_COMMAND or "multiprocessing" in str(sys._getframe(1).f_globals.get("__package__")):
+        before_fork[0] = ""
+    elif (run := current()) is not None:
+        before_fork[0] = f"{run.token}?"
     enter_process("")
 
 

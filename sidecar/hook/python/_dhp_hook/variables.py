@@ -15,8 +15,10 @@ HIDDEN = "DHP_PROXY_HIDDEN"
 """JSON: by variable, the sidecar's value, the user's, and the user's at the sidecar's start."""
 HOOK = {
     name: os.environ.get(name, "")
-    for name in ("DHP_PROXY", "DHP_PROXY_HOSTS", "DHP_PROXY_EXCEPT", "DHP_PROXY_OFFLINE", "DHP_RELAY_PYTHON")
-}
+    for name in (
+        "DHP_PROXY", "DHP_PROXY_HOSTS", "DHP_PROXY_EXCEPT", "DHP_PROXY_OFFLINE", "DHP_RELAY_PYTHON", "DHP_COMMANDS"
+    )
+}  # fmt: skip
 """The hook's own variables. A test may have cleared the environment by the time that they are needed."""
 
 at_start: "dict[str, list[Any]]" = {}

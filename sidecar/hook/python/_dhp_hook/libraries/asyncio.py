@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .. import runs
 from ..background import patch_loop
-from ..patching import wrap
+from ..patching import load, wrap
 from ..processes import PIPE, options_of
 from ..queues import note_creator, patch_async_get, patch_get, patch_put
 
@@ -33,8 +33,13 @@ def patch_subprocess(module: Any) -> None:
 
     async def start(original: Function, /, *args: Any, **kwargs: Any) -> Any:
         kwargs = options_of(original, args, kwargs, serves=kwargs.get("stdin") == PIPE)
-        with runs.using(None):
-            return await original(*args, **kwargs)
+        commands = load("commands")
+        before = commands.starter.set(commands.token())
+        try:
+            with runs.using(None):
+                return await original(*args, **kwargs)
+        finally:
+            commands.starter.reset(before)
 
     wrap(module, "create_subprocess_exec")(start)
     wrap(module, "create_subprocess_shell")(start)

@@ -6,8 +6,9 @@ import os
 from functools import partial
 
 from .. import runs
-from ..patching import caller, locals_of, wrap
+from ..patching import caller, load, locals_of, wrap
 from ..processes import environment_of, harmless
+from ..variables import HOOK
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -15,7 +16,8 @@ if TYPE_CHECKING:
 
     from ..patching import Function
 
-_BEFORE_EXEC, _ENV = 2, 6
+_PROGRAM, _BEFORE_EXEC, _PASSED, _DIRECTORY, _ENV, _SHELL = 1, 2, 4, 5, 6, 9
+_IDENTITY = slice(17, 20)
 """Positions among the arguments of ``Popen._execute_child``."""
 
 
@@ -36,7 +38,22 @@ def patch(module: Any) -> None:
                 before_exec = partial(_put_then, env, before_exec)
                 env = None
             args = (*args[:_BEFORE_EXEC], before_exec, *args[_BEFORE_EXEC + 1 : _ENV], env, *args[_ENV + 1 :])
+            args = _with_stand_in(args) if HOOK["DHP_COMMANDS"] else args
         original(process, *args)
+
+
+def _with_stand_in(args: tuple[Any, ...]) -> tuple[Any, ...]:
+    """A program with further descriptors, another user or unknown limits is started as it is."""
+    before_exec, env = args[_BEFORE_EXEC], args[_ENV]
+    if isinstance(before_exec, partial) and before_exec.func is _put_then:
+        env, before_exec = before_exec.args
+    is_plain = before_exec in (None, os.setsid, os.setpgrp) and all(each is None for each in args[_IDENTITY])
+    words = [args[0]] if isinstance(args[0], (str, bytes, os.PathLike)) else [*args[0]]
+    words = [args[_PROGRAM] or "/bin/sh", "-c", *words] if args[_SHELL] else words
+    if not (is_plain and words) or args[_PASSED]:
+        return args
+    line = load("commands").through_stand_in(args[_PROGRAM] or words[0], words, env, args[_DIRECTORY])
+    return args if line is None else (line, None, *args[_BEFORE_EXEC:_SHELL], False, *args[_SHELL + 1 :])
 
 
 def _put_then(env: dict[str, str], function: Function) -> None:

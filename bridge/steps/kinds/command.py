@@ -1,0 +1,211 @@
+"""A program that the agent starts: its arguments, directory and input, and then its output and status.
+
+A command begins as repeatable, because a re-run restores the workspace. Before it uses anything else, such as a
+connection, it becomes an effect (``inputs.Escalating``). Its recorded calls are steps inside it.
+
+The body of its answer is a line of JSON with the members of ``Result``, then its output, then its ``files``.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from enum import Enum, auto
+from fnmatch import fnmatchcase
+from typing import Any, Final, NamedTuple
+
+from bridge.calls import keys
+from bridge.calls.coding_agents import CACHES, UNNOTICED
+from bridge.calls.credentials import secrets_of, without_secrets
+from bridge.calls.fresh import Fresh
+from bridge.calls.keys import COMMANDS, Call, CallContext, CallRules, Effect
+from bridge.calls.ledger import content_of
+from bridge.jsontext import Json
+from bridge.steps.kinds import http
+from bridge.workspace.tree import Exclusions, escaped
+
+IS_TOOL = True
+REPLAYS_FAILURES = False  # every end that the agent has seen is an answer
+
+CONTENT_TYPE: Final = "application/vnd.dhp.command"
+PROCESSES: Final = ""
+"""Stands for a command's background processes among the paths that it has left."""
+
+_LABEL_MAX: Final = 80
+_KILLED_FROM_OUTSIDE: Final = frozenset(each for number in (1, 2, 9, 15) for each in (-number, 128 + number))
+
+describe, outcome = http.describe, http.outcome
+
+
+class Identity(NamedTuple):
+    """What tells a command from others.
+
+    Attributes:
+        text: for people, and for declarations.
+        words: its arguments, or only the text that the model has ordered.
+        directory: from the workspace, if it is inside.
+        input_file: the digest of a file that is its input. Input from a pipe is compared with ``Result.input``.
+        changed: the digest of the variables that the agent has set for it.
+    """
+
+    text: str
+    words: Sequence[str]
+    directory: str
+    input_file: str = ""
+    changed: str = ""
+
+
+def identify(identity: Identity, env: Mapping[str, str], fresh: str, context: CallContext, *, shown: bool) -> Call:
+    """Identifies a command.
+
+    Args:
+        identity: see ``Identity``.
+        env: its variables. Those that look secret are kept out of the journal, as a request's headers are.
+        fresh: the hook's report of the ids in its arguments.
+        context: has the keys for digests.
+        shown: its text may be stored. Otherwise the label has only its first word.
+    """
+    headers = {"content-type": "application/json"} | ({"x-api-key": identity.changed} if identity.changed else {})
+    call = keys.describe(COMMANDS, "POST", "/", headers, body_of(identity), rules=CallRules(), context=context)
+    secrets = secrets_of("", {name: value for name, value in env.items() if not value.startswith("/")}, None)
+    text = without_secrets(identity.text.encode(errors="replace"), secrets).decode(errors="replace").split()
+    label = f"RUN {' '.join(text if shown else text[:1])[:_LABEL_MAX]}"
+    values = Fresh(Fresh.parse(fresh).ids, secrets=[each.decode() for each in secrets])
+    return replace(call, label=label, effect=Effect.REPEATABLE, fresh=values)
+
+
+def body_of(identity: Identity) -> bytes:
+    """Returns a command's request."""
+    members = {"command": [*map(escaped, identity.words)], "directory": escaped(identity.directory)}
+    return json.dumps(members | ({"input": identity.input_file} if identity.input_file else {})).encode()
+
+
+def is_declared(text: str, patterns: Sequence[str]) -> bool:
+    """Returns whether one of ``record.repeatable`` names a command, as ``@commands#TEXT`` or ``@commands``."""
+    return any(fnmatchcase(name, each) for each in patterns for name in (COMMANDS, f"{COMMANDS}#{text}"))
+
+
+def places(root: str, exclusions: Exclusions | None, temporary: Collection[str], named: Sequence[str]) -> Json:
+    """Returns what the observer needs to judge a write.
+
+    Args:
+        root: the workspace, or else the command's directory.
+        exclusions: the workspace's, or None without one.
+        temporary: the directories for temporary files.
+        named: the paths that the agent has added to the command.
+    """
+    excluded = exclusions.expressions if exclusions else ()
+    found = {"root": root, "saves": exclusions is not None, "excluded": excluded, "temporary": [*temporary]}
+    return found | {"named": named, "ignored": UNNOTICED, "caches": CACHES}
+
+
+class Result(NamedTuple):
+    """How a command has ended.
+
+    Attributes:
+        status: its exit status, or the negated number of the signal that ended it.
+        chunks: the descriptor and the size of each piece of its output.
+        input: the ``bytes`` that it was given through a pipe, their ``digest``, and whether that ``is_closed``.
+        signalled: if the agent has signalled it, how many chunks came before, and how long a replay waits.
+        files: the small temporary files that it has left, each with its path, its mode and its size. A number in
+            place of the path is a position among those that the agent has added to the command.
+        left: other paths that no snapshot has, each with its time in nanoseconds, or 0 if it has removed it.
+        has_more: it has written more paths than are listed.
+        is_running: it has left processes.
+        servers: the earlier commands whose processes it has used.
+        is_outside: it has used more than its directory and temporary files, or may have.
+        host: if it was not observed, the machine that has whatever it has left.
+        saved: a snapshot has its changes to the workspace.
+    """
+
+    status: int = 0
+    chunks: Sequence[Sequence[int]] = ()
+    input: Mapping[str, Any] = {}
+    signalled: Sequence[int] = ()
+    files: Sequence[Sequence[Any]] = ()
+    left: Sequence[Sequence[Any]] = ()
+    has_more: bool = False
+    is_running: bool = False
+    servers: Sequence[int] = ()
+    is_outside: bool = False
+    host: str = ""
+    saved: bool = False
+
+    @classmethod
+    def parse(cls, body: bytes) -> tuple[Result, bytes, bytes]:
+        """Returns the result in an answer, its output, and the content of its files."""
+        head, _, rest = body.partition(b"\n")
+        result = cls(**{name: each for name, each in json.loads(head).items() if name in cls._fields})
+        size = sum(each[1] for each in result.chunks)
+        return result, rest[:size], rest[size:]
+
+    def body(self, content: bytes) -> bytes:
+        """Returns the answer, given the output and the content of the files."""
+        members = {name: each for name, each in self._asdict().items() if each}
+        return b"%b\n%b" % (json.dumps(members, separators=(",", ":")).encode(), content)
+
+    @property
+    def may_be_interrupted(self) -> bool:
+        """Whether the command may have been killed together with its agent, so that this is no result."""
+        return bool(self.signalled) or self.status in _KILLED_FROM_OUTSIDE
+
+
+def has_failed(answer: Mapping[str, Any]) -> bool:
+    """Returns whether an ``answer`` entry is readable, and has a status other than 0."""
+    return not {"text", "base64"}.isdisjoint(answer) and Result.parse(content_of(answer))[0].status != 0
+
+
+def render(call: Call, result: object) -> Json:  # noqa: ARG001
+    """See ``StepKind.render``. The command has succeeded, and the operator's text is its output."""
+    text = "" if result is None else result if isinstance(result, str) else json.dumps(result)
+    output = text.encode(errors="replace")
+    body = Result(chunks=[[1, len(output)]], saved=True).body(output)
+    return {"status": 200, "headers": [["content-type", CONTENT_TYPE]], "text": body.decode(), "given": True}
+
+
+class Situation(NamedTuple):
+    """The run and its machine when a command has matched a recording.
+
+    Attributes:
+        sends: see ``Policy.sends``.
+        has_other_files: the run has left its recordings, and its files are not known to be as they were.
+        missing: the paths in ``Result.left`` that are not as the earlier run last saw them.
+        needs_server: the command, or one that it has used, had processes until that run was lost.
+        is_late: those processes wrote output after the command's end, which the agent may have read.
+        host: this machine.
+    """
+
+    sends: bool = True
+    has_other_files: bool = False
+    missing: Sequence[str] = ()
+    needs_server: bool = False
+    is_late: bool = False
+    host: str = ""
+
+
+class Reuse(Enum):
+    """What to do with a command's recording."""
+
+    REPLAY = auto()
+    RESTORE = auto()  # run it for the files that it leaves, and then replay it
+    DISCARD = auto()  # run it again, or ask for a review if it is an effect
+
+
+def reuse(result: Result, now: Situation) -> tuple[Reuse, str]:
+    """Returns what to do with a recording, and why it cannot simply be replayed."""
+    lacks_files = bool(now.missing) or (result.has_more and not result.saved)
+    lacks = f"it has left {now.missing[0] if now.missing else 'files'}, which no snapshot has"
+    if not now.sends:
+        must_run = lacks_files and not (result.saved or result.is_outside or result.is_running)
+        return (Reuse.RESTORE, lacks) if must_run else (Reuse.REPLAY, "")
+    obstacles = {
+        "the re-run differs from the earlier run, and so may its files": now.has_other_files,
+        "it has left or used a background process, which is gone": now.needs_server,
+        "its background processes wrote output that is not recorded": now.is_late,
+        "it was not observed, and may have left files on another machine": result.host not in ("", now.host),
+        lacks: lacks_files and (result.is_outside or not result.saved),
+    }
+    if reason := next((text for text, holds in obstacles.items() if holds), ""):
+        return Reuse.DISCARD, reason
+    return (Reuse.RESTORE, lacks) if lacks_files else (Reuse.REPLAY, "")

@@ -1,0 +1,116 @@
+"""Finds the commands that a model's answer orders, and recognizes them inside an agent's wrapper."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from bridge.calls.coding_agents import name_of
+from bridge.calls.streams import events_of
+
+SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh"})
+
+_NAME: Final = r"(?i:\w{0,20}(?:cmd|command|script))s?"
+_STRING: Final = r'"(?:[^"\\]|\\.)*+"'
+_MEMBER = re.compile(rf'\b{_NAME}"?\s*+:\s*+({_STRING}|\[(?:\s*+{_STRING}\s*+,?)++\s*+\])')
+_BLOCK = re.compile(r"```\w{0,30}\n(.*?)```", re.DOTALL)
+_CHANGES_DIRECTORY = re.compile(r"\Acd \S+ && ")
+_QUOTING = re.compile(r"""\\?<\s*/dev/null|[\s'"\\]""")
+_PATH = re.compile(r"""(?<![\w/.~-])/[^\s'";|&<>()]+""")
+_WRAPPER_MAX: Final = 500
+_DEPTH: Final = 2
+
+
+class Orders(NamedTuple):
+    """The commands in one answer.
+
+    Attributes:
+        calls: those in the arguments of tool calls.
+        blocks: the blocks of code in its text, which some agents run.
+    """
+
+    calls: Sequence[str] = ()
+    blocks: Sequence[str] = ()
+
+
+def orders_in(content_type: str, answer: bytes) -> Orders:
+    """Returns the commands in a decoded answer, which may still be arriving."""
+    pieces: dict[tuple[object, ...], list[str]] = {}
+    for event in events_of(content_type.lower(), answer):
+        for place, text in _texts(event, ()):
+            pieces.setdefault(place, []).append(text)
+    texts, calls = ["".join(each) for each in pieces.values()], list[str]()
+    for found in (each for text in texts for each in _MEMBER.findall(text)):
+        with suppress(ValueError):
+            value = json.loads(found)
+            calls += [value] if isinstance(value, str) else [script_of(value) or shlex.join(value), *value[1:2]]
+    blocks = [each for text in texts for each in _BLOCK.findall(text)]
+    return Orders(*([*{text.strip(): None for text in each if text.strip()}] for each in (calls, blocks)))
+
+
+def _texts(value: object, place: tuple[object, ...]) -> Iterator[tuple[tuple[object, ...], str]]:
+    """Yields the texts in an event, each with a place that is the same for all pieces of one text."""
+    if isinstance(value, dict):
+        place += tuple(str(each) for name, each in value.items() if name.lower().endswith("index"))
+        for name, each in value.items():
+            if re.fullmatch(_NAME, name):
+                yield (object(),), json.dumps({name: each})
+            elif name not in ("tools", "instructions"):  # Responses repeats them
+                yield from _texts(each, (*place, name))
+    elif isinstance(value, list):
+        for each in value:
+            yield from _texts(each, place)
+    elif isinstance(value, str):
+        yield place, value
+
+
+def script_of(arguments: Sequence[str]) -> str:
+    """Returns the script that a shell is given with ``-c``, or ""."""
+    if not arguments or name_of(arguments[0]).lstrip("-") not in SHELLS:
+        return ""
+    at = next((at for at, each in enumerate(arguments) if re.fullmatch(r"-[a-zA-Z]*c[a-zA-Z]*", each)), None)
+    return "" if at is None else next((each for each in arguments[at + 1 :] if not each.startswith("-")), "")
+
+
+def ordered(arguments: Sequence[str], commands: Collection[str]) -> str:
+    """Returns the longest of some commands that a command line carries out, or "".
+
+    It is the whole script, a word of it that is evaluated, or a statement in a short wrapper.
+    """
+    script = script_of(arguments) or shlex.join(arguments)
+    words = {_squeezed(each) for each in (script, *_evaluated(script, _DEPTH))}
+    for command in sorted(commands, key=len, reverse=True):
+        if words & {_squeezed(command), _squeezed(_CHANGES_DIRECTORY.sub("", command))}:
+            return command
+        statement = rf"(?:\A|[;&{{(\n])\s*{re.escape(command)}\s*(?:\Z|[;&}})\n])"
+        if command in script and len(script) <= len(command) + _WRAPPER_MAX and re.search(statement, script):
+            return command
+    return ""
+
+
+def _evaluated(script: str, depth: int) -> Iterator[str]:
+    with suppress(ValueError):
+        words = shlex.split(script) if depth else []
+        for before, word in pairwise(words):
+            if before == "eval" or re.fullmatch(r"-[a-z]*c", before):
+                yield from (word, *_evaluated(word, depth - 1))
+
+
+def _squeezed(text: str) -> str:
+    """Returns a text without what an agent changes when it quotes a command and closes its input."""
+    return _QUOTING.sub("", text)
+
+
+def wrapper_paths(script: str, command: str) -> list[str]:
+    """Returns the absolute paths that an agent has added to a command, such as a file for its last directory."""
+    return [*dict.fromkeys(each for each in _PATH.findall(script) if each not in command)]
+
+
+def is_quoted_in(command: str, request: bytes) -> bool:
+    """Returns whether a request to a model repeats a command, and so has its result."""
+    return _squeezed(json.dumps(command, ensure_ascii=False)) in _squeezed(request.decode(errors="replace"))

@@ -1,0 +1,102 @@
+"""The connection to the sidecar. A frame is a line with a letter and a JSON object, and then ``size`` bytes."""
+
+from __future__ import annotations
+
+import _socket
+import _thread
+import json
+import os
+import select
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+READ_BYTES = 1 << 16
+
+
+class Channel:
+    """One command's connection. Any thread may send, and one may receive.
+
+    Args:
+        directory: has the proxy's address and secret, which other users must not find among the arguments.
+
+    Raises:
+        OSError: the sidecar cannot be reached.
+    """
+
+    def __init__(self, directory: str) -> None:
+        with open(f"{directory}/proxy.json", "rb") as file:
+            proxy = json.load(file)
+        self.port: int = proxy["port"]
+        self._socket, self._buffer, self._sending = _socket.socket(), bytearray(), _thread.allocate_lock()
+        self._socket.connect((b"127.0.0.1", self.port))
+        self._socket.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
+        self._socket.sendall(proxy["request"].encode())
+        if self._line()[9:12] != b"200":
+            raise ConnectionRefusedError
+        while self._line().strip():
+            pass
+
+    def fileno(self) -> int:
+        """Returns the socket's descriptor."""
+        return self._socket.fileno()
+
+    def send(self, kind: str, payload: bytes = b"", /, **members: object) -> None:
+        """Sends a frame. If the sidecar is gone, the next ``receive`` says so."""
+        head = f"{kind}{json.dumps({**members, 'size': len(payload)})}\n".encode()
+        with self._sending:
+            try:
+                self._socket.sendall(head + payload)
+            except OSError:
+                return
+
+    def receive(self) -> tuple[str, dict[str, Any], bytes]:
+        """Returns the next frame's letter, members and bytes. The letter is "" once the sidecar is gone."""
+        try:
+            line = self._line()
+            members = json.loads(line[1:])
+            while len(self._buffer) < members["size"]:
+                self._fill()
+        except OSError:
+            return "", {}, b""
+        return line[:1].decode(), members, self._take(members["size"])
+
+    def _line(self) -> bytes:
+        while (end := self._buffer.find(b"\n")) < 0:
+            self._fill()
+        return self._take(end + 1)
+
+    def _take(self, size: int) -> bytes:
+        taken = bytes(self._buffer[:size])
+        del self._buffer[:size]
+        return taken
+
+    def _fill(self) -> None:
+        if not (more := self._socket.recv(READ_BYTES)):
+            raise ConnectionResetError
+        self._buffer += more
+
+
+def has_written(descriptor: int, data: bytes) -> bool:
+    """Writes everything, also to a non-blocking descriptor. Returns False if its reader is gone."""
+    rest = memoryview(data)
+    while rest:
+        try:
+            rest = rest[os.write(descriptor, rest) :]
+        except BlockingIOError:
+            select.select([], [descriptor], [])
+        except OSError:
+            return False
+    return True
+
+
+def read(descriptor: int, size: int = READ_BYTES) -> bytes:
+    """Returns the next bytes, or b"" at the end. A terminal ends with an error."""
+    while True:
+        try:
+            return os.read(descriptor, size)
+        except BlockingIOError:
+            select.select([descriptor], [], [])
+        except OSError:
+            return b""

@@ -1,0 +1,304 @@
+"""Sees a command's connections, signals and writes before they happen, through seccomp's user notifications.
+
+It needs Linux 5.5 on x86-64 or ARM64. It is no sandbox: a program that tries to can get past it.
+"""
+
+from __future__ import annotations
+
+import _socket
+import _thread
+import ctypes
+import errno
+import os
+import re
+import stat
+import struct
+import sys
+
+from .processes import is_descendant
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+WRITES_MAX = 1000
+_PATH_MAX, _PAGE = 4096, 4096
+_WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+_CURRENT_DIRECTORY, _DNS_PORT = -100, 53
+
+# By name: the numbers on x86-64 and ARM64, what it does, and the positions of the arguments that say to what.
+# A path is a pair: the position of its directory's descriptor, if any, and its own.
+_CALLS: dict[str, tuple[int, int | None, str, Any]] = {
+    "open": (2, None, "open", ((None, 0), 1)),
+    "openat": (257, 56, "open", ((0, 1), 2)),
+    "openat2": (437, 437, "open_how", ((0, 1), 2)),
+    "creat": (85, None, "open", ((None, 0), None)),
+    "mkdir": (83, None, "mkdir", ((None, 0), 1)),
+    "mkdirat": (258, 34, "mkdir", ((0, 1), 2)),
+    "rename": (82, None, "rename", ((None, 0), (None, 1))),
+    "renameat": (264, 38, "rename", ((0, 1), (2, 3))),
+    "renameat2": (316, 276, "rename", ((0, 1), (2, 3))),
+    "link": (86, None, "create", ((None, 1),)),
+    "linkat": (265, 37, "create", ((2, 3),)),
+    "symlink": (88, None, "create", ((None, 1),)),
+    "symlinkat": (266, 36, "create", ((1, 2),)),
+    "mknod": (133, None, "create", ((None, 0),)),
+    "mknodat": (259, 33, "create", ((0, 1),)),
+    "rmdir": (84, None, "remove", ((None, 0),)),
+    "unlink": (87, None, "remove", ((None, 0),)),
+    "unlinkat": (263, 35, "remove", ((0, 1),)),
+    "truncate": (76, 45, "change", ((None, 0),)),
+    "chmod": (90, None, "change", ((None, 0),)),
+    "fchmodat": (268, 53, "change", ((0, 1),)),
+    "fchmodat2": (452, 452, "change", ((0, 1),)),
+    "chown": (92, None, "change", ((None, 0),)),
+    "lchown": (94, None, "remove", ((None, 0),)),
+    "fchownat": (260, 54, "change", ((0, 1),)),
+    "utimensat": (280, 88, "change", ((0, 1),)),
+    "connect": (42, 203, "address", (1, 2)),
+    "sendto": (44, 206, "address", (4, 5)),
+    "sendmsg": (46, 211, "message", (1,)),
+    "sendmmsg": (307, 269, "message", (1,)),
+    "kill": (62, 129, "signal", (0, 1)),
+    "mount": (165, 40, "mount", ()),
+}
+_MACHINES = {"x86_64": (0, 0xC000003E, 317), "aarch64": (1, 0xC00000B7, 277)}
+"""The column in ``_CALLS``, the ``AUDIT_ARCH``, and the number of ``seccomp``."""
+_IO_URING_SETUP, _X32 = 425, 0x40000000
+
+# From linux/seccomp.h, linux/filter.h and linux/prctl.h.
+_LOAD, _IF_EQUAL, _IF_AT_LEAST, _IF_ANY_BIT, _RETURN = 0x20, 0x15, 0x35, 0x45, 0x06
+_ALLOW, _NOTIFY, _FAIL = 0x7FFF0000, 0x7FC00000, 0x00050000
+_SET_FILTER, _KEEP_SPECULATION, _NEW_LISTENER, _WAIT_KILLABLE, _CONTINUE = 1, 4, 8, 32, 1
+_RECEIVE, _SEND, _SET_FLAGS, _WAKE_AT_ONCE = 0xC0502100, 0xC0182101, 0x40082104, 1
+_NO_NEW_PRIVILEGES, _CHILD_SUBREAPER = 38, 36
+_NOTICE = struct.Struct("QIIiIQ6Q")
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def _call(function: str, *arguments: Any) -> int:
+    return int(
+        getattr(_libc, function)(*(ctypes.c_long(each) if type(each) is int else each for each in arguments))
+    )
+
+
+def adopt_orphans() -> None:
+    """Makes this process the parent of the descendants that lose theirs, where the system can."""
+    if sys.platform == "linux":
+        _call("prctl", _CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def _filter(column: int, architecture: int) -> bytes:
+    """Returns the BPF program. io_uring would hide calls, so it fails as it does in Docker."""
+    notify, allow = (_RETURN, 0, 0, _NOTIFY), (_RETURN, 0, 0, _ALLOW)
+    program = [(_LOAD, 0, 0, 4), (_IF_EQUAL, 1, 0, architecture), notify, (_LOAD, 0, 0, 0)]
+    program += [(_IF_AT_LEAST, 0, 1, _X32), notify]
+    program += [(_IF_EQUAL, 0, 1, _IO_URING_SETUP), (_RETURN, 0, 0, _FAIL | errno.ENOSYS)]
+    for name, (*numbers, action, places) in _CALLS.items():
+        rule = [notify]
+        if places and (action == "open" or name in ("sendto", "kill")) and places[1] is not None:
+            bits = _WRITING if action == "open" else 0xFFFFFFFF  # the flags, the address's length, the signal
+            rule = [(_LOAD, 0, 0, 16 + 8 * places[1]), (_IF_ANY_BIT, 0, 1, bits), notify, allow]
+        if (number := numbers[column]) is not None:
+            program += [(_IF_EQUAL, 0, len(rule), number), *rule]
+    return b"".join(struct.pack("HBBI", *each) for each in (*program, allow))
+
+
+class Observer:
+    """Observes one command.
+
+    Args:
+        places: says what a write to each path means; see ``bridge.steps.kinds.command.places``.
+        proxy_port: the sidecar records the connections to it.
+        ask: returns once the sidecar has journalled a use of the world.
+
+    Attributes:
+        listener: the descriptor of the notifications, or -1.
+    """
+
+    def __init__(self, places: dict[str, Any], proxy_port: int, ask: Callable[..., None]) -> None:
+        self._places, self._proxy_port, self._ask = places, proxy_port, ask
+        self.listener = -1
+        self._asked: set[tuple[object, ...]] = set()
+        self._written: dict[str, bool] = {}  # whether each path was there before
+        self._scratch: set[str] = {*places["named"]}
+        self._has_more = False
+        self._pid, self._arguments = 0, tuple[int, ...]()
+
+    def install(self) -> bool:
+        """Puts the filter on this thread and its future children. Returns False if the system cannot."""
+        version = [*map(int, re.findall(r"\d+", os.uname().release)[:2])]
+        if sys.platform != "linux" or os.uname().machine not in _MACHINES or version < [5, 5]:
+            return False
+        column, architecture, seccomp = _MACHINES[os.uname().machine]
+        code = ctypes.create_string_buffer(program := _filter(column, architecture))
+        header = struct.pack("HP", len(program) // 8, ctypes.addressof(code))
+        flags = _KEEP_SPECULATION | _NEW_LISTENER | (_WAIT_KILLABLE if version >= [5, 19] else 0)
+        self.listener = _call("syscall", seccomp, _SET_FILTER, flags, header)
+        if self.listener < 0 and ctypes.get_errno() == errno.EACCES:
+            _call("prctl", _NO_NEW_PRIVILEGES, 1, 0, 0, 0)
+            self.listener = _call("syscall", seccomp, _SET_FILTER, flags, header)
+        return self.listener >= 0
+
+    def start(self) -> None:
+        """Begins to answer the notifications."""
+        if self.listener >= 0:
+            _call("ioctl", self.listener, _SET_FLAGS, _WAKE_AT_ONCE)
+            _thread.start_new_thread(self._serve, ())
+
+    def writes(self) -> dict[str, object]:
+        """Returns the newest paths outside the saved files that the command has written, or removed."""
+        written = [path for path, was_there in [*self._written.items()] if was_there or os.path.lexists(path)]
+        return {"written": written, "has_more": self._has_more, "scratch": [*self._scratch.intersection(written)]}
+
+    def _serve(self) -> None:
+        import select
+
+        column, architecture, _ = _MACHINES[os.uname().machine]
+        calls = {each[column]: each[2:] for each in _CALLS.values()}
+        poll = select.poll()
+        poll.register(self.listener, select.POLLIN)
+        while poll.poll()[0][1] & select.POLLIN:
+            if _call("ioctl", self.listener, _RECEIVE, notice := ctypes.create_string_buffer(_NOTICE.size)):
+                continue
+            number, self._pid, _, call, arch, _, *arguments = _NOTICE.unpack(notice)
+            self._arguments = tuple(arguments)
+            try:
+                action, places = calls[call if arch == architecture else -1]
+                getattr(self, f"_on_{action}")(*places)
+            except (OSError, LookupError, ValueError, struct.error):
+                if os.path.exists(f"/proc/{self._pid}/cwd") or not is_descendant(self._pid):
+                    self._use("unknown")
+            _call("ioctl", self.listener, _SEND, struct.pack("QqiI", number, 0, 0, _CONTINUE))
+
+    def _use(self, use: str, *key: object, **members: object) -> None:
+        if (use, *key) not in self._asked:
+            self._ask(use, **members)
+            self._asked.add((use, *key))
+
+    # --- the caller's arguments -------------------------------------------------------------------------------
+
+    def _memory(self, address: int, size: int) -> bytes:
+        buffer = ctypes.create_string_buffer(size)
+        local, remote = struct.pack("PP", ctypes.addressof(buffer), size), struct.pack("PP", address, size)
+        if _call("process_vm_readv", self._pid, local, 1, remote, 1, 0) != size:
+            raise OSError(ctypes.get_errno(), "the arguments cannot be read")
+        return buffer.raw
+
+    def _integer(self, position: int) -> int:
+        return ctypes.c_int(self._arguments[position]).value
+
+    def _path(self, place: tuple[int | None, int], *, follows: bool = False) -> str:
+        """Returns an argument's absolute path without links, or "" if it names none."""
+        text, address = b"", self._arguments[place[1]]
+        while address and b"\0" not in text and len(text) < _PATH_MAX:
+            text += self._memory(address + len(text), _PAGE - (address + len(text)) % _PAGE)
+        descriptor = _CURRENT_DIRECTORY if place[0] is None else self._integer(place[0])
+        return self._resolved(os.fsdecode(text.partition(b"\0")[0]), descriptor, follows=follows)
+
+    def _resolved(self, path: str, descriptor: int = _CURRENT_DIRECTORY, *, follows: bool) -> str:
+        if not path:
+            return ""
+        if not path.startswith("/"):
+            link = "cwd" if descriptor == _CURRENT_DIRECTORY else f"fd/{descriptor}"
+            path = f"{os.readlink(f'/proc/{self._pid}/{link}')}/{path}"
+        path = re.sub(r"\A/(?:proc/self|dev(?=/fd/))/", f"/proc/{self._pid}/", path)
+        directory, name = os.path.split(path.rstrip("/") or "/")
+        if re.fullmatch(self._places["ignored"], path) or not os.path.isdir(directory):
+            return ""
+        return os.path.realpath(path) if follows else os.path.join(os.path.realpath(directory), name)
+
+    # --- files ------------------------------------------------------------------------------------------------
+
+    def _on_open(self, place: tuple[int | None, int], position: int | None) -> None:
+        self._open(place, os.O_CREAT | os.O_TRUNC if position is None else self._integer(position))
+
+    def _on_open_how(self, place: tuple[int | None, int], position: int) -> None:
+        self._open(place, struct.unpack("Q", self._memory(self._arguments[position], 8))[0])
+
+    def _open(self, place: tuple[int | None, int], flags: int) -> None:
+        path = self._path(place, follows=True) if flags & _WRITING else ""
+        if not os.path.isdir(path) and (flags & os.O_CREAT or os.path.exists(path)):
+            self._write(path, starts_anew=bool(flags & (os.O_EXCL | os.O_TRUNC)))
+
+    def _on_mkdir(self, place: tuple[int | None, int], position: int) -> None:
+        if not os.path.lexists(path := self._path(place)):  # ``mkdtemp`` makes a private one with a random name
+            self._write(path, starts_anew=stat.S_IMODE(self._integer(position)) == stat.S_IRWXU)
+
+    def _on_rename(self, old: tuple[int | None, int], new: tuple[int | None, int]) -> None:
+        if os.path.lexists(path := self._path(old)):
+            self._write(path)
+            self._write(self._path(new), starts_anew=True)
+
+    def _on_create(self, place: tuple[int | None, int]) -> None:
+        if not os.path.lexists(path := self._path(place)):
+            self._write(path)
+
+    def _on_remove(self, place: tuple[int | None, int]) -> None:
+        if os.path.lexists(path := self._path(place)):
+            self._write(path)
+
+    def _on_change(self, place: tuple[int | None, int]) -> None:
+        if os.path.exists(path := self._path(place, follows=True)):
+            self._write(path)
+
+    def _write(self, path: str, *, starts_anew: bool = False) -> None:
+        """Notes a write. With ``starts_anew``, repeating it leaves nothing of the first time."""
+        places = self._places
+        if not path or re.fullmatch(places["ignored"], path):
+            return
+        is_inside = f"{path}/".startswith(f"{places['root']}/")
+        if is_inside and places["saves"] and not self._is_excluded(path[len(places["root"]) + 1 :]):
+            return
+        if starts_anew and not is_inside and os.path.dirname(path) in places["temporary"]:
+            self._scratch.add(path)
+        if not (self._is_scratch(path) or re.fullmatch(places["caches"], path)):
+            use = "unsaved" if is_inside or os.path.dirname(path) in places["temporary"] else "outside"
+            self._use(use, path=path)
+        self._written[path] = self._written.pop(path) if path in self._written else os.path.lexists(path)
+        if len(self._written) > WRITES_MAX:
+            self._has_more = True
+            del self._written[next(iter(self._written))]
+
+    def _is_excluded(self, path: str) -> bool:
+        names, (by_name, by_path) = path.split("/"), self._places["excluded"]
+        return any(
+            re.match(by_path, "/".join(names[: at + 1])) or (".git" not in names[:at] and re.match(by_name, name))
+            for at, name in enumerate(names)
+        )
+
+    def _is_scratch(self, path: str) -> bool:
+        return path in self._scratch or (len(path) > 1 and self._is_scratch(os.path.dirname(path)))
+
+    # --- other uses -------------------------------------------------------------------------------------------
+
+    def _on_address(self, position: int, size: int) -> None:
+        self._connect(self._arguments[position], self._integer(size))
+
+    def _on_message(self, position: int) -> None:
+        self._connect(*struct.unpack("PI", self._memory(self._arguments[position], 12)))
+
+    def _connect(self, address: int, size: int) -> None:
+        data = self._memory(address, min(size, 128)) if address and size >= 2 else b"\0\0"
+        family, port = struct.unpack_from("H", data)[0], int.from_bytes(data[2:4])
+        if family in (_socket.AF_INET, _socket.AF_INET6):
+            packed = data[4:8] if family == _socket.AF_INET else data[8:24]
+            host = _socket.inet_ntop(family, packed).removeprefix("::ffff:")
+            if port not in (0, _DNS_PORT) and (host, port) != ("127.0.0.1", self._proxy_port):
+                self._use("connection", host, port, host=host, port=port)
+        elif family == _socket.AF_UNIX:
+            name = os.fsdecode(data[3:].partition(b"\0")[0])
+            path = self._resolved(chr(data[2]) + name, follows=False) if data[2] else f"@{name}"
+            if path.startswith("@") or os.path.exists(path):
+                self._use("socket", path, path=path)
+        elif family not in (_socket.AF_UNSPEC, _socket.AF_NETLINK):
+            self._use("unknown")
+
+    def _on_signal(self, position: int, _number: int) -> None:
+        if (pid := self._integer(position)) and not is_descendant(abs(pid)):
+            self._use("signal")
+
+    def _on_mount(self) -> None:
+        self._use("unknown")

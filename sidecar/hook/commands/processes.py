@@ -1,0 +1,98 @@
+"""A command as the agent has asked for it, and what the system shows of the processes around it."""
+
+from __future__ import annotations
+
+import _signal as signal  # type: ignore[import-not-found]
+import os
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+    from typing import NoReturn
+
+EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127  # as in a shell
+HAS_PROC = sys.platform == "linux"
+_EXITING = 0x4  # PF_EXITING
+_PARENT, _FLAGS, _PENDING = 1, 6, 28
+"""Positions in ``/proc/PID/stat`` after the name."""
+
+
+class Command:
+    """The program that this process stands for. It leaves the directory, where it would count as a busy tool."""
+
+    def __init__(self, path: str, arguments: Iterable[str]) -> None:
+        self.path, self.arguments, self.env, self.directory = path, [*arguments], _environment(), os.getcwd()
+        self._directory = os.open(".", getattr(os, "O_PATH", os.O_RDONLY))
+        os.chdir("/")
+
+    def execute(self, variables: Mapping[str, str | None]) -> NoReturn:
+        """Replaces this process with the program. A variable with the value None is removed."""
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
+            signal.signal(number, signal.SIG_DFL)
+        env = {name: value for name, value in {**self.env, **variables}.items() if value is not None}
+        try:
+            os.fchdir(self._directory)
+            os.execve(self.path, self.arguments, env)  # noqa: S606 - the agent's own command
+        except OSError as error:
+            os.write(2, os.fsencode(f"{self.path}: {error.strerror}\n"))
+            os._exit(EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_CANNOT_RUN)
+
+
+def _environment() -> dict[str, str]:
+    """Returns the variables that this process was given. In the C locale, Python adds ``LC_CTYPE``."""
+    if not HAS_PROC:
+        return dict(os.environ)
+    with open("/proc/self/environ", "rb") as file:
+        pairs = (os.fsdecode(each).partition("=") for each in file.read().split(b"\0"))
+    return {name: value for name, _, value in pairs if name}
+
+
+def end_with(status: int) -> NoReturn:
+    """Ends this process with an exit status, or by the signal whose negated number it is."""
+    if status < 0:
+        import resource
+
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+        if -status != signal.SIGKILL:
+            signal.signal(-status, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [-status])
+        os.kill(os.getpid(), -status)
+    os._exit(status if status >= 0 else 128 - status)
+
+
+def close_all_but(*kept: int) -> None:
+    """Closes this process's other descriptors, and points the standard ones at the null device."""
+    null = os.open(os.devnull, os.O_RDWR)
+    for descriptor in {0, 1, 2}.difference(kept):
+        os.dup2(null, descriptor)
+    for descriptor in {*map(int, os.listdir("/dev/fd"))}.difference(kept, (0, 1, 2)):
+        os.closerange(descriptor, descriptor + 1)
+
+
+def _status(pid: int) -> list[bytes]:
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        return file.read().rpartition(b")")[2].split()
+
+
+def are_alive(pids: Iterable[int]) -> bool:
+    """Returns whether none of some processes has ended, or is about to. A dying one closes its files first."""
+    try:
+        for pid in pids:
+            if not HAS_PROC:
+                os.kill(pid, 0)
+            elif int((found := _status(pid))[_FLAGS]) & _EXITING or int(found[_PENDING]) >> signal.SIGKILL - 1 & 1:
+                return False
+    except (OSError, IndexError):
+        return False
+    return True
+
+
+def is_descendant(pid: int) -> bool:
+    """Returns whether a process descends from this one, or is gone. It needs ``/proc``."""
+    try:
+        while pid > 1 and pid != os.getpid():
+            pid = int(_status(pid)[_PARENT])
+    except (OSError, IndexError):
+        return True
+    return pid > 1

@@ -1,0 +1,181 @@
+"""The process that the agent takes for its command: it replays a recording, or has a runner carry the command out.
+
+The agent signals it, waits for it, and gets its status. If it is killed with the agent, the runner goes on.
+"""
+
+from __future__ import annotations
+
+import _signal as signal  # type: ignore[import-not-found]
+import json
+import os
+import select
+import stat
+
+from .channel import READ_BYTES, Channel, has_written, read
+from .processes import EXIT_CANNOT_RUN, Command, close_all_but, end_with
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from typing import Any, NoReturn
+
+INPUT_WAIT_S = 5.0
+"""A replay waits this long for each part of the input that the recorded command got."""
+FORWARDED = (
+    signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM,
+    signal.SIGWINCH, signal.SIGTSTP, signal.SIGCONT,
+)  # fmt: skip
+
+
+def main(directory: str, about: str, path: str, *arguments: str) -> NoReturn:
+    """Stands for one command.
+
+    Args:
+        directory: see ``Channel``.
+        about: JSON with what the hook knows of the command.
+        path: the program.
+        arguments: its arguments, with its name first.
+    """
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+    command = Command(path, arguments)
+    try:
+        channel = Channel(directory)
+    except OSError:  # the agent's sandbox has no network, so its commands are never recorded
+        command.execute({"DHP_SHELL_PASSED": str(os.getpid())})
+    channel.send(
+        "c", **json.loads(about), pid=os.getpid(), arguments=arguments, directory=command.directory,
+        env=command.env, input_file=_input_file(),
+    )  # fmt: skip
+    taken = bytearray()  # input that was read for a comparison
+    while True:
+        kind, members, payload = channel.receive()
+        if kind == "p":
+            command.execute(members["variables"])
+        elif kind == "i":
+            channel.send("i", digest=_input_digest(taken, members["bytes"], is_closed=members["is_closed"]))
+        elif kind == "g" and members["is_muted"]:
+            _run(channel, command, members, bytes(taken))
+            channel.send("m")
+        elif kind == "g":
+            end_with(_run(channel, command, members, bytes(taken)))
+        elif kind == "a":
+            _replay(channel, members, payload)
+        else:
+            has_written(
+                2, f"{members.get('message', 'dhp-sidecar has gone away, so the command was not run')}\n".encode()
+            )
+            end_with(EXIT_CANNOT_RUN)
+
+
+def _input_file() -> str:
+    """Returns the digest of the rest of a file that is the standard input, or ""."""
+    try:
+        if not stat.S_ISREG(os.fstat(0).st_mode):
+            return ""
+        from hashlib import sha256
+
+        digest, at = sha256(), os.lseek(0, 0, os.SEEK_CUR)
+        while data := os.pread(0, READ_BYTES, at):
+            digest.update(data)
+            at += len(data)
+    except OSError:
+        return ""
+    return digest.hexdigest()
+
+
+def _input_digest(taken: bytearray, size: int, *, is_closed: bool) -> str:
+    """Reads as much input as a recorded command got. Returns its digest, or "" if there is more or less."""
+    from hashlib import sha256
+
+    has_ended = False
+    while len(taken) < size + is_closed and not has_ended and select.select([0], [], [], INPUT_WAIT_S)[0]:
+        taken += (data := read(0, min(READ_BYTES, size + is_closed - len(taken))))
+        has_ended = not data
+    return sha256(taken).hexdigest() if len(taken) == size and has_ended == is_closed else ""
+
+
+# --- replaying ---------------------------------------------------------------------------------------------------
+
+
+def _replay(channel: Channel, result: dict[str, Any], output: bytes) -> NoReturn:
+    """Writes the recorded output. If the agent has signalled the command, the rest waits until it does again."""
+    chunks, at = [], 0
+    for descriptor, size in result["chunks"]:
+        chunks.append((descriptor, output[at : at + size]))
+        at += size
+    count, wait_ms = result["signalled"] or (len(chunks), 0)
+    signals = _catch([each for each in FORWARDED if each != signal.SIGWINCH])[0] if wait_ms else -1
+    channel.send("k")
+    channel.receive()  # the delivery is journalled before the agent can go on
+    _show(chunks[:count])
+    if wait_ms:
+        select.select([signals], [], [], wait_ms / 1000)
+    _show(chunks[count:])
+    end_with(result["status"])
+
+
+def _show(chunks: Sequence[tuple[int, bytes]]) -> None:
+    for descriptor, data in chunks:
+        if os.isatty(descriptor):  # the recording has the terminal's own line ends
+            import termios
+
+            modes = termios.tcgetattr(descriptor)
+            termios.tcsetattr(descriptor, termios.TCSANOW, [modes[0], modes[1] & ~termios.OPOST, *modes[2:]])
+            has_written(descriptor, data)
+            termios.tcsetattr(descriptor, termios.TCSADRAIN, modes)
+        else:
+            has_written(descriptor, data)
+
+
+# --- running -----------------------------------------------------------------------------------------------------
+
+
+def _catch(numbers: Sequence[int], pipe: tuple[int, int] | None = None) -> tuple[int, int]:
+    """Has the number of each signal written to a pipe. An ignored signal stays so, also for the command."""
+    reading, writing = pipe or os.pipe()
+    os.set_blocking(writing, False)
+    signal.set_wakeup_fd(writing, warn_on_full_buffer=False)
+    for number in numbers:
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, lambda *_: None)
+    return reading, writing
+
+
+def _run(channel: Channel, command: Command, order: dict[str, Any], taken: bytes) -> int:
+    """Starts the runner, and returns the command's status once that is committed."""
+    from .runner import Pipes, Runner
+
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, FORWARDED)
+    own, group, probes, status = os.pipe(), os.pipe(), os.pipe(), os.pipe()
+    if not os.fork():
+        _witness(group, probes[0], mask)
+    if not os.fork():
+        for descriptor in (own[1], group[1], probes[0], status[0]):
+            os.close(descriptor)
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        woken, _ = _catch([*FORWARDED, signal.SIGCHLD])
+        Runner(channel, command, order, Pipes(own[0], group[0], probes[1], status[1], woken), taken).run(mask)
+    for descriptor in (own[0], *group, *probes, status[1]):
+        os.close(descriptor)
+    if not order["is_muted"]:
+        close_all_but(1, 2, own[1], status[0])
+        _catch(FORWARDED, own)
+    signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    found = read(status[0])
+    while order["is_muted"] and read(status[0]):  # until the runner has let go of the channel
+        pass
+    return int(found or -signal.SIGKILL)
+
+
+def _witness(group: tuple[int, int], probes: int, mask: set[int]) -> NoReturn:
+    """Stays in this process's group for as long as the command has processes, and reports the group's signals.
+
+    It answers each probe with a 0, after the signals that it had been sent by then.
+    """
+    close_all_but(group[1], probes)
+    _catch(FORWARDED, group)
+    signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    while read(probes, 1):
+        has_written(group[1], b"\0")
+    os._exit(0)

@@ -1,0 +1,52 @@
+// Starts a program through the stand-in, which has the sidecar record it as a command.
+'use strict';
+
+const { createHash } = require('node:crypto');
+const { accessSync, closeSync, constants, openSync, readSync, statSync } = require('node:fs');
+const path = require('node:path');
+const background = require('./background.cjs');
+const runs = require('./runs.cjs');
+
+const { DHP_COMMANDS: DIRECTORY, DHP_RELAY_PYTHON: PYTHON } = process.env;
+const STAND_IN = path.join(__dirname, '..', 'commands', '__main__.py');
+const SHELLS = ['sh', 'bash', 'dash', 'zsh', 'ksh'];
+const EXECUTABLE = /^(7f454c46|2321|cffaedfe|cafebabe)/;
+const VARYING = /^(DHP_|TRACE|OTEL_|BAGGAGE|SENTRY_|NODE_OPTIONS|(HTTPS?|NO)_PROXY$)|CA_?(BUNDLE|CERTS|INFO)$|^SSL_CERT/i;
+
+function found(program, env, directory) {
+  for (const each of program.includes('/') ? [''] : (env.PATH ?? '/usr/bin:/bin').split(':')) {
+    const file = path.resolve(directory, each, program);
+    try {
+      accessSync(file, constants.X_OK);
+      if (!statSync(file).isFile()) continue;
+    } catch {
+      continue;
+    }
+    const [start, descriptor] = [Buffer.alloc(4), openSync(file, 'r')];
+    readSync(descriptor, start);
+    closeSync(descriptor);
+    return EXECUTABLE.test(start.toString('hex')) ? (each ? path.join(each, program) : program) : undefined;
+  }
+  return undefined;
+}
+
+/** Returns a digest of the variables that the agent has set for one program. */
+function changed(env) {
+  const own = Object.entries(env).filter(([name, value]) => process.env[name] !== value && !VARYING.test(name));
+  return own.length ? createHash('sha256').update(JSON.stringify(own.sort())).digest('hex') : '';
+}
+
+/**
+ * Returns the command line of a program's stand-in, or undefined if the program is started as it is. So is one that
+ * cannot be executed: the agent must get that error from Node. `words` has the program's name first.
+ */
+function throughStandIn(program, words, env, directory) {
+  const [run, file] = [runs.current(), DIRECTORY && found(program, env, String(directory || '.'))];
+  if (!file || file.startsWith(DIRECTORY) || env.DHP_STDIO_RELAY) return undefined;
+  if (!run && !SHELLS.includes(path.basename(file))) return undefined; // the sidecar can tell only whose script that has
+  const token = run ? run.token + (background.isInDoubt() ? '?' : '') : '';
+  const about = { token, fresh: (env.DHP_HOOK_RUN ?? '').split('.').pop(), changed: changed(env) };
+  return [PYTHON, '-I', '-S', STAND_IN, DIRECTORY, JSON.stringify(about), file, ...words];
+}
+
+module.exports = { isEnabled: Boolean(DIRECTORY), throughStandIn };

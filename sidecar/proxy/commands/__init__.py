@@ -1,0 +1,4 @@
+"""Records the commands that an agent starts. ``sidecar.hook.commands`` is the program at the other end.
+
+``service`` decides whose command a program is, and ``session`` carries one through the recorder.
+"""

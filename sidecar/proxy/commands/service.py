@@ -1,0 +1,170 @@
+"""Decides whether a program that reaches the stand-in is a command, and whose it is."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import shlex
+import shutil
+import sys
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+
+import psutil
+
+from bridge.calls.coding_agents import is_coding_agent
+from bridge.calls.keys import COMMANDS
+from bridge.steps.kinds.command import Identity
+from bridge.steps.orders import script_of, wrapper_paths
+from sidecar.config import Config
+from sidecar.errors import StoreError
+from sidecar.proxy.commands.frames import Frames, Start
+from sidecar.proxy.commands.session import CommandSession, Plan
+from sidecar.proxy.commands.shells import DIRECTORY, PART, Shells
+from sidecar.proxy.envelope import Streams
+from sidecar.proxy.messages import Recorder
+from sidecar.proxy.processes import with_socket
+from sidecar.recording.journal import CallRefused, journal_unavailable
+from sidecar.runtime.runs import Run
+
+log = logging.getLogger(__name__)
+
+_NEED_PRIVILEGES = ("sudo", "doas", "newuidmap")
+
+
+class Commands:
+    """The commands of a launched agent.
+
+    Attributes:
+        shells: lead a native program's commands here.
+        has_parts: the agent has started a coding agent, whose calls have no token.
+    """
+
+    def __init__(self, config: Config, shells: Shells) -> None:
+        self._config, self.shells, self.has_parts = config, shells, False
+        self._sessions: set[CommandSession] = set()
+
+    @cached_property
+    def _observes(self) -> bool:
+        """Whether commands are observed. For an ordinary user, that would keep ``sudo`` from working in them."""
+        if self._config.record.commands != "observe" or sys.platform != "linux":
+            return False
+        is_free = os.geteuid() == 0 or "NoNewPrivs:\t1" in Path("/proc/self/status").read_text()
+        if not is_free and (needed := [*filter(shutil.which, _NEED_PRIVILEGES)]):
+            log.warning(
+                "commands are not observed, because %s would not work in them, so each counts as an effect. If "
+                "they do not need it, start the sidecar with: setpriv --no-new-privs dhp-sidecar run …", needed[0],
+            )  # fmt: skip
+            return False
+        return True
+
+    def spared(self) -> set[int]:
+        """Returns the runners whose commands go on after their agent's death. It blocks."""
+        return {each.runner for each in [*self._sessions] if each.is_worth_finishing()}
+
+    async def with_socket(self, port: int, status: str) -> CommandSession | None:
+        """Returns the command that has a loopback socket."""
+        sessions = [each for each in self._sessions if each.runner]
+
+        def find() -> CommandSession | None:
+            return next((each for each in sessions if with_socket(each.processes(), port, status)), None)
+
+        return await asyncio.to_thread(find) if sessions else None
+
+    async def serve(self, recorder: Recorder, streams: Streams) -> None:
+        """Serves one stand-in, until its command has no process left."""
+        frames = Frames(streams)
+        if not (first := await frames.receive()).kind:
+            return
+        try:
+            plan = await self._plan(recorder, start := Start.of(first.members))
+        except (CallRefused, StoreError) as error:
+            refusal = error if isinstance(error, CallRefused) else journal_unavailable(str(error))
+            frames.send("e", message=f"dhp-sidecar refused this command: {refusal.message}")
+            return
+        if not isinstance(plan, Plan):
+            frames.send("p", variables=plan)
+        else:
+            self._sessions.add(session := CommandSession(self._config, recorder, frames, start, plan, self))
+            try:
+                await session.serve()
+            finally:
+                self._sessions.remove(session)
+
+    async def _plan(self, recorder: Recorder, start: Start) -> Plan | Mapping[str, str | None]:
+        """Returns how to record a command, or the variables with which a program that is none is started."""
+        shells, env, steps = self.shells, start.env, recorder.steps
+        agent, parent = await asyncio.to_thread(self._ancestors, start.pid)
+        if not agent or any(each.runner in agent for each in self._sessions):  # it is part of a command
+            return shells.plain(env)
+        hint = start.token.removesuffix("?") or env.get(PART, "")
+        is_of_coder = PART in env or is_coding_agent(parent)
+        orders = {
+            run: order
+            for run in recorder.runs_of(start.token)
+            if (order := await steps.commands(run).order_of(steps.journal(run), start.arguments))
+        }
+        runs = recorder.runs_of(hint)
+        if is_coding_agent(start.arguments) and not orders:
+            self.has_parts = True
+            for run in runs:
+                steps.commands(run).may_be_bypassed = True
+            own = {PART: hint or "0", DIRECTORY: str(shells.directory)}
+            return shells.intercepting(env, by_path=True) | own
+        if not (orders or (start.token and not is_of_coder)):
+            for run in runs if is_of_coder and script_of(start.arguments) else ():
+                steps.commands(run).may_be_bypassed = True
+            return shells.plain(env) if is_of_coder else shells.passed(start.pid, env)
+        orderer = _orderer(orders, hint, start.directory)
+        token = orderer.token if orderer is not None else start.token
+        known = next((each for each in recorder.runs_of(token) if each.token == token), None)
+        if not (self._observes or self._config.saves_files) or await _predates_commands(recorder, known):
+            return shells.plain(env)
+        order = orders[orderer] if orderer is not None else next(iter(orders.values()), "")
+        named = wrapper_paths(script_of(start.arguments), order) if order else []
+        root = await known.files.root() if known is not None and known.files is not None else ""
+        identity = _identity(start, order, named, root, is_of_coder=is_of_coder)
+        return Plan(token, identity, order, named, agent, shells.plain(env), self._observes)
+
+    def _ancestors(self, pid: int) -> tuple[list[int], list[str]]:
+        """Returns a stand-in's ancestors below the keeper, and its parent's arguments. It may be in a sandbox."""
+        with suppress(psutil.Error):
+            process, found = psutil.Process(pid), list[int]()
+            parent = psutil.Process(process.ppid()).cmdline()
+            if str(self.shells.directory) not in process.cmdline():
+                return [], []
+            while (pid := psutil.Process(pid).ppid()) not in (0, 1, os.getpid()):
+                found.append(pid)
+            return found[:-1] or found, parent
+        return [], []
+
+
+def _orderer(runs: Collection[Run], hint: str, directory: str) -> Run | None:
+    """Returns the one of the runs that have ordered a command whose it is, if that is certain."""
+    inside = [each for each in runs if each.files is not None and each.files.contains(directory)]
+    named = [each for each in runs if each.token == hint and not each.token_is_shared]
+    return next((each[0] for each in ([*runs], inside, named) if len(each) == 1), None)
+
+
+async def _predates_commands(recorder: Recorder, run: Run | None) -> bool:
+    """Whether a run may only replay, and its recordings have no command. Its commands then run, as they did."""
+    if run is None:
+        return False
+    driver = await recorder.steps.of(recorder.steps.journal(run))
+    return not (driver.facts.policy.sends or COMMANDS in driver.history.targets)
+
+
+def _identity(start: Start, order: str, named: Sequence[str], root: str, *, is_of_coder: bool) -> Identity:
+    """A coding agent's wrapper varies between its processes. Of another's, only the temporary files do."""
+    is_inside = bool(root) and Path(start.directory).is_relative_to(root)
+    directory = str(Path(start.directory).relative_to(root)) if is_inside else start.directory
+    if is_of_coder or not start.token:
+        return Identity(order, [order], directory, start.input_file)
+    words = [*start.arguments]
+    for path in (each for each in named if not Path(each).exists()):
+        words = [each.replace(path, "FILE") for each in words]
+    text = order or script_of(words) or shlex.join(words)
+    return Identity(text, [Path(words[0]).name, *words[1:]], directory, start.input_file, start.changed)

@@ -1,0 +1,465 @@
+"""Carries one command through the recorder, with its runner as the upstream."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, nullcontext, suppress
+from functools import partial
+from http import HTTPStatus
+from typing import NamedTuple, Protocol
+
+import psutil
+
+from bridge.calls.attribution import RUN_HEADER
+from bridge.calls.keys import COMMANDS
+from bridge.calls.ledger import CallPhase, content_of, step_of
+from bridge.steps.kinds import command
+from bridge.steps.kinds.command import PROCESSES, Identity, Result, Reuse, Situation
+from bridge.steps.records import Recording
+from bridge.workspace.tree import escaped
+from sidecar.config import Config
+from sidecar.config.options import authority, is_loopback
+from sidecar.errors import StoreError
+from sidecar.hook.commands.processes import are_alive
+from sidecar.proxy.commands import leftovers
+from sidecar.proxy.commands.frames import Frame, Frames, Start
+from sidecar.proxy.messages import (
+    OMITTED_HEADER,
+    LiveStep,
+    Recorder,
+    Request,
+    Response,
+    UpstreamFailed,
+    single_chunk,
+)
+from sidecar.recording.commands import note_unrecorded, time_of
+from sidecar.recording.journal import CallJournal, CallRefused, fenced
+from sidecar.records import Json
+from sidecar.resources import memory
+from sidecar.util import host
+from sidecar.util.background import cancel_and_wait, spawn, wait_for_event
+
+log = logging.getLogger(__name__)
+
+POLL_S = 0.05
+DEATH_NOTICED_S = 0.1
+"""After a command's death by a signal, the time for its agent to die as well if both are being killed."""
+SETTLE_S = 2.0
+SIGNAL_SLACK_MS = 5_000
+USES_MAX = 16
+"""How many uses of the world are journalled for one command. The first has made it an effect."""
+_KILLED = -9
+_USES = {
+    "unknown": "it does something that cannot be observed",
+    "signal": "it signals another program",
+    "started": "it is not observed",
+    "released": "it goes on after its turn",
+    "outside": "it writes {path}",
+    "unsaved": "it writes {path}, which no snapshot has",
+    "socket": "it connects to {path}",
+    "connection": "it connects to {address}",
+}
+
+
+class Plan(NamedTuple):
+    """How a command is recorded.
+
+    Attributes:
+        token: its value of ``DHP-Run``, or "".
+        order: its text as the model has written it, or "".
+        named: the paths that the agent has added to that.
+        agent: the processes whose death abandons it.
+        variables: the changes to its environment.
+    """
+
+    token: str
+    identity: Identity
+    order: str
+    named: Sequence[str]
+    agent: Sequence[int]
+    variables: Mapping[str, str | None]
+    observes: bool
+
+
+class Servers(Protocol):
+    """Finds the command behind a port."""
+
+    async def with_socket(self, port: int, status: str) -> CommandSession | None:
+        """Returns the command that has a loopback socket."""
+        ...
+
+
+class CommandSession:
+    """One command. It implements ``messages.Transport`` and ``recording.commands.RunningCommand``.
+
+    Attributes:
+        runner: the id of that process, or 0.
+        call: its step, or 0 if it has none.
+        token: its run's, once that is known.
+        is_talked_to: the agent has written to its input and has not closed it, so it may serve several runs.
+    """
+
+    def __init__(
+        self, config: Config, recorder: Recorder, frames: Frames, start: Start, plan: Plan, servers: Servers
+    ) -> None:
+        self._config, self._recorder, self._frames, self._servers = config, recorder, frames, servers
+        self._start, self._plan = start, plan
+        self.runner, self.call, self.token, self.is_talked_to = 0, 0, "", False
+        self._journal: CallJournal | None = None
+        self._step: LiveStep | None = None
+        self._root, self._named = start.directory, leftovers.resolved(plan.named)
+        self._temporary = leftovers.temporary_directories(start.env)
+        self._replies: asyncio.Queue[Frame] = asyncio.Queue()
+        self._hung_up, self._went_on, self._answered = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._output, self._chunks = bytearray(), list[list[int]]()
+        self._signalled, self._used_servers = list[int](), set[int]()
+        self._began_s, self._model_calls, self._steps, self._uses = 0.0, 0, 0, 0
+        self._is_live = self._is_muted = self._is_outside = self._is_observed = self._is_asking = False
+        self._has_ended = self._is_released = self._has_left_processes = False
+
+    async def serve(self) -> None:
+        """Answers the command, and returns when it has no process left."""
+        plan, reading = self._plan, spawn(self._read())
+        identify = partial(
+            command.identify, plan.identity, self._start.env, self._start.fresh, shown=self._config.stores_requests
+        )
+        headers, body = [(RUN_HEADER, plan.token)] if plan.token else [], command.body_of(plan.identity)
+        request = Request(
+            COMMANDS, "POST", "/", "", headers, body, self._hung_up, identify=identify, transport=self
+        )
+        try:
+            try:
+                await self._recorder.handle(request, self._send, self._reply)
+            except (UpstreamFailed, ConnectionError):
+                journal = self._journal.run.journal if self._journal else None
+                is_canceled = self._has_ended and journal is not None and journal.handoff.cancel is not None
+                self._frames.send("d" if is_canceled else "e", message=f"dhp-sidecar: {fenced().message}")
+            self._answered.set()
+            await reading
+        finally:
+            await cancel_and_wait(reading)
+            if self._journal is not None:
+                commands = self._recorder.steps.commands(self._journal.run)
+                commands.running.discard(self)
+                if self._has_left_processes:
+                    commands.note_ended(self.call)
+
+    async def _read(self) -> None:
+        asking: asyncio.Task[None] | None = None
+        try:
+            while (frame := await self._frames.receive()).kind:
+                if frame.kind == "u":
+                    asking = spawn(self._answer_use(frame.members))
+                elif frame.kind == "o":
+                    self._note_output(frame.members["descriptor"], frame.payload)
+                elif frame.kind == "t":
+                    self.is_talked_to = frame.members["is_open"]
+                elif frame.kind == "n":
+                    self._note_signal()
+                elif frame.kind == "l":
+                    self._note_late_output()
+                else:
+                    self._replies.put_nowait(frame)
+        finally:
+            self._replies.put_nowait(Frame("", {}))
+            if not self._is_live:
+                self._hung_up.set()
+        if asking is not None:
+            await asking
+
+    def _note_output(self, descriptor: int, data: bytes) -> None:
+        self._output += data
+        if self._chunks and self._chunks[-1][0] == descriptor and [len(self._chunks)] != self._signalled[:1]:
+            self._chunks[-1][1] += len(data)
+        else:
+            self._chunks.append([descriptor, len(data)])
+
+    def _note_signal(self) -> None:
+        waited_ms = int((time.monotonic() - self._began_s) * 1000)
+        self._signalled = self._signalled or [len(self._chunks), 2 * waited_ms + SIGNAL_SLACK_MS]
+
+    def _note_late_output(self) -> None:
+        """An agent that has made another step since the command's end has not waited for this output."""
+        journal = self._journal
+        if journal is not None and self._recorder.steps.commands(journal.run).steps == self._steps:
+            with suppress(CallRefused):
+                journal.append({"phase": CallPhase.LEFT, "call": 0, "late": [self.call]})
+
+    # --- processes --------------------------------------------------------------------------------------------
+
+    def processes(self) -> list[psutil.Process]:
+        """Returns the command's processes. It blocks."""
+        with suppress(psutil.Error):
+            return psutil.Process(self.runner).children(recursive=True) if self.runner else []
+        return []
+
+    def is_worth_finishing(self) -> bool:
+        """Returns whether the command goes on for a re-run if its run is lost. It blocks.
+
+        One that the agent has not waited for may never end. It is given time only to avoid a review.
+        """
+        journal = self._journal
+        if journal is None or not self._is_live or self._answered.is_set() or self.is_talked_to:
+            return False
+        if self._recorder.steps.commands(journal.run).model_calls == self._model_calls:
+            return True
+        with suppress(psutil.Error):
+            sockets = (each for process in self.processes() for each in process.net_connections("tcp"))
+            return self._uses > 0 and not any(each.status == psutil.CONN_LISTEN for each in sockets)
+        return False
+
+    async def _kill(self) -> None:
+        def kill() -> None:
+            while alive := [each for each in self.processes() if _is_running(each)]:
+                for each in alive:
+                    try:
+                        each.kill()
+                    except psutil.AccessDenied:
+                        return
+                    except psutil.NoSuchProcess:
+                        continue
+
+        await asyncio.to_thread(kill)
+
+    # --- uses of the world ------------------------------------------------------------------------------------
+
+    async def _answer_use(self, use: Json) -> None:
+        """Lets the runner go on once a use is journalled, or ends the command."""
+        if use["use"] == "started":
+            self.runner, self._is_observed = use["pid"], use["is_observed"]
+        try:
+            self._is_asking = True
+            if text := await self._effect_of(use):
+                await self._escalate(text)
+            self._frames.send("y")
+        except (CallRefused, StoreError, ConnectionError) as error:
+            await self._kill()
+            self._frames.send("e", message=f"dhp-sidecar stopped this command: {error}")
+        finally:
+            self._is_asking = False
+
+    async def _effect_of(self, use: Json) -> str:
+        """Returns a use in words if a second run of the command could repeat an effect by it, or else ""."""
+        kind, address = use["use"], authority(use.get("host", ""), use.get("port", 0))
+        if (kind == "started" and self._is_observed) or await self._is_own(use):
+            return ""
+        self._is_outside |= kind != "unsaved"
+        declared = self._config.record.rules().repeatable
+        is_declared = command.is_declared(self._plan.identity.text, declared) or (
+            kind == "connection" and not {address, use["host"]}.isdisjoint(declared)
+        )
+        is_write = kind in ("outside", "unsaved")
+        if is_declared or (is_write and not self._config.saves_files) or (kind == "unsaved" and self._is_muted):
+            self._is_outside &= not is_declared
+            return ""
+        return _USES[kind].format(path=escaped(use.get("path", "")), address=address)
+
+    async def _is_own(self, use: Json) -> bool:
+        """Whether a connection goes to the command's own server."""
+        if use["use"] == "socket":
+            return await asyncio.to_thread(_serves, self.processes, use["path"])
+        if use["use"] != "connection" or not (is_loopback(use["host"]) or use["host"] in ("0.0.0.0", "::")):  # noqa: S104
+            return False
+        return await self.note_server(use["port"])
+
+    async def note_server(self, port: int) -> bool:
+        """Notes that the command may change the state of a loopback server. Returns whether that is its own."""
+        server = await self._servers.with_socket(port, psutil.CONN_LISTEN)
+        if server is not None and server is not self and server.token == self.token:
+            self._used_servers.add(server.call)
+        return server is self
+
+    async def _escalate(self, use: str) -> None:
+        self._uses += 1
+        if self._is_muted:
+            raise CallRefused("in_review", f"it was run again only for its files, but {use}")
+        if self._is_released or self._uses > USES_MAX:
+            return
+        if self._step is not None:
+            await self._step.escalate(use)
+        elif self._uses == 1:
+            for run in self._recorder.runs_of(""):
+                await note_unrecorded(self._recorder.steps.journal(run), f"it may be this task's, and {use}")
+
+    # --- running ----------------------------------------------------------------------------------------------
+
+    def on_sent(self, step: LiveStep, journal: CallJournal, recording: Recording) -> None:
+        """See ``Transport.on_sent``."""
+        self._step, self._journal, self.call, self.token = step, journal, recording.call, journal.run.token
+        commands = self._recorder.steps.commands(journal.run)
+        commands.running.add(self)
+        commands.note_begun(self._plan.order, is_replayed=False)
+        self._model_calls = commands.model_calls
+
+    async def _go(self, journal: CallJournal | None) -> None:
+        files, plan = journal.run.files if journal else None, self._plan
+        self._root = await files.root() if files else self._root
+        places = command.places(self._root, files.exclusions() if files else None, self._temporary, self._named)
+        self._frames.send(
+            "g", agent=plan.agent, variables=plan.variables, observes=plan.observes, places=places,
+            bytes_max=self._config.record.answer_bytes_max, is_muted=self._is_muted,
+        )  # fmt: skip
+
+    @asynccontextmanager
+    async def _send(self, _request: Request) -> AsyncIterator[Response]:
+        """Lets the command run, and yields its result (``messages.Send``)."""
+        if self._hung_up.is_set():
+            raise UpstreamFailed("the command's stand-in is gone", sent=False)
+        self._is_live, self._began_s, times = True, time.monotonic(), [*map(time_of, self._named)]
+        await self._go(self._journal)
+        end = await self._end()
+        result = Result(end.get("status", _KILLED), self._chunks, end.get("input", {}), self._signalled)
+        if result.may_be_interrupted and not self._is_released:
+            await wait_for_event(self._went_on, DEATH_NOTICED_S)
+        if (is_abandoned := not are_alive(self._plan.agent)) or not end:
+            await self._kill()
+        if not end or (is_abandoned and result.may_be_interrupted):
+            raise UpstreamFailed("the command was interrupted", sent=True)
+        self._has_ended = True
+        result, content = await asyncio.to_thread(self._with_leftovers, result, end, times)
+        self._has_left_processes = result.is_running and not is_abandoned
+        await memory.reserve(memory.ANSWER_COPIES * len(self._output))
+        body, self._output = result.body(bytes(self._output) + content), bytearray()
+        if self._journal is not None and result.saved:
+            self._recorder.steps.commands(self._journal.run).track(self.call, self._root, result.left)
+        headers = [("content-type", command.CONTENT_TYPE), ("content-length", str(len(body)))]
+        is_large = len(body) > self._config.record.answer_bytes_max
+        headers += [(OMITTED_HEADER, "its output is larger than record.answer_bytes_max")] * is_large
+        yield Response(HTTPStatus.OK, headers, single_chunk(body))
+
+    async def _end(self) -> Json:
+        """Returns the members of the frame ``r``, or none if the command must be interrupted."""
+        while not self._is_released:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_S):
+                    frame = await self._replies.get()
+                if not frame.kind:  # the agent has killed the runner with the command
+                    self._note_signal()
+                return frame.members or {"status": _KILLED, "has_more": True}
+            if await self._must_end():
+                return {}
+        self._note_signal()
+        return {"status": _KILLED, "is_running": True, "has_more": True}
+
+    async def _must_end(self) -> bool:
+        run = self._journal.run if self._journal else None
+        if run is None or not run.is_wanted:
+            return (run is not None and run.halting) or not are_alive(self._plan.agent)
+        is_held = self._step is not None and self._step.is_held
+        return run.halting and (is_held or not await asyncio.to_thread(self.is_worth_finishing))
+
+    def _with_leftovers(self, result: Result, end: Json, times: Sequence[int]) -> tuple[Result, bytes]:
+        files, content, stored = leftovers.collect(end.get("scratch", ()), self._named, times)
+        saved, written = self._config.saves_files, [each for each in end.get("written", ()) if each not in stored]
+        return result._replace(
+            files=files, left=leftovers.listed(written, self._root, all_of_them=not saved), saved=saved,
+            has_more=end.get("has_more", False), is_running=end.get("is_running", False),
+            servers=sorted(self._used_servers), is_outside=self._is_outside,
+            host="" if self._is_observed else _this_host(),
+        ), content  # fmt: skip
+
+    async def settle(self) -> None:
+        """See ``RunningCommand.settle``."""
+        if self._signalled and not self._went_on.is_set():
+            self._went_on.set()
+            await wait_for_event(self._answered, SETTLE_S)
+
+    async def release(self, *, is_question: bool) -> None:
+        """See ``RunningCommand.release``. What the processes do between two turns cannot be journalled."""
+        await self.settle()
+        if is_question and not (self._has_ended and not self._has_left_processes):
+            await self._escalate(_USES["released"])
+        self._is_released = True
+        await self._answered.wait()
+
+    # --- recordings -------------------------------------------------------------------------------------------
+
+    async def objection(self, journal: CallJournal, recording: Recording, stored: Json) -> str:
+        """See ``Transport.objection``."""
+        if "given" in stored:
+            return ""
+        result, _, content = Result.parse(content_of(stored))
+        if result.input:
+            self._frames.send("i", **result.input)
+            if (await self._replies.get()).members.get("digest") != result.input["digest"]:
+                return "its input differs"
+        action, reason = command.reuse(result, now := await self._situation(journal, recording, result))
+        if action is Reuse.RESTORE and await self._run_muted(journal, recording) != result.status:
+            action = Reuse.DISCARD
+        if action is not Reuse.DISCARD:
+            lost = await asyncio.to_thread(leftovers.restore, result.files, content, self._named, self._temporary)
+            action, reason = (
+                (Reuse.DISCARD, f"{lost} cannot be written") if lost and now.sends else (action, reason)
+            )
+        if action is not Reuse.REPLAY:
+            log.info("task %s: %s is not simply replayed: %s", journal.run.task, step_of(recording.call), reason)
+        if action is Reuse.DISCARD:
+            return reason
+        commands = self._recorder.steps.commands(journal.run)
+        commands.note_begun(self._plan.order, is_replayed=True)
+        return ""
+
+    async def _situation(self, journal: CallJournal, recording: Recording, result: Result) -> Situation:
+        run, steps, call = journal.run, self._recorder.steps, recording.call
+        self._root = await run.files.root() if run.files else self._root
+        needs_notes = result.left or result.is_running or result.servers
+        gone, late = await steps.commands(run).notes(journal) if needs_notes else ((), ())
+        left = [each for each in result.left if (call, each[0]) not in gone]
+        missing = await asyncio.to_thread(leftovers.missing, left, self._root, exactly=not result.saved)
+        if result.saved:
+            steps.commands(run).track(call, self._root, [each for each in left if each[0] not in missing])
+        servers = [*result.servers, *[call] * result.is_running]
+        return Situation(
+            (await steps.of(journal)).facts.policy.sends,
+            run.has_diverged and not (run.files is not None and await run.files.are_as_before(call)),
+            missing, any((each, PROCESSES) not in gone for each in servers), call in late, _this_host(),
+        )  # fmt: skip
+
+    async def _run_muted(self, journal: CallJournal, recording: Recording) -> int | None:
+        """Runs the command again without the agent seeing it, and returns its status."""
+        self._is_muted, self.call, self.token = True, recording.call, journal.run.token
+        async with journal.run.files.undoing() if journal.run.files else nullcontext():
+            await self._go(journal)
+            if (end := await self._replies.get()).kind == "r":
+                await self._kill()
+                self._frames.send("d")
+                await self._replies.get()
+        self._is_muted = self.is_talked_to = self._is_outside = False
+        self.runner = self._uses = 0
+        return end.members.get("status")
+
+    async def _reply(self, response: Response) -> None:
+        body = b"".join([chunk async for chunk in response.body])  # its end waits for the commit
+        if self._is_live:
+            self._steps = self._recorder.steps.commands(self._journal.run).steps if self._journal else 0
+            self._frames.send("d")
+        elif response.status != HTTPStatus.OK:
+            self._frames.send(
+                "e", message=json.loads(body)["error"]["message"].replace("this call", "this command")
+            )
+        else:
+            result, output, _ = Result.parse(body)
+            self._frames.send("a", output, **result._asdict())
+            if (await self._replies.get()).kind != "k":
+                raise ConnectionResetError("the command's stand-in is gone")
+            asyncio.get_running_loop().call_soon(self._frames.send, "d")  # after the machine has noted it
+
+
+def _this_host() -> str:
+    return f"{host.boot_id()}/{host.network_id()}"
+
+
+def _is_running(process: psutil.Process) -> bool:
+    with suppress(psutil.Error):
+        return bool(process.status() != psutil.STATUS_ZOMBIE)
+    return False
+
+
+def _serves(processes: Callable[[], list[psutil.Process]], path: str) -> bool:
+    with suppress(psutil.Error):
+        return any(str(each.laddr) == path for process in processes() for each in process.net_connections("unix"))
+    return False

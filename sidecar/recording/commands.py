@@ -1,0 +1,208 @@
+"""What the commands of one run have in common: the model's orders, and what they have left on this machine."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from bridge.calls.keys import COMMANDS, Effect
+from bridge.calls.ledger import COMMANDS_FORMAT, CallPhase, content_of
+from bridge.steps.history import History
+from bridge.steps.kinds.command import PROCESSES
+from bridge.steps.model import Step
+from bridge.steps.orders import Orders, is_quoted_in, ordered, orders_in
+from bridge.steps.records import Recording
+from sidecar.config.recording import ANSWER_BYTES_LIMIT
+from sidecar.recording.journal import CallJournal
+from sidecar.util.encoding import decoded
+
+ANSWERS_KEPT = 16
+"""Sub-agents work side by side, so a command may be ordered by an answer that is not the newest."""
+TRACKED_MAX = 2_000
+DIRECTORY = 1
+"""In place of a time in ``Result.left``: a directory's time changes with what is in it."""
+
+
+class RunningCommand(Protocol):
+    """A live command, for as long as it has processes."""
+
+    async def settle(self) -> None:
+        """Notes that the agent has gone on. If it has killed the command, this waits for the outcome's entry."""
+        ...
+
+    async def release(self, *, is_question: bool) -> None:
+        """Ends the command's step because its turn ends. Its processes may go on."""
+        ...
+
+
+@dataclass(eq=False, slots=True)
+class _Answer:
+    recording: Recording
+    so_far: Callable[[], tuple[str, bytes]] | None = None
+    orders: Orders | None = None
+    is_checked: bool = False
+
+
+class RunCommands:
+    """The commands of one run, over all of its turns.
+
+    Attributes:
+        running: those that have processes.
+        model_calls, steps: how many of each the agent has asked for.
+        may_be_bypassed: a coding agent may have started a shell that the sidecar has not recognized.
+    """
+
+    def __init__(self) -> None:
+        self.running: set[RunningCommand] = set()
+        self.model_calls = self.steps = 0
+        self.may_be_bypassed = False
+        self._answers: deque[_Answer] = deque(maxlen=ANSWERS_KEPT)
+        self._begun: dict[str, bool] = {}  # by ordered text, whether it has only been replayed
+        self._tracked: dict[tuple[int, str], tuple[str, int]] = {}  # by call and stored path: the path and time
+        self._news: list[tuple[int, str]] = []
+        self._gone: set[tuple[int, str]] | None = None
+        self._late: set[int] = set()
+
+    # --- the model's orders -----------------------------------------------------------------------------------
+
+    def note_answer(self, recording: Recording, so_far: Callable[[], tuple[str, bytes]] | None = None) -> None:
+        """Notes a model's answer that the agent gets. ``so_far`` returns a live one's type and decoded content."""
+        known = next((each for each in self._answers if each.recording is recording), None)
+        if known is None:
+            self._answers.append(_Answer(recording, so_far))
+        else:
+            known.so_far = so_far
+
+    async def order_of(self, journal: CallJournal, arguments: Sequence[str]) -> str:
+        """Returns the command that a command line carries out, if one of the newest answers has ordered it.
+
+        Raises:
+            CallRefused, StoreError: the journal cannot be read.
+        """
+        for answer in reversed([*self._answers]):
+            orders = await self._orders(journal, answer)
+            if found := ordered(arguments, [*orders.calls, *orders.blocks]):
+                return found
+        return ""
+
+    async def _orders(self, journal: CallJournal, answer: _Answer) -> Orders:
+        if answer.so_far is not None:
+            return orders_in(*answer.so_far())
+        if answer.orders is None:
+            stored = await journal.read(answer.recording.outcome_at) if answer.recording.outcome_at else {}
+            headers, has_body = dict(stored.get("headers", ())), "text" in stored or "base64" in stored
+            content = content_of(stored) if has_body else b""
+            plain = decoded(content, headers.get("content-encoding", ""), ANSWER_BYTES_LIMIT) or b""
+            answer.orders = orders_in(headers.get("content-type", ""), plain)
+        return answer.orders
+
+    def note_begun(self, order: str, *, is_replayed: bool) -> None:
+        """Notes that an ordered command is run or replayed."""
+        self._begun[order] = is_replayed and self._begun.get(order, True)
+
+    def was_replayed(self, order: str) -> bool:
+        """Returns whether the run has been given a recording each time that it ran an ordered command."""
+        return self._begun.get(order.strip(), False)
+
+    async def note_bypassed(self, journal: CallJournal, request: bytes) -> None:
+        """Journals the ordered commands whose results are in a live prompt, and that the sidecar has not seen."""
+        for answer in [each for each in self._answers if not (each.is_checked or each.so_far)]:
+            unseen = [each for each in (await self._orders(journal, answer)).calls if each not in self._begun]
+            answer.is_checked = not unseen
+            if any(is_quoted_in(each, request) for each in unseen):
+                answer.is_checked = True
+                await note_unrecorded(journal, "the model has ordered a command that the sidecar has not seen")
+
+    # --- what commands have left ------------------------------------------------------------------------------
+
+    def track(self, call: int, root: str, left: Iterable[Sequence[Any]]) -> None:
+        """Watches the paths that a command has left, to journal when the run itself removes them."""
+        for path, time_ns in left if len(self._tracked) < TRACKED_MAX else ():
+            self._tracked[call, path] = os.path.join(root, path), time_ns  # noqa: PTH118
+
+    def note_ended(self, call: int) -> None:
+        """Notes that a command's background processes have ended. It counts if the agent lives to go on."""
+        self._news.append((call, PROCESSES))
+
+    async def before_step(self) -> None:
+        """Lets the outcome of a command that the agent has killed precede the agent's next step."""
+        self.steps += 1
+        for each in [*self.running]:
+            await each.settle()
+
+    async def journal_changes(self, journal: CallJournal) -> None:
+        """Appends what the run no longer needs of that which its commands have left.
+
+        Raises:
+            CallRefused: the run may no longer write.
+        """
+        if tracked := dict(self._tracked):
+            self._news += await asyncio.to_thread(lambda: [key for key in tracked if not holds(*tracked[key])])
+        if news := [*self._news]:
+            self._news.clear()
+            for each in news:
+                self._tracked.pop(each, None)
+            journal.append({"phase": CallPhase.LEFT, "call": 0, "gone": news}, may_wait=True)
+
+    async def end_turn(self, journal: CallJournal, *, is_question: bool) -> None:
+        """Ends the steps of the commands that are still running.
+
+        Raises:
+            CallRefused: the run may no longer write.
+        """
+        for each in [*self.running]:
+            await each.release(is_question=is_question)
+        if is_question:
+            await self.journal_changes(journal)
+
+    async def notes(self, journal: CallJournal) -> tuple[Collection[tuple[int, str]], Collection[int]]:
+        """Returns what earlier runs no longer needed, by call and path, and the commands with late output.
+
+        Raises:
+            CallRefused, StoreError: the journal cannot be read.
+        """
+        async with journal.run.loading:
+            if self._gone is None:
+                gone = set[tuple[int, str]]()
+                async for _, body in journal.calls(CallPhase.LEFT, CallPhase.INTENT):
+                    gone.update(map(tuple, body.get("gone", ())))
+                    self._late.update(body.get("late", ()))
+                    if body.get("target") == COMMANDS:  # it has been run again
+                        gone = {each for each in gone if each[0] != body["call"]}
+                self._gone = gone
+        return self._gone, self._late
+
+
+def time_of(path: str) -> int:
+    """Returns a path's time as ``Result.left`` has it."""
+    try:
+        found = os.lstat(path)
+    except (OSError, ValueError):
+        return 0
+    return DIRECTORY if stat.S_ISDIR(found.st_mode) else max(DIRECTORY, found.st_mtime_ns)
+
+
+def holds(path: str, time_ns: int, *, exactly: bool = False) -> bool:
+    """Returns whether a path is as a command has left it, or else has been written since."""
+    now = time_of(path)
+    return now == time_ns if exactly or not time_ns else now >= time_ns
+
+
+async def note_unrecorded(journal: CallJournal, use: str) -> None:
+    """Commits an effect that a re-run would repeat. Only a re-run needs a review of it.
+
+    Raises:
+        CallRefused: the run may no longer write.
+    """
+    run = journal.run
+    journal.require_format(COMMANDS_FORMAT)
+    position = journal.next_position
+    step = Step(COMMANDS, "RUN (not recorded)", Effect.ONCE, key := f"unrecorded:{position}", key)
+    journal.append(History(run.number).intent(run.task, position, step, "", None) | {"outline": {}, "use": use})
+    failure = {"phase": CallPhase.FAILED, "call": position, "reason": "not recorded", "unknown": True}
+    await journal.committed(journal.append(failure))

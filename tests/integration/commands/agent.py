@@ -1,0 +1,155 @@
+"""An A2A agent that runs commands: ``agent.py NOTES``. Its message is a JSON list of steps.
+
+A step is ``"hold"``, which waits for the file ``go``, or has a script in ``sh`` and a function in ``how``.
+With ``model``, that URL is first asked with the results so far, and orders the script.
+"""
+
+import asyncio
+import json
+import os
+import pty
+import shlex
+import signal
+import subprocess
+import sys
+import time
+import urllib.request
+import uuid
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+NOTES = Path(sys.argv[1])
+PIPES = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+
+
+def note(what, **members):
+    with (NOTES / "agent.jsonl").open("a") as log:
+        log.write(json.dumps({"what": what, "pid": os.getpid(), **members}) + "\n")
+
+
+def texts(status, *outputs):
+    return [status, *((each or b"").decode(errors="backslashreplace") for each in outputs)]
+
+
+def run(script, cwd, **options):
+    options |= {"input": options["input"].encode()} if "input" in options else {}
+    try:
+        done = subprocess.run(script, shell=isinstance(script, str), cwd=cwd, check=False, **PIPES, **options)
+    except subprocess.TimeoutExpired as error:
+        return texts("timeout", error.stdout, error.stderr)
+    except OSError as error:
+        return [type(error).__name__, error.filename]
+    return texts(done.returncode, done.stdout, done.stderr)
+
+
+def with_asyncio(script, cwd):
+    async def start():
+        process = await asyncio.create_subprocess_shell(script, cwd=cwd, **PIPES)
+        outputs = await process.communicate()
+        return texts(process.returncode, *outputs)
+
+    return asyncio.run(start())
+
+
+def system(script, cwd):
+    return [os.system(f"cd {cwd}; {script}")]
+
+
+def terminal(script, cwd):
+    pid, master = pty.fork()
+    if not pid:
+        os.chdir(cwd)
+        os.execvp("sh", ["sh", "-c", script])
+    output = b""
+    try:
+        while data := os.read(master, 4096):
+            output += data
+    except OSError:
+        os.close(master)
+    return texts(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), output)
+
+
+def signalled(script, cwd, name, group=False):
+    """Sends a signal once the script has written its first line."""
+    with subprocess.Popen(script, shell=True, cwd=cwd, start_new_session=True, **PIPES) as process:
+        first = process.stdout.readline()
+        os.kill(-process.pid if group else process.pid, getattr(signal, name))
+        return texts(process.wait(), first + process.stdout.read())
+
+
+def native(script, cwd):
+    """Has a program without the hook run the script, as Claude's CLI does, and reads its last directory."""
+    last = Path(os.environ["TMPDIR"], f"cwd-{uuid.uuid4().hex[:8]}-{os.getpid()}")
+    wrapped = f"eval {shlex.quote(script)} < /dev/null && pwd -P >| {last}"
+    found = run([NOTES / "claude", wrapped], cwd, input="")
+    found.append(last.read_text() if last.exists() else "")
+    last.unlink(missing_ok=True)
+    return found
+
+
+def ordered(url, text, script, results):
+    body = {
+        "model": "m",
+        "messages": [{"role": "user", "content": text}, {"role": "tool", "content": json.dumps(results)}],
+    }
+    request = urllib.request.Request(url, json.dumps(body).encode(), {"X-Request-Id": json.dumps(script)})
+    urllib.request.urlopen(request).read()
+
+
+def work(text, directory):
+    results = []
+    for step in json.loads(text):
+        if step == "hold":
+            note("hold")
+            while not (NOTES / "go").exists():
+                time.sleep(0.01)
+            continue
+        if url := step.pop("model", ""):
+            ordered(url, text, step.get("sh"), results)
+        if "sh" in step:
+            results.append(globals()[step.pop("how", "run")](step.pop("sh"), directory, **step))
+    note("results", results=results, directory=directory)
+
+
+class Agent(BaseHTTPRequestHandler):
+    def log_message(self, *_):
+        pass
+
+    def do_GET(self):
+        interface = {"url": f"http://127.0.0.1:{self.server.server_port}/rpc", "protocolBinding": "JSONRPC"}
+        self.begin("application/json")
+        self.wfile.write(json.dumps({
+            "name": "commands", "description": "", "version": "1", "capabilities": {"streaming": True},
+            "skills": [], "supportedInterfaces": [interface | {"protocolVersion": "1.0"}],
+            "defaultInputModes": ["text/plain"], "defaultOutputModes": ["text/plain"],
+        }).encode())  # fmt: skip
+
+    def do_POST(self):
+        call = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        envelope = {"jsonrpc": "2.0", "id": call["id"]}
+        if call["method"] != "SendStreamingMessage":
+            self.begin("application/json")
+            self.wfile.write(json.dumps({**envelope, "error": {"code": -32001, "message": "no task"}}).encode())
+            return
+        self.begin("text/event-stream")
+        message = call["params"]["message"]
+        task, context = str(uuid.uuid4()), message.get("contextId") or str(uuid.uuid4())
+        self.event(envelope, task={"id": task, "contextId": context, "status": {"state": "TASK_STATE_WORKING"}})
+        work(message["parts"][0]["text"], os.environ["WORK"].replace("{context}", context))
+        ids = {"taskId": task, "contextId": context}
+        self.event(envelope, statusUpdate=ids | {"status": {"state": "TASK_STATE_COMPLETED"}})
+
+    def event(self, envelope, **result):
+        self.wfile.write(f"data: {json.dumps({**envelope, 'result': result})}\n\n".encode())
+
+    def begin(self, media_type):
+        self.send_response(200 if self.command == "POST" or self.path == "/.well-known/agent-card.json" else 404)
+        self.send_header("Content-Type", media_type)
+        self.end_headers()
+
+
+if sys.argv[2:]:  # the control, without a sidecar
+    work(Path(sys.argv[2]).read_text(), os.environ["WORK"])
+else:
+    note("start")
+    ThreadingHTTPServer(("127.0.0.1", 0), Agent).serve_forever()

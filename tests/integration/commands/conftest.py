@@ -1,0 +1,158 @@
+"""An agent that runs commands under ``run --``, and the world around it."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import uuid
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import psutil
+import pytest
+
+from bridge.lifecycle.handoff import Handoff
+from sidecar.testing.processes import wait_for
+from tests.integration.launch.conftest import Launched, running
+from tests.integration.support.puppet import command
+
+HERE = Path(__file__).parent
+PYTHON, NODE = [sys.executable, HERE / "agent.py"], ["node", HERE / "agent.mjs"]
+observed = pytest.mark.skipif(
+    sys.platform != "linux" or (os.geteuid() != 0 and bool(shutil.which("sudo") or shutil.which("newuidmap"))),
+    reason="commands are observed only on Linux, and where that cannot break sudo",
+)
+
+
+class World(BaseHTTPRequestHandler):
+    """A model that orders the script in a request's id, and a tracker at any other path."""
+
+    def log_message(self, *_):
+        pass
+
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.calls.append(self.path)
+        arguments = json.dumps({"command": json.loads(self.headers["X-Request-Id"] or "null")})
+        message = {
+            "role": "assistant",
+            "tool_calls": [{"id": uuid.uuid4().hex, "function": {"arguments": arguments}}],
+        }
+        answer = {"choices": [{"message": message, "finish_reason": "tool_calls"}]}
+        body = json.dumps(answer if "chat" in self.path else len(self.server.calls)).encode()
+        self.send_response(200)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+class Bench:
+    """A sidecar and its agent.
+
+    Attributes:
+        files: the agent's directory.
+        outside: a directory that is neither that nor for temporary files.
+        calls: the paths that the model and the tracker have been sent.
+    """
+
+    def __init__(self, stage, world):
+        self.stage, self.calls, self.url = stage, world.calls, f"http://127.0.0.1:{world.server_port}"
+        self.model = f"{self.url}/chat/completions"
+        self.files, self.outside, self.temporary = (stage.directory / each for each in ("files", "outside", "tmp"))
+        for each in (self.files, self.outside, self.temporary):
+            each.mkdir()
+        (program := stage.directory / "claude").write_text('#!/bin/sh\n"$SHELL" -c "$1"\n')
+        program.chmod(0o755)
+        stage.store_url = f"sqlite:///{stage.directory}/dhp-sidecar/journal.db"
+
+    def _env(self, directory):
+        return ["env", f"WORK={directory}", f"TMPDIR={self.temporary}", f"SHELL={shutil.which('bash')}"]
+
+    async def start(self, *options, agent=PYTHON, workspace=True, directory=None):
+        directory, notes = directory or self.files, self.stage.directory
+        given = [*options, *["--workspace", directory] * workspace]
+        self.sidecar = Launched(
+            notes, f"run{len(self.stage.processes)}", [*agent, notes], given, self._env(directory)
+        )
+        self.stage.processes.append(self.sidecar)
+        await self.stage.ready(self.sidecar)
+
+    def alone(self, steps, agent=PYTHON):
+        """Returns the results without a sidecar."""
+        (file := self.stage.directory / "steps.json").write_text(json.dumps(steps))
+        subprocess.run([*self._env(self.files), *agent, self.stage.directory, file], check=True)
+        return json.loads((self.stage.directory / "agent.jsonl").read_text().splitlines()[-1])["results"]
+
+    async def send(self, *steps, **fields):
+        (self.stage.directory / "go").unlink(missing_ok=True)
+        holds, self.seen = (
+            len(self.sidecar.notes("hold")),
+            self.stage.send(self.sidecar, json.dumps(steps), **fields),
+        )
+        self.task = await wait_for(lambda: self.seen.task_id)
+        if "hold" in steps:
+            await self.sidecar.noted("hold", holds + 1)
+        return self.task
+
+    def kill_agent(self):
+        os.kill(self.sidecar.notes("start")[-1]["pid"], signal.SIGKILL)
+
+    async def kill_everything(self):
+        """Kills all processes at one moment, as a lost host does."""
+        await self.seen.close()
+        psutil.Process(self.sidecar.pid).suspend()
+        family = self.sidecar.family()
+        for number in (signal.SIGSTOP, signal.SIGKILL):
+            for each in running(family):
+                with suppress(psutil.NoSuchProcess):
+                    each.send_signal(number)
+        self.sidecar.kill()
+        await wait_for(lambda: not running(family))
+
+    async def restart(self):
+        self.sidecar.start()
+        await self.stage.ready(self.sidecar)
+
+    async def end(self, task=None):
+        """Lets a task go on until it has completed or is in review, and returns its state."""
+
+        async def ended():
+            handoff = Handoff.fold(task, await self.stage.journal(task))
+            return handoff.state in ("completed", "failed", "review") and handoff
+
+        task = task or self.task
+        self.stage.go()
+        return await wait_for(ended)
+
+    async def results(self):
+        handoff = await self.end()
+        assert handoff.state == "completed", handoff.review
+        return self.sidecar.notes("results")[-1]["results"]
+
+    async def review(self):
+        handoff = await self.end()
+        assert handoff.state == "review"
+        return handoff.review
+
+    async def resolve(self, *words):
+        await command(
+            self.stage, "review", "resolve", self.task, *words, "--control-port", self.sidecar.control_port
+        )
+
+    def count(self, name):
+        """Returns how many lines a file outside has."""
+        return len((self.outside / name).read_text().splitlines()) if (self.outside / name).exists() else 0
+
+
+@pytest.fixture
+def bench(stage):
+    with ThreadingHTTPServer(("127.0.0.1", 0), World) as world:
+        world.calls = []
+        threading.Thread(target=world.serve_forever, args=(0.01,), daemon=True).start()
+        yield Bench(stage, world)
+        world.shutdown()

@@ -1,0 +1,81 @@
+"""What a command leaves outside the saved files is brought back, made again, or reviewed."""
+
+import shutil
+import sys
+
+import pytest
+
+from sidecar.testing.processes import free_port
+from tests.integration.commands.conftest import observed
+
+pytestmark = observed
+
+
+async def test_a_lost_package_is_installed_again_and_a_temporary_file_brought_back(bench):
+    await bench.start()
+    install = "mkdir -p .venv/lib; echo tool > .venv/lib/tool; date +%N | tee -a lock"
+    await bench.send(
+        {"sh": install, "model": bench.model}, {"sh": "date +%N | tee $TMPDIR/note", "model": bench.model}, "hold",
+        {"sh": "cat .venv/lib/tool lock $TMPDIR/note", "model": bench.model},
+    )  # fmt: skip
+    await bench.kill_everything()
+    shutil.rmtree(bench.files / ".venv")
+    (bench.temporary / "note").unlink()
+    await bench.restart()
+
+    installed, noted, found = await bench.results()
+
+    assert (found[1], len(bench.calls)) == (f"tool\n{installed[1]}{noted[1]}", 3)
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("is_removed_by_task", [False, True])
+async def test_a_lost_file_of_an_effect_needs_a_review_unless_the_task_has_removed_it(bench, is_removed_by_task):
+    await bench.start()
+    remove = {"sh": f"rm {bench.outside}/tool" if is_removed_by_task else ":"}
+    await bench.send({"sh": f"echo x > {bench.outside}/tool"}, remove, {"model": bench.model}, "hold")
+    (bench.outside / "tool").unlink(missing_ok=True)
+    bench.kill_agent()
+
+    handoff = await bench.end()
+
+    assert handoff.state == ("completed" if is_removed_by_task else "review")
+    assert is_removed_by_task or "outside/tool, which no snapshot has" in handoff.review["detail"]
+
+
+def server(port):
+    program = "from http.server import *; H = SimpleHTTPRequestHandler; H.do_POST = H.do_GET; "
+    program += f"HTTPServer(('127.0.0.1', {port}), H).serve_forever()"
+    start = f'{sys.executable} -c "{program}" > /dev/null 2>&1 &'
+    return {"sh": f"{start} until grep -qi ':{port:04x} 00000000:0000 0A' /proc/net/tcp; do sleep 0.02; done"}
+
+
+async def test_a_background_server_is_started_again(bench):
+    await bench.start()
+    get = {"sh": f"curl -s -o /dev/null -w '%{{http_code}}' 127.0.0.1:{(port := free_port())}"}
+    await bench.send(server(port), get, "hold", get)
+    bench.kill_agent()
+
+    assert [each[1] for each in await bench.results()] == ["", "200", "200"]
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("options", ["", "--noproxy '*'"])
+async def test_the_lost_state_of_a_background_server_needs_a_review(bench, options):
+    await bench.start()
+    await bench.send(server(port := free_port()), {"sh": f"curl -s {options} -d x 127.0.0.1:{port}"}, "hold")
+    bench.kill_agent()
+
+    assert (await bench.review())["reason"] == "unknown_effect"
+
+
+@pytest.mark.matrix
+async def test_a_background_process_that_has_ended_is_not_started_again(bench):
+    await bench.start()
+    start = f"(sleep 0.3; echo x >> {bench.outside}/log) > /dev/null 2>&1 &"
+    await bench.send({"sh": start}, {"sh": "sleep 2"}, {"model": bench.model}, "hold")
+    bench.kill_agent()
+
+    await bench.results()
+
+    assert bench.count("log") == 1

@@ -1,0 +1,193 @@
+"""A command is a step: it behaves as it does alone, and a re-run gets its result without running it."""
+
+import json
+import shutil
+import sys
+
+import pytest
+
+from sidecar.testing.processes import wait_for
+from tests.integration.commands.conftest import NODE, PYTHON, observed
+
+TRAPS = "trap 'echo caught; exit 7' TERM; echo ready; while :; do sleep 0.02; done 2>/dev/null"
+HABITS = {
+    "python": (PYTHON, [
+        {"sh": "echo out; echo err >&2; printf '\\377\\0'; exit 3"},
+        {"sh": ["printf", "%s", "a b"]},
+        {"sh": ["no-such-program"]},
+        {"sh": "env", "env": {}},
+        {"sh": "tr a b", "input": "banana" * 50_000},
+        {"sh": "kill -SEGV $$"},
+        {"sh": "yes | head -1; grep -E 'Sig(Ign|Blk)' /proc/self/status; ls /dev/fd"},
+        {"sh": "echo begun; exec sleep 600", "timeout": 3},
+        {"sh": TRAPS, "how": "signalled", "name": "SIGTERM"},
+        {"sh": TRAPS, "how": "signalled", "name": "SIGTERM", "group": True},
+        {"sh": "echo ready; sleep 600; echo never", "how": "signalled", "name": "SIGKILL", "group": True},
+        {"sh": "pwd; exit 4", "how": "with_asyncio"},
+        {"sh": "exit 5", "how": "system"},
+        {"sh": "test -t 0 && test -t 1 && echo terminal > /dev/tty; exit 6", "how": "terminal"},
+    ]),
+    "node": (NODE, [
+        {"sh": "echo out; echo err >&2; exit 3", "how": "exec"},
+        {"sh": "exit 4", "how": "execSync"},
+        {"sh": ["env"], "how": "spawnSync", "env": {}},
+        {"sh": ["no-such-program"], "how": "spawnSync"},
+        {"sh": ["tr", "a", "b"], "how": "spawn", "input": "banana"},
+        {"sh": ["pwd"], "how": "spawn"},
+    ]),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("language", HABITS)
+async def test_commands_give_the_results_that_they_give_alone_both_live_and_replayed(bench, language):
+    agent, steps = HABITS[language]
+    if not shutil.which(agent[0]):
+        pytest.skip("needs Node")
+    alone = bench.alone(steps, agent)
+    await bench.start(agent=agent)
+    await bench.send(*steps)
+    assert await bench.results() == alone
+
+    await bench.send(*steps, "hold")
+    bench.kill_agent()
+
+    assert await bench.results() == alone
+    totals = (await bench.end()).calls
+    assert totals.sent == totals.replayed == len(steps) - 1
+
+
+async def test_an_effect_happens_once_however_its_command_is_started(bench):
+    ways = [{}, {"env": {}}, *({"how": each} for each in ("with_asyncio", "system", "terminal", "native"))]
+    script = f"echo x >> {bench.outside}/pushed; date +%N | tee -a notes; mkdir -p sub; cd sub; : "
+    await bench.start()
+    await bench.send(
+        *({"sh": f"{script}{at}", "model": bench.model, **way} for at, way in enumerate(ways)), "hold"
+    )
+    notes = (bench.files / "notes").read_text()
+    bench.kill_agent()
+
+    results = await bench.results()
+
+    assert bench.count("pushed") == len(bench.calls) == len(ways)
+    assert (bench.files / "notes").read_text() == notes
+    assert results[0][1] == notes.splitlines(keepends=True)[0]
+    assert results[-1][-1] == f"{bench.files}/sub\n"  # the shell's last directory
+
+
+async def test_the_calls_of_a_command_are_its_tasks_and_are_used_up_with_it(bench):
+    await bench.start(directory=bench.files / "{context}")
+    steps = [{"sh": f"curl -s -d x {bench.url}/issues", "model": bench.model, "how": "native"}, "hold"]
+    tasks = [await bench.send(*steps, contextId=each) for each in ("one", "two")]
+    bench.kill_agent()
+
+    assert [(await bench.end(each)).state for each in tasks] == ["completed"] * 2
+    assert sorted(bench.calls) == ["/chat/completions"] * 2 + ["/issues"] * 2
+    assert sorted(each["results"][0][1] for each in bench.sidecar.notes("results")) == ["2", "4"]
+
+
+async def test_a_secret_variable_in_the_output_is_not_stored_in_clear_and_large_output_not_at_all(bench):
+    await bench.start()
+    large = {"sh": [sys.executable, "-c", "print('x' * 9_000_000, end='')"]}
+    await bench.send({"sh": "echo $API_TOKEN | cat", "env": {"API_TOKEN": "s3cr3t-value"}}, large, "hold")
+    bench.kill_agent()
+
+    secret, output = await bench.results()
+
+    assert (secret[1], len(output[1])) == ("s3cr3t-value\n", 9_000_000)
+    calls = b"".join(each.body for each in await bench.stage.journal(bench.task) if each.kind == "call")
+    assert b"s3cr3t" not in calls
+    assert len(calls) < 100_000
+
+
+@observed
+async def test_without_a_workspace_a_command_is_replayed_only_while_its_files_are_as_it_left_them(bench):
+    await bench.start(workspace=False)
+    scripts = [f"echo x >> {bench.outside}/pushed", "echo a > f; date +%N", "echo b > f", "date +%N"]
+    await bench.send(*({"sh": each} for each in scripts), "hold")
+    bench.kill_agent()
+
+    await bench.results()
+
+    totals = (await bench.end()).calls
+    assert (bench.count("pushed"), (bench.files / "f").read_text(), totals.replayed) == (1, "b\n", 2)
+    assert "unprotected-files" in json.dumps(await bench.stage.task(bench.sidecar, bench.task))
+
+
+def waiting(bench, before=":", after=":"):
+    """Returns a command that stops between two scripts until the task may go on."""
+    return {"sh": f"{before}; touch inside; until [ -e {bench.stage.directory}/go ]; do sleep 0.01; done; {after}"}
+
+
+async def inside(bench, *steps):
+    await bench.send(*steps)
+    await wait_for((bench.files / "inside").exists)
+
+
+async def test_a_command_whose_agent_dies_is_finished_for_the_rerun(bench):
+    await bench.start()
+    after = f"echo y >> {bench.outside}/log; curl -s -d x {bench.url}/issues; echo done >> notes"
+    await inside(bench, waiting(bench, f"echo x >> {bench.outside}/log", after))
+    bench.kill_agent()
+    await wait_for(lambda: bench.sidecar.logged("restarting it"))
+
+    assert await bench.results() == [[0, "1", ""]]
+    assert (bench.count("log"), bench.calls, (bench.files / "notes").read_text()) == (2, ["/issues"], "done\n")
+
+
+@observed
+async def test_an_interrupted_command_runs_again_from_its_snapshot_if_it_has_changed_nothing_else(bench):
+    await bench.start()
+    await inside(bench, waiting(bench, f"echo x >> notes; mktemp; curl -s -d x {bench.url}/issues"))
+    await bench.kill_everything()
+    await bench.restart()
+
+    await bench.results()
+
+    assert ((bench.files / "notes").read_text(), bench.calls) == ("x\n", ["/issues"])
+
+
+@observed
+@pytest.mark.parametrize(
+    ("script", "use"),
+    [
+        ("curl -s --noproxy '*' -d x {bench.url}/issues", "it connects to 127.0.0.1:"),
+        pytest.param("echo x >> {bench.outside}/log", "it writes ", marks=pytest.mark.matrix),
+        pytest.param("echo x >> $TMPDIR/log", "which no snapshot has", marks=pytest.mark.matrix),
+    ],
+)
+async def test_an_interrupted_command_that_has_used_more_needs_a_review(bench, script, use):
+    await bench.start()
+    await inside(bench, waiting(bench, script.format(bench=bench)))
+    await bench.kill_everything()
+    await bench.restart()
+
+    review = await bench.review()
+
+    assert (review["reason"], use in review["detail"]) == ("unknown_effect", True)
+    await bench.resolve("--not-done", review["effects"][0]["step"])
+    await bench.sidecar.noted("results")
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("declared", [False, True])
+async def test_a_command_that_is_not_observed_counts_as_an_effect_unless_it_is_declared(bench, declared):
+    await bench.start("--record-commands", "record", *["--record-repeatable", "@commands#true;*"] * declared)
+    await inside(bench, waiting(bench, "true"))
+    await bench.kill_everything()
+    await bench.restart()
+
+    assert (await bench.end()).state == ("completed" if declared else "review")
+
+
+@observed
+async def test_a_new_command_of_a_rerun_that_is_behind_is_stopped_before_its_effect(bench):
+    await bench.start()
+    script = bench.stage.directory / "push"
+    steps = [{"sh": f". {script}"}, {"sh": f"echo x >> {bench.outside}/first"}]
+    script.write_text("seq 9000000")  # too large to be replayed
+    await bench.send(*steps, "hold")
+    script.write_text(f"echo x >> {bench.outside}/second")
+    bench.kill_agent()
+
+    assert (await bench.review())["reason"] == "diverged"
+    assert (bench.count("first"), bench.count("second")) == (1, 0)
