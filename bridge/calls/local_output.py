@@ -113,13 +113,18 @@ def changed(old: Sequence[str], new: Sequence[str]) -> set[str]:
     return {before for before, now in zip_longest(old, new) if before not in (now, None)}
 
 
-def used(values: Collection[str], content_type: str, answer: bytes) -> set[str]:
-    """Returns the values that occur in a decoded answer, also where a stream has split them."""
+def text_of(content_type: str, answer: bytes) -> str:
+    """Returns everything that the model has written in a decoded answer, with a stream's pieces joined."""
     texts: dict[tuple[object, ...], list[str]] = {}
     for event in events_of(content_type.lower(), answer):
         for place, text in _leaves(event, (), is_argument=False):
             texts.setdefault(place, []).append(text)
-    whole = "\n".join(joint.join(each) for each in texts.values() for joint in ("", "\n"))
+    return "\n".join(joint.join(each) for each in texts.values() for joint in ("", "\n"))
+
+
+def used(values: Collection[str], content_type: str, answer: bytes) -> set[str]:
+    """Returns the values that occur in a decoded answer, also where a stream has split them."""
+    whole = text_of(content_type, answer)
     numbers = {float(each) for each in _NUMBER.findall(whole)}
     return {
         each

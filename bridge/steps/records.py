@@ -40,6 +40,7 @@ class Recording:
         replaced: the agent got no answer and sent an equal request, so this try is never replayed.
         shares_key: that request was sent with the same idempotency key.
         steady_key: its key without fresh values and local output that varies, or "" if it has no such output.
+        frame_key: the same without the frames around its commands' results, or "" if it has none.
         is_copied: it is of the task that this one is a fork of.
         is_owed: as such, it is an effect that a run must not leave unused, because the task is a retry.
         first_sent_ms: as such, the wall-clock time of the original's intent, or 0.
@@ -94,6 +95,7 @@ class Recording:
     replaced: bool = False
     shares_key: bool = False
     steady_key: str = ""
+    frame_key: str = ""
     is_copied: bool = False
     is_owed: bool = False
     first_sent_ms: int = 0
@@ -143,6 +145,7 @@ class Recording:
             message_ids=intent.get("message_ids", ()),
             in_flight=True,
             steady_key=intent.get("steady_key", ""),
+            frame_key=intent.get("frame_key", ""),
             is_copied="copied" in intent,
             is_owed="owed" in intent.get("copied", ()),
             first_sent_ms=intent.get("copied", {}).get("at", 0),

@@ -1,10 +1,13 @@
-"""Finds a recording that differs from a model call only in local output (``bridge.calls.local_output``)."""
+"""Finds a recording that differs from a model call only in local output, or in its commands' frames.
+
+The rules are in ``bridge.calls.local_output`` and ``bridge.calls.frames``.
+"""
 
 from __future__ import annotations
 
 import asyncio
 
-from bridge.calls import local_output
+from bridge.calls import frames, local_output
 from bridge.calls.keys import Call
 from bridge.calls.ledger import CallPhase, content_of
 from bridge.steps.kinds import model
@@ -28,6 +31,20 @@ async def match(journal: CallJournal, driver: StepDriver, call: Call) -> None:
         if all(last_uses.get(value, 0) < each.call for value in changed):
             each.accept(model.describe(call))
             return
+    await _match_frames(journal, driver, call)
+
+
+async def _match_frames(journal: CallJournal, driver: StepDriver, call: Call) -> None:
+    candidates, values, results = model.differing_in_frames(
+        driver.history, driver.local_output, driver.frames, call
+    )
+    for each in candidates:
+        intent, last_uses = await journal.read(each.call), await _last_uses(journal, driver)
+        if (changed := driver.frames.changed(intent, results, driver.commands.were_replayed)) is not None:
+            changed |= local_output.changed(intent.get("local_values", ()), values)
+            if all(last_uses.get(value, 0) < each.call for value in changed):
+                each.accept(model.describe(call))
+                return
 
 
 async def _last_uses(journal: CallJournal, driver: StepDriver) -> dict[str, int]:
@@ -35,19 +52,24 @@ async def _last_uses(journal: CallJournal, driver: StepDriver) -> dict[str, int]
     async with journal.run.loading:
         if driver.last_uses is None:
             values: set[str] = set()
+            digests: set[str] = set()
             found: dict[str, int] = {}
             async for position, body in journal.calls():
                 values.update(body.get("local_values", ()))
-                if values and body.get("phase") == CallPhase.ANSWER and "omitted" not in body:
-                    found |= dict.fromkeys(_used(values, body), position)
+                digests |= driver.frames.note(body)
+                if (values or digests) and body.get("phase") == CallPhase.ANSWER and "omitted" not in body:
+                    found |= dict.fromkeys(_used(values, digests, body), position)
                     await asyncio.sleep(0)
             driver.last_uses = found
     return driver.last_uses
 
 
-def _used(values: set[str], answer: Json) -> set[str]:
+def _used(values: set[str], digests: set[str], answer: Json) -> set[str]:
     if {"text", "base64"}.isdisjoint(answer):  # it is encrypted with another key
-        return values
+        return values | digests
     headers = dict(answer["headers"])
     content = decoded(content_of(answer), headers.get("content-encoding", ""), ANSWER_BYTES_LIMIT)
-    return values if content is None else local_output.used(values, headers.get("content-type", ""), content)
+    if content is None:
+        return values | digests
+    kind = headers.get("content-type", "")
+    return local_output.used(values, kind, content) | frames.used(digests, local_output.text_of(kind, content))

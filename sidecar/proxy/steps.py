@@ -319,6 +319,7 @@ class StepCall:
         """Adds the members that locate a later miss, name the snapshot, or are only for people to read."""
         call, request, config = self._call, self._request, self._config
         intent = intent | model.steady_members(self._driver.local_output, call)
+        intent |= model.frame_members(self._driver.local_output, self._driver.frames, call)
         if self._is_own:
             intent |= {"api": call.api} | ({"model": model_of(call)} if self._step.is_paid else {})
         if self._is_own and config.stores_requests:

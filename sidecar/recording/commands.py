@@ -105,9 +105,9 @@ class RunCommands:
         """Notes that an ordered command is run or replayed."""
         self._begun[order] = is_replayed and self._begun.get(order, True)
 
-    def was_replayed(self, order: str) -> bool:
-        """Returns whether the run has been given a recording each time that it ran an ordered command."""
-        return self._begun.get(order.strip(), False)
+    def were_replayed(self, orders: Sequence[str]) -> bool:
+        """Returns whether the run has begun one of a tool call's commands, and has never run one of them live."""
+        return {self._begun[each] for each in orders if each in self._begun} == {True}
 
     async def note_bypassed(self, journal: CallJournal, request: bytes) -> None:
         """Journals the ordered commands whose results are in a live prompt, and that the sidecar has not seen."""

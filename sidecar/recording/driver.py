@@ -14,6 +14,7 @@ from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps.history import History
 from bridge.steps.kinds import connection
+from bridge.steps.kinds.model import new_frames
 from bridge.steps.kinds.secret import ProcessSecrets
 from bridge.steps.machine import TURN_END, Machine
 from bridge.steps.model import Outcome, Step
@@ -37,13 +38,14 @@ class StepDriver:
     Attributes:
         commands: the run's.
         local_output: the varying values in the run's prompts.
+        frames: those around the results of its commands.
         last_uses: by such a value, the position of the last answer that uses it. None until it is needed.
     """
 
     def __init__(self, env: Environment, journal: CallJournal, history: History, commands: RunCommands) -> None:
         self._env, self._journal, self._run, self.commands = env, journal, journal.run, commands
         self.history, self._machine = history, Machine(journal.run.task, history)
-        self.local_output = LocalOutput()
+        self.local_output, self.frames = LocalOutput(), new_frames()
         self.last_uses: dict[str, int] | None = None
         self._pending: dict[on.Request, PendingStep] = {}
         self._timer: asyncio.TimerHandle | None = None

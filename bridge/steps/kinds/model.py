@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from bridge.calls.frames import Frames, Result
 from bridge.calls.keys import Call, key_without_fresh
 from bridge.calls.local_output import LocalOutput
 from bridge.jsontext import Json
 from bridge.steps.history import History
 from bridge.steps.kinds import http
 from bridge.steps.model import Step
+from bridge.steps.orders import orders_in
 from bridge.steps.records import Recording
 
 IS_TOOL = False
@@ -41,3 +43,29 @@ def differing_locally(history: History, output: LocalOutput, call: Call) -> tupl
         for each in known
         if each.steady_key in keys and each.has_headers_of(step) and history.may_replay(each)
     ], values
+
+
+def new_frames() -> Frames:
+    """Returns the ``Frames`` for one run."""
+    return Frames(lambda arguments: orders_in("application/json", arguments.encode(errors="replace")).calls)
+
+
+def frame_members(output: LocalOutput, frames: Frames, call: Call) -> Json:
+    """Returns the members with which a re-run recognizes a call although the frames of its commands vary."""
+    bare, results = frames.without_values(output.without_values(call)[0])
+    return {"frame_key": key_without_fresh(bare), **frames.members(results)} if results else {}
+
+
+def differing_in_frames(
+    history: History, output: LocalOutput, frames: Frames, call: Call
+) -> tuple[list[Recording], list[str], list[Result]]:
+    """Like ``differing_locally``, if the frames differ too. It also returns the call's framed results."""
+    step = describe(call)
+    known = [each for each in history.unused.values() if each.frame_key and each.run != history.run]
+    if not known or history.find(step):
+        return [], [], []
+    steady, values = output.without_values(call)
+    bare, results = frames.without_values(steady)
+    keys = {key_without_fresh(bare, each) for each in ((), history.varying)}
+    found = [each for each in known if each.frame_key in keys and each.has_headers_of(step)]
+    return [*filter(history.may_replay, found)], values, results

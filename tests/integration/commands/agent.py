@@ -96,6 +96,16 @@ def ordered(url, text, script, results):
     urllib.request.urlopen(request).read()
 
 
+def framed(script, cwd, url, then=""):
+    """Shows a model the script's output with the agent's process id, which the model's next order may use."""
+    ordered(url, "", script, [])
+    call = {"id": "c", "function": {"arguments": json.dumps({"command": script})}}
+    result = {"role": "tool", "tool_call_id": "c", "content": f"{run(script, cwd)[1]}\n[pid {os.getpid()}]"}
+    body = {"model": "m", "messages": [{"role": "assistant", "tool_calls": [call]}, result]}
+    headers = {"X-Request-Id": json.dumps(then.format(pid=os.getpid()))}
+    urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers)).read()
+
+
 def work(text, directory):
     results = []
     for step in json.loads(text):
