@@ -42,6 +42,7 @@ GROUPS = {
         **{f"Python {each} with libraries": partial(pythons.with_libraries, each) for each in pythons.VERSIONS},
         **{f"suite of {each}": SUITES[each] for each in python_suites.LIBRARIES_IN_CI},
         "coding agents": partial(environments.python_of, "coding_agents", pythons.PINS),
+        "Codex": AGENTS["codex"].install,
         "SDK before 1.0": old_sdk.packages,
         "lowest SDK": partial(overlay, INTEGRATION / "compat" / "lowest_sdk.txt"),
     },

@@ -1,0 +1,42 @@
+"""A published coding agent that is killed pays for no call twice, and commits, files and pushes once."""
+
+import pytest
+
+from tests.matrix import matrix
+from tests.published import coding_agents, isolation
+from tests.published.coding_agents.catalog import AGENTS
+
+WITH_CLI = [name for name, each in AGENTS.items() if each.cli]
+
+
+def faults(directory, name, *options):
+    AGENTS[name].install()
+    rows = isolation.output_of(coding_agents.__name__, name, "--json", "--keep", directory, *options)
+    assert rows
+    return [each for each in rows if each["faults"]]
+
+
+@pytest.mark.parametrize("name", matrix(AGENTS, ci=["claude", "codex"]))
+def test_a_kill_after_the_push_costs_nothing(tmp_path, name):
+    assert faults(tmp_path, name, "--at", "model:status") == []
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("conversations", [1, 2])
+@pytest.mark.parametrize("name", AGENTS)
+@pytest.mark.timeout(1200)
+def test_a_kill_at_any_point_costs_nothing(tmp_path, name, conversations):
+    assert faults(tmp_path, name, "--kills", 20, "--seed", conversations, "--conversations", conversations) == []
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("name", WITH_CLI)
+def test_a_kill_of_only_the_cli_costs_nothing(tmp_path, name):
+    assert faults(tmp_path, name, "--kills", 5, "--kill", "cli") == []
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("victim", ["all", "host"])
+@pytest.mark.parametrize("name", AGENTS)
+def test_the_death_of_the_sidecar_costs_at_most_the_step_in_flight(tmp_path, postgres_binaries, name, victim):
+    assert faults(tmp_path, name, "--kills", 5, "--kill", victim) == []
