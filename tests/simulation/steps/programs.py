@@ -10,7 +10,7 @@ import random
 from collections import Counter
 
 KINDS = ("read", "model", "effect", "effect", "keyed")
-EFFECTS = ("effect", "keyed", "tool", "untagged")
+EFFECTS = ("effect", "keyed", "tool", "untagged", "command")
 
 
 def generate(seed, extras=(), *, asks=True):
@@ -92,7 +92,7 @@ class Agent:
     async def tool(self, node, values):
         await self.call(node | {"kind": node["form"], "tries": 1}, values)
 
-    untagged = tool
+    untagged = command = tool
 
     async def race(self, node, values):
         tries = [asyncio.ensure_future(self._try(node["name"] + each, node["kind"], values)) for each in "ab"]

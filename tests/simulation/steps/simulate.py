@@ -51,9 +51,8 @@ def is_needless(ending, *, host_died):
 
 def check(seed, tally, program=None):
     story, dice = STORIES[seed % len(STORIES)], random.Random(seed)
-    program = program or generate(
-        seed, ("tool", "tool", "untagged") if story == "mishaps" else ("tool",) * (seed % 4 == 0)
-    )
+    extras = {0: ("tool",), 2: ("command", "command")}.get(seed % 4, ())
+    program = program or generate(seed, ("tool", "tool", "untagged") if story == "mishaps" else extras)
 
     def play(*kills):
         mishaps = 0.1 if story == "mishaps" and kills else 0

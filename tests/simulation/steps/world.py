@@ -6,14 +6,16 @@ import random
 import selectors
 from base64 import urlsafe_b64encode
 from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
-from dataclasses import dataclass, field
-from functools import cache
+from dataclasses import dataclass, field, replace
+from functools import cache, partial
 from types import SimpleNamespace
 from unittest import mock
 
+from bridge.calls.keys import COMMANDS
 from bridge.calls.ledger import CallLedger
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.lifecycle.states import State
+from bridge.steps.kinds.command import Identity, Result, body_of, identify
 from sidecar.config import Config
 from sidecar.config.recording import RecordOptions
 from sidecar.errors import SecretUnreadable, StoreError
@@ -298,6 +300,8 @@ class Process:
         return new
 
     async def call(self, name, kind, values):
+        if kind == "command":
+            return await Command(self, self._world, name, values).run()
         outcome = await self._try(name, kind, values)
         if kind == "model" and outcome in ("error", "refused"):  # as the providers' clients do
             await asyncio.sleep(0.5)
@@ -314,7 +318,7 @@ class Process:
             return json.loads(body)["result"]["receipt"]
         return "error" if status == 500 else "refused"
 
-    def _described(self, name, kind, values, members, hung_up):
+    def described(self, name, kind, values, members, hung_up):
         fresh = {"exact": True, "varying": [str(each) for each in values if each >= 10**6], "drawn": self._report}
         tags = [("dhp-run", "token"), ("dhp-fresh", urlsafe_b64encode(json.dumps(fresh).encode()).decode())]
         headers = [JSON, *([] if kind == "untagged" else tags)]
@@ -333,12 +337,12 @@ class Process:
 
     async def _request(self, name, kind, values, *headers, **members):
         world, hung_up, answer = self._world, asyncio.Event(), asyncio.get_running_loop().create_future()
-        request = self._described(name, kind, values, members, hung_up)
+        request = self.described(name, kind, values, members, hung_up)
         request.headers.extend(headers)
 
         @asynccontextmanager
         async def send(sent):
-            yield await self._serve(name, kind, values, dict(sent.headers), is_reply=bool(members))
+            yield await self.serve(name, kind, values, dict(sent.headers), is_reply=bool(members))
 
         async def reply(response):
             if response.header("dhp-replayed") and world.mishap():
@@ -366,7 +370,7 @@ class Process:
         finally:
             hung_up.set()
 
-    async def _serve(self, name, kind, values, headers, *, is_reply):
+    async def serve(self, name, kind, values, headers, *, is_reply):
         world = self._world
         if is_reply or (kind == "tool" and headers["mcp-session-id"] not in world.sessions):
             return Response(202 if is_reply else 404, [], single_chunk(b""))
@@ -387,3 +391,71 @@ class Process:
         body = json.dumps({"jsonrpc": "2.0", "id": 1, "result": {"receipt": receipt}}).encode()
         headers = [JSON, ("content-length", str(len(body))), *[("x-api-key", "is stored encrypted")] * (ms < 50)]
         return Response(status, headers, single_chunk(body))
+
+
+class Command:
+    """A command that has its effect by a recorded call, or else after an escalation. It outlives a dead agent."""
+
+    def __init__(self, process, world, name, values):
+        self._process, self._world, self._name, self._values = process, world, name, values
+        self._step = self._call = None
+
+    async def objection(self, *_):
+        return "it has left files that are lost" if self._world.mishap() else ""
+
+    def on_sent(self, step, _journal, recording):
+        self._step, self._call = step, recording.call
+
+    async def run(self):
+        identity = Identity(self._name, [self._name, *map(str, self._values)], "")
+        request = Request(
+            COMMANDS, "POST", "/", "", [("dhp-run", "token")], body_of(identity), transport=self,
+            identify=partial(identify, identity, {}, "", shown=True),
+        )  # fmt: skip
+        self._world.work.add(work := asyncio.ensure_future(self._handle(request, self._send)))
+        work.add_done_callback(self._world.work.discard)
+        try:
+            status, body = await asyncio.shield(work)
+        finally:
+            if self._step is None:
+                request.hung_up.set()
+        return Result.parse(body)[1].decode() if status == 200 else "refused"
+
+    async def _handle(self, request, send):
+        answer = [500, b""]
+
+        async def reply(response):
+            answer[:] = response.status, b"".join([chunk async for chunk in response.body])
+
+        with suppress(UpstreamFailed, ConnectionError):
+            await self._world.recorder.handle(request, send, reply)
+        return answer
+
+    @asynccontextmanager
+    async def _send(self, _request):
+        run, work = self._world.run, asyncio.ensure_future(self._work())
+        self._world.work.add(work)
+        while not (await asyncio.wait([work], timeout=0.05))[0] and not (run.halting and self._step.is_held):
+            pass
+        if not work.done() or work.cancelled() or work.exception():
+            raise UpstreamFailed("interrupted", sent=True)
+        body = Result(chunks=[[1, len(work.result())]]).body(work.result().encode())
+        yield Response(200, [("content-length", str(len(body)))], single_chunk(body))
+
+    async def _work(self):
+        process, name, values = self._process, self._name, self._values
+        await asyncio.sleep(0.1)
+        if int(name[1:]) % 2:
+            await self._step.escalate("it connects")
+            fate, receipt, ms = self._world.targets.serve(name, "command", values, None)
+            await asyncio.sleep(ms / 1000)
+            return receipt if fate in ("ok", "slow") else "error"
+
+        @asynccontextmanager
+        async def send(sent):
+            yield await process.serve(name, "effect", values, dict(sent.headers), is_reply=False)
+
+        request = replace(process.described(name, "effect", values, {}, asyncio.Event()), parent=self._call)
+        status, body = await self._handle(request, send)
+        await asyncio.sleep(0.1)
+        return json.loads(body)["result"]["receipt"] if status == 200 else "error" if status == 500 else "refused"
