@@ -9,6 +9,8 @@ from enum import StrEnum
 from typing import Any, Final
 
 from bridge.calls.apis import MODELS, is_model_path
+from bridge.calls.commands import result_in
+from bridge.calls.keys import COMMANDS, Effect
 from bridge.calls.ledger import CallPhase, step_of
 from bridge.calls.requests import StoredRequest, StoredRequests, diff
 from bridge.calls.spend import Cost, PriceList, Spend, cost_of
@@ -38,6 +40,7 @@ class CallRow:
         call: the number in its step, which all tries and replays of a call share.
         request_at, answer_at: the positions of the entries with its request and its answer; 0 if there is none.
         status: the answer's HTTP status, or 0.
+        exit_status: a command's, if that can be read.
         problem: the reason why it has no stored answer, or "".
         cost: None unless it is a paid call. That of a replay was saved.
         miss: the ``nearest`` recording and the ``paths`` that differ from it.
@@ -63,6 +66,7 @@ class CallRow:
     cost: Cost | None = None
     miss: Json | None = None
     api: str = ""
+    exit_status: int | None = None
 
     @property
     def step(self) -> str:
@@ -82,6 +86,7 @@ class CallRow:
             "call": self.label, "target": self.target, "model": self.model or None, "effect": self.is_effect,
             "status": self.status or None, "problem": self.problem or None, "duration_ms": self.duration_ms,
             "tokens": self.tokens and {"input": self.tokens[0], "output": self.tokens[1]}, "usd": cost,
+            **({} if self.exit_status is None else {"exit_status": self.exit_status}),
             "miss": self.miss and {"nearest": step_of(self.miss["nearest"]), "paths": self.miss["paths"]},
         }  # fmt: skip
 
@@ -133,6 +138,8 @@ class CallLog:
         if phase in (CallPhase.INTENT, CallPhase.HELD):
             row = self._tries[body["call"]] = _begun(entry, body)
             self.rows += [] if "copied" in body else [row]  # a fork lists only the calls that it has made
+        elif phase == CallPhase.EFFECT:
+            self._tries[body["call"]].is_effect = True
         elif phase == CallPhase.REPLAYED:
             begun = CallRow(entry.seq, body["call"], body["run"], entry.at, Source.REPLAYED, body["label"])
             row = self._tries.get(begun.call, begun)
@@ -149,6 +156,8 @@ class CallLog:
             row.problem = f"answer not stored: {body['omitted']}" if "omitted" in body else body.get("reason", "")
             row.answer_at = entry.seq if phase == CallPhase.ANSWER else 0
             self._answers[entry.seq] = text
+            if row.target == COMMANDS:
+                row.status, row.exit_status = 0, found[0].status if (found := result_in(body)) else None
 
     def _metered(self, row: CallRow, entry: Entry, body: Mapping[str, Any]) -> CallRow:
         used_in, used_out = body.get("usage") or (0, 0)
@@ -160,11 +169,12 @@ class CallLog:
 
 def _begun(entry: Entry, body: Mapping[str, Any]) -> CallRow:
     is_held = body["phase"] == CallPhase.HELD
+    is_command = body["target"] == COMMANDS and body.get("effect") == Effect.REPEATABLE
     source = Source.HELD if is_held else Source.MISSED if "miss" in body else Source.LIVE
     return CallRow(
         entry.seq, body["call"], body["run"], entry.at, source, body["label"], body["target"],
         body.get("model", ""), body["api"] in MODELS if "api" in body else is_model_path(body["label"]),
-        "effect" in body, body.get("idempotency_key", ""), entry.seq,
+        "effect" in body and not is_command, "" if is_command else body.get("idempotency_key", ""), entry.seq,
         problem=f"not sent: {body['reason']}" if is_held else "no answer", miss=body.get("miss"),
         api=body.get("api", ""),
     )  # fmt: skip

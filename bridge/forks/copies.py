@@ -187,15 +187,18 @@ class Copy:
                 drafts += self._decisions(body)
             elif entry.kind is Kind.CALL and entry.seq <= files_end:
                 drafts += self._files(entry, body)
-        if values or any(each.is_optional for each in self.kept.values()):
-            drafts.append(Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT})))
-        if any(each.target == COMMANDS for each in self.kept.values()):
-            drafts.append(Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": COMMANDS_FORMAT})))
+        drafts += self._formats(has_values=bool(values))
         if messages:
             drafts.append(Draft(Kind.EVENT, write(_status_event({"state": WORKING}, ids))))
         if (receipts := original.shown.receipts) and not self._calls_only:
             drafts.append(Draft(Kind.STEP, write({"receipts": receipts})))
         return drafts
+
+    def _formats(self, *, has_values: bool) -> Iterator[Draft]:
+        if has_values or any(each.is_optional for each in self.kept.values()):
+            yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT}))
+        if any(each.target == COMMANDS for each in self.kept.values()):
+            yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": COMMANDS_FORMAT}))
 
     def _about_commands(self, position: int, body: Json) -> Iterator[Draft]:
         """Yields the entry that makes a command an effect, or says what was left of it before the fork's step."""

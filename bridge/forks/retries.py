@@ -13,12 +13,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from bridge.calls.commands import result_in
 from bridge.calls.keys import COMMANDS, Effect
 from bridge.calls.ledger import CallPhase
 from bridge.forks.copies import Copy, Original
 from bridge.journal import Draft
 from bridge.jsontext import Json, without_members
-from bridge.steps.kinds.command import has_failed
 from bridge.steps.model import Outcome
 from bridge.steps.records import Recording
 
@@ -68,7 +68,8 @@ class RetryCopy(Copy):
         if recording.outcome is not Outcome.ANSWERED:
             return recording.failed_at > 0 or recording.is_followed
         answer = self._original.calls.get(recording.answer_at, {})
-        is_error = answer.get("status", 0) >= _FIRST_ERROR or (recording.target == COMMANDS and has_failed(answer))
+        ended = result_in(answer) if recording.target == COMMANDS else None
+        is_error = answer.get("status", 0) >= _FIRST_ERROR or (ended is not None and ended[0].status != 0)
         return is_error and not self._original.may_have_happened(recording)
 
     def _followed(self, body: Json) -> Iterator[Draft]:

@@ -452,6 +452,7 @@ class Machine:
             self.history.note_delivered(own)
         if own.effect:
             yield do.Append({"phase": CallPhase.DELIVERED, "call": own.call})
+        yield from self._went_on(each for each in self._failures if each.parent == own.call)
 
     def _on_hung_up(self, event: on.HungUp, facts: Facts) -> Actions:
         """Keeps the step for its retry, because the agent has gone without the whole answer."""

@@ -8,6 +8,8 @@ from contextlib import suppress
 from functools import cached_property
 from itertools import islice, takewhile
 
+from bridge.calls.commands import ending, result_in
+from bridge.calls.keys import COMMANDS
 from bridge.calls.ledger import content_of, step_of
 from bridge.calls.log import CallLog, CallRow, Source
 from bridge.calls.prompts import Message, pretty, prompt_of, reply_of, settings_of
@@ -91,7 +93,9 @@ class CallView:
 
     @cached_property
     def result(self) -> str:
-        """The answer's body, or an MCP tool's result."""
+        """The answer's body, an MCP tool's result, or a command's output."""
+        if self.row.target == COMMANDS and (found := result_in(self._answer)):
+            return found[1].decode(errors="replace")
         with suppress(LookupError, TypeError):
             last = self._events[-1]
             if "#" in self.row.label and isinstance(last, dict) and "jsonrpc" in last:
@@ -169,7 +173,8 @@ def _cells(row: CallRow) -> tuple[str, ...]:
     if row.miss:
         notes.append(difference(row.miss))
     return (
-        row.step, str(row.run), row.source, str(row.status or "-"),
+        row.step, str(row.run), row.source,
+        str(row.status or "-") if row.exit_status is None else ending(row.exit_status),
         "-" if row.duration_ms is None else f"{row.duration_ms / 1000:.2f} s",
         "{:,}/{:,}".format(*row.tokens) if row.tokens else "-",
         "-" if row.cost is None else f"{row.cost}{' saved' * (row.source is Source.REPLAYED)}",

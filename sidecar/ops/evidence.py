@@ -90,6 +90,7 @@ def effects(entries: Sequence[Entry]) -> list[Json]:
             CallPhase.DELIVERED,
             CallPhase.REPLAYED,
             CallPhase.CHILD,
+            CallPhase.EFFECT,
             CallPhase.FOLLOWED,
             CallPhase.UNUSED,
         ):

@@ -20,7 +20,7 @@ from bridge.errors import BridgeError, BrokenChain
 from bridge.forks.copies import possible_forks
 from bridge.forks.retries import RETRY
 from bridge.journal import NO_FENCE, Entry, Tip, tip_of, to_line
-from bridge.jsontext import parse_stored, write
+from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox, Receiver
@@ -29,7 +29,7 @@ from bridge.lifecycle.work import task_of_work
 from bridge.workspace.steps import summary
 from sidecar.console import BOLD, CONTROL, CYAN, GREEN, RED, YELLOW, counted, harmless, paint, visible
 from sidecar.errors import ConfigError, SidecarError, StoreCorrupt
-from sidecar.ops.timeline import day, file_steps, rows, short_state, timeline
+from sidecar.ops.timeline import command_steps, day, file_steps, rows, short_state, timeline
 from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
 from sidecar.ports import StoreInspector
 from sidecar.records import Caller, ListQuery, TaskView
@@ -40,6 +40,7 @@ from sidecar.records import Caller, ListQuery, TaskView
 
 OK, PROBLEMS_FOUND = 0, 1
 PREFIX_SHORTEST = 4
+_OUTPUT_LINES = 3
 _LISTED_MAX = 10
 _PAGE = 1000
 _UNFINISHED = (
@@ -324,13 +325,21 @@ def _idles(view: TaskView) -> bool:
     return view.state == State.SUSPENDED or (view.state, view.task_state) == (State.RUNNING, AUTH_REQUIRED)
 
 
+def _print_commands(screen: CommandOutput, commands: Iterable[Json], *, everything: bool) -> None:
+    for each in commands:
+        screen.line(visible(f"command {each['step']}: {each['command']} ({each['end']})", 300))
+        if lines := each.get("output", "").rstrip().splitlines():
+            shown = lines if everything or len(lines) <= _OUTPUT_LINES else ["…", *lines[-_OUTPUT_LINES:]]
+            screen.quote("\n".join(shown), longest=sys.maxsize if everything else 200)
+
+
 def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everything: bool = False) -> int:
     """Prints one journal as a timeline."""
     task = resolve(reader, prefix)
     entries = read_journal(reader, task)
     handoff, problems = fold_valid_prefix(task, entries)
     parent, children = handoff.dispatched.get("parent"), handoff.calls.child_tasks() if handoff.calls else []
-    files = file_steps(entries) if handoff.calls else []
+    files, commands = (file_steps(entries), command_steps(entries)) if handoff.calls else ([], [])
     forks = _forks(reader, handoff)
     if screen.json:
         screen.object(
@@ -350,6 +359,7 @@ def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everythin
                 **({"fork_of": handoff.fork} if handoff.fork else {}),
                 **({"forks": forks} if forks else {}),
                 **({"files": files} if files else {}),
+                **({"commands": commands} if commands else {}),
                 "entries": rows(entries),
             }
         )
@@ -380,6 +390,7 @@ def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everythin
                 300,
             )
         )
+    _print_commands(screen, commands, everything=everything)
     for step in files:
         paths = summary(step, sys.maxsize if everything else _LISTED_MAX)
         screen.line(visible(f"files at step {step['step']}, {step['when']}: {paths}", sys.maxsize))

@@ -16,7 +16,10 @@ from bridge.a2a.protocol import dialect
 from bridge.a2a.protocol.extension import ASKED_AGAIN, DISPLACED_FILES
 from bridge.a2a.reconciliation.notices import describe_restored
 from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
+from bridge.calls.commands import ending, result_in
+from bridge.calls.keys import COMMANDS
 from bridge.calls.ledger import step_of
+from bridge.calls.log import CallLog, Source
 from bridge.errors import BridgeError
 from bridge.journal import TERMINAL, Entry, Kind, is_bulk
 from bridge.jsontext import parse_stored
@@ -274,6 +277,8 @@ _ABOUT_FILES: dict[str, Callable[[Json], str]] = {
     "content": lambda body: f"files: {sum(size for _, size in body['chunks']):,} bytes of new content",
     "unprotected": lambda body: f"files: not protected from here on: {body['reason']}",
     "doubt": lambda body: f"files: in doubt: {body['reason']}",
+    "effect": lambda body: f"{step_of(body['call'])} is an effect, because {body['use']}",
+    "left": lambda body: "commands: " + ("late output" if body.get("late") else "leftovers are gone"),
     "fork": lambda body: f"the copies from the original task {'begin' if 'copying' in body else 'end'}",
     "decided": lambda body: "copied: " + ", ".join(f"{each['step']} {each['phase']}" for each in body["effects"]),
 }
@@ -284,6 +289,17 @@ def file_steps(entries: Sequence[Entry]) -> list[Json]:
     with suppress(BridgeError, AttributeError, TypeError, LookupError, ValueError):
         return [*steps(History.of("", entries))]
     return []
+
+
+def command_steps(entries: Sequence[Entry]) -> list[Json]:
+    """Returns each command that a task has run, with its end and its output."""
+    log, found = CallLog(entries, lambda *_: None), list[Json]()
+    for row in (each for each in log.rows if each.target == COMMANDS and each.source is not Source.REPLAYED):
+        step = {"step": row.step, "command": row.label.removeprefix("RUN "), "end": row.problem or "encrypted"}
+        if row.exit_status is not None and (result := result_in(log.answer(row))):
+            step |= {"end": ending(row.exit_status), "output": result[1].decode(errors="replace")}
+        found.append(step)
+    return found
 
 
 def _call(body: Json) -> str:
@@ -297,7 +313,7 @@ def _call(body: Json) -> str:
         return visible(_ABOUT_FILES[body["phase"]](body), _CALL_MAX)
     phrases = ["copied:" * ("copied" in body), step_of(body["call"]), body["phase"], body.get("label")]
     phrases += (body.get("status"), body.get("reason"), "(withheld)" * ("withheld" in body))
-    if "effect" in body:
+    if "effect" in body and body.get("target") != COMMANDS:
         phrases.append(f"(effect, key {body['idempotency_key']})")
     phrases += (body.get("task"), body.get("state"))
     if "origin" in body:

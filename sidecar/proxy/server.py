@@ -395,6 +395,7 @@ class _Session:
                 self._connection, origin, self._client.dialer, own_cas=self._client.own_cas
             )
             return
+        await self._note_unrecorded(origin)
         try:
             await tunnels.copy(self._connection, origin, self._client.dialer)
         except UpstreamFailed as error:  # clients raise a connection error for this
@@ -459,6 +460,8 @@ class _Session:
         send = _sender_for(send, request, listener)
         destination = replace(destination, recorded=listener not in (None, *_UNRECORDED))
         recorded = destination.recorded and await self._can_record(destination, envelope)
+        if not recorded:
+            await self._note_unrecorded(origin)
 
         reply = partial(self._reply, request, destination, envelope, listener)
 
@@ -493,13 +496,21 @@ class _Session:
             finally:
                 await cancel_and_wait(watcher)
 
+    async def _own_command(self) -> CommandSession | None:
+        """Returns the command that the client is a process of."""
+        if self._command is None and (commands := self._proxy.commands) is not None:
+            self._command = spawn(commands.with_socket(self._connection.client_port, psutil.CONN_ESTABLISHED))
+        return await self._command if self._command else None
+
+    async def _note_unrecorded(self, server: Origin) -> None:
+        if (command := await self._own_command()) is not None:
+            await command.note_unrecorded(server.host, server.port)
+
     async def _with_origin(self, request: Request, server: Origin, listener: ServerOwner | None) -> Request:
         """Adds the run and the step of the command that makes a call, or the run that has started its program."""
         if (commands := self._proxy.commands) is None:
             return request
-        if self._command is None:
-            self._command = spawn(commands.with_socket(self._connection.client_port, psutil.CONN_ESTABLISHED))
-        command, token = await self._command, dict(request.headers).get("dhp-run", "")
+        command, token = await self._own_command(), dict(request.headers).get("dhp-run", "")
         if command is not None and command.token and token.removesuffix("?") in ("", command.token):
             if listener is ServerOwner.OTHER_COMMAND and request.method not in ("GET", "HEAD"):
                 await command.note_server(server.port)

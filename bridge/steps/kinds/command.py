@@ -2,8 +2,6 @@
 
 A command begins as repeatable, because a re-run restores the workspace. Before it uses anything else, such as a
 connection, it becomes an effect (``inputs.Escalating``). Its recorded calls are steps inside it.
-
-The body of its answer is a line of JSON with the members of ``Result``, then its output, then its ``files``.
 """
 
 from __future__ import annotations
@@ -13,14 +11,14 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from enum import Enum, auto
 from fnmatch import fnmatchcase
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from bridge.calls import keys
 from bridge.calls.coding_agents import CACHES, UNNOTICED
+from bridge.calls.commands import Result
 from bridge.calls.credentials import secrets_of, without_secrets
 from bridge.calls.fresh import Fresh
 from bridge.calls.keys import COMMANDS, Call, CallContext, CallRules, Effect
-from bridge.calls.ledger import content_of
 from bridge.jsontext import Json
 from bridge.steps.kinds import http
 from bridge.workspace.tree import Exclusions, escaped
@@ -33,7 +31,6 @@ PROCESSES: Final = ""
 """Stands for a command's background processes among the paths that it has left."""
 
 _LABEL_MAX: Final = 80
-_KILLED_FROM_OUTSIDE: Final = frozenset(each for number in (1, 2, 9, 15) for each in (-number, 128 + number))
 
 describe, outcome = http.describe, http.outcome
 
@@ -98,62 +95,6 @@ def places(root: str, exclusions: Exclusions | None, temporary: Collection[str],
     excluded = exclusions.expressions if exclusions else ()
     found = {"root": root, "saves": exclusions is not None, "excluded": excluded, "temporary": [*temporary]}
     return found | {"named": named, "ignored": UNNOTICED, "caches": CACHES}
-
-
-class Result(NamedTuple):
-    """How a command has ended.
-
-    Attributes:
-        status: its exit status, or the negated number of the signal that ended it.
-        chunks: the descriptor and the size of each piece of its output.
-        input: the ``bytes`` that it was given through a pipe, their ``digest``, and whether that ``is_closed``.
-        signalled: if the agent has signalled it, how many chunks came before, and how long a replay waits.
-        files: the small temporary files that it has left, each with its path, its mode and its size. A number in
-            place of the path is a position among those that the agent has added to the command.
-        left: other paths that no snapshot has, each with its time in nanoseconds, or 0 if it has removed it.
-        has_more: it has written more paths than are listed.
-        is_running: it has left processes.
-        servers: the earlier commands whose processes it has used.
-        is_outside: it has used more than its directory and temporary files, or may have.
-        host: if it was not observed, the machine that has whatever it has left.
-        saved: a snapshot has its changes to the workspace.
-    """
-
-    status: int = 0
-    chunks: Sequence[Sequence[int]] = ()
-    input: Mapping[str, Any] = {}
-    signalled: Sequence[int] = ()
-    files: Sequence[Sequence[Any]] = ()
-    left: Sequence[Sequence[Any]] = ()
-    has_more: bool = False
-    is_running: bool = False
-    servers: Sequence[int] = ()
-    is_outside: bool = False
-    host: str = ""
-    saved: bool = False
-
-    @classmethod
-    def parse(cls, body: bytes) -> tuple[Result, bytes, bytes]:
-        """Returns the result in an answer, its output, and the content of its files."""
-        head, _, rest = body.partition(b"\n")
-        result = cls(**{name: each for name, each in json.loads(head).items() if name in cls._fields})
-        size = sum(each[1] for each in result.chunks)
-        return result, rest[:size], rest[size:]
-
-    def body(self, content: bytes) -> bytes:
-        """Returns the answer, given the output and the content of the files."""
-        members = {name: each for name, each in self._asdict().items() if each}
-        return b"%b\n%b" % (json.dumps(members, separators=(",", ":")).encode(), content)
-
-    @property
-    def may_be_interrupted(self) -> bool:
-        """Whether the command may have been killed together with its agent, so that this is no result."""
-        return bool(self.signalled) or self.status in _KILLED_FROM_OUTSIDE
-
-
-def has_failed(answer: Mapping[str, Any]) -> bool:
-    """Returns whether an ``answer`` entry is readable, and has a status other than 0."""
-    return not {"text", "base64"}.isdisjoint(answer) and Result.parse(content_of(answer))[0].status != 0
 
 
 def render(call: Call, result: object) -> Json:  # noqa: ARG001

@@ -44,6 +44,7 @@ function throughStandIn(program, words, env, directory) {
   const [run, file] = [runs.current(), DIRECTORY && found(program, env, String(directory || '.'))];
   if (!file || file.startsWith(DIRECTORY) || env.DHP_STDIO_RELAY) return undefined;
   if (!run && !SHELLS.includes(path.basename(file))) return undefined; // the sidecar can tell only whose script that has
+  run?.draws?.flush(); // the command may depend on them
   const token = run ? run.token + (background.isInDoubt() ? '?' : '') : '';
   const about = { token, fresh: (env.DHP_HOOK_RUN ?? '').split('.').pop(), changed: changed(env) };
   return [PYTHON, '-I', '-S', STAND_IN, DIRECTORY, JSON.stringify(about), file, ...words];

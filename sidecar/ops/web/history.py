@@ -15,6 +15,7 @@ from typing import NamedTuple
 from bridge.a2a.protocol import dialect
 from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
 from bridge.calls.apis import is_model_path
+from bridge.calls.keys import COMMANDS
 from bridge.calls.ledger import CallPhase
 from bridge.consensus.lease import Evidence
 from bridge.errors import BridgeError
@@ -222,7 +223,10 @@ class History:
     def _call(self, entry: Entry, body: Json) -> None:
         phase, tokens = "" if "copied" in body else body["phase"], sum(body.get("usage") or ())
         if phase == CallPhase.INTENT:
-            self._calls[body["call"]] = {"label": body["label"], "effect": "effect" in body}
+            is_effect = "effect" in body and body.get("target") != COMMANDS
+            self._calls[body["call"]] = {"label": body["label"], "effect": is_effect}
+        elif phase == CallPhase.EFFECT:
+            self._calls[body["call"]]["effect"] = True
         elif phase == CallPhase.REPLAYED:
             self.calls_saved += 1
             self.model_calls_saved += bool(tokens) or is_model_path(body["label"])

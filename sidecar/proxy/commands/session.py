@@ -15,10 +15,11 @@ from typing import NamedTuple, Protocol
 import psutil
 
 from bridge.calls.attribution import RUN_HEADER
+from bridge.calls.commands import Result
 from bridge.calls.keys import COMMANDS
 from bridge.calls.ledger import CallPhase, content_of, step_of
 from bridge.steps.kinds import command
-from bridge.steps.kinds.command import PROCESSES, Identity, Result, Reuse, Situation
+from bridge.steps.kinds.command import PROCESSES, Identity, Reuse, Situation
 from bridge.steps.records import Recording
 from bridge.workspace.tree import escaped
 from sidecar.config import Config
@@ -118,7 +119,8 @@ class CommandSession:
         self._output, self._chunks = bytearray(), list[list[int]]()
         self._signalled, self._used_servers = list[int](), set[int]()
         self._began_s, self._model_calls, self._steps, self._uses = 0.0, 0, 0, 0
-        self._is_live = self._is_muted = self._is_outside = self._is_observed = self._is_asking = False
+        self._is_live = self._is_muted = self._is_outside = self._is_observed = False
+        self._asking = asyncio.Lock()
         self._has_ended = self._is_released = self._has_left_processes = False
 
     async def serve(self) -> None:
@@ -231,16 +233,19 @@ class CommandSession:
         """Lets the runner go on once a use is journalled, or ends the command."""
         if use["use"] == "started":
             self.runner, self._is_observed = use["pid"], use["is_observed"]
-        try:
-            self._is_asking = True
-            if text := await self._effect_of(use):
-                await self._escalate(text)
+        if await self._allows(use):
             self._frames.send("y")
+
+    async def _allows(self, use: Json) -> bool:
+        try:
+            async with self._asking:
+                if text := await self._effect_of(use):
+                    await self._escalate(text)
         except (CallRefused, StoreError, ConnectionError) as error:
             await self._kill()
             self._frames.send("e", message=f"dhp-sidecar stopped this command: {error}")
-        finally:
-            self._is_asking = False
+            return False
+        return True
 
     async def _effect_of(self, use: Json) -> str:
         """Returns a use in words if a second run of the command could repeat an effect by it, or else ""."""
@@ -265,6 +270,15 @@ class CommandSession:
         if use["use"] != "connection" or not (is_loopback(use["host"]) or use["host"] in ("0.0.0.0", "::")):  # noqa: S104
             return False
         return await self.note_server(use["port"])
+
+    async def note_unrecorded(self, host: str, port: int) -> None:
+        """Returns once a connection that the proxy makes for the command, and does not record, is journalled.
+
+        Raises:
+            ConnectionError: the command has been stopped instead.
+        """
+        if not await self._allows({"use": "connection", "host": host, "port": port}):
+            raise ConnectionResetError("the command has been stopped")
 
     async def note_server(self, port: int) -> bool:
         """Notes that the command may change the state of a loopback server. Returns whether that is its own."""

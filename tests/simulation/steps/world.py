@@ -11,11 +11,12 @@ from functools import cache, partial
 from types import SimpleNamespace
 from unittest import mock
 
+from bridge.calls.commands import Result
 from bridge.calls.keys import COMMANDS
 from bridge.calls.ledger import CallLedger
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.lifecycle.states import State
-from bridge.steps.kinds.command import Identity, Result, body_of, identify
+from bridge.steps.kinds.command import Identity, body_of, identify
 from sidecar.config import Config
 from sidecar.config.recording import RecordOptions
 from sidecar.errors import SecretUnreadable, StoreError
@@ -301,6 +302,7 @@ class Process:
 
     async def call(self, name, kind, values):
         if kind == "command":
+            await self._world.recorder.exchange_values("token", self._report)
             return await Command(self, self._world, name, values).run()
         outcome = await self._try(name, kind, values)
         if kind == "model" and outcome in ("error", "refused"):  # as the providers' clients do
@@ -435,6 +437,7 @@ class Command:
     async def _send(self, _request):
         run, work = self._world.run, asyncio.ensure_future(self._work())
         self._world.work.add(work)
+        work.add_done_callback(lambda _: work.cancelled() or work.exception())
         while not (await asyncio.wait([work], timeout=0.05))[0] and not (run.halting and self._step.is_held):
             pass
         if not work.done() or work.cancelled() or work.exception():

@@ -28,6 +28,12 @@ def token() -> str:
     return runs.token_of(run) if run is not None else starter.get() or runs.before_fork[0]
 
 
+def report_draws() -> None:
+    """Sends the run's drawn values to the sidecar, because a command may depend on them."""
+    if _DIRECTORY and (run := runs.current()) is not None and run.drawn is not None:
+        run.drawn.flush()
+
+
 def through_stand_in(program: Any, arguments: Any, env: Any, directory: Any = None) -> list[str] | None:
     """Returns the command line of a program's stand-in, or None if the program is started as it is.
 
@@ -53,6 +59,7 @@ def through_stand_in(program: Any, arguments: Any, env: Any, directory: Any = No
     fresh = own.get(runs.VARIABLE, "").rpartition(".")[2]
     about = json.dumps({"token": run, "fresh": fresh, "changed": _changed(own)})
     load("changes").note_program(path)
+    report_draws()
     return [variables.HOOK["DHP_RELAY_PYTHON"], "-I", "-S", _STAND_IN, _DIRECTORY, about, path, *words]
 
 

@@ -34,6 +34,7 @@ def patch_subprocess(module: Any) -> None:
     async def start(original: Function, /, *args: Any, **kwargs: Any) -> Any:
         kwargs = options_of(original, args, kwargs, serves=kwargs.get("stdin") == PIPE)
         commands = load("commands")
+        commands.report_draws()
         before = commands.starter.set(commands.token())
         try:
             with runs.using(None):

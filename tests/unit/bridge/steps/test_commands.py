@@ -1,0 +1,194 @@
+"""A command as a step: its identity, its escalation to an effect, the steps inside it, and its replay."""
+
+from dataclasses import replace
+
+import pytest
+
+from bridge.calls.commands import Result, ending, result_in
+from bridge.calls.keys import COMMANDS, CallContext, Effect
+from bridge.calls.ledger import content_members
+from bridge.calls.log import CallLog
+from bridge.forks.retries import RetryCopy
+from bridge.steps import inputs as on
+from bridge.steps.kinds import command
+from bridge.steps.kinds.catalog import kind_of
+from bridge.steps.kinds.command import Identity, Reuse, Situation
+from bridge.steps.machine import EFFECT_WAIT_MS
+from bridge.workspace.authors import COMMAND_SLACK_NS, alive_until
+from bridge.workspace.tree import Exclusions
+from tests.unit.bridge.forks import test_copies
+from tests.unit.bridge.steps.transcripts import CUT, Task, effect
+from tests.unit.bridge.workspace.journals import Journal
+
+
+def call(text, env=None, *, shown=True, **more):
+    return command.identify(Identity(text, [text], ".", **more), env or {}, "", CallContext(), shown=shown)
+
+
+def step(text):
+    return command.describe(call(text))
+
+
+def escalate(task, live):
+    """Returns the verdict on a live command's first effect."""
+    request = on.Request(live.step._replace(effect=Effect.ONCE, parent=live.own.call))
+    task.feed(on.Escalating(request, live.own))
+    task.wait(0 if request in task.verdicts else EFFECT_WAIT_MS)
+    verdict = task.carry_on(request)
+    task.entries[-1][1].setdefault("use", "it connects")
+    return verdict
+
+
+def test_a_label_has_no_secret_and_only_the_program_if_requests_are_not_stored():
+    text, env = "deploy --with s3cr3t-value", {"API_TOKEN": "s3cr3t-value"}
+    assert [call(text, env, shown=each).label for each in (True, False)] == [
+        "RUN deploy --with [redacted]",
+        "RUN deploy",
+    ]
+    assert kind_of(call(text)) is command
+
+
+def test_the_input_and_the_agents_own_variables_tell_commands_apart():
+    calls = [call("x"), call("x", input_file="digest"), call("x", changed="digest")]
+    assert len({(each.key, each.caller_keys) for each in calls}) == 3
+
+
+@pytest.mark.parametrize(
+    ("pattern", "matches"), [("@commands", True), ("@commands#npm *", True), ("npm *", False)]
+)
+def test_a_command_is_declared_by_its_text(pattern, matches):
+    assert command.is_declared("npm test", [pattern]) is matches
+
+
+def test_an_interrupted_command_runs_again_unless_it_has_escalated():
+    task = Task()
+    task.send(step("make"))
+    assert task.review() is None
+    task.rerun()
+    assert escalate(task, task.send(step("make"))) == "Record"
+    assert "it connects" in task.review()["detail"]
+    task.rerun()
+    assert task.make(step("make")) == "Hold"
+
+
+@pytest.mark.parametrize("in_background", [False, True])
+def test_a_rerun_must_use_a_command_that_has_escalated(in_background):
+    task = Task()
+    live = task.send(step("push"))
+    for action in [escalate, Task.finish][:: -1 if in_background else 1]:
+        action(task, live)
+    task.reload()
+    assert task.review() is None
+    task.rerun()
+    assert escalate(task, task.send(step("another push"))) == "Hold"
+    task.rerun()
+    assert task.end_turn() == "Hold"
+
+
+@pytest.mark.parametrize("reloads", [False, True])
+def test_a_replayed_command_uses_up_its_calls_so_an_equal_one_is_new(reloads):
+    task = Task()
+    live = task.send(step("curl"))
+    task.make(effect("tracker", parent=live.own.call))
+    task.finish(live)
+    task.rerun()
+    assert task.make(step("curl")) == "Replay"
+    if reloads:
+        task.reload()
+    assert (task.make(effect("tracker")), task.end_turn()) == ("Send", "Close")
+
+
+def test_a_command_that_runs_again_may_escalate_before_its_recorded_calls_and_takes_them_over():
+    task = Task()
+    task.make(effect("tracker", parent=task.send(step("first")).own.call))
+    task.rerun()
+    task.finish(second := task.send(step("second")))
+    assert task.make(effect("tracker", parent=second.own.call)) == "Replay"
+    task.rerun()
+    assert (task.make(step("second")), task.end_turn()) == ("Replay", "Close")
+
+
+def test_a_command_is_finished_with_its_calls_while_its_run_is_given_up():
+    task = Task()
+    live = task.send(step("curl"))
+    task.facts = {"is_halting": True}
+    assert (task.make(effect("shop")), escalate(task, live)) == ("fenced", "Record")
+    assert task.make(effect("tracker", parent=live.own.call), CUT) == "Send"
+    task.finish(live)
+    assert task.review() is None
+
+
+@pytest.mark.parametrize(
+    ("result", "now", "reuse"),
+    [
+        (Result(saved=True, has_more=True), Situation(), Reuse.REPLAY),
+        (Result(saved=True), Situation(missing=[".venv"]), Reuse.RESTORE),
+        (Result(saved=True, is_outside=True), Situation(missing=["/opt/tool"]), Reuse.DISCARD),
+        (Result(), Situation(missing=["notes"]), Reuse.DISCARD),
+        (Result(has_more=True), Situation(), Reuse.DISCARD),
+        (Result(saved=True), Situation(has_other_files=True), Reuse.DISCARD),
+        (Result(saved=True), Situation(needs_server=True), Reuse.DISCARD),
+        (Result(saved=True), Situation(is_late=True), Reuse.DISCARD),
+        (Result(saved=True, host="a"), Situation(host="a"), Reuse.REPLAY),
+        (Result(saved=True, host="a"), Situation(host="b"), Reuse.DISCARD),
+        (Result(), Situation(sends=False, missing=["notes"]), Reuse.RESTORE),
+        (Result(is_outside=True), Situation(sends=False, missing=["notes"]), Reuse.REPLAY),
+    ],
+)
+def test_a_recording_is_replayed_only_if_nothing_that_its_command_left_is_lost(result, now, reuse):
+    assert command.reuse(result, now)[0] is reuse
+
+
+def test_an_answer_keeps_output_and_files_apart_and_an_operator_gives_the_output():
+    result = Result(-15, [[1, 2], [2, 1]], files=[[0, 0o600, 3]])
+    assert result_in(content_members(result.body(b"a\n\xffcwd"))) == (result, b"a\n\xff", b"cwd")
+    assert (result.may_be_interrupted, Result(1).may_be_interrupted) == (True, False)
+    assert [*map(ending, (0, -9))] == ["exit 0", "signal 9"]
+    given = [result_in(command.render(call("x"), each))[1] for each in (None, "ok", {"a": 1})]
+    assert given == [b"", b"ok", b'{"a": 1}']
+
+
+def test_the_observer_is_told_which_paths_no_snapshot_has():
+    found = command.places("/repo", Exclusions([".venv"]), ["/tmp"], [])
+    assert (found["saves"], "venv" in found["excluded"][0]) == (True, True)
+
+
+def test_a_change_just_after_the_last_heartbeat_is_the_runs_own_only_during_a_command():
+    journal = Journal({})
+    assert alive_until(journal.history, 5) == 5
+    journal.intent({}, "tool").target = COMMANDS
+    assert [alive_until(journal.history, each) for each in (0, 5)] == [0, 5 + COMMAND_SLACK_NS]
+
+
+def made(task, text, status=0, *, escalates=False):
+    number = task.begin(call(text))
+    if escalates:
+        task.add(phase="effect", call=number, target=COMMANDS, label=f"RUN {text}", use="it connects")
+    task.add(phase="answer", call=number, status=200, headers=[], **content_members(Result(status).body(b"")))
+    return number
+
+
+def test_a_fork_replays_the_commands_before_its_step_and_withholds_a_later_effect():
+    task = test_copies.Task()
+    first = made(task, "install")
+    task.add(phase="left", gone=[[first, "tmp"]], late=[first])
+    pushed = made(task, "push", escalates=True)
+    task.add(phase="left", gone=[[first, "later"]])
+
+    fork = task.fork(pushed)
+
+    history, copied = fork.playback(), fork.bodies()
+    assert history.may_replay(history.find(call("install")))
+    assert history.repeats_original(replace(call("push"), effect=Effect.ONCE))
+    assert [each["gone"] for each in copied if each["phase"] == "left"] == [[[test_copies.FIRST, "tmp"]]]
+    assert copied[-1]["format"] == 7
+
+
+def test_a_retry_runs_a_failed_command_again_and_the_list_of_calls_has_its_status():
+    task, retry = test_copies.Task(), test_copies.Task()
+    made(task, "push", escalates=True), made(task, "test", 1)
+    retry.drafts = RetryCopy(task.original).drafts(1, test_copies.IDS, {})
+    history = retry.playback()
+    assert [history.may_replay(history.find(call(each))) for each in ("push", "test")] == [True, False]
+    rows = CallLog(test_copies.numbered(task.drafts), lambda *_: None).rows
+    assert [(each.is_effect, each.as_json()["exit_status"]) for each in rows] == [(True, 0), (False, 1)]

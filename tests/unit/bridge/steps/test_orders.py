@@ -1,0 +1,92 @@
+"""The commands that a model orders, and the wrappers in which published agents run them."""
+
+import json
+import shlex
+
+import pytest
+
+from bridge.calls.coding_agents import is_coding_agent
+from bridge.steps.orders import is_quoted_in, ordered, orders_in, script_of, wrapper_paths
+
+COMMAND = "git commit -m 'It\"s done' | cat"
+ARGUMENTS = json.dumps({"command": COMMAND, "description": "ls"})
+
+
+def stream(*events):
+    return "".join(f"data: {json.dumps(each)}\n\n" for each in events).encode()
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        json.dumps({"choices": [{"message": {"tool_calls": [{"function": {"arguments": ARGUMENTS}}]}}]}).encode(),
+        stream(*({"index": 1, "delta": {"partial_json": each}} for each in (ARGUMENTS[:15], ARGUMENTS[15:]))),
+        stream({"candidates": [{"content": {"parts": [{"functionCall": {"args": {"command": COMMAND}}}]}}]}),
+        stream({"item": {"input": f"await tools.exec_command({{cmd: {json.dumps(COMMAND)}}})"}}),
+        stream({"response": {"tools": [{"command": "a schema"}]}}, {"action": {"cmd": COMMAND}, "n": 1}),
+    ],
+)
+def test_a_tool_call_orders_its_command_in_every_providers_form(answer):
+    assert orders_in("text/event-stream", answer).calls == [COMMAND]
+
+
+def test_a_list_of_words_and_a_block_of_code_are_orders_and_half_an_argument_is_none():
+    def orders(text):
+        return orders_in("", json.dumps({"text": text}).encode())
+
+    assert "ls -la" in orders('{"command": ["bash", "-lc", "ls -la"]}').calls
+    assert "git log" in orders('{"command": ["git", "log"]}').calls
+    assert orders("Next:\n```bash\nls -la\n```") == ([], ["ls -la"])
+    assert orders('{"cmd": "\\q", "command": "rm -rf /tm').calls == []
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["/bin/sh", "-c", COMMAND],
+        ["bash", "-c", "-l", f"source /s.sh && eval {shlex.quote(COMMAND)} < /dev/null && pwd -P >| /tmp/cwd"],
+        ["bash", "-c", "eval " + shlex.quote(COMMAND.replace(" |", " < /dev/null |"))],
+        ["bash", "-c", f". /snapshot\nexec /bin/bash -c {shlex.quote(COMMAND)}"],
+        ["bash", "-c", f"shopt -u nullglob; {{ {COMMAND}; }}; __code=$?; pgrep -g 0 >/tmp/p 2>&1; exit $__code;"],
+    ],
+)
+def test_an_order_is_recognized_in_its_wrapper(arguments):
+    assert ordered(arguments, ["cat", COMMAND]) == COMMAND
+
+
+@pytest.mark.parametrize("script", ["echo ls", "lsof", "alias ls=x; " * 50 + "; ls", "echo 'unclosed"])
+def test_housekeeping_that_only_mentions_an_order_is_none(script):
+    assert ordered(["bash", "-c", script], ["ls"]) == ""
+
+
+def test_a_command_without_a_shell_or_without_its_change_of_directory_is_recognized():
+    assert ordered(["git", "log"], ["git log"]) == "git log"
+    assert ordered(["bash", "-c", "eval 'make'"], ["cd /repo && make"]) == "cd /repo && make"
+
+
+def test_only_a_shell_has_a_script():
+    lines = ([], ["python", "-c", "x"], ["bash", "file"], ["-bash", "-lc", "x"])
+    assert [*map(script_of, lines)] == ["", "", "", "x"]
+
+
+def test_the_paths_of_a_wrapper_are_those_that_the_command_lacks():
+    assert wrapper_paths("cat /etc/a > /tmp/b; cat ./c /tmp/b", "cat /etc/a") == ["/tmp/b"]
+
+
+def test_a_prompt_quotes_a_command_however_often_it_is_escaped():
+    prompt = json.dumps({"arguments": ARGUMENTS}).encode()
+    assert (is_quoted_in(COMMAND, prompt), is_quoted_in("git push", prompt)) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_known"),
+    [
+        (["/site-packages/claude_agent_sdk/_bundled/claude", "-p"], True),
+        (["node", "--no-warnings", "/node_modules/@anthropic-ai/claude-code/cli.js"], True),
+        (["grep", "claude"], False),
+        (["python", "tool.py", "codex"], False),
+        ([], False),
+    ],
+)
+def test_a_coding_agent_is_known_by_its_program(arguments, is_known):
+    assert is_coding_agent(arguments) is is_known
