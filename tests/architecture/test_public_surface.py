@@ -111,6 +111,7 @@ def test_option_names_match_those_in_released_config_files() -> None:
         "journal.retention_days", "journal.task_bytes_max", "journal.buffered_bytes_max", "push.allow",
         "push.receivers_max", "push.timeout_s", "push.patience_s",
         "push.end_patience_s",
+        "record.commands",
         "record.routes", "record.hosts", "record.except_hosts", "record.disabled", "record.requests",
         "record.no_requests", "record.port", "record.directory",
         "record.idempotent", "record.repeatable", "record.effects", "record.on_divergence",
