@@ -9,6 +9,7 @@ They are ``call`` entries that belong to no call, with these phases:
   where it leaves its recordings. One with ``reset`` has the files that an operator has declared right.
   One with ``kept`` has the changes that were made between a restore and its re-run, and lists those of them that
   were open for writing. ``excluded`` has the changes of ``excluded.Places``, and ``git`` the outer repositories.
+  ``times`` has the changed times of directories and links. So has an ``intent``, against its snapshot.
 - ``unprotected``: no further snapshot is taken, for the given ``reason``.
 - ``doubt``: the files may not be in the state that the run expects, so the task needs a review.
 
@@ -23,8 +24,9 @@ from __future__ import annotations
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import sha256
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.ledger import WORKSPACE, CallPhase
@@ -33,6 +35,7 @@ from bridge.journal import CONTENT_BEGINS, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 from bridge.workspace.git import is_stored
 from bridge.workspace.outer import Checkout
+from bridge.workspace.times import Times, fitting, parsed
 from bridge.workspace.tree import Changes, Node, Tree, changed, from_row, same, to_row, unescaped, without_parent
 
 ROWS, ROWS_MAX = 128, 5_000
@@ -95,17 +98,24 @@ def chunks_of(body: bytes) -> dict[str, bytes]:
     return found
 
 
-def snapshot_bodies(base: int, changes: Changes, members: Json) -> list[bytes]:
-    """Returns the bodies of one snapshot's entries, which must be appended together."""
-    pieces: list[list[list[Any]]] = [[]]
-    for path in sorted(changes):
-        pieces[-1].append(row := to_row(path, changes[path]))
-        if len(pieces[-1]) >= ROWS_MAX or (len(changes) > ROWS and not zlib.crc32(row[0].encode()) % ROWS):
-            pieces.append([])
-    *first, last = pieces
+def snapshot_bodies(base: int, changes: Changes, members: Json, times: Times | None = None) -> list[bytes]:
+    """Returns the bodies of one snapshot's entries, which must be appended together. See ``times.newer``."""
+    *first, last = _pieces([to_row(path, changes[path]) for path in sorted(changes)])
+    *first_times, last_times = map(dict, _pieces([*(times or {}).items()]))
     head = {"phase": CallPhase.FILES, "call": 0}
     parts = [write(head | {"more": True, "changes": each}) for each in first]
-    return [*parts, write(head | {"base": base, **members, "changes": last})]
+    parts += [write(head | {"more": True, "changes": [], "times": each}) for each in first_times]
+    end = {"changes": last} | ({"times": last_times} if last_times else {})
+    return [*parts, write(head | {"base": base, **members, **end})]
+
+
+def _pieces(rows: Sequence[Sequence[Any]]) -> list[list[Any]]:
+    pieces: list[list[Any]] = [[]]
+    for row in rows:
+        pieces[-1].append(row)
+        if len(pieces[-1]) >= ROWS_MAX or (len(rows) > ROWS and not zlib.crc32(row[0].encode()) % ROWS):
+            pieces.append([])
+    return pieces
 
 
 class Snapshot(NamedTuple):
@@ -117,6 +127,7 @@ class Snapshot(NamedTuple):
         directory: the id of the directory from which it was taken.
         begins, ends: the turn that it begins or ends: "" for the first, or else the id of the client's message.
         excluded: the excluded paths that have come, changed or gone, by their escaped names.
+        times: those that have changed.
     """
 
     position: int
@@ -127,6 +138,7 @@ class Snapshot(NamedTuple):
     begins: str | None = None
     ends: str | None = None
     excluded: Mapping[str, Sequence[int] | None] | None = None
+    times: Times = MappingProxyType({})
 
 
 class Wait(NamedTuple):
@@ -154,6 +166,7 @@ class CallPoint:
         busy: another call or a program was at work when ``before`` was taken.
         messages: for a model call, the length of its conversation.
         begun_at, ended_at: the positions of its intent and of its outcome, if it has one.
+        times: those that had changed between ``before`` and the call.
     """
 
     call: int
@@ -166,6 +179,7 @@ class CallPoint:
     messages: int = 0
     after: int = 0
     ended_at: int = 0
+    times: Times = field(default_factory=dict)
 
 
 class History:
@@ -211,6 +225,7 @@ class History:
         self.checkouts: dict[str, tuple[str, dict[str, Checkout]]] = {}
         self.tool_committed = False
         self._rows: list[Sequence[Any]] = []
+        self._times: dict[str, int] = {}
         self._trees: dict[int, Tree] = {}
         self._asked_at: dict[int, int] = {}
         self._model_times: list[tuple[int, int]] = []  # of the model calls since the newest snapshot
@@ -257,6 +272,7 @@ class History:
 
     def _apply_snapshot(self, position: int, body: Json, at: int) -> None:
         self._rows += body["changes"]
+        self._times |= parsed(body.get("times", {}))
         if "more" in body:
             return
         found, self._rows = dict(map(from_row, self._rows)), []
@@ -265,8 +281,9 @@ class History:
         self.parallel |= any(asked < time < answered - TICK_MS for time in times for asked, answered in spans)
         self.snapshots[position] = Snapshot(
             position, body["base"], found, at, body["directory"], body.get("begins"), body.get("ends"),
-            body.get("excluded"),
+            body.get("excluded"), self._times,
         )  # fmt: skip
+        self._times = {}
         if "kept" in body:
             self.kept, self.agent_files = self.snapshots[position], [*map(unescaped, body["kept"])]
         if "kept" in body or "ends" in body:
@@ -298,7 +315,7 @@ class History:
                 point = CallPoint(
                     body["call"], body["run"], body["target"], files["role"], self.at, busy, position
                 )
-                point.messages = files.get("messages", 0)
+                point.messages, point.times = files.get("messages", 0), parsed(files.get("times", {}))
             self.points[point.call], point.after, point.ended_at = point, 0, 0
         elif point is not None and phase in (CallPhase.ANSWER, CallPhase.FAILED) and "unknown" not in body:
             point.after, point.ended_at = files["at"] if files else 0, position
@@ -358,6 +375,17 @@ class History:
         for each in reversed([*self.lineage(position)]):
             found |= each.excluded or {}
         return {unescaped(path): each for path, each in found.items() if each is not None}
+
+    def times(self, position: int) -> dict[str, int]:
+        """Returns the times at a snapshot, also those of paths that are gone. Release 0.3.0 has stored none."""
+        found: dict[str, int] = {}
+        for each in reversed([*self.lineage(position)]):
+            found |= each.times
+        return found
+
+    def fitting_times(self, position: int, tree: Tree, later: Times | None = None) -> dict[str, int]:
+        """Returns ``times.fitting`` for a snapshot, and for the ``later`` times of a call."""
+        return fitting({**self.times(position), **(later or {})}, self.tree(position), tree)
 
     def kept_changes(self, position: int) -> Changes | None:
         """Returns the kept changes that a snapshot lacks, or None if it has other changes to their paths."""

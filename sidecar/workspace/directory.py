@@ -76,6 +76,7 @@ class Directory:
         root: its path, without links.
         exclusions: the paths that are left alone.
         excluded: the ``excluded.Places`` of those that the last scan has met, except caches.
+        times: those of the directories and links at the last scan.
         was_torn: a file kept changing while the last scan read it.
         stopping: another thread may set it to end a scan or a restore early.
 
@@ -87,6 +88,7 @@ class Directory:
         self.root, self.exclusions, self.was_torn = root, exclusions, False
         self.stopping = threading.Event()
         self.excluded: dict[str, list[int]] = {}
+        self.times: dict[str, int] = {}
         self._known: dict[str, tuple[Signature, Node]] = {}
         self._listings: dict[str, _Listing] = {}
         self._unsaved: set[str] = set()
@@ -136,6 +138,7 @@ class Directory:
             self._listings.pop(path[: path.rfind("/") + 1], None)
         with self._translated("read"):
             self._follow_root()
+            self.times = {"": os.fstat(self._fd).st_mtime_ns}
             size = self._walk(self._fd, "", tree, stale)
             if bytes_max is not None and size > bytes_max:
                 raise WorkspaceError(f"its files have {size:,} bytes, and workspace.bytes_max is {bytes_max:,}")
@@ -243,9 +246,10 @@ class Directory:
             return info.st_size
         if stat.S_ISLNK(info.st_mode):
             tree[path] = Node(_LINK_MODE, content=os.readlink(name, dir_fd=fd))
+            self.times[path] = info.st_mtime_ns
         elif stat.S_ISDIR(info.st_mode):
             with opened(name, _DIRECTORY, dir_fd=fd) as inner:
-                tree[path] = Node(info.st_mode)
+                tree[path], self.times[path] = Node(info.st_mode), info.st_mtime_ns
                 return self._walk(inner, f"{path}/", tree, stale)
         return 0
 
@@ -328,6 +332,16 @@ class Directory:
                         self._create(path, new, load, modes)
             for path in sorted(modes, reverse=True):
                 os.fchmod(self._open_directory(path), stat.S_IMODE(modes[path]))
+
+    def set_times(self, times: Mapping[str, int]) -> None:
+        """Sets the times of directories and links, unless they are gone or another user's."""
+        with self._translated("restore"):
+            for path, time_ns in sorted(times.items()):
+                with suppress(PermissionError, FileNotFoundError, NotADirectoryError):
+                    parent, name = self._locate(path or ".")
+                    info = os.lstat(name, dir_fd=parent)
+                    if stat.S_ISDIR(info.st_mode) or (stat.S_ISLNK(info.st_mode) and info.st_nlink == 1):
+                        os.utime(name, ns=(info.st_atime_ns, time_ns), dir_fd=parent, follow_symlinks=False)
 
     def move(self, moves: Mapping[str, str], aside: Path, announce: Callable[[], None]) -> None:
         """Renames paths and creates their new parents. Whatever is in the way is displaced, as in ``restore``."""

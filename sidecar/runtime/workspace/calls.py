@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
+from itertools import islice
 
 from bridge.calls.apis import MODELS
 from bridge.calls.keys import Call
@@ -14,6 +15,7 @@ from bridge.steps.kinds.catalog import kind_of
 from bridge.workspace.git import is_bookkeeping
 from bridge.workspace.history import MODEL, READ, TOOL, conversation_length
 from bridge.workspace.replay import TURN_END, FileReplay, Unused
+from bridge.workspace.times import CALL_TIMES_MAX, newer
 from bridge.workspace.tree import Exclusions, Tree, changes, differing, escaped
 from sidecar.errors import FilesInDoubt, WorkspaceError
 from sidecar.records import Json
@@ -135,8 +137,10 @@ class RunFiles:
             quiet = not (is_busy or self._overlaps(call))
             request = "" if call.api in MODELS else str((call.address, call.body))
             at_call = partial(replay.at_call, point, current, self.frozen(unused), quiet=quiet, request=request)
-            base = history.tree(replay.at)
-            await files.restore(current, await files.run(at_call), history, replay.at, base=base)
+            base, target = history.tree(replay.at), await files.run(at_call)
+            is_there = quiet and replay.at == point.before
+            times = history.fitting_times(replay.at, target, point.times) if is_there else None
+            await files.restore(current, target, history, replay.at, base=base, times=times)
 
     async def before_replay(self, call: Call, recorded: int) -> Json:
         """See ``CallFiles.before_replay``."""
@@ -149,7 +153,8 @@ class RunFiles:
                 open_files = await files.run(partial(writers.open_for_writing, files.root))
                 current = await files.scan()
                 target, homes = replay.after_tool(point, current, open_files), history.excluded(point.after)
-                await files.restore(current, target, history, replay.at, base=current, homes=homes)
+                times = history.fitting_times(point.after, target)
+                await files.restore(current, target, history, replay.at, base=current, homes=homes, times=times)
             elif is_tool and recorded > history.valid_from and not (point and point.after):
                 self._check_unanswered(call, replay)
             return self._members(replay)
@@ -169,6 +174,8 @@ class RunFiles:
             paths = () if replay.at == old else self._journal.history.snapshots[replay.at].changes
             marks = {"messages": messages, "overlaps": overlaps, "busy": await self._is_busy(files, paths)}
             members: Json = {name: value for name, value in marks.items() if value}
+            if times := newer(self._journal.history.times(replay.at), files.directory.times):
+                members["times"] = dict(islice(times.items(), CALL_TIMES_MAX))
             if not overlaps:
                 self._reflogs = files.reflogs()
             if role == MODEL and not (overlaps or marks["busy"]):
@@ -219,7 +226,7 @@ class RunFiles:
 
     def _commit(self, files: TaskFiles, replay: FileReplay, current: Tree, **members: object) -> bool:
         try:
-            replay.at = files.commit(replay.at, replay.to_save(current), **members)
+            replay.at = files.commit(replay.at, replay.to_save(current), None, **members)
         except WorkspaceError as error:
             self._journal.unprotect(error.message)
             return False

@@ -26,6 +26,7 @@ from bridge.workspace import content, excluded, git
 from bridge.workspace.displaced import Displaced, undone
 from bridge.workspace.excluded import PLACES_MAX, Places
 from bridge.workspace.history import History, chunks_of, content_body, ends_pack, snapshot_bodies
+from bridge.workspace.times import Times, newer
 from bridge.workspace.tree import Exclusions, Node, Tree, changes, escaped
 from sidecar.config.workspace import WorkspaceOptions
 from sidecar.errors import FilesInDoubt, StoreError, WorkspaceError
@@ -349,8 +350,11 @@ class TaskFiles:
 
         await self._transfer(copy)
 
-    def commit(self, base: int, tree: Tree, **members: Any) -> int:
-        """Appends a snapshot, unless it has no change and no members. Returns the position that has its files."""
+    def commit(self, base: int, tree: Tree, times: Times | None = None, **members: Any) -> int:
+        """Appends a snapshot, unless it has no change and no members. Returns the position that has its files.
+
+        Its ``times`` are those of the last scan, unless others are given.
+        """
         history = self._journal.history
         if not ((found := changes(history.tree(base), tree)) or members):
             history.keep(base, tree)
@@ -360,7 +364,8 @@ class TaskFiles:
             members["excluded"] = {escaped(path): places.get(path) for path in moved}
         if "kept" in members:
             self._journal.require_format(KEPT_FORMAT)
-        self._append(snapshot_bodies(base, found, {"directory": self.marker.id, **members}))
+        times = newer(history.times(base), self.directory.times if times is None else times)
+        self._append(snapshot_bodies(base, found, {"directory": self.marker.id, **members}, times))
         history.keep(history.at, tree)
         return history.at
 
@@ -402,7 +407,7 @@ class TaskFiles:
 
     async def restore(  # noqa: PLR0913
         self, current: Tree, target: Tree, source: History, position: int, *, base: Tree | None = None,
-        homes: Places | None = None, state: str = "running",
+        homes: Places | None = None, times: Times | None = None, state: str = "running",
     ) -> None:  # fmt: skip
         """Brings the files to a state. It notes the changes that it undoes, and keeps each commit reachable.
 
@@ -413,9 +418,15 @@ class TaskFiles:
             position: the snapshot of that task with which another task may complete an interrupted restore.
             base: the state from which ``current`` was reached, if that is not ``target``.
             homes: the places of the excluded paths in ``target``, if they are not those of that snapshot.
+            times: those to give directories and links.
             state: the marker's afterwards.
         """
-        if current != target and current != (target := git.with_objects(current, target)):
+        if current != target:
+            target = git.with_objects(current, target)
+        touched = {each for path in changes(current, target) for each in (path, path.rpartition("/")[0])}
+        found = self.directory.times
+        times = {path: time for path, time in (times or {}).items() if path in touched or found.get(path) != time}
+        if touched:
             if not await self._journal.may_act():
                 raise WorkspaceError("the run has been stopped")
             await self.mark(task=source.task, state="restoring", position=position)
@@ -423,9 +434,10 @@ class TaskFiles:
             since = position if source is self._journal.history else 0
             base = target if base is None else base
             await self._transfer(partial(self._restore, current, target, source, base, homes, since))
-        elif state == "running":
-            return
-        await self.mark(task=source.task, state=state, position=position)
+        if times and (touched or await self._journal.may_act()):
+            await self.run(partial(self.directory.set_times, times))
+        if touched or state != "running":
+            await self.mark(task=source.task, state=state, position=position)
 
     def _restore(
         self, current: Tree, target: Tree, source: History, base: Tree, homes: Places, since: int

@@ -156,7 +156,8 @@ class Restorer:
         )
         if source.last is not None and source.last.directory != files.marker.id:
             files.marker = files.marker.renamed()
-        await files.restore(current, target, source, position, base=base, state=state)
+        times = source.fitting_times(position, git.with_objects(current, target))
+        await files.restore(current, target, source, position, base=base, times=times, state=state)
 
     async def rewind_outer(self, turn: str, position: int, current: Tree) -> None:
         """Takes back the commits that a lost run has made in the outer repositories since a turn began."""

@@ -19,6 +19,7 @@ from bridge.workspace import git
 from bridge.workspace.contexts import directory_name
 from bridge.workspace.history import FIRST_TURN, History, Snapshot
 from bridge.workspace.replay import Unused
+from bridge.workspace.times import Times
 from bridge.workspace.tree import Tree, differing, escaped, listed
 from bridge.workspace.turns import common_state, final_snapshot, is_related, next_turn
 from sidecar.config.workspace import OWN_DIRECTORY
@@ -159,7 +160,7 @@ class TaskWorkspace:
                 last_user = None if was_rehearsed else await self._last_user(files)
                 await self._restorer(files).restore(history, position, last_user, starts[-1].begins)
             files.was_restored, current = False, await files.scan()
-            files.commit(position, history.tree(position), restored=turn, **await files.checkouts(current))
+            files.commit(position, history.tree(position), {}, restored=turn, **await files.checkouts(current))
             await files.mark(state="running")
             extra = differing(history.tree(position), current)
             self.calls.follow(files, position, extra, from_checkpoint=from_checkpoint)
@@ -235,10 +236,13 @@ class TaskWorkspace:
                 self._journal.doubt("a restore was interrupted while the agent's run went on")
             if (target := replay.at_turn_start(starts, current := await files.scan())) is None:
                 self._journal.doubt("the edits that were made before this turn do not fit the re-run's files")
-            await files.restore(current, target, history, replay.at, base=current)
+            times = (
+                history.fitting_times(replay.at, target) if replay.at in {each.position for each in starts} else {}
+            )
+            await files.restore(current, target, history, replay.at, base=current, times=times)
             await files.mark(state="running")
             if any(each.position == replay.at for each in starts):
-                files.commit(replay.at, history.tree(replay.at), restored=turn)
+                files.commit(replay.at, history.tree(replay.at), {}, restored=turn)
             else:
                 await self.calls.save_boundary(files, replay, lambda _: False, begins=turn)
 
@@ -292,16 +296,18 @@ class TaskWorkspace:
             base = base if current else {}
             await self._restorer(files).await_writers({*differing(current, target)})
             # The snapshot comes first, so that a crash cannot leave half a merge that looks like a person's edits.
-            if await self._save_start(files, turn, (source, target)):
-                await files.restore(current, target, history, history.at, base=base, homes=homes)
+            times = source.fitting_times(final.position, target)
+            if await self._save_start(files, turn, (source, target, times)):
+                await files.restore(current, target, history, history.at, base=base, homes=homes, times=times)
             else:
-                await files.restore(current, target, source, final.position, base=base)
+                await files.restore(current, target, source, final.position, base=base, times=times)
         await files.mark(state="running")
         self.calls.follow(files, history.at)
 
     async def _save_start(
-        self, files: TaskFiles, turn: str, merged: tuple[History, Tree] | None = None, *, reset: bool = False
-    ) -> bool:
+        self, files: TaskFiles, turn: str, merged: tuple[History, Tree, Times] | None = None, *,
+        reset: bool = False,
+    ) -> bool:  # fmt: skip
         """Commits a turn's first snapshot: the current files, or their merge with those of an earlier task.
 
         Returns:
@@ -311,14 +317,14 @@ class TaskWorkspace:
         if history.unprotected and not reset:
             return False
         try:
-            tree = await files.save()
+            tree, times = await files.save(), files.directory.times
             if merged is not None:
-                source, tree = merged
+                source, tree, times = *merged[:2], {**times, **merged[2]}
                 await files.copy_content(source, tree)
             more: Json = {"reset": True} if reset else {}
             more |= await files.checkouts(tree)
             more["place"] = self._options.place  # ``dhp-sidecar test`` puts the files where the agent looks
-            files.commit(history.at, tree, begins=turn, exclude=files.exclusions.patterns, **more)
+            files.commit(history.at, tree, times, begins=turn, exclude=files.exclusions.patterns, **more)
         except WorkspaceError as error:
             self._journal.unprotect(error.message, reset=reset)
             return False
@@ -443,8 +449,10 @@ class TaskWorkspace:
         if not first or (message_of(parse_stored(first[0].body or b"{}")) or {}).get("messageId") != turn:
             return False
         source = await read_history(self._store, other)
-        starts = source.starts(FIRST_TURN)
-        return bool(starts) and await self._save_start(files, turn, (source, source.tree(starts[0].position)))
+        if not (starts := source.starts(FIRST_TURN)):
+            return False
+        position = starts[0].position
+        return await self._save_start(files, turn, (source, source.tree(position), source.times(position)))
 
     async def _lost_run_at_work(self) -> str:
         for zombie in [each for each in self._runs.zombies.values() if each.task == self._owned.task_id]:

@@ -386,3 +386,40 @@ async def test_an_edit_after_an_agent_of_its_own_has_died_causes_a_review(stage,
         )
         await stage.restart(sidecar)
         assert (await review_of(stage, seen.task_id)).endswith("after the run had died: notes")
+
+
+async def test_directories_and_links_have_their_times_again_and_a_new_time_is_no_change(stage, upstream):
+    def times() -> dict[Path, int]:
+        return {each: each.lstat().st_mtime_ns for each in (files, *files.rglob("*"))}
+
+    def use_temporary_file() -> None:
+        (files / "src" / "lock").touch()
+        (files / "src" / "lock").unlink()
+
+    async with host(stage, upstream) as (puppet, sidecar, files):
+        (files / "src").mkdir()
+        (files / "link").symlink_to("src")
+        for each in times():
+            os.utime(each, (1000, 1000), follow_symlinks=False)
+        seen, run = await begin(stage, puppet, sidecar)
+        recorded = [times()]
+        use_temporary_file()
+        await run.ask("one")
+        recorded.append(times())
+        await run.call("/shop/write", {"append": "src/served"})
+        recorded.append(times())
+        (files / "link").unlink()
+
+        run = await rerun(puppet, run)
+        found = [times()]
+        use_temporary_file()
+        await run.ask("one")
+        found.append(times())
+        await run.call("/shop/write", {"append": "src/served"})
+        assert [*found, times()] == recorded
+        (files / "link").unlink()
+        await finish(seen, run)
+        assert DISPLACED_FILES not in (await stage.task(sidecar, seen.task_id)).get("metadata", {})
+        steps = json.loads(await command(stage, "show", seen.task_id, "--json"))["files"]
+        assert {path for each in steps for path in each["added"] + each["changed"]} == {"src/served"}
+        assert len(steps) == 3
