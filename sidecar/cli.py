@@ -126,6 +126,9 @@ recording:
   --record NAME=URL     without a COMMAND: record the calls to this URL
   --record-port PORT    loopback port of the recording proxy (default: 8475;
                         with a COMMAND, a free one if that is taken)
+files:
+  --workspace DIR       save this directory with each task, and restore it for
+                        a re-run; use it if the agent writes files
 clients:
   --port PORT           port for A2A clients (default: 8470)
   --host HOST           address to listen on (default: 127.0.0.1)

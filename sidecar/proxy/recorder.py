@@ -83,6 +83,7 @@ class JournalRecorder:
         self._shared = Exchanges(link, env.observer, env.config.record.answer_bytes_max, children)
         self.steps, self._unattributed = steps, UnattributedEffects(env, self._shared, store, steps, journal_of)
         self.functions: dict[str, str] = {}
+        self._has_suggested_workspace = False
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
         self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
         self._listed_live = BoundedDict[str, set[str]](REMEMBERED_MAX)
@@ -165,6 +166,16 @@ class JournalRecorder:
                 )  # fmt: skip
             elif run is not None:
                 await CallJournal(run, self._store, self._sealer).note_local_change(change)
+                self._suggest_workspace(run, change)
+
+    def _suggest_workspace(self, run: Run, change: Mapping[str, str]) -> None:
+        if not self._has_suggested_workspace:
+            self._has_suggested_workspace = True
+            log.warning(
+                "task %s %s, and a re-run after a crash would find its files half changed; start the sidecar with "
+                "--workspace DIR to have them restored", run.task,
+                "writes files" if "wrote" in change else "starts programs", extra={"task": run.task, "fence": 0},
+            )  # fmt: skip
 
     async def may_replay(self, token: str, target: str) -> bool:
         """Returns whether a call may need no connection to its target; see ``Recorder.may_replay``."""

@@ -160,6 +160,7 @@ def test_the_help_of_run_fits_two_screens_and_help_all_has_the_rest(capsys):
     assert len(short.splitlines()) <= 2 * 24
     assert max(map(len, short.splitlines())) < 80
     assert set(re.findall(r"--[a-z-]+", short)) <= {"--help-all", *(row.flag for row in OPTIONS)}
+    assert "--workspace DIR" in short
     assert all((row.flag or row.name) in whole for row in OPTIONS)
     assert re.search(rf"--record-port PORT .* recording proxy \(default: {Config().record.port}", short)
 

@@ -83,6 +83,8 @@ async def test_a_rerun_on_changed_files_is_flagged_and_no_other(local, tmp_path,
         return all((await changes())[:-1])
 
     await wait_for(are_committed, SLOW_S, "the changes are committed")
+    [hint] = await wait_for(lambda: local.sidecar.logged("--workspace DIR"))  # once, and before any kill
+    assert unharmed.task_id in hint["message"]
     await local.kill_agent(*tasks.values())
     assert [await local.result(each) for each in tasks.values()] == ["None"] * len(tasks)
     assert await changes() == [each.format(tmp_path) for each in cases.values()]
