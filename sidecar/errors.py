@@ -346,6 +346,10 @@ class WorkspaceError(SidecarError):
     code = "workspace"
 
 
+class WorkspaceTooLarge(WorkspaceError):
+    """The files of a workspace, or those that have changed, exceed a limit."""
+
+
 class FilesInDoubt(SidecarError):
     """A run must not go on with its files as they are. Its journal has the reason, unless it has been stopped."""
 

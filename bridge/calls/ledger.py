@@ -75,7 +75,10 @@ A retry of a dead letter has it too: such a reader would let it skip the effects
 task with an ``optional`` call: such a reader would expect that call, and never replay it.
 """
 COMMANDS_FORMAT: Final = 7
-"""The format of a task with a recorded command. A reader of format 6 would run the command again."""
+"""The format of a task with a recorded command. A reader of format 6 would run the command again.
+
+So has a task that leaves out git-ignored files: such a reader would move them aside in a restore.
+"""
 
 _KNOWN: Final = ("task", "state")
 _FORK_DIVERGED: Final = (
@@ -145,6 +148,7 @@ class CallPhase(StrEnum):
     FORMAT = "format"
     CONTENT = "content"
     FILES = "files"
+    IGNORED = "ignored"
     UNPROTECTED = "unprotected"
     DOUBT = "doubt"
     FORK = "fork"

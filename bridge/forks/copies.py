@@ -284,6 +284,9 @@ class Copy:
     def _files(self, entry: Entry, body: Json | None) -> Iterator[Draft]:
         if body is None or body["phase"] == CallPhase.UNPROTECTED or "more" in body:
             yield Draft(Kind.CALL, entry.body or b"")
+        elif body["phase"] == CallPhase.IGNORED:
+            yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": COMMANDS_FORMAT}))
+            yield Draft(Kind.CALL, entry.body or b"")
         elif body["phase"] == CallPhase.FILES:  # no directory is in this state because of the fork
             yield Draft(Kind.CALL, write(body | {"base": self.positions[body["base"]], "directory": ""}))
 

@@ -14,7 +14,7 @@ from bridge.workspace.authors import is_work
 from bridge.workspace.content import Read, contains_change, likeness
 from bridge.workspace.git import PINS
 from bridge.workspace.history import History
-from bridge.workspace.tree import Node, Tree, differing, escaped, is_directory, is_git_data, same
+from bridge.workspace.tree import Node, Tree, differing, escaped, is_below, is_directory, is_git_data, same
 
 PATHS_MAX: Final = 100
 TEXT: Final = (
@@ -68,11 +68,12 @@ def _has(read: Read, change: Change, version: Node | None) -> bool:
 
 
 def not_made_again(read: Read, history: History, displaced: Displaced) -> list[Change]:
-    """Returns the changes that no snapshot on the way to the task's newest files has."""
+    """Returns the changes that no snapshot on the way to the task's newest files has, and might have."""
     later = [*takewhile(lambda each: each.position > displaced.since, history.lineage(history.at))]
     left = [
         change
         for change in displaced.changes
+        if not is_below(change.path, history.left_out)
         if not any(change.path in each.changes and _has(read, change, each.changes[change.path]) for each in later)
     ]
     if any(each.base is None for each in left):  # the re-run may have drawn another name for a new file

@@ -10,6 +10,8 @@ They are ``call`` entries that belong to no call, with these phases:
   One with ``kept`` has the changes that were made between a restore and its re-run, and lists those of them that
   were open for writing. ``excluded`` has the changes of ``excluded.Places``, and ``git`` the outer repositories.
   ``times`` has the changed times of directories and links. So has an ``intent``, against its snapshot.
+- ``ignored``: the git-ignored ``paths`` that a ``run`` leaves out from here on, and of the earlier snapshots too.
+  A tool that was at work then lists in its ``answer`` what it has ``left`` in them.
 - ``unprotected``: no further snapshot is taken, for the given ``reason``.
 - ``doubt``: the files may not be in the state that the run expects, so the task needs a review.
 
@@ -33,10 +35,22 @@ from bridge.calls.ledger import WORKSPACE, CallPhase
 from bridge.errors import MalformedJson
 from bridge.journal import CONTENT_BEGINS, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
+from bridge.workspace import ignored
 from bridge.workspace.git import is_stored
 from bridge.workspace.outer import Checkout
 from bridge.workspace.times import Times, fitting, parsed
-from bridge.workspace.tree import Changes, Node, Tree, changed, from_row, same, to_row, unescaped, without_parent
+from bridge.workspace.tree import (
+    Changes,
+    Node,
+    Tree,
+    changed,
+    from_row,
+    is_below,
+    same,
+    to_row,
+    unescaped,
+    without_parent,
+)
 
 ROWS, ROWS_MAX = 128, 5_000
 PACK_BYTES, PACK_BYTES_MAX = 64 << 10, 1 << 20
@@ -167,6 +181,7 @@ class CallPoint:
         messages: for a model call, the length of its conversation.
         begun_at, ended_at: the positions of its intent and of its outcome, if it has one.
         times: those that had changed between ``before`` and the call.
+        left: see ``History.left_by``; those that no snapshot has ever had.
     """
 
     call: int
@@ -180,6 +195,7 @@ class CallPoint:
     after: int = 0
     ended_at: int = 0
     times: Times = field(default_factory=dict)
+    left: Sequence[Sequence[Any]] = ()
 
 
 class History:
@@ -192,6 +208,9 @@ class History:
         valid_from: the position at which an operator has declared the files right. Nothing older is restored.
         stored_bytes: the size of the entries that hold files.
         exclude: the patterns with which the task's snapshots are taken.
+        left_out: the git-ignored paths that its snapshots no longer have, in the order of their entries.
+        half_written: the tools without an outcome that were at work when paths were left out. A restore has not
+            undone what they wrote there.
         unprotected: why snapshots have stopped, or "".
         decision: the phase that an operator has given the newest review of the files, until a run has used it.
         turn: the turn that the newest run has begun last.
@@ -216,6 +235,8 @@ class History:
         self.points: dict[int, CallPoint] = {}
         self.valid_from = self.stored_bytes = self.at = 0
         self.exclude: Sequence[str] | None = None
+        self.left_out: dict[str, None] = {}
+        self.half_written: set[int] = set()
         self.unprotected = self.decision = self.turn = self.unsaved_turn = ""
         self.unconfirmed = self.parallel = self.was_run = False
         self.contexts: set[str] = set()
@@ -226,6 +247,7 @@ class History:
         self.tool_committed = False
         self._rows: list[Sequence[Any]] = []
         self._times: dict[str, int] = {}
+        self._dropped: dict[int, dict[str, Node | None]] = {}  # by snapshot, its changes in ``left_out``
         self._trees: dict[int, Tree] = {}
         self._asked_at: dict[int, int] = {}
         self._model_times: list[tuple[int, int]] = []  # of the model calls since the newest snapshot
@@ -260,15 +282,30 @@ class History:
         elif kind is Kind.RESOLVED:
             phases = [each["phase"] for each in body.get("effects") or () if each["step"] == WORKSPACE]
             self.decision = phases[0] if phases else self.decision
+            self.half_written = set() if phases else self.half_written
         elif is_content:
             self.chunks |= {digest: position for digest, _ in body["chunks"]}
         elif phase == CallPhase.FILES:
             self._apply_snapshot(position, body, at)
+        elif phase == CallPhase.IGNORED:
+            self._leave_out(body["paths"], body["run"])
         elif phase == CallPhase.UNPROTECTED:
             self.unprotected, self.decision = body["reason"], ""
         elif phase is not None:
             self._apply_call(position, body, at)
         self.stored_bytes += len(text) if phase in (CallPhase.CONTENT, CallPhase.FILES) else 0
+
+    def _leave_out(self, paths: Sequence[str], run: int) -> None:
+        tools = (each for each in self.points.values() if each.role == TOOL and each.run == run)
+        self.half_written.update(each.call for each in tools if not each.ended_at)
+        self.left_out |= dict.fromkeys(map(unescaped, paths))
+        self._trees = {}
+        for position, each in self.snapshots.items():
+            dropped = {path: node for path, node in each.changes.items() if is_below(path, self.left_out)}
+            self._dropped[position] = self._dropped.get(position, {}) | dropped
+            kept = {path: node for path, node in each.changes.items() if path not in dropped}
+            self.snapshots[position] = each._replace(changes=kept)
+        self.kept = self.kept and self.snapshots[self.kept.position]
 
     def _apply_snapshot(self, position: int, body: Json, at: int) -> None:
         self._rows += body["changes"]
@@ -319,6 +356,8 @@ class History:
             self.points[point.call], point.after, point.ended_at = point, 0, 0
         elif point is not None and phase in (CallPhase.ANSWER, CallPhase.FAILED) and "unknown" not in body:
             point.after, point.ended_at = files["at"] if files else 0, position
+            point.left = (files or {}).get("left", ())
+            self.half_written.discard(point.call)
 
     def _apply_wait(self, phase: str, call: int, files: Json, at: int) -> None:
         if phase in (CallPhase.INTENT, CallPhase.REPLAYED):  # the run has not been waiting for the open ones
@@ -386,6 +425,19 @@ class History:
     def fitting_times(self, position: int, tree: Tree, later: Times | None = None) -> dict[str, int]:
         """Returns ``times.fitting`` for a snapshot, and for the ``later`` times of a call."""
         return fitting({**self.times(position), **(later or {})}, self.tree(position), tree)
+
+    def dropped(self, position: int, since: int = 0) -> Changes:
+        """Returns the changes in ``left_out`` that were saved after one snapshot, on the way to another."""
+        found: dict[str, Node | None] = {}
+        for each in reversed([*self.lineage(position)]):
+            found |= self._dropped.get(each.position, {}) if each.position > since else {}
+        return found
+
+    def left_by(self, call: int) -> list[Sequence[Any]]:
+        """Returns what a tool has written to paths that were left out only after it began, as ``Result.left``."""
+        if not self.left_out or (point := self.points.get(call)) is None:
+            return []
+        return [*ignored.left(self.dropped(point.after, point.before)), *point.left]
 
     def kept_changes(self, position: int) -> Changes | None:
         """Returns the kept changes that a snapshot lacks, or None if it has other changes to their paths."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import translate
 from itertools import compress
 from operator import is_not
@@ -104,10 +104,11 @@ class Exclusions:
 
     Args:
         patterns: shell patterns. One with a slash matches a path from the root, any other a name at any depth.
+        left_out: the git-ignored paths that a task has no room for.
     """
 
-    def __init__(self, patterns: Sequence[str]) -> None:
-        self.patterns = [*patterns]
+    def __init__(self, patterns: Sequence[str], left_out: Iterable[str] = ()) -> None:
+        self.patterns, self.left_out = [*patterns], frozenset(left_out)
         bare = [each.rstrip("/") for each in patterns]
         self._names = _any_of(each for each in bare if "/" not in each)
         self._paths = _any_of(each.removeprefix("./").lstrip("/") for each in bare if "/" in each)
@@ -115,16 +116,31 @@ class Exclusions:
     @property
     def expressions(self) -> tuple[str, str]:
         """The regular expressions for names, and for paths from the root."""
-        return self._names.pattern, self._paths.pattern
+        left_out = (rf"{re.escape(each)}\Z" for each in sorted(self.left_out))
+        return self._names.pattern, "|".join((self._paths.pattern, *left_out))
 
     def matches(self, path: str) -> bool:
         """Returns whether a pattern names this path itself."""
         by_name = self._names.match(path.rpartition("/")[2]) and not is_git_data(path)
-        return bool(by_name or self._paths.match(path))
+        return bool(by_name or self._paths.match(path)) or path in self.left_out
 
     def covers(self, path: str) -> bool:
         """Returns whether a pattern names this path or a directory above it."""
         return bool(path) and (self.matches(path) or self.covers(path.rpartition("/")[0]))
+
+
+def is_below(path: str, tops: Collection[str]) -> bool:
+    """Returns whether a path, or a directory above it, is one of some paths."""
+    while path and path not in tops:
+        path = path.rpartition("/")[0]
+    return bool(path)
+
+
+def without(tree: Tree, tops: Collection[str]) -> Tree:
+    """Returns a tree without some paths and what is in them."""
+    if not any(each in tree for each in tops):
+        return tree
+    return {path: node for path, node in tree.items() if not is_below(path, tops)}
 
 
 def _any_of(patterns: Iterable[str]) -> re.Pattern[str]:

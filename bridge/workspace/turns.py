@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from bridge.workspace.history import History, Snapshot
-from bridge.workspace.tree import Exclusions, Tree, differing, is_git_data, merge
+from bridge.workspace.tree import Exclusions, Tree, differing, is_git_data, merge, without
 
 
 def final_snapshot(history: History, *, ended: bool) -> Snapshot | None:
@@ -51,5 +51,5 @@ def common_state(directory: str, earlier: Sequence[tuple[History, Snapshot]], ex
 def _files(history: History, snapshot: Snapshot, exclusions: Exclusions) -> Tree:
     tree = history.tree(snapshot.position)
     if history.exclude == exclusions.patterns:
-        return tree
+        return without(tree, exclusions.left_out)
     return {path: node for path, node in tree.items() if not exclusions.covers(path)}

@@ -27,6 +27,7 @@ from bridge.lifecycle.handoff import attempts_delta
 from bridge.lifecycle.push import PUSHES
 from bridge.workspace.history import History
 from bridge.workspace.steps import steps
+from bridge.workspace.tree import listed, unescaped
 from sidecar.console import BOLD, CYAN, DIM, GREEN, RED, YELLOW, counted, paint, visible
 from sidecar.records import Json
 
@@ -275,6 +276,9 @@ def _snapshot(body: Json) -> str:
 _ABOUT_FILES: dict[str, Callable[[Json], str]] = {
     "files": _snapshot,
     "content": lambda body: f"files: {sum(size for _, size in body['chunks']):,} bytes of new content",
+    "ignored": lambda body: (
+        f"files: git-ignored and too large to save: {listed([*map(unescaped, body['paths'])])}"
+    ),
     "unprotected": lambda body: f"files: not protected from here on: {body['reason']}",
     "doubt": lambda body: f"files: in doubt: {body['reason']}",
     "effect": lambda body: f"{step_of(body['call'])} is an effect, because {body['use']}",

@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 from uuid import uuid4
 
 from bridge.a2a.task.journal_fold import message_of
@@ -72,6 +72,14 @@ class CallFiles(Protocol):
 
     def exclusions(self) -> Exclusions:
         """Returns the paths in it that are not saved. Call ``root`` first."""
+        ...
+
+    def left_by(self, recorded: int) -> Sequence[Sequence[Any]]:
+        """Returns what a call has written to paths that became exclusions after it began, as ``Result.left``."""
+        ...
+
+    async def newly_left(self) -> Mapping[int, Sequence[Sequence[Any]]]:
+        """Returns ``left_by`` for the run's own calls, if it has changed since this was last called."""
         ...
 
     def contains(self, path: str) -> bool:

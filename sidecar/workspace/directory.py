@@ -18,14 +18,15 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from hashlib import sha256
+from math import inf
 from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
 
 from bridge.workspace.authors import NEW_DIRECTORY_MODE, NEW_FILE_MODE
 from bridge.workspace.excluded import is_cache
-from bridge.workspace.tree import Exclusions, Node, Tree, changes, escaped, is_directory, listed, same
-from sidecar.errors import WorkspaceError
+from bridge.workspace.tree import Exclusions, Node, Tree, changes, escaped, is_below, is_directory, listed, same
+from sidecar.errors import WorkspaceError, WorkspaceTooLarge
 from sidecar.util.files import opened
 
 CHUNK_BYTES = 256 << 10
@@ -123,25 +124,23 @@ class Directory:
 
     # --- scanning ---------------------------------------------------------------------------------------------
 
-    def scan(self, save: SaveChunk | None = None, bytes_max: int | None = None) -> Tree:
+    def scan(self, save: SaveChunk | None = None, bytes_max: float = inf, unread_max: float = inf) -> Tree:
         """Returns the files. Sockets, pipes and devices are left out.
 
         Args:
             save: gets the chunks of every file that it has not been given yet, with their digests.
             bytes_max: a larger tree is an error, before any file is read.
+            unread_max: so are more bytes in the files that it must read.
         """
-        tree: dict[str, Node] = {}
-        stale: list[str] = []
-        self.was_torn, self._recent, self.excluded = False, {}, {}
         while save is not None and self._unsaved:
             self._known.pop(path := self._unsaved.pop(), None)
             self._listings.pop(path[: path.rfind("/") + 1], None)
         with self._translated("read"):
-            self._follow_root()
-            self.times = {"": os.fstat(self._fd).st_mtime_ns}
-            size = self._walk(self._fd, "", tree, stale)
-            if bytes_max is not None and size > bytes_max:
-                raise WorkspaceError(f"its files have {size:,} bytes, and workspace.bytes_max is {bytes_max:,}")
+            tree, stale, size = self._walk_all()
+            if size > bytes_max:
+                raise WorkspaceTooLarge(f"its files have {size:,} bytes, and workspace.bytes_max is {bytes_max:,}")
+            if stale and sum(NODE_BYTES + each.size for each in stale.values()) > unread_max:
+                raise WorkspaceTooLarge("its changed files may not fit into its snapshots")
             for path in sorted(stale):
                 self._check_stopping()
                 if (node := self._read(path, save)) is not None:
@@ -150,6 +149,44 @@ class Directory:
             self._listings.clear()
             self._known = {path: each for path, each in self._known.items() if path in tree}
         return tree
+
+    def survey(self) -> Tree:
+        """Returns the files as ``scan`` does, but reads none. Those that it would read have no content."""
+        with self._translated("read"):
+            tree, stale, _ = self._walk_all()
+        return tree | stale
+
+    def survey_of(self, paths: Iterable[str]) -> Tree:
+        """Returns the files at and below some excluded paths, without their content."""
+        found: dict[str, Node] = {}
+
+        def add(parent: int, name: str, path: str) -> None:
+            self._check_stopping()
+            with suppress(OSError):  # it has gone meanwhile
+                found[path] = _unread(info := os.lstat(name, dir_fd=parent))
+                for fd, child in _children(parent, name) if stat.S_ISDIR(info.st_mode) else ():
+                    add(fd, child, f"{path}/{child}")
+
+        with self._translated("read"):
+            for path in sorted(paths):
+                with suppress(OSError):
+                    add(*self._locate(path), path)
+        return found
+
+    def leave_out(self, paths: Iterable[str]) -> None:
+        """Adds paths to the exclusions."""
+        self.exclusions = Exclusions(self.exclusions.patterns, self.exclusions.left_out.union(paths))
+        left_out, self._listings = self.exclusions.left_out, {}
+        self._known = {path: each for path, each in self._known.items() if not is_below(path, left_out)}
+
+    def chunks(self, path: str) -> Iterator[bytes]:
+        """Yields a file's chunks, as far as it can be read."""
+        with self._translated("read"), suppress(OSError):
+            parent, name = self._locate(path)
+            with os.fdopen(os.open(name, _FILE, dir_fd=parent), "rb") as file:
+                while chunk := file.read(CHUNK_BYTES):
+                    self._check_stopping()
+                    yield chunk
 
     def is_being_written(self) -> bool:
         """Returns whether one of the files that the last scan had to read has changed again."""
@@ -198,7 +235,15 @@ class Directory:
             if not self.try_lock():
                 raise WorkspaceError(f"{self.root} was replaced, and another task uses the new directory")
 
-    def _walk(self, fd: int, prefix: str, tree: dict[str, Node], stale: list[str]) -> int:
+    def _walk_all(self) -> tuple[dict[str, Node], dict[str, Node], int]:
+        """Returns the unchanged nodes, the files that must be read, and the size of both."""
+        tree, stale = dict[str, Node](), dict[str, Node]()
+        self.was_torn, self._recent, self.excluded = False, {}, {}
+        self._follow_root()
+        self.times = {"": os.fstat(self._fd).st_mtime_ns}
+        return tree, stale, self._walk(self._fd, "", tree, stale)
+
+    def _walk(self, fd: int, prefix: str, tree: dict[str, Node], stale: dict[str, Node]) -> int:
         """Adds a directory's unchanged nodes to ``tree`` and the other files to ``stale``. Returns their size."""
         self._check_stopping()
         listing = self._listings[prefix] = self._list(fd, prefix)
@@ -210,7 +255,7 @@ class Directory:
                 if not self.exclusions.matches(path):
                     info = os.lstat(name, dir_fd=fd)
                     size += NODE_BYTES + self._visit(fd, path, info, tree, stale)
-                elif not is_cache(path):
+                elif path in self.exclusions.left_out or not is_cache(path):
                     with suppress(OSError):
                         self.excluded[path] = _place(os.lstat(name, dir_fd=fd))
             except OSError as error:
@@ -239,10 +284,12 @@ class Directory:
         size = sum(NODE_BYTES + each.size for each in nodes.values())
         return _Listing(names, files, signatures, nodes, size, others)
 
-    def _visit(self, fd: int, path: str, info: os.stat_result, tree: dict[str, Node], stale: list[str]) -> int:
+    def _visit(
+        self, fd: int, path: str, info: os.stat_result, tree: dict[str, Node], stale: dict[str, Node]
+    ) -> int:
         name = path.rpartition("/")[2]
         if stat.S_ISREG(info.st_mode):
-            stale.append(path)
+            stale[path] = _unread(info)
             return info.st_size
         if stat.S_ISLNK(info.st_mode):
             tree[path] = Node(_LINK_MODE, content=os.readlink(name, dir_fd=fd))
@@ -493,6 +540,10 @@ def is_copy(one: Path, other: Path) -> bool:
             return {each.name for each in one.iterdir()} == {each.name for each in other.iterdir()}
         return filecmp.cmp(one, other, shallow=False)
     return False
+
+
+def _unread(info: os.stat_result) -> Node:
+    return Node(info.st_mode, info.st_mtime_ns, info.st_size) if stat.S_ISREG(info.st_mode) else Node(info.st_mode)
 
 
 def _place(info: os.stat_result) -> list[int]:

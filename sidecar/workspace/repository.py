@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import os
 import subprocess
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from stat import S_ISREG
 
 from bridge.workspace.git import PINS
+from bridge.workspace.ignored import by_checkout
 from bridge.workspace.outer import REWIND_MESSAGE, Checkout, Since
 from bridge.workspace.tree import Tree, escaped
 from sidecar.errors import WorkspaceError
@@ -30,6 +32,21 @@ def outer_repositories(root: Path, tree: Tree) -> dict[str, Repository]:
         for path, place in found.items()
         if place is not None and not place.is_relative_to(root)
     }
+
+
+def ignored_and_tracked(root: Path, paths: Collection[str]) -> tuple[list[str], list[str]]:
+    """Returns those of a directory's paths that git ignores, and those that it tracks.
+
+    A checkout about which git cannot answer has no ignored path.
+    """
+    ignored, tracked = list[str](), list[str]()
+    for prefix, inside in by_checkout(paths).items():
+        if (place := _git_directory(root / prefix)) is not None:
+            with suppress(WorkspaceError):
+                found = Repository(root / prefix, place).ignored_and_tracked(inside)
+                ignored += (prefix + each for each in found[0])
+                tracked += (prefix + each for each in found[1])
+    return ignored, tracked
 
 
 def _git_directory(checkout: Path) -> Path | None:
@@ -117,6 +134,24 @@ class Repository:
             return lost <= made
         return False
 
+    def ignored_and_tracked(self, paths: Sequence[str]) -> tuple[list[str], list[str]]:
+        """Returns those of some paths that an ignore rule matches, and the paths in the index.
+
+        Raises:
+            WorkspaceError: git has failed.
+        """
+
+        def ignored(names: Sequence[str]) -> list[str]:
+            given = "".join(f"{each}\0" for each in names)
+            return self._git("check-ignore", "--no-index", "-z", "--stdin", given=given).split("\0")[:-1]
+
+        if Path(self._git("rev-parse", "--absolute-git-dir")).resolve() != self.place:
+            return [], []
+        if self._git("rev-parse", "--show-prefix") and ignored([str(self._checkout)]):
+            return [], []  # the repository ignores the whole directory, and so says nothing about its files
+        found = ignored([f"./{each}" for each in paths])  # a leading colon would have a meaning
+        return [each[2:] for each in found], self._git("ls-files", "-z").split("\0")[:-1]
+
     def _read(self, name: str) -> bytes:
         with suppress(OSError):
             return (self.place / name).read_bytes()
@@ -127,15 +162,15 @@ class Repository:
             return (self.place / name).stat().st_ctime_ns
         return 0
 
-    def _git(self, *arguments: str) -> str:
+    def _git(self, *arguments: str, given: str = "") -> str:
         try:
             done = subprocess.run(  # noqa: S603 - fixed arguments, and ids of commits
-                [*_GIT, *arguments], cwd=self._checkout, stdin=subprocess.DEVNULL, capture_output=True,
+                [*_GIT, *arguments], cwd=self._checkout, input=os.fsencode(given), capture_output=True,
                 timeout=GIT_TIMEOUT_S, check=False,
             )  # fmt: skip
         except (OSError, subprocess.TimeoutExpired) as error:
             raise WorkspaceError(f"cannot run git in {self._checkout}: {error}") from error
-        if done.returncode:
+        if done.returncode and (arguments[0], done.returncode) != ("check-ignore", 1):  # it has found none
             said = escaped(os.fsdecode(done.stderr).strip().partition("\n")[0])
             raise WorkspaceError(f"git {arguments[0]} has failed in {self._checkout}: {said}")
         return os.fsdecode(done.stdout).removesuffix("\n")

@@ -9,7 +9,14 @@ from __future__ import annotations
 from dataclasses import replace
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, INPUT_REQUIRED, kind_of, state_of
-from bridge.a2a.protocol.extension import ASKED_AGAIN, BOUND_NOTICES, DISPLACED_FILES, UNREAD, UNSAVED_FILES
+from bridge.a2a.protocol.extension import (
+    ASKED_AGAIN,
+    BOUND_NOTICES,
+    DISPLACED_FILES,
+    IGNORED_FILES,
+    UNREAD,
+    UNSAVED_FILES,
+)
 from bridge.a2a.reconciliation.outcomes import Finish, Outcome, Reply, Show
 from bridge.a2a.reconciliation.run_reconciler import RunReconciler
 from bridge.jsontext import Json
@@ -73,6 +80,10 @@ class Notices:
     def warn_unsaved(self, reason: str) -> None:
         """Notes that no further snapshot of the task's workspace is taken."""
         self._all[UNSAVED_FILES], self._unsent = {"reason": reason, "message": UNSAVED_TEXT}, True
+
+    def note_ignored(self, notice: Json) -> None:
+        """Notes the git-ignored paths that the task's snapshots leave out."""
+        self._all[IGNORED_FILES], self._unsent = notice, True
 
     def note_unread(self, attempt: int) -> None:
         """Notes that the task completes although the agent's stored Task could not be read."""

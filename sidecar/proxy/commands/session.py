@@ -397,6 +397,8 @@ class CommandSession:
         if "given" in stored:
             return ""
         result, _, content = Result.parse(content_of(stored))
+        if (files := journal.run.files) is not None:  # the observer took these paths for saved ones
+            result = result._replace(left=[*result.left, *files.left_by(recording.call)])
         if result.input:
             self._frames.send("i", **result.input)
             if (await self._replies.get()).members.get("digest") != result.input["digest"]:
@@ -446,10 +448,17 @@ class CommandSession:
         self.runner = self._uses = 0
         return end.members.get("status")
 
+    async def _track_left_out(self) -> None:
+        """Watches the files that the run's commands have written, and that a snapshot has just left out."""
+        if self._journal is not None and (run := self._journal.run).files is not None:
+            for call, left in (await run.files.newly_left()).items():
+                self._recorder.steps.commands(run).track(call, self._root, left)
+
     async def _reply(self, response: Response) -> None:
         body = b"".join([chunk async for chunk in response.body])  # its end waits for the commit
         if self._is_live:
             self._steps = self._recorder.steps.commands(self._journal.run).steps if self._journal else 0
+            await self._track_left_out()
             self._frames.send("d")
         elif response.status != HTTPStatus.OK:
             self._frames.send(

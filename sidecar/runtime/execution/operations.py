@@ -86,6 +86,7 @@ class AgentOperations:
         self._workspace = workspace
         if workspace is not None:
             workspace.on_unprotected = lambda reason: self.relay.note_unprotected(reason)  # noqa: PLW0108 - it changes
+            workspace.on_ignored = lambda notice: self.relay.note_ignored(notice)  # noqa: PLW0108
             workspace.on_displaced = lambda notice: self.relay.note_displaced(notice)  # noqa: PLW0108
 
     # --- Before a request. ---------------------------------------------------------------------------------------

@@ -150,6 +150,10 @@ class Relay:
         """Notes that the task's files are no longer saved. Its next status carries the notice."""
         self._notices.warn_unsaved(reason)
 
+    def note_ignored(self, notice: Json) -> None:
+        """Notes the git-ignored paths that are not saved. The task's next status carries the notice."""
+        self._notices.note_ignored(notice)
+
     def note_displaced(self, notice: Json | None) -> None:
         """Notes the changes that restores have undone and the run has not made again, for the turn's end."""
         self._notices.displaced = notice

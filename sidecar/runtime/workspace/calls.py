@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from itertools import islice
+from typing import Any
 
 from bridge.calls.apis import MODELS
-from bridge.calls.keys import Call
+from bridge.calls.keys import COMMANDS, Call
 from bridge.steps.kinds.catalog import kind_of
+from bridge.workspace import ignored
 from bridge.workspace.git import is_bookkeeping
 from bridge.workspace.history import MODEL, READ, TOOL, conversation_length
 from bridge.workspace.replay import TURN_END, FileReplay, Unused
 from bridge.workspace.times import CALL_TIMES_MAX, newer
-from bridge.workspace.tree import Exclusions, Tree, changes, differing, escaped
-from sidecar.errors import FilesInDoubt, WorkspaceError
+from bridge.workspace.tree import Exclusions, Tree, changes, differing, escaped, listed, unescaped
+from sidecar.errors import FilesInDoubt, StoreError, WorkspaceError
 from sidecar.records import Json
-from sidecar.runtime.workspace.files import FileJournal, TaskFiles
+from sidecar.runtime.workspace.files import FileJournal, TaskFiles, read_history
 from sidecar.workspace import writers
 
 
@@ -46,6 +48,10 @@ class RunFiles:
         self._began_s = time.time()
         self._open_calls = 0
         self._asked: set[int] = set()  # the identities of the open model calls that have their snapshots
+        self._tools: dict[
+            int, tuple[int, frozenset[str]]
+        ] = {}  # of open tools: the snapshot, and what it left out
+        self._left_count = 0  # of the paths that ``newly_left`` has covered
         self._has_let_go = False
         self._reflogs: dict[str, int] = {}  # before the oldest open call
 
@@ -82,6 +88,7 @@ class RunFiles:
         finally:
             self._open_calls -= counts
             self._asked.discard(id(call))
+            self._tools.pop(id(call), None)
 
     async def root(self) -> str:
         """See ``CallFiles.root``."""
@@ -94,6 +101,22 @@ class RunFiles:
         """See ``CallFiles.exclusions``."""
         assert self._following is not None
         return self._following[0].exclusions
+
+    def left_by(self, recorded: int) -> Sequence[Sequence[Any]]:
+        """See ``CallFiles.left_by``."""
+        return self._journal.history.left_by(recorded)
+
+    async def newly_left(self) -> Mapping[int, Sequence[Sequence[Any]]]:
+        """See ``CallFiles.newly_left``."""
+        journal, count = self._journal, len(self._journal.history.left_out)
+        if count != self._left_count:
+            self._left_count = count
+            with suppress(StoreError, WorkspaceError):  # a re-run then takes all of those files for needed
+                await journal.written()
+                history = await read_history(journal.store, journal.task)  # the run's own lacks its calls
+                own = (call for call, each in history.points.items() if each.run == journal.owned.handoff.attempts)
+                return {call: history.left_by(call) for call in own}
+        return {}
 
     def contains(self, path: str) -> bool:
         """See ``CallFiles.contains``."""
@@ -132,6 +155,8 @@ class RunFiles:
                 point := history.points.get(recorded)
             ) is None or point.run == self._journal.owned.handoff.attempts:
                 return
+            if recorded in history.half_written:
+                self._journal.doubt(f"{call.label} was interrupted, and may have written files that are not saved")
             current = await files.scan()
             is_busy = await self._is_busy(files, changes(current, history.tree(point.before)))
             quiet = not (is_busy or self._overlaps(call))
@@ -147,6 +172,8 @@ class RunFiles:
         async with self.held() as (files, replay):
             history = self._journal.history
             point, is_tool = history.points.get(recorded), role_of(call) == TOOL
+            if call.target != COMMANDS:
+                await self._check_left(call, recorded, files)
             if point is not None and point.run == self._journal.owned.handoff.attempts:
                 pass  # the call has changed the files itself
             elif point is not None and point.after not in (0, point.before):
@@ -181,6 +208,7 @@ class RunFiles:
             if role == MODEL and not (overlaps or marks["busy"]):
                 members |= await files.run(partial(self._idle_members, files))
             self._asked.update([id(call)] if role == MODEL else ())
+            self._tools[id(call)] = replay.at, files.exclusions.left_out
             return self._members(replay, role=role, **members)
 
     async def after_answer(self, call: Call) -> Json:
@@ -198,7 +226,16 @@ class RunFiles:
                 return {}
             with suppress(WorkspaceError):  # the paths then stay unconfirmed
                 await files.run(partial(replay.after_live_tool, current))
-            return self._members(replay, **({"committed": True} if files.reflogs() != self._reflogs else {}))
+            members: Json = {"committed": True} if files.reflogs() != self._reflogs else {}
+            before, left_out = self._tools.get(id(call), (0, frozenset[str]()))
+            if new := files.exclusions.left_out - left_out:
+                self._left_count = 0
+                try:
+                    members["left"] = await files.run(partial(files.written_in, new, before))
+                except WorkspaceError as error:
+                    self._journal.unprotect(error.message)
+                    return {}
+            return self._members(replay, **members)
 
     async def save_boundary(self, files: TaskFiles, replay: FileReplay, unused: Unused, **turn: str) -> None:
         """Takes the snapshot that ``begins`` or ``ends`` a turn. The caller holds the lock.
@@ -242,6 +279,14 @@ class RunFiles:
         doubt = partial(replay.doubt, current, self.frozen(unused), ends_tools=ends_tools, messages=messages)
         if reason := await files.run(doubt):
             self._journal.doubt(reason)
+
+    async def _check_left(self, call: Call, recorded: int, files: TaskFiles) -> None:
+        """Asks for a review if a tool that does not run again has written files that are left out, and missing."""
+        if left := self._journal.history.left_by(recorded):
+            written = {unescaped(path): time for path, time in left if time}
+            found = await files.run(partial(files.directory.survey_of, written))
+            if missing := ignored.missing(written, found):
+                self._journal.doubt(f"{call.label} has written files that are not saved: {listed(missing)}")
 
     def _check_unanswered(self, call: Call, replay: FileReplay) -> None:
         """Asks for a review if a tool that does not run again may have changed files which no snapshot has."""

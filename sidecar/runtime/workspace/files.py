@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 import glob
 import logging
+import os
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -17,25 +18,25 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
-from bridge.calls.ledger import FILES_FORMAT, FORMAT_ENTRY, KEPT_FORMAT, CallPhase
+from bridge.calls.ledger import COMMANDS_FORMAT, FILES_FORMAT, FORMAT_ENTRY, KEPT_FORMAT, CallPhase
 from bridge.errors import MalformedJson
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.states import TRANSITIONS
-from bridge.workspace import content, excluded, git
+from bridge.workspace import content, excluded, git, ignored
 from bridge.workspace.displaced import Displaced, undone
 from bridge.workspace.excluded import PLACES_MAX, Places
 from bridge.workspace.history import History, chunks_of, content_body, ends_pack, snapshot_bodies
 from bridge.workspace.times import Times, newer
-from bridge.workspace.tree import Exclusions, Node, Tree, changes, escaped
+from bridge.workspace.tree import Exclusions, Node, Tree, changed, changes, escaped, is_below, listed, without
 from sidecar.config.workspace import WorkspaceOptions
-from sidecar.errors import FilesInDoubt, StoreError, WorkspaceError
+from sidecar.errors import FilesInDoubt, StoreError, WorkspaceError, WorkspaceTooLarge
 from sidecar.failpoints import reach
 from sidecar.ports import EntryReader
 from sidecar.records import Json, KeyRow
 from sidecar.resources import memory
 from sidecar.runtime.journal import OwnedJournal, entries_of
-from sidecar.workspace import writers
+from sidecar.workspace import room, writers
 from sidecar.workspace.directory import Directory
 from sidecar.workspace.marker import Marker, Notes, displaced_places, forget_restores
 from sidecar.workspace.repository import Repository, outer_repositories
@@ -44,6 +45,7 @@ log = logging.getLogger(__name__)
 
 COMMIT_BYTES = 512 << 10
 PACKS_KEPT = 4
+STAGED = ".dhp-restoring"
 TRANSFER_BYTES = memory.SMALL_BYTES
 """The memory that is reserved while content passes between the directory and the journal."""
 
@@ -116,6 +118,10 @@ class FileSource:
         """
         raise WorkspaceError(f"this sidecar does not own task {self.task}")
 
+    def leave_out(self, paths: Sequence[str]) -> None:  # noqa: ARG002
+        """Journals git-ignored paths that the task has no room for. Raises as ``append`` does."""
+        raise WorkspaceError(f"this sidecar does not own task {self.task}")
+
     def log(self, level: int, template: str, *arguments: object) -> None:
         """Logs a line about the task."""
         log.log(level, "task %s: %s", self.task, template % arguments, extra={"task": self.task})
@@ -127,14 +133,19 @@ class FileJournal(FileSource):
     Args:
         journal: the task's journal, owned by this session.
         on_unprotected: called with the reason when snapshots stop.
+        on_ignored: called with the notice of the paths that they leave out.
 
     Attributes:
         keys: rows to commit with the next entry.
         is_closed: its run is no longer followed, though the task may have a new one.
     """
 
-    def __init__(self, journal: OwnedJournal, store: EntryReader, on_unprotected: Callable[[str], None]) -> None:
+    def __init__(
+        self, journal: OwnedJournal, store: EntryReader, on_unprotected: Callable[[str], None],
+        on_ignored: Callable[[Json], None],
+    ) -> None:  # fmt: skip
         super().__init__(journal.task_id, store)
+        self._on_ignored = on_ignored
         self.owned, self._on_unprotected, self.is_closed = journal, on_unprotected, False
         self.keys: Sequence[KeyRow] = ()
 
@@ -173,6 +184,20 @@ class FileJournal(FileSource):
         for position, body in enumerate(bodies, last - len(bodies) + 1):
             self.history.apply(position, Kind.CALL, body, int(time.time() * 1000))
         return last
+
+    def leave_out(self, paths: Sequence[str]) -> None:
+        """See ``FileSource.leave_out``."""
+        self.require_format(COMMANDS_FORMAT)
+        body = {"phase": CallPhase.IGNORED, "call": 0, "run": self.owned.handoff.attempts}
+        self.append([write(body | {"paths": [*map(escaped, paths)]})])
+        text = "these git-ignored paths are not saved, because they would exceed workspace.bytes_max: %s"
+        self.log(logging.WARNING, text, listed(paths, 10))
+        self.announce_left_out()
+
+    def announce_left_out(self) -> None:
+        """Gives the current run the notice of the paths that are left out, if there are any."""
+        if self.history.left_out:
+            self._on_ignored(ignored.notice([*self.history.left_out]))
 
     def unprotect(self, reason: str, *, reset: bool = False) -> None:
         """Ends the task's snapshots. It goes on, but is not run again without a review.
@@ -218,7 +243,8 @@ class TaskFiles:
         self.root, self._journal, self._bytes_max = root, journal, options.bytes_max
         patterns = options.exclusions.patterns if journal.history.exclude is None else journal.history.exclude
         own_log = [f"/{glob.escape(each)}" for each in writers.own_output(root) if each == escaped(each)]
-        self.directory = Directory(root, Exclusions([*dict.fromkeys((*patterns, *own_log))]))
+        exclusions = Exclusions([*dict.fromkeys((*patterns, *own_log))], journal.history.left_out)
+        self.directory = Directory(root, exclusions)
         self.notes = Notes(options.state_path, root)
         self.marker, self._opened_s = Marker(0), time.time()
         self.pulse, self.was_restored = self.notes.pulse, False
@@ -331,11 +357,41 @@ class TaskFiles:
         """Returns the current files, whose content is then in the journal."""
 
         def scan() -> Tree:
-            tree = self.directory.scan(self._save_chunk, self._bytes_max)
+            directory, history, bytes_max = self.directory, self._journal.history, self._bytes_max
+            free = bytes_max * ignored.STORED_SHARE - history.stored_bytes
+            try:
+                tree = directory.scan(self._save_chunk, bytes_max, free / room.GROWTH_MAX)
+            except WorkspaceTooLarge:
+                self._leave_out(room.beyond_tree(directory, bytes_max))
+                self._leave_out(room.beyond_snapshots(directory, bytes_max, free, history.chunks))
+                tree = directory.scan(self._save_chunk, bytes_max)
             self._flush()
             return tree
 
         return await self._transfer(scan)
+
+    async def make_room(self) -> None:
+        """Leaves git-ignored paths out if the directory is too large, before a restore over unknown files."""
+        await self.run(lambda: self._leave_out(room.beyond_tree(self.directory, self._bytes_max)))
+
+    async def inherit_left_out(self, others: Iterable[History]) -> None:
+        """Leaves out the same paths as other tasks, whose snapshots this one is about to use."""
+        await self.run(partial(self._leave_out, [path for each in others for path in each.left_out]))
+
+    def written_in(self, paths: Collection[str], before: int) -> list[list[Any]]:
+        """Returns ``ignored.left`` for some paths that a snapshot still had. Call it in the directory's thread."""
+        saved = changed({}, self._journal.history.dropped(before))
+        old = {path: node._replace(content="") for path, node in saved.items() if is_below(path, paths)}
+        return ignored.left(changes(old, self.directory.survey_of(paths)))
+
+    def _leave_out(self, paths: Sequence[str]) -> None:
+        async def append() -> None:
+            self._journal.leave_out(new)
+            await self._journal.written()
+
+        if new := [path for path in dict.fromkeys(paths) if not is_below(path, self.exclusions.left_out)]:
+            self._in_loop(append())
+            self.directory.leave_out(new)
 
     async def copy_content(self, source: History, tree: Tree) -> None:
         """Puts the content that a tree needs from another task's journal into this one."""
@@ -355,11 +411,13 @@ class TaskFiles:
 
         Its ``times`` are those of the last scan, unless others are given.
         """
-        history = self._journal.history
+        history, left_out = self._journal.history, self.exclusions.left_out
+        tree = without(tree, left_out)
         if not ((found := changes(history.tree(base), tree)) or members):
             history.keep(base, tree)
             return base
-        known, places = history.excluded(base), dict(sorted(self.directory.excluded.items())[:PLACES_MAX])
+        present = sorted(self.directory.excluded.items(), key=lambda each: (each[0] in left_out, each[0]))
+        known, places = history.excluded(base), dict(present[:PLACES_MAX])
         if moved := [path for path in {**known, **places} if known.get(path) != places.get(path)]:
             members["excluded"] = {escaped(path): places.get(path) for path in moved}
         if "kept" in members:
@@ -407,7 +465,7 @@ class TaskFiles:
 
     async def restore(  # noqa: PLR0913
         self, current: Tree, target: Tree, source: History, position: int, *, base: Tree | None = None,
-        homes: Places | None = None, times: Times | None = None, state: str = "running",
+        homes: Places | None = None, times: Times | None = None, state: str = "running", fills: bool = False,
     ) -> None:  # fmt: skip
         """Brings the files to a state. It notes the changes that it undoes, and keeps each commit reachable.
 
@@ -420,10 +478,14 @@ class TaskFiles:
             homes: the places of the excluded paths in ``target``, if they are not those of that snapshot.
             times: those to give directories and links.
             state: the marker's afterwards.
+            fills: it also creates the missing paths that the snapshot had before they were left out.
         """
+        current, target = (without(each, self.exclusions.left_out) for each in (current, target))
         if current != target:
             target = git.with_objects(current, target)
         touched = {each for path in changes(current, target) for each in (path, path.rpartition("/")[0])}
+        missing = await self.run(partial(self._missing, source, position)) if fills and source.left_out else {}
+        touched.update(path.rpartition("/")[0] for path in missing)
         found = self.directory.times
         times = {path: time for path, time in (times or {}).items() if path in touched or found.get(path) != time}
         if touched:
@@ -434,6 +496,8 @@ class TaskFiles:
             since = position if source is self._journal.history else 0
             base = target if base is None else base
             await self._transfer(partial(self._restore, current, target, source, base, homes, since))
+        if missing:
+            await self._transfer(partial(self._fill, source, missing))
         if times and (touched or await self._journal.may_act()):
             await self.run(partial(self.directory.set_times, times))
         if touched or state != "running":
@@ -447,6 +511,13 @@ class TaskFiles:
             self._journal.log, logging.INFO, "restoring %s; replaced files go to %s", self.root, aside
         )
         moves = self.excluded_moves(current, target, homes)
+        staying = self.exclusions.left_out.intersection(directory.excluded).difference(moves)
+        moves = {path: home for path, home in moves.items() if home not in staying}
+        if (whole := ignored.with_parents(staying, current, target)) is None:
+            raise WorkspaceError(
+                "a restore would replace a directory that has git-ignored files which are not saved"
+            )
+        target = whole
         noted = [each for each in undone(self.read, base, current, target) if each.path not in moves]
         has_git = any(".git/" in each.path for each in noted)
         pins = git.needed_pins(self.read, current, target) if has_git else []
@@ -470,6 +541,25 @@ class TaskFiles:
             return read(digest)
 
         directory.restore(current, target, load, aside, announce)
+
+    def _missing(self, source: History, position: int) -> dict[str, Tree]:
+        """Returns the files of each path that a snapshot had before it was left out, and that is not there."""
+        saved, tree = changed({}, source.dropped(position)), source.tree(position)
+        tops = (each for each in source.left_out if each in saved and excluded.has_parent(each, tree))
+        return {
+            top: {path: node for path, node in saved.items() if f"{path}/".startswith(f"{top}/")}
+            for top in tops
+            if not os.path.lexists(self.root / top)
+        }
+
+    def _fill(self, source: History, missing: Mapping[str, Tree]) -> None:
+        """Creates each path under another name first, because no later restore would complete it."""
+        directory, load, aside = self.directory, self._loader(source), self.notes.new_aside(self._journal.task)
+        for top, files in missing.items():
+            if not os.path.lexists(self.root / top):  # it may have come back with its directory
+                staged = {top + STAGED + path[len(top) :]: node for path, node in files.items()}
+                directory.restore({}, staged, load, aside, lambda: None)
+                directory.move({top + STAGED: top}, aside, lambda: None)
 
     def excluded_moves(self, current: Tree, target: Tree, homes: Places) -> dict[str, str]:
         """Returns ``excluded.moves`` after the last scan. Call it in the directory's thread."""

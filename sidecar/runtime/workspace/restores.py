@@ -8,7 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
-from bridge.workspace import authors, content, git, outer
+from bridge.workspace import authors, content, git, ignored, outer
 from bridge.workspace.displaced import Displaced
 from bridge.workspace.history import FIRST_TURN, History
 from bridge.workspace.outer import Checkout
@@ -83,6 +83,7 @@ class Restorer:
         files, marker, moved = self._files, self._files.marker, {*differing(current, target)}
         if not current:  # a new or an emptied volume
             return
+        moved -= ignored.parents_of(files.exclusions.left_out & files.directory.excluded.keys()) - target.keys()
         was_lost_here = marker.task and marker.state != "idle"
         when = "after the run had died" if was_lost_here else f"in {files.root} by none of the task's runs"
         waited = self._while_waiting(last_user, current, moved)
@@ -157,7 +158,7 @@ class Restorer:
         if source.last is not None and source.last.directory != files.marker.id:
             files.marker = files.marker.renamed()
         times = source.fitting_times(position, git.with_objects(current, target))
-        await files.restore(current, target, source, position, base=base, times=times, state=state)
+        await files.restore(current, target, source, position, base=base, times=times, state=state, fills=True)
 
     async def rewind_outer(self, turn: str, position: int, current: Tree) -> None:
         """Takes back the commits that a lost run has made in the outer repositories since a turn began."""

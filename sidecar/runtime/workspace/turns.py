@@ -53,6 +53,7 @@ class TaskWorkspace:
         context: the id that names the conversation's own directory, or "".
         calls: follows the current run's calls.
         on_unprotected: called with the reason when snapshots stop.
+        on_ignored: called with the notice of the git-ignored paths that they leave out.
         on_displaced: called with the notice of the changes that restores have undone, or None.
         heartbeat: notes until when the run is known to live.
     """
@@ -65,6 +66,7 @@ class TaskWorkspace:
         self._store, self._lookup, self._owned, self._viewer = store, lookup, journal, viewer
         self.context = ""
         self.on_unprotected: Callable[[str], None] = lambda _: None
+        self.on_ignored: Callable[[Json], None] = lambda _: None
         self.on_displaced: Callable[[Json | None], None] = lambda _: None
         self.heartbeat = Heartbeat(lambda: self._files.pulse.beat() if self._files else None)
         self._files: TaskFiles | None = None
@@ -72,7 +74,9 @@ class TaskWorkspace:
         self._begin_run()
 
     def _begin_run(self) -> None:
-        self._journal = FileJournal(self._owned, self._store, lambda reason: self.on_unprotected(reason))  # noqa: PLW0108
+        self._journal = FileJournal(
+            self._owned, self._store, lambda why: self.on_unprotected(why), lambda notice: self.on_ignored(notice)  # noqa: PLW0108
+        )  # fmt: skip
         self.calls = RunFiles(self._journal, partial(self._reattach, self._journal))
 
     @property
@@ -104,6 +108,8 @@ class TaskWorkspace:
             was_sent = self._files is not None or self._owned.handoff.attempts > 1
             files = self._files or await self._open(lambda: False)
             history = self._journal.history
+            if history.snapshots and not (history.was_in(files.marker.id) or history.decision == DONE):
+                await files.make_room()
             was_sent |= bool(self._owned.handoff.fork and (history.snapshots or history.unprotected))
             self._was_begun = was_sent and bool(history.boundaries())
             if history.decision == DONE:
@@ -142,6 +148,7 @@ class TaskWorkspace:
         async with self._failing_to_review():
             files, history = self._files, self._journal.history
             assert files is not None
+            self._journal.announce_left_out()
             is_reset = history.last is not None and history.last.position == history.valid_from
             starts = history.starts(turn) or history.starts(FIRST_TURN)
             if not starts or not (was_rehearsed or (self._was_begun and not is_reset)):
@@ -290,6 +297,8 @@ class TaskWorkspace:
         if not earlier or (earlier[0][1].directory == files.marker.id and not await files.is_empty()):
             await self._save_start(files, turn, reset=reset)
         else:
+            await files.inherit_left_out([each for each, _ in earlier])
+            await files.make_room()
             (source, final), current = earlier[0], await files.scan()
             target = await self._merged(files, current, earlier, is_decided=is_decided)
             base, homes = common_state(files.marker.id, earlier, files.exclusions), source.excluded(final.position)
@@ -364,15 +373,20 @@ class TaskWorkspace:
         lost = own if marker.task == own.task else await read_history(self._store, marker.task)
         if lost.last is None or not lost.boundaries():
             return
-        restore, last_user = self._restorer(files).restore, None if is_decided else lost
+
+        async def restore(position: int, last_user: History | None) -> None:
+            await files.inherit_left_out([lost])
+            await self._restorer(files).restore(lost, position, last_user)
+
+        last_user = None if is_decided else lost
         if marker.state == "restoring" and marker.position in lost.snapshots:
-            await restore(lost, marker.position, last_user)
+            await restore(marker.position, last_user)
         elif lost.last.directory != marker.id and lost.was_in(marker.id):
-            await restore(lost, lost.boundaries()[-1].position, last_user)
+            await restore(lost.boundaries()[-1].position, last_user)
         elif lost is not own and await self._is_unfinished(lost):
             if not is_decided:
                 self._journal.doubt(f"{files.root} holds the unfinished changes of task {lost.task}")
-            await restore(lost, lost.boundaries()[-1].position, None)
+            await restore(lost.boundaries()[-1].position, None)
 
     async def _is_unfinished(self, lost: History) -> bool:
         row = await self._store.handoff_row(lost.task)
@@ -452,6 +466,7 @@ class TaskWorkspace:
         if not (starts := source.starts(FIRST_TURN)):
             return False
         position = starts[0].position
+        await files.inherit_left_out([source])
         return await self._save_start(files, turn, (source, source.tree(position), source.times(position)))
 
     async def _lost_run_at_work(self) -> str:

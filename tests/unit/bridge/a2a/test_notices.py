@@ -1,6 +1,13 @@
 """Notices reach clients on events that they merge into the task, and name only questions that were answered."""
 
-from bridge.a2a.protocol.extension import ASKED_AGAIN, DISPLACED_FILES, FORGOTTEN, UNPROTECTED_FILES, UNREAD
+from bridge.a2a.protocol.extension import (
+    ASKED_AGAIN,
+    DISPLACED_FILES,
+    FORGOTTEN,
+    IGNORED_FILES,
+    UNPROTECTED_FILES,
+    UNREAD,
+)
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, Notices
 from bridge.a2a.reconciliation.outcomes import Finish, Reply, Rewind, Show
 from bridge.a2a.task.journal_fold import refold
@@ -96,6 +103,13 @@ def test_a_rerun_on_changed_files_names_the_option():
     notices.warn_of_files(2)
     notices.attach(outcomes)
     assert "--workspace" in outcomes[0].event["statusUpdate"]["metadata"][UNPROTECTED_FILES]["message"]
+
+
+def test_the_next_status_names_the_ignored_files_that_are_not_saved():
+    notices, outcomes = Notices({}, {}), [Show(status("WORKING"))]
+    notices.note_ignored({"paths": ["out"]})
+    notices.attach(outcomes)
+    assert outcomes[0].event["statusUpdate"]["metadata"] == {IGNORED_FILES: {"paths": ["out"]}}
 
 
 def test_an_unread_stored_task_is_noted_on_the_end():

@@ -231,6 +231,15 @@ def test_files_are_copied_up_to_the_last_replayed_call():
     assert History.of("", numbered(task.fork().drafts)).last.ends is None
 
 
+def test_a_fork_leaves_out_the_same_files_in_a_format_that_older_sidecars_refuse():
+    task = Task()
+    task.add(phase="ignored", run=1, paths=["out"])
+    task.add(phase="files", changes=[], directory="d", base=0, begins="")
+    drafts = task.fork().drafts
+    assert [*History.of("", numbered(drafts)).left_out] == ["out"]
+    assert b'"format":7' in drafts[FIRST - 1][1]
+
+
 def test_the_clients_messages_before_the_step_are_addressed_to_the_fork():
     task = Task()
     task.message("overtaken", asked=False)
