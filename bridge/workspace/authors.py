@@ -79,7 +79,7 @@ def while_waiting(history: History, current: Tree, times: Times) -> list[str]:
     """Returns the paths that were changed while the run did nothing but wait for a model.
 
     A file that the run was writing just before such a call is left out, because its writer may have gone on.
-    ``times`` has the paths at which ``current`` differs from the snapshot before any of those calls.
+    Only the paths in ``times`` are considered.
     """
     found = set[str]()
     for wait in history.waits.values():
@@ -87,8 +87,8 @@ def while_waiting(history: History, current: Tree, times: Times) -> list[str]:
         recent = () if snapshot.begins is not None else snapshot.changes
         found.update(
             path
-            for path in differing(before, current)
-            if _is_within(wait, times[path])
+            for path, changed_ns in times.items()
+            if _is_within(wait, changed_ns) and not same(before.get(path), current.get(path))
             if path not in wait.open_files and (path not in recent or is_git_data(path))
             if is_work(path, before.get(path), current.get(path))
         )

@@ -15,7 +15,7 @@ import shutil
 import stat
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from hashlib import sha256
 from math import inf
@@ -28,12 +28,15 @@ from bridge.workspace.excluded import is_cache
 from bridge.workspace.tree import Exclusions, Node, Tree, changes, escaped, is_below, is_directory, listed, same
 from sidecar.errors import WorkspaceError, WorkspaceTooLarge
 from sidecar.util.files import opened
+from sidecar.workspace.watcher import Watcher
 
 CHUNK_BYTES = 256 << 10
 NODE_BYTES = 1 << 10
 """Each file, directory and link counts for this much beside its content, which bounds the memory of a tree."""
 READ_TRIES = 3
 RECENT_MAX = 256
+WATCHED_MIN = 2_000
+"""A tree with fewer paths is checked whole in each scan."""
 CLOCK_TICK_NS = 20_000_000
 COARSE_TICK_NS = 2_000_000_000
 """A file that was changed within a tick of a scan may change again and keep its times, so it is read again."""
@@ -70,6 +73,31 @@ class _Listing(NamedTuple):
     others: list[str]
 
 
+class Digests(NamedTuple):
+    """The files that scans have read, each with its signature at that time."""
+
+    root: Path
+    exclusions: Exclusions
+    files: dict[str, tuple[Signature, Node]]
+
+
+class _Settled(NamedTuple):
+    """What a scan has found in a watched directory. It holds until an event there or below.
+
+    Attributes:
+        others, times, excluded: of its directories and links, and of its excluded names.
+        size: that of everything in and below it.
+    """
+
+    inode: int
+    listing: _Listing
+    others: dict[str, Node]
+    times: dict[str, int]
+    excluded: dict[str, list[int]]
+    subdirectories: list[str]
+    size: int
+
+
 class Directory:
     """One open directory. It is created if it is missing. One thread at a time may use it.
 
@@ -92,6 +120,10 @@ class Directory:
         self.times: dict[str, int] = {}
         self._known: dict[str, tuple[Signature, Node]] = {}
         self._listings: dict[str, _Listing] = {}
+        self._watcher: Watcher | None = None
+        self._may_watch = True
+        self._settled: dict[str, _Settled] = {}  # with a directory, it has all below it
+        self._newly_settled: list[str] = []
         self._unsaved: set[str] = set()
         self._recent: dict[str, Signature] = {}
         self._parent: tuple[str, int] | None = None
@@ -121,20 +153,38 @@ class Directory:
     def close(self) -> None:
         """Releases the directory."""
         os.close(self._fd)
+        self._stop_watching()
+
+    def digests(self) -> Digests:
+        """Returns what the scans have read. Any thread may call it."""
+        return Digests(self.root, self.exclusions, self._known.copy())
+
+    def adopt(self, digests: Digests) -> None:
+        """Spares the first scan the files that another object has read, as far as they have not changed since."""
+        theirs, own = digests.exclusions, self.exclusions
+        if (digests.root, theirs.patterns, theirs.left_out) == (self.root, own.patterns, own.left_out):
+            self._known, self._unsaved = digests.files.copy(), {*digests.files}
 
     # --- scanning ---------------------------------------------------------------------------------------------
 
-    def scan(self, save: SaveChunk | None = None, bytes_max: float = inf, unread_max: float = inf) -> Tree:
+    def scan(
+        self, save: SaveChunk | None = None, bytes_max: float = inf, unread_max: float = inf,
+        stored: Container[str] = (),
+    ) -> Tree:  # fmt: skip
         """Returns the files. Sockets, pipes and devices are left out.
 
         Args:
             save: gets the chunks of every file that it has not been given yet, with their digests.
             bytes_max: a larger tree is an error, before any file is read.
             unread_max: so are more bytes in the files that it must read.
+            stored: the digests of chunks that ``save`` does not need.
         """
         while save is not None and self._unsaved:
-            self._known.pop(path := self._unsaved.pop(), None)
-            self._listings.pop(path[: path.rfind("/") + 1], None)
+            known = self._known.get(path := self._unsaved.pop())
+            if known is not None and not all(each in stored for each in known[1].chunks):
+                del self._known[path]
+                self._listings.pop(prefix := path[: path.rfind("/") + 1], None)
+                self._unsettle(prefix)
         with self._translated("read"):
             tree, stale, size = self._walk_all()
             if size > bytes_max:
@@ -146,7 +196,7 @@ class Directory:
                 if (node := self._read(path, save)) is not None:
                     tree[path] = node
         if len(self._known) + len(self._listings) > 2 * len(tree):
-            self._listings.clear()
+            self._listings, self._settled = {}, {}
             self._known = {path: each for path, each in self._known.items() if path in tree}
         return tree
 
@@ -175,9 +225,9 @@ class Directory:
 
     def leave_out(self, paths: Iterable[str]) -> None:
         """Adds paths to the exclusions."""
-        self.exclusions = Exclusions(self.exclusions.patterns, self.exclusions.left_out.union(paths))
-        left_out, self._listings = self.exclusions.left_out, {}
+        left_out, self._listings, self._settled = self.exclusions.left_out.union(paths), {}, {}
         self._known = {path: each for path, each in self._known.items() if not is_below(path, left_out)}
+        self.exclusions = Exclusions(self.exclusions.patterns, left_out)  # last, for ``digests`` in another thread
 
     def chunks(self, path: str) -> Iterator[bytes]:
         """Yields a file's chunks, as far as it can be read."""
@@ -187,6 +237,10 @@ class Directory:
                 while chunk := file.read(CHUNK_BYTES):
                     self._check_stopping()
                     yield chunk
+
+    def check_all_next(self) -> None:
+        """Has the next scan check every file, as if there were no watcher."""
+        self._settled = {}
 
     def is_being_written(self) -> bool:
         """Returns whether one of the files that the last scan had to read has changed again."""
@@ -232,6 +286,7 @@ class Directory:
         if not os.path.samestat(self.root.lstat(), os.fstat(self._fd)):
             old, self._fd = self._fd, os.open(self.root, _DIRECTORY)
             os.close(old)
+            self._stop_watching()
             if not self.try_lock():
                 raise WorkspaceError(f"{self.root} was replaced, and another task uses the new directory")
 
@@ -241,12 +296,21 @@ class Directory:
         self.was_torn, self._recent, self.excluded = False, {}, {}
         self._follow_root()
         self.times = {"": os.fstat(self._fd).st_mtime_ns}
-        return tree, stale, self._walk(self._fd, "", tree, stale)
+        self._take_events()
+        try:
+            return tree, stale, self._walk(self._fd, "", tree, stale)
+        finally:
+            self._unsettle_files_in_use()
 
     def _walk(self, fd: int, prefix: str, tree: dict[str, Node], stale: dict[str, Node]) -> int:
         """Adds a directory's unchanged nodes to ``tree`` and the other files to ``stale``. Returns their size."""
         self._check_stopping()
-        listing = self._listings[prefix] = self._list(fd, prefix)
+        watcher, stale_before = self._watcher, len(stale)
+        is_watched = watcher is not None and watcher.watch_directory(fd, prefix)
+        names = os.listdir(fd)
+        if watcher is not None and is_watched:
+            is_watched = watcher.watch_files(fd, prefix, [each for each in names if prefix + each in self._known])
+        listing = self._listings[prefix] = self._list(fd, prefix, names)
         tree.update(listing.nodes)
         size = listing.size
         for name in listing.others:
@@ -263,11 +327,13 @@ class Directory:
                     error.filename = error.filename if "/" in str(error.filename) else f"./{path}"
                     raise
                 self.was_torn = True
+        if is_watched and prefix and len(stale) == stale_before and not self.was_torn:
+            self._settle(prefix, os.fstat(fd).st_ino, listing, tree, size)
         return size
 
-    def _list(self, fd: int, prefix: str) -> _Listing:
+    def _list(self, fd: int, prefix: str, names: list[str]) -> _Listing:
         """Checks the signature of every file in a directory that an earlier scan has read."""
-        names, last, known = os.listdir(fd), self._listings.get(prefix), self._known
+        last, known = self._listings.get(prefix), self._known
         if last is not None and last.names == names and not any(prefix + name in known for name in last.others):
             with suppress(OSError):
                 if [_signature(os.lstat(name, dir_fd=fd)) for name in last.files] == last.signatures:
@@ -295,9 +361,16 @@ class Directory:
             tree[path] = Node(_LINK_MODE, content=os.readlink(name, dir_fd=fd))
             self.times[path] = info.st_mtime_ns
         elif stat.S_ISDIR(info.st_mode):
-            with opened(name, _DIRECTORY, dir_fd=fd) as inner:
+            if (settled := self._settled.get(prefix := f"{path}/")) is not None and settled.inode == info.st_ino:
                 tree[path], self.times[path] = Node(info.st_mode), info.st_mtime_ns
-                return self._walk(inner, f"{path}/", tree, stale)
+                self._add_settled(settled, tree)
+                return settled.size
+            self._settled.pop(prefix, None)
+            with opened(name, _DIRECTORY, dir_fd=fd) as inner:
+                size = self._walk(inner, prefix, tree, stale)
+                info = os.fstat(inner)  # only now would a change have an event
+                tree[path], self.times[path] = Node(info.st_mode), info.st_mtime_ns
+                return size
         return 0
 
     def _read(self, path: str, save: SaveChunk | None) -> Node | None:
@@ -341,6 +414,57 @@ class Directory:
                 return node
         self.was_torn = True
         return node
+
+    # --- skipping unchanged directories -------------------------------------------------------------------------
+
+    def _take_events(self) -> None:
+        """Starts or stops the watcher, and forgets the directories in which it has seen something."""
+        if self._watcher is not None and self._watcher.is_exhausted:
+            self._stop_watching()
+        elif self._watcher is not None:
+            for prefix in [*self._settled] if (found := self._watcher.changed()) is None else found:
+                self._unsettle(prefix)
+        elif self._may_watch and len(self._known) >= WATCHED_MIN:
+            paths = len(self._known) + len(self._listings)
+            self._watcher, self._may_watch = Watcher.start(self.root, os.fstat(self._fd).st_dev, paths), False
+
+    def _stop_watching(self) -> None:
+        if self._watcher is not None:
+            self._watcher.close()
+        self._watcher, self._settled = None, {}
+
+    def _settle(self, prefix: str, inode: int, listing: _Listing, tree: Tree, size: int) -> None:
+        paths = [prefix + name for name in listing.others]
+        others = {path: tree[path] for path in paths if path in tree}
+        below = [f"{path}/" for path, node in others.items() if is_directory(node)]
+        if all(each in self._settled for each in below):
+            times = {path: self.times[path] for path in others}
+            excluded = {path: self.excluded[path] for path in paths if path in self.excluded}
+            self._settled[prefix] = _Settled(inode, listing, others, times, excluded, below, size)
+            self._newly_settled.append(prefix)
+
+    def _add_settled(self, settled: _Settled, tree: dict[str, Node]) -> None:
+        tree.update(settled.listing.nodes)
+        if settled.listing.others:
+            tree.update(settled.others)
+            self.times.update(settled.times)
+            self.excluded.update(settled.excluded)
+            for each in settled.subdirectories:
+                self._add_settled(self._settled[each], tree)
+
+    def _unsettle(self, prefix: str) -> None:
+        while prefix:
+            self._settled.pop(prefix, None)
+            prefix = prefix[: prefix.rfind("/", 0, -1) + 1]
+
+    def _unsettle_files_in_use(self) -> None:
+        """A file that is opened later has an event, so only the directories of this scan need the check."""
+        new, self._newly_settled = {each: self._settled[each].listing for each in self._newly_settled}, []
+        if self._watcher is not None and any(each.files for each in new.values()):
+            prefixes, inodes = self._watcher.in_use()
+            for prefix, listing in new.items():
+                if prefix in prefixes or any(each[1] in inodes for each in listing.signatures):
+                    self._unsettle(prefix)
 
     # --- restoring --------------------------------------------------------------------------------------------
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import stat
 import sys
 import time
@@ -20,6 +21,7 @@ PART_VARIABLE = "DHP_HOOK_PART"
 START_TICK_S = 0.05
 """The start of a process is known no better than this."""
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh", "fish"})
+_SHARED_MAP = re.compile(rb"s [0-9a-f]+ [0-9a-f]+:[0-9a-f]+ (\d+) ")
 _HAS_PROC = sys.platform == "linux"
 
 
@@ -30,6 +32,15 @@ def open_for_writing(root: Path) -> dict[str, int]:
         with suppress(OSError), opened(f"/proc/{pid}/fd", os.O_RDONLY | os.O_DIRECTORY) as table:
             found |= {path.removeprefix(prefix): pid for path in _written(table, prefix)}
     return found
+
+
+def mapped_inodes() -> set[int]:
+    """Returns the inodes of the files that processes share with their memory. It needs ``/proc``."""
+    found = set[bytes]()
+    for pid in psutil.pids() if _HAS_PROC else ():
+        with suppress(OSError), open(f"/proc/{pid}/maps", "rb", buffering=0) as maps:  # noqa: PTH123 - faster
+            found.update(_SHARED_MAP.findall(maps.readall()))
+    return {*map(int, found)}
 
 
 def own_output(root: Path) -> list[str]:

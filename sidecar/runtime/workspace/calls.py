@@ -243,6 +243,7 @@ class RunFiles:
         Raises:
             FilesInDoubt: the files are not what the run expects.
         """
+        files.directory.check_all_next()
         current = await self._save(files)
         await self._check(files, replay, current, unused, TURN_END, ends_tools=True)
         if current is not None:

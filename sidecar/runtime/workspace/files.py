@@ -10,6 +10,7 @@ import glob
 import logging
 import os
 import time
+from collections import deque
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
@@ -37,7 +38,7 @@ from sidecar.records import Json, KeyRow
 from sidecar.resources import memory
 from sidecar.runtime.journal import OwnedJournal, entries_of
 from sidecar.workspace import room, writers
-from sidecar.workspace.directory import Directory
+from sidecar.workspace.directory import Digests, Directory
 from sidecar.workspace.marker import Marker, Notes, displaced_places, forget_restores
 from sidecar.workspace.repository import Repository, outer_repositories
 
@@ -50,6 +51,9 @@ TRANSFER_BYTES = memory.SMALL_BYTES
 """The memory that is reserved while content passes between the directory and the journal."""
 
 Result = TypeVar("Result")
+
+_unfinished: deque[Digests] = deque(maxlen=1)
+"""What was read in the directory of the last unfinished turn, so that a re-run need not read it again."""
 
 
 async def read_history(store: EntryReader, task: str) -> History:
@@ -272,12 +276,20 @@ class TaskFiles:
         if not self.directory.try_lock():
             return False
         self.marker = self.notes.read(self.directory.inode)
+        for each in _unfinished:
+            self.directory.adopt(each)
         return True
 
     def unlock(self) -> None:
         """Lets others in before ``close``. The files must not be used afterwards."""
         if not self.directory.stopping.is_set():
+            self._leave_digests()
             self.directory.unlock()
+
+    def _leave_digests(self) -> None:
+        if (digests := self.directory.digests()).files:
+            _unfinished.clear()
+            _unfinished.extend([digests] if self.marker.state != "idle" else ())
 
     def holder(self) -> str:
         """Returns the id of the task that has the directory, after ``try_lock`` has failed, or ""."""
@@ -287,6 +299,7 @@ class TaskFiles:
     def close(self) -> None:
         """Ends the current operation early, and then releases the directory."""
         self.directory.stopping.set()
+        self._leave_digests()
         self._thread.submit(self.directory.close)
         self._thread.shutdown(wait=False)
 
@@ -360,11 +373,11 @@ class TaskFiles:
             directory, history, bytes_max = self.directory, self._journal.history, self._bytes_max
             free = bytes_max * ignored.STORED_SHARE - history.stored_bytes
             try:
-                tree = directory.scan(self._save_chunk, bytes_max, free / room.GROWTH_MAX)
+                tree = directory.scan(self._save_chunk, bytes_max, free / room.GROWTH_MAX, history.chunks)
             except WorkspaceTooLarge:
                 self._leave_out(room.beyond_tree(directory, bytes_max))
                 self._leave_out(room.beyond_snapshots(directory, bytes_max, free, history.chunks))
-                tree = directory.scan(self._save_chunk, bytes_max)
+                tree = directory.scan(self._save_chunk, bytes_max, stored=history.chunks)
             self._flush()
             return tree
 

@@ -118,9 +118,7 @@ class Restorer:
         marker = self._files.marker
         if last_user.last is None or last_user.last.directory != marker.id or marker.state != "running":
             return []
-        trees = map(last_user.tree, {each.before for each in last_user.waits.values()})
-        times = self._files.directory.change_times({path for each in trees for path in differing(each, current)})
-        return [path for path in authors.while_waiting(last_user, current, times) if path in moved]
+        return authors.while_waiting(last_user, current, self._files.directory.change_times(moved))
 
     def target(self, source: History, position: int) -> Tree:
         """Returns a snapshot's files with the task's kept changes."""
