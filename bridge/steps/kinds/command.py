@@ -7,6 +7,7 @@ connection, it becomes an effect (``inputs.Escalating``). Its recorded calls are
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from enum import Enum, auto
@@ -94,7 +95,15 @@ def places(root: str, exclusions: Exclusions | None, temporary: Collection[str],
     """
     excluded = exclusions.expressions if exclusions else ()
     found = {"root": root, "saves": exclusions is not None, "excluded": excluded, "temporary": [*temporary]}
-    return found | {"named": named, "ignored": UNNOTICED, "caches": CACHES}
+    return found | {"named": named, "ignored": _below(root, UNNOTICED), "caches": _below(root, CACHES)}
+
+
+def _below(root: str, expression: str) -> str:
+    """Returns an expression for paths in which the name of a directory above the root has no meaning."""
+    tops = (root[:end] for end in range(1, len(root) + 1) if root[end : end + 1] in ("", "/"))
+    if (top := next((each for each in tops if re.fullmatch(expression, each)), None)) is None:
+        return expression
+    return rf"{re.escape(top)}(?:{expression})|(?!{re.escape(top)}(?:/|\Z))(?:{expression})"
 
 
 def render(call: Call, result: object) -> Json:  # noqa: ARG001

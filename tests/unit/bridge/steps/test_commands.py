@@ -1,5 +1,6 @@
 """A command as a step: its identity, its escalation to an effect, the steps inside it, and its replay."""
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -151,6 +152,12 @@ def test_an_answer_keeps_output_and_files_apart_and_an_operator_gives_the_output
 def test_the_observer_is_told_which_paths_no_snapshot_has():
     found = command.places("/repo", Exclusions([".venv"]), ["/tmp"], [])
     assert (found["saves"], "venv" in found["excluded"][0]) == (True, True)
+
+
+def test_a_workspace_inside_a_cache_is_observed_like_any_other():
+    unnoticed = re.compile(command.places(root := "/tmp/pytest-of-ann/repo", None, [], [])["ignored"])
+    paths = [f"{root}/.venv/tool", f"{root}/__pycache__/a.pyc", "/tmp/pytest-of-bob/a", "/dev/null"]
+    assert [bool(unnoticed.fullmatch(each)) for each in paths] == [False, True, True, True]
 
 
 def test_a_change_just_after_the_last_heartbeat_is_the_runs_own_only_during_a_command():
