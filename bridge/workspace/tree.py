@@ -57,6 +57,8 @@ def is_directory(node: Node | None) -> bool:
 
 def changes(old: Tree, new: Tree) -> dict[str, Node | None]:
     """Returns the changes that turn one tree into another."""
+    if old is new:
+        return {}
     others = compress(new.items(), map(is_not, map(old.get, new), new.values()))  # scans share unchanged nodes
     found: dict[str, Node | None] = {path: node for path, node in others if old.get(path) != node}
     if len(old) != len(new) - sum(path not in old for path in found):

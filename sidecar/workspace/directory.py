@@ -37,6 +37,8 @@ READ_TRIES = 3
 RECENT_MAX = 256
 WATCHED_MIN = 2_000
 """A tree with fewer paths is checked whole in each scan."""
+SETTLED_MIN = 500
+"""Fewer files are checked again in less time than it takes to see whether a process has one of them open."""
 CLOCK_TICK_NS = 20_000_000
 COARSE_TICK_NS = 2_000_000_000
 """A file that was changed within a tick of a scan may change again and keep its times, so it is read again."""
@@ -460,7 +462,10 @@ class Directory:
     def _unsettle_files_in_use(self) -> None:
         """A file that is opened later has an event, so only the directories of this scan need the check."""
         new, self._newly_settled = {each: self._settled[each].listing for each in self._newly_settled}, []
-        if self._watcher is not None and any(each.files for each in new.values()):
+        if self._watcher is None or sum(len(each.files) for each in new.values()) < SETTLED_MIN:
+            for prefix in new:
+                self._unsettle(prefix)
+        else:
             prefixes, inodes = self._watcher.in_use()
             for prefix, listing in new.items():
                 if prefix in prefixes or any(each[1] in inodes for each in listing.signatures):

@@ -17,6 +17,7 @@ from sidecar.workspace.directory import Directory
 from sidecar.workspace.watcher import Watcher
 from tests.unit.workspace.test_directory import EXCLUDED, edit
 
+EAGER = {"WATCHED_MIN": 0, "SETTLED_MIN": 0, "CLOCK_TICK_NS": -(10**9), "COARSE_TICK_NS": -(10**9)}
 MAPPER = """
 import ctypes, mmap, os, sys
 libc, fd = ctypes.CDLL(None), os.open(sys.argv[1], os.O_RDWR)
@@ -34,7 +35,7 @@ def watched(tmp_path, monkeypatch):
     if (probe := Watcher.start(tmp_path, tmp_path.stat().st_dev, 1)) is None:
         pytest.skip("inotify cannot watch this file system")
     probe.close()
-    for name, value in {"WATCHED_MIN": 0, "CLOCK_TICK_NS": -(10**9), "COARSE_TICK_NS": -(10**9)}.items():
+    for name, value in EAGER.items():
         monkeypatch.setattr(engine, name, value)
     with closing(Directory(tmp_path / "root", EXCLUDED)) as directory:
         for name in ("one/deep/file", "two/file"):
