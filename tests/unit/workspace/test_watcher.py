@@ -67,7 +67,8 @@ def test_only_directories_with_events_and_those_above_them_are_listed(watched, m
     assert listed() == [".", "one", "one/deep"]
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("WORKSPACE_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", range(int(os.environ.get("WORKSPACE_SEEDS", "4"))))
+@pytest.mark.matrix
 def test_random_edits_and_renames_are_seen(watched, tmp_path, seed):
     chance, outside = random.Random(seed), tmp_path / "outside"
     for _ in range(8):
