@@ -237,7 +237,7 @@ class Rig:
             faults += job.faults(self._call("GetTask", "tasks/get", {"id": task}))
         else:
             faults.append(f"it stopped at {job.paid[-1:]}")
-        runs = 1 + sum(each.kind is Kind.ORPHANED for each in entries)
+        runs = max((json.loads(each.body).get("run", 0) for each in entries if each.kind is Kind.CALL), default=0)
         return {
             "task": task,
             "state": state,

@@ -88,7 +88,7 @@ class Job:
     def counts(self):
         """Returns the numbers of new commits in the workspace, of issues and of pushes."""
         log = self._remote / "receive.log"
-        commits = len(self._git("rev-list", "--all").split()) - 1
+        commits = len(self._git("rev-list", "--all", "--min-parents=1").split())
         return {
             "commits": commits,
             "issues": len(self.issues),
