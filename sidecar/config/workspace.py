@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -75,6 +76,17 @@ class WorkspaceOptions:
     def name_for(self, context: str) -> str:
         """Returns a name that two conversations share if they share their directory."""
         return self.directory.replace(CONTEXT, context)
+
+    def relative(self, path: str) -> str:
+        """Returns a path without links from its conversation's directory, or else from the current one.
+
+        A path outside stays as it is. Another host, or a test, may have those directories elsewhere.
+        """
+        above, mark, rest = self.directory.partition(CONTEXT)
+        above, name = os.path.split(above) if mark else (above, "")
+        pattern = re.escape(str(Path(above).resolve() / (name + mark + rest))).replace(re.escape(CONTEXT), "[^/]+")
+        found = re.fullmatch(f"{pattern}(?:/(.*))?", path, re.DOTALL)
+        return path if found is None else found[1] or "."
 
     def path_for(self, context: str, kept_out: Mapping[str, Path]) -> Path:
         """Returns a conversation's directory, without links.

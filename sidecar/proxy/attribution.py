@@ -199,6 +199,14 @@ class Attribution:
             await asyncio.sleep(POLL_S)
         return run
 
+    async def is_over(self, token: str) -> bool:
+        """Returns whether a token's run has finished, or its task will never run again.
+
+        Raises:
+            CallRefused: the run has been given up, and another may take its place.
+        """
+        return token in self._runs.closed or await self.with_token(token) is None
+
     def note_refusal(self, token: str) -> None:
         """Notes that a run's call is refused because its task is not owned here."""
         self._agent.refused_runs[token] = None

@@ -151,6 +151,9 @@ class Recorder(Protocol):
     functions: dict[str, str]
     steps: StepDrivers
 
+    async def is_over(self, token: str) -> bool:
+        """Whether a token's run has finished for good. It raises ``CallRefused`` if the run has been given up."""
+
     def runs_of(self, token: str) -> list[Run]:
         """Returns the active run with this token, or else all active runs."""
 

@@ -216,6 +216,10 @@ class JournalRecorder:
         """Returns the active run with this token, or else all active runs."""
         return self._attribution.runs_of(token)
 
+    async def is_over(self, token: str) -> bool:
+        """See ``Attribution.is_over``."""
+        return await self._attribution.is_over(token)
+
     def _run_of(self, token: str) -> Run | None:
         return next((each for each in self._attribution.runs_of(token) if each.token == token), None)
 
@@ -263,6 +267,8 @@ class JournalRecorder:
         self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
     ) -> None:
         origin = await self._attribution.origin_of(call, headers)
+        if call.parent and [each.token for each in origin.runs] != [token_in(headers)[0]]:
+            call = replace(call, parent=0)  # that step is in another journal
         with self._attribution.at_work(origin, call, headers, request.hung_up):
             if not origin.is_certain:
                 send = unattributed_send(

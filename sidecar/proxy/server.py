@@ -514,8 +514,8 @@ class _Session:
         if command is not None and command.token and token.removesuffix("?") in ("", command.token):
             if listener is ServerOwner.OTHER_COMMAND and request.method not in ("GET", "HEAD"):
                 await command.note_server(server.port)
-            is_sure = not (command.is_talked_to or token.endswith("?")) or len(self._recorder.runs_of("")) == 1
-            if is_sure:
+            active = [each.token for each in self._recorder.runs_of("")]
+            if active == [command.token] or not (command.may_serve_others or token.endswith("?")):
                 return replace(with_header(request, "dhp-run", command.token), parent=command.call)
         elif (
             not token

@@ -17,6 +17,7 @@ from bridge.steps.kinds.command import PROCESSES
 from bridge.steps.model import Step
 from bridge.steps.orders import Orders, is_quoted_in, ordered, orders_in
 from bridge.steps.records import Recording
+from bridge.workspace.tree import unescaped
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.recording.journal import CallJournal
 from sidecar.util.encoding import decoded
@@ -123,7 +124,7 @@ class RunCommands:
     def track(self, call: int, root: str, left: Iterable[Sequence[Any]]) -> None:
         """Watches the paths that a command has left, to journal when the run itself removes them."""
         for path, time_ns in left if len(self._tracked) < TRACKED_MAX else ():
-            self._tracked[call, path] = os.path.join(root, path), time_ns  # noqa: PTH118
+            self._tracked[call, path] = os.path.join(root, unescaped(path)), time_ns  # noqa: PTH118
 
     def note_ended(self, call: int) -> None:
         """Notes that a command's background processes have ended. It counts if the agent lives to go on."""

@@ -319,6 +319,7 @@ class Runs:
 
     Attributes:
         ended: for recent runs that are not active, whether they finished by themselves.
+        closed: those of them whose tasks have ended or are canceled, and so never run again.
         waiting: those of them that have ended a turn, and whose tasks may therefore run again.
         reserving: the slots in which ``traces.reserve_trace`` is at work.
         passes_state: whether the agent's calls carry their run's ``tracestate``; None before the first one.
@@ -329,6 +330,7 @@ class Runs:
         self.active: dict[str, Run] = {}
         self.zombies = BoundedDict[str, Zombie](ZOMBIES_MAX)
         self.ended = BoundedDict[str, bool](ENDED_MAX)
+        self.closed = BoundedDict[str, None](ENDED_MAX)
         self.waiting = BoundedDict[str, Run](ENDED_MAX)
         self.reserving: set[str] = set()
         self.passes_state: bool | None = None
@@ -352,6 +354,8 @@ class Runs:
             return
         del self.active[run.token]
         self.ended[run.token] = zombie is None and run.has_finished
+        if run.journal is not None and (run.journal.handoff.cancel or run.journal.handoff.terminal):
+            self.closed[run.token] = None
         if zombie is not None:
             self.add_zombie(zombie)
         elif run.journal is not None and run.journal.handoff.state is State.SUSPENDED:

@@ -112,7 +112,7 @@ class Served:
                 json.loads(entry.body) for entry in reader.entries(task_id) if b'"phase"' in (entry.body or b"")
             ]
         labels = [each["label"] for each in bodies if each.get("phase") == "intent"]
-        return [each for each in labels if not each.startswith("CONNECT ")]  # a connection that was not made
+        return [each for each in labels if not each.startswith(("CONNECT ", "RUN "))]  # these are no requests
 
 
 class Outcome(NamedTuple):

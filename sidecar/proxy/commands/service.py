@@ -10,7 +10,6 @@ import shutil
 import sys
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
 from pathlib import Path
 
 import psutil
@@ -40,26 +39,14 @@ class Commands:
 
     Attributes:
         shells: lead a native program's commands here.
+        observes: their uses of the world can be seen.
         has_parts: the agent has started a coding agent, whose calls have no token.
     """
 
     def __init__(self, config: Config, shells: Shells) -> None:
         self._config, self.shells, self.has_parts = config, shells, False
+        self.observes = _may_observe(config)
         self._sessions: set[CommandSession] = set()
-
-    @cached_property
-    def _observes(self) -> bool:
-        """Whether commands are observed. For an ordinary user, that would keep ``sudo`` from working in them."""
-        if self._config.record.commands != "observe" or sys.platform != "linux":
-            return False
-        is_free = os.geteuid() == 0 or "NoNewPrivs:\t1" in Path("/proc/self/status").read_text()
-        if not is_free and (needed := [*filter(shutil.which, _NEED_PRIVILEGES)]):
-            log.warning(
-                "commands are not observed, because %s would not work in them, so each counts as an effect. If "
-                "they do not need it, start the sidecar with: setpriv --no-new-privs dhp-sidecar run …", needed[0],
-            )  # fmt: skip
-            return False
-        return True
 
     def spared(self) -> set[int]:
         """Returns the runners whose commands go on after their agent's death. It blocks."""
@@ -114,20 +101,27 @@ class Commands:
                 steps.commands(run).may_be_bypassed = True
             own = {PART: hint or "0", DIRECTORY: str(shells.directory)}
             return shells.intercepting(env, by_path=True) | own
+        is_over = not orders and await recorder.is_over(hint)
         if not (orders or (start.token and not is_of_coder)):
             for run in runs if is_of_coder and script_of(start.arguments) else ():
                 steps.commands(run).may_be_bypassed = True
             return shells.plain(env) if is_of_coder else shells.passed(start.pid, env)
         orderer = _orderer(orders, hint, start.directory)
         token = orderer.token if orderer is not None else start.token
-        known = next((each for each in recorder.runs_of(token) if each.token == token), None)
-        if not (self._observes or self._config.saves_files) or await _predates_commands(recorder, known):
+        known = next((each for each in (*runs, *orders) if each.token == token.removesuffix("?")), None)
+        if known is not None and not await self._records(recorder, known):
             return shells.plain(env)
         order = orders[orderer] if orderer is not None else next(iter(orders.values()), "")
         named = wrapper_paths(script_of(start.arguments), order) if order else []
-        root = await known.files.root() if known is not None and known.files is not None else ""
-        identity = _identity(start, order, named, root, is_of_coder=is_of_coder)
-        return Plan(token, identity, order, named, agent, shells.plain(env), self._observes)
+        directory = self._config.workspace.relative(start.directory)
+        identity = _identity(start, order, named, directory, is_of_coder=is_of_coder)
+        return Plan(token, identity, order, named, agent, shells.plain(env), self.observes, is_over)
+
+    async def _records(self, recorder: Recorder, run: Run) -> bool:
+        """Whether a run's commands are steps. They always are if it has a recording of one."""
+        driver = await recorder.steps.of(recorder.steps.journal(run))
+        can_replay = self.observes or self._config.saves_files
+        return COMMANDS in driver.history.targets or (driver.facts.policy.sends and can_replay)
 
     def _ancestors(self, pid: int) -> tuple[list[int], list[str]]:
         """Returns a stand-in's ancestors below the keeper, and its parent's arguments. It may be in a sandbox."""
@@ -142,6 +136,20 @@ class Commands:
         return [], []
 
 
+def _may_observe(config: Config) -> bool:
+    """Whether commands are observed. For an ordinary user, that would keep ``sudo`` from working in them."""
+    if config.record.commands != "observe" or sys.platform != "linux":
+        return False
+    is_free = os.geteuid() == 0 or "NoNewPrivs:\t1" in Path("/proc/self/status").read_text()
+    if not is_free and (needed := [*filter(shutil.which, _NEED_PRIVILEGES)]):
+        log.info(
+            "commands are not observed, because %s would not work in them, so each counts as an effect. If "
+            "they do not need it, start the sidecar with: setpriv --no-new-privs dhp-sidecar run …", needed[0],
+        )  # fmt: skip
+        return False
+    return True
+
+
 def _orderer(runs: Collection[Run], hint: str, directory: str) -> Run | None:
     """Returns the one of the runs that have ordered a command whose it is, if that is certain."""
     inside = [each for each in runs if each.files is not None and each.files.contains(directory)]
@@ -149,18 +157,8 @@ def _orderer(runs: Collection[Run], hint: str, directory: str) -> Run | None:
     return next((each[0] for each in ([*runs], inside, named) if len(each) == 1), None)
 
 
-async def _predates_commands(recorder: Recorder, run: Run | None) -> bool:
-    """Whether a run may only replay, and its recordings have no command. Its commands then run, as they did."""
-    if run is None:
-        return False
-    driver = await recorder.steps.of(recorder.steps.journal(run))
-    return not (driver.facts.policy.sends or COMMANDS in driver.history.targets)
-
-
-def _identity(start: Start, order: str, named: Sequence[str], root: str, *, is_of_coder: bool) -> Identity:
+def _identity(start: Start, order: str, named: Sequence[str], directory: str, *, is_of_coder: bool) -> Identity:
     """A coding agent's wrapper varies between its processes. Of another's, only the temporary files do."""
-    is_inside = bool(root) and Path(start.directory).is_relative_to(root)
-    directory = str(Path(start.directory).relative_to(root)) if is_inside else start.directory
     if is_of_coder or not start.token:
         return Identity(order, [order], directory, start.input_file)
     words = [*start.arguments]

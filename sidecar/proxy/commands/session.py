@@ -35,6 +35,7 @@ from sidecar.proxy.messages import (
     Request,
     Response,
     UpstreamFailed,
+    forward,
     single_chunk,
 )
 from sidecar.recording.commands import note_unrecorded, time_of
@@ -75,6 +76,7 @@ class Plan(NamedTuple):
         named: the paths that the agent has added to that.
         agent: the processes whose death abandons it.
         variables: the changes to its environment.
+        has_no_run: the run that has started it is over. It is no step, but another run may have asked for it.
     """
 
     token: str
@@ -84,10 +86,17 @@ class Plan(NamedTuple):
     agent: Sequence[int]
     variables: Mapping[str, str | None]
     observes: bool
+    has_no_run: bool
 
 
-class Servers(Protocol):
-    """Finds the command behind a port."""
+class Service(Protocol):
+    """The agent's other commands.
+
+    Attributes:
+        observes: False once a runner has found that the system cannot observe.
+    """
+
+    observes: bool
 
     async def with_socket(self, port: int, status: str) -> CommandSession | None:
         """Returns the command that has a loopback socket."""
@@ -101,15 +110,14 @@ class CommandSession:
         runner: the id of that process, or 0.
         call: its step, or 0 if it has none.
         token: its run's, once that is known.
-        is_talked_to: the agent has written to its input and has not closed it, so it may serve several runs.
     """
 
     def __init__(
-        self, config: Config, recorder: Recorder, frames: Frames, start: Start, plan: Plan, servers: Servers
+        self, config: Config, recorder: Recorder, frames: Frames, start: Start, plan: Plan, service: Service
     ) -> None:
-        self._config, self._recorder, self._frames, self._servers = config, recorder, frames, servers
+        self._config, self._recorder, self._frames, self._service = config, recorder, frames, service
         self._start, self._plan = start, plan
-        self.runner, self.call, self.token, self.is_talked_to = 0, 0, "", False
+        self.runner, self.call, self.token, self._is_talked_to = 0, 0, "", False
         self._journal: CallJournal | None = None
         self._step: LiveStep | None = None
         self._root, self._named = start.directory, leftovers.resolved(plan.named)
@@ -123,6 +131,11 @@ class CommandSession:
         self._asking = asyncio.Lock()
         self._has_ended = self._is_released = self._has_left_processes = False
 
+    @property
+    def may_serve_others(self) -> bool:
+        """Whether it may be a worker: the agent writes to its input, or it has outlived its turn."""
+        return self._is_talked_to or self._is_released
+
     async def serve(self) -> None:
         """Answers the command, and returns when it has no process left."""
         plan, reading = self._plan, spawn(self._read())
@@ -135,7 +148,7 @@ class CommandSession:
         )
         try:
             try:
-                await self._recorder.handle(request, self._send, self._reply)
+                await (forward if plan.has_no_run else self._recorder.handle)(request, self._send, self._reply)
             except (UpstreamFailed, ConnectionError):
                 journal = self._journal.run.journal if self._journal else None
                 is_canceled = self._has_ended and journal is not None and journal.handoff.cancel is not None
@@ -159,12 +172,13 @@ class CommandSession:
                 elif frame.kind == "o":
                     self._note_output(frame.members["descriptor"], frame.payload)
                 elif frame.kind == "t":
-                    self.is_talked_to = frame.members["is_open"]
+                    self._is_talked_to = frame.members["is_open"]
                 elif frame.kind == "n":
                     self._note_signal()
                 elif frame.kind == "l":
                     self._note_late_output()
                 else:
+                    self._steps = self._recorder.steps.commands(self._journal.run).steps if self._journal else 0
                     self._replies.put_nowait(frame)
         finally:
             self._replies.put_nowait(Frame("", {}))
@@ -205,7 +219,7 @@ class CommandSession:
         One that the agent has not waited for may never end. It is given time only to avoid a review.
         """
         journal = self._journal
-        if journal is None or not self._is_live or self._answered.is_set() or self.is_talked_to:
+        if journal is None or not self._is_live or self._answered.is_set() or self._is_talked_to:
             return False
         if self._recorder.steps.commands(journal.run).model_calls == self._model_calls:
             return True
@@ -233,6 +247,7 @@ class CommandSession:
         """Lets the runner go on once a use is journalled, or ends the command."""
         if use["use"] == "started":
             self.runner, self._is_observed = use["pid"], use["is_observed"]
+            self._service.observes &= self._is_observed
         if await self._allows(use):
             self._frames.send("y")
 
@@ -257,9 +272,8 @@ class CommandSession:
         is_declared = command.is_declared(self._plan.identity.text, declared) or (
             kind == "connection" and not {address, use["host"]}.isdisjoint(declared)
         )
-        is_write = kind in ("outside", "unsaved")
+        is_write = kind in ("outside", "unsaved", "started")
         if is_declared or (is_write and not self._config.saves_files) or (kind == "unsaved" and self._is_muted):
-            self._is_outside &= not is_declared
             return ""
         return _USES[kind].format(path=escaped(use.get("path", "")), address=address)
 
@@ -282,7 +296,7 @@ class CommandSession:
 
     async def note_server(self, port: int) -> bool:
         """Notes that the command may change the state of a loopback server. Returns whether that is its own."""
-        server = await self._servers.with_socket(port, psutil.CONN_LISTEN)
+        server = await self._service.with_socket(port, psutil.CONN_LISTEN)
         if server is not None and server is not self and server.token == self.token:
             self._used_servers.add(server.call)
         return server is self
@@ -296,7 +310,7 @@ class CommandSession:
         if self._step is not None:
             await self._step.escalate(use)
         elif self._uses == 1:
-            for run in self._recorder.runs_of(""):
+            for run in (each for each in self._recorder.runs_of("") if each.is_wanted):
                 await note_unrecorded(self._recorder.steps.journal(run), f"it may be this task's, and {use}")
 
     # --- running ----------------------------------------------------------------------------------------------
@@ -371,7 +385,8 @@ class CommandSession:
         saved, written = self._config.saves_files, [each for each in end.get("written", ()) if each not in stored]
         return result._replace(
             files=files, left=leftovers.listed(written, self._root, all_of_them=not saved), saved=saved,
-            has_more=end.get("has_more", False), is_running=end.get("is_running", False),
+            has_more=end.get("has_more", False) or not self._is_observed,
+            is_running=end.get("is_running", False),
             servers=sorted(self._used_servers), is_outside=self._is_outside,
             host="" if self._is_observed else _this_host(),
         ), content  # fmt: skip
@@ -444,7 +459,7 @@ class CommandSession:
                 await self._kill()
                 self._frames.send("d")
                 await self._replies.get()
-        self._is_muted = self.is_talked_to = self._is_outside = False
+        self._is_muted = self._is_talked_to = self._is_outside = False
         self.runner = self._uses = 0
         return end.members.get("status")
 
@@ -457,7 +472,6 @@ class CommandSession:
     async def _reply(self, response: Response) -> None:
         body = b"".join([chunk async for chunk in response.body])  # its end waits for the commit
         if self._is_live:
-            self._steps = self._recorder.steps.commands(self._journal.run).steps if self._journal else 0
             await self._track_left_out()
             self._frames.send("d")
         elif response.status != HTTPStatus.OK:

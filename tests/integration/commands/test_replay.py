@@ -8,6 +8,8 @@ import pytest
 
 from sidecar.testing.processes import wait_for
 from tests.integration.commands.conftest import NODE, PYTHON, observed
+from tests.integration.support import commands
+from tests.integration.support.puppet import command
 
 TRAPS = "trap 'echo caught; exit 7' TERM; echo ready; while :; do sleep 0.02; done 2>/dev/null"
 HABITS = {
@@ -191,3 +193,44 @@ async def test_a_new_command_of_a_rerun_that_is_behind_is_stopped_before_its_eff
 
     assert (await bench.review())["reason"] == "diverged"
     assert (bench.count("first"), bench.count("second")) == (1, 0)
+
+
+@observed
+async def test_an_export_tests_the_agent_without_running_its_commands(bench):
+    await bench.start()
+    await bench.send({"sh": f"echo x >> {bench.outside}/pushed; date +%N > notes", "model": bench.model})
+    await bench.results()
+    export = bench.stage.directory / "task.jsonl"
+    export.write_text(await command(bench.stage, "export", bench.task))
+    listed = [await command(bench.stage, each, bench.task) for each in ("calls", "show")]
+
+    agent = ["env", f"WORK={bench.files}", *PYTHON, bench.stage.directory]
+    report = (await commands.command("test", str(export), "--", *map(str, agent))).out
+
+    assert ("1 passed" in report, bench.count("pushed"), len(bench.calls)) == (True, 1, 1), report
+    assert all("exit 0" in each and "echo x >>" in each for each in listed)
+
+
+@pytest.mark.matrix
+async def test_an_earlier_turn_is_restored_without_running_its_commands(bench):
+    await bench.start("--conversation-restore", "replay")
+    await bench.send({"sh": f"echo x >> {bench.outside}/pushed; date +%N", "model": bench.model}, contextId="one")
+    first = await bench.results()
+    await bench.send("hold", contextId="one")
+    bench.kill_agent()
+
+    await bench.results()
+
+    assert [each["results"] for each in bench.sidecar.notes("results")] == [first, first, []]
+    assert bench.count("pushed") == 1
+
+
+@pytest.mark.matrix
+async def test_a_canceled_task_may_still_clean_up(bench):
+    await bench.start()
+    await bench.send("hold", {"sh": f"echo x >> {bench.outside}/cleaned"})
+    await command(bench.stage, "cancel", bench.task, "--control-port", bench.sidecar.control_port)
+    await bench.seen.ended()
+    bench.stage.go()
+
+    assert (await bench.sidecar.noted("results"))["results"] == [[0, "", ""]]
