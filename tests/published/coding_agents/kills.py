@@ -223,7 +223,7 @@ class Rig:
     def _row(self, job, task, is_killed):
         state, entries = self._state(task), self._journals.entries(task)
         reviews = [json.loads(each.body) for each in entries if each.kind is Kind.REVIEW]
-        # The sidecar's death may cost the step in flight: its model call, or a review of its command.
+        # The sidecar's death may cost the step in flight: its model call, its commit, or a review.
         may_lose_step = is_killed and self._victim in ("all", "host")
         again = len(job.paid) - len({*job.paid})
         faults = [f"paid again for {again}"] if again > may_lose_step else []
@@ -235,6 +235,7 @@ class Rig:
             faults += [f"{count} {name}" for name, count in job.counts().items() if count > 1]
         elif state == self._agent.ends_in:
             faults += job.faults(self._call("GetTask", "tasks/get", {"id": task}))
+            faults += ["a commit is displaced"] * (job.displaced_commits() > may_lose_step)
         else:
             faults.append(f"it stopped at {job.paid[-1:]}")
         runs = max((json.loads(each.body).get("run", 0) for each in entries if each.kind is Kind.CALL), default=0)

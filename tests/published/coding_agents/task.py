@@ -86,14 +86,18 @@ class Job:
         return Answer(secrets.token_hex(12), words, *agent.order("shell" if step in commands else step, **values))
 
     def counts(self):
-        """Returns the numbers of new commits in the workspace, of issues and of pushes."""
+        """Returns the numbers of new commits on its branches, of issues and of pushes."""
         log = self._remote / "receive.log"
-        commits = len(self._git("rev-list", "--all", "--min-parents=1").split())
+        commits = len(self._git("rev-list", "--branches", "--min-parents=1").split())
         return {
             "commits": commits,
             "issues": len(self.issues),
             "pushes": log.stat().st_size if log.exists() else 0,
         }
+
+    def displaced_commits(self):
+        """Returns how many commits a restore has taken back and not brought forward again."""
+        return len(self._git("rev-list", "--all", "--not", "--branches").split())
 
     def faults(self, shown):
         """Returns what is wrong with a finished job. ``shown`` is the task as its client gets it."""
