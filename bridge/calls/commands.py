@@ -24,7 +24,7 @@ class Result(NamedTuple):
         left: other paths that no snapshot has, each with its time in nanoseconds, or 0 if it has removed it.
         has_more: it has written more paths than are listed.
         is_running: it has left processes.
-        servers: the earlier commands whose processes it has used.
+        servers: the earlier commands whose processes it has used. 0 stands for one of another run.
         is_outside: it has used more than its directory and temporary files, or may have.
         host: if it was not observed, the machine that has whatever it has left.
         saved: a snapshot has its changes to the workspace.

@@ -112,14 +112,15 @@ class Observer:
     Args:
         places: says what a write to each path means; see ``bridge.steps.kinds.command.places``.
         proxy_port: the sidecar records the connections to it.
+        parent: the process that would be the command's parent without the runner.
         ask: returns once the sidecar has journalled a use of the world.
 
     Attributes:
         listener: the descriptor of the notifications, or -1.
     """
 
-    def __init__(self, places: dict[str, Any], proxy_port: int, ask: Callable[..., None]) -> None:
-        self._places, self._proxy_port, self._ask = places, proxy_port, ask
+    def __init__(self, places: dict[str, Any], proxy_port: int, parent: int, ask: Callable[..., None]) -> None:
+        self._places, self._proxy_port, self._parent, self._ask = places, proxy_port, parent, ask
         self.listener = -1
         self._asked: set[tuple[object, ...]] = set()
         self._written: dict[str, bool] = {}  # whether each path was there before
@@ -164,14 +165,14 @@ class Observer:
             if _call("ioctl", self.listener, _RECEIVE, notice := ctypes.create_string_buffer(_NOTICE.size)):
                 continue
             number, self._pid, _, call, arch, _, *arguments = _NOTICE.unpack(notice)
-            self._arguments = tuple(arguments)
+            self._arguments, is_done = tuple(arguments), False
             try:
                 action, places = calls[call if arch == architecture else -1]
-                getattr(self, f"_on_{action}")(*places)
+                is_done = getattr(self, f"_on_{action}")(*places)
             except (OSError, LookupError, ValueError, struct.error):
                 if os.path.exists(f"/proc/{self._pid}/cwd") or not is_descendant(self._pid):
                     self._use("unknown")
-            _call("ioctl", self.listener, _SEND, struct.pack("QqiI", number, 0, 0, _CONTINUE))
+            _call("ioctl", self.listener, _SEND, struct.pack("QqiI", number, 0, 0, 0 if is_done else _CONTINUE))
 
     def _use(self, use: str, *key: object, **members: object) -> None:
         if (use, *key) not in self._asked:
@@ -296,9 +297,14 @@ class Observer:
         elif family not in (_socket.AF_UNSPEC, _socket.AF_NETLINK):
             self._use("unknown")
 
-    def _on_signal(self, position: int, _number: int) -> None:
-        if (pid := self._integer(position)) and not is_descendant(abs(pid)):
+    def _on_signal(self, position: int, number: int) -> bool:
+        """Returns whether the call has been carried out: a signal to ``$PPID`` is meant for the agent."""
+        pid = self._integer(position)
+        if pid == os.getpid() or (pid and not is_descendant(abs(pid))):
             self._use("signal")
+        if pid == os.getpid():
+            os.kill(self._parent, self._integer(number))
+        return pid == os.getpid()
 
     def _on_mount(self) -> None:
         self._use("unknown")

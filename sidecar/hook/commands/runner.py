@@ -31,7 +31,7 @@ class Pipes:
     Attributes:
         own, group: the signals that the stand-in has got, and those that its witness has. Each ends at a SIGKILL.
         probes: to the witness.
-        status: to the stand-in.
+        status: to the stand-in. A final space says that the runner stays for other processes.
         woken: the runner's own signals.
     """
 
@@ -52,7 +52,7 @@ class Runner:
     ) -> None:
         self._channel, self._command, self._order, self._pipes = channel, command, order, pipes
         self._streams = Streams(taken, self._is_abandoned, is_muted=order["is_muted"])
-        self._observer = observer.Observer(order["places"], channel.port, self._ask)
+        self._observer = observer.Observer(order["places"], channel.port, order["agent"][0], self._ask)
         self._replies: SimpleQueue[str] = SimpleQueue()
         self._committed: SimpleQueue[None] = SimpleQueue()
         self._watched = [pipes.own, pipes.group, pipes.woken]
@@ -173,7 +173,7 @@ class Runner:
             "r", status=self._status, is_running=is_running, input=self._streams.input, **self._observer.writes()
         )
         self._committed.get()
-        has_written(self._pipes.status, b"%d" % (self._status or 0))
+        has_written(self._pipes.status, b"%d%b" % (self._status or 0, b" " * is_running))
 
     # --- processes and signals --------------------------------------------------------------------------------
 

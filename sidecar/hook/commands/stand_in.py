@@ -10,6 +10,7 @@ import json
 import os
 import select
 import stat
+from contextlib import suppress
 
 from .channel import READ_BYTES, Channel, has_written, read
 from .processes import EXIT_CANNOT_RUN, Command, close_all_but, end_with
@@ -150,7 +151,7 @@ def _run(channel: Channel, command: Command, order: dict[str, Any], taken: bytes
     own, group, probes, status = os.pipe(), os.pipe(), os.pipe(), os.pipe()
     if not os.fork():
         _witness(group, probes[0], mask)
-    if not os.fork():
+    if not (runner := os.fork()):
         for descriptor in (own[1], group[1], probes[0], status[0]):
             os.close(descriptor)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
@@ -163,8 +164,9 @@ def _run(channel: Channel, command: Command, order: dict[str, Any], taken: bytes
         _catch(FORWARDED, own)
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     found = read(status[0])
-    while order["is_muted"] and read(status[0]):  # until the runner has let go of the channel
-        pass
+    if order["is_muted"] or not found.endswith(b" "):
+        with suppress(ChildProcessError):  # the agent's figures of CPU time then include the command's
+            os.waitpid(runner, 0)
     return int(found or -signal.SIGKILL)
 
 

@@ -297,8 +297,8 @@ class CommandSession:
     async def note_server(self, port: int) -> bool:
         """Notes that the command may change the state of a loopback server. Returns whether that is its own."""
         server = await self._service.with_socket(port, psutil.CONN_LISTEN)
-        if server is not None and server is not self and server.token == self.token:
-            self._used_servers.add(server.call)
+        if server is not None and server is not self:
+            self._used_servers.add(server.call if server.token == self.token else 0)
         return server is self
 
     async def _escalate(self, use: str) -> None:
