@@ -111,6 +111,7 @@ def wrapper_paths(script: str, command: str) -> list[str]:
     return [*dict.fromkeys(each for each in _PATH.findall(script) if each not in command)]
 
 
-def is_quoted_in(command: str, request: bytes) -> bool:
-    """Returns whether a request to a model repeats a command, and so has its result."""
-    return _squeezed(json.dumps(command, ensure_ascii=False)) in _squeezed(request.decode(errors="replace"))
+def is_quoted_in(command: str, prompt: object) -> bool:
+    """Returns whether a parsed request to a model repeats a command, and so has its result."""
+    wanted, text = (_squeezed(json.dumps(each, ensure_ascii=False)) for each in (command, prompt))
+    return wanted in text

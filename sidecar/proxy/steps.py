@@ -281,7 +281,7 @@ class StepCall:
         if prepare.may_send and not self._call.parent and self._own is None:
             await self._driver.commands.journal_changes(self._journal)
             if self._orders and self._driver.commands.may_be_bypassed:
-                await self._driver.commands.note_bypassed(self._journal, self._request.body)
+                await self._driver.commands.note_bypassed(self._journal, self._call.body)
         if self._call.child is not None and prepare.may_send:
             child = self._child = ChildCall(children, self._journal, self._call, self._request, self._send)
             await child.prepare()

@@ -50,7 +50,11 @@ class Commands:
 
     def spared(self) -> set[int]:
         """Returns the runners whose commands go on after their agent's death. It blocks."""
-        return {each.runner for each in [*self._sessions] if each.is_worth_finishing()}
+        sessions = {*self._sessions}
+        spared = {each for each in sessions if each.is_worth_finishing()}
+        for each in spared:
+            each.note_lost(other for other in sessions - spared if other.processes())
+        return {each.runner for each in spared}
 
     async def with_socket(self, port: int, status: str) -> CommandSession | None:
         """Returns the command that has a loopback socket."""

@@ -6,7 +6,7 @@ import asyncio
 import json
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from http import HTTPStatus
@@ -129,12 +129,18 @@ class CommandSession:
         self._began_s, self._model_calls, self._steps, self._uses = 0.0, 0, 0, 0
         self._is_live = self._is_muted = self._is_outside = self._is_observed = False
         self._asking = asyncio.Lock()
-        self._has_ended = self._is_released = self._has_left_processes = False
+        self._has_ended = self._is_stopped = self._is_released = self._has_left_processes = False
 
     @property
     def may_serve_others(self) -> bool:
         """Whether it may be a worker: the agent writes to its input, or it has outlived its turn."""
         return self._is_talked_to or self._is_released
+
+    @property
+    def _is_canceled(self) -> bool:
+        """Whether its task will not run again, so that nothing needs to be journalled."""
+        journal = self._journal.run.journal if self._journal else None
+        return journal is not None and bool(journal.handoff.cancel or journal.handoff.terminal)
 
     async def serve(self) -> None:
         """Answers the command, and returns when it has no process left."""
@@ -150,9 +156,8 @@ class CommandSession:
             try:
                 await (forward if plan.has_no_run else self._recorder.handle)(request, self._send, self._reply)
             except (UpstreamFailed, ConnectionError):
-                journal = self._journal.run.journal if self._journal else None
-                is_canceled = self._has_ended and journal is not None and journal.handoff.cancel is not None
-                self._frames.send("d" if is_canceled else "e", message=f"dhp-sidecar: {fenced().message}")
+                kind = "d" if self._has_ended and self._is_canceled else "e"
+                self._frames.send(kind, message=f"dhp-sidecar: {fenced().message}")
             self._answered.set()
             await reading
         finally:
@@ -228,6 +233,10 @@ class CommandSession:
             return self._uses > 0 and not any(each.status == psutil.CONN_LISTEN for each in sockets)
         return False
 
+    def note_lost(self, others: Iterable[CommandSession]) -> None:
+        """Notes that other commands are killed with the agent. This one's result may be due to that."""
+        self._used_servers |= {each.call for each in others if each.token == self.token and each.runner}
+
     async def _kill(self) -> None:
         def kill() -> None:
             while alive := [each for each in self.processes() if _is_running(each)]:
@@ -257,8 +266,10 @@ class CommandSession:
                 if text := await self._effect_of(use):
                     await self._escalate(text)
         except (CallRefused, StoreError, ConnectionError) as error:
+            self._is_stopped = not self._is_muted
             await self._kill()
-            self._frames.send("e", message=f"dhp-sidecar stopped this command: {error}")
+            if self._is_stopped:
+                self._frames.send("e", message=f"dhp-sidecar stopped this command: {error}")
             return False
         return True
 
@@ -305,7 +316,7 @@ class CommandSession:
         self._uses += 1
         if self._is_muted:
             raise CallRefused("in_review", f"it was run again only for its files, but {use}")
-        if self._is_released or self._uses > USES_MAX:
+        if self._is_released or self._is_canceled or self._uses > USES_MAX:
             return
         if self._step is not None:
             await self._step.escalate(use)
@@ -345,7 +356,7 @@ class CommandSession:
             await wait_for_event(self._went_on, DEATH_NOTICED_S)
         if (is_abandoned := not are_alive(self._plan.agent)) or not end:
             await self._kill()
-        if not end or (is_abandoned and result.may_be_interrupted):
+        if not end or self._is_stopped or (is_abandoned and result.may_be_interrupted):
             raise UpstreamFailed("the command was interrupted", sent=True)
         self._has_ended = True
         result, content = await asyncio.to_thread(self._with_leftovers, result, end, times)
@@ -409,7 +420,9 @@ class CommandSession:
 
     async def objection(self, journal: CallJournal, recording: Recording, stored: Json) -> str:
         """See ``Transport.objection``."""
+        commands = self._recorder.steps.commands(journal.run)
         if "given" in stored:
+            commands.note_begun(self._plan.order, is_replayed=False)
             return ""
         result, _, content = Result.parse(content_of(stored))
         if (files := journal.run.files) is not None:  # the observer took these paths for saved ones
@@ -430,7 +443,6 @@ class CommandSession:
             log.info("task %s: %s is not simply replayed: %s", journal.run.task, step_of(recording.call), reason)
         if action is Reuse.DISCARD:
             return reason
-        commands = self._recorder.steps.commands(journal.run)
         commands.note_begun(self._plan.order, is_replayed=True)
         return ""
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from sidecar.testing.processes import free_port
+from sidecar.testing.processes import free_port, wait_for
 from tests.integration.commands.conftest import observed
 
 pytestmark = observed
@@ -103,3 +103,15 @@ async def test_a_background_process_that_has_ended_is_not_started_again(bench):
     await bench.results()
 
     assert bench.count("log") == 1
+
+
+@pytest.mark.matrix
+async def test_a_command_that_has_lost_its_server_with_the_agent_runs_again(bench):
+    await bench.start()
+    get = f"curl -s -o /dev/null -w '%{{http_code}}' 127.0.0.1:{(port := free_port())}"
+    await bench.send(server(port), {"sh": f"touch inside; until [ -e ../go ]; do sleep 0.01; done; {get}"})
+    await wait_for((bench.files / "inside").exists)
+    bench.kill_agent()
+    await wait_for(lambda: bench.sidecar.logged("restarting it"))
+
+    assert [each[1] for each in await bench.results()] == ["", "200"]

@@ -74,7 +74,7 @@ def test_the_paths_of_a_wrapper_are_those_that_the_command_lacks():
 
 
 def test_a_prompt_quotes_a_command_however_often_it_is_escaped():
-    prompt = json.dumps({"arguments": ARGUMENTS}).encode()
+    prompt = {"arguments": ARGUMENTS}
     assert (is_quoted_in(COMMAND, prompt), is_quoted_in("git push", prompt)) == (True, False)
 
 
