@@ -16,7 +16,7 @@ from bridge.consensus.catchup import DEFAULT_BOUNDS, HEADER_BYTES, holds
 from bridge.consensus.quorum import VoterView
 from bridge.journal import Entry, Fence, Kind, Tip
 from sidecar.errors import StoreCorrupt
-from sidecar.store.shared import read_whole
+from sidecar.store.shared import STUB_BEGINS, read_whole
 from sidecar.store.sqlite import shared
 from sidecar.store.sqlite.schema import SEQ_BITS, first_position, last_position
 
@@ -39,6 +39,13 @@ ERASED_PAGE = 5000
 _SEQ_MASK = (1 << SEQ_BITS) - 1
 _KINDS = {kind.value: kind for kind in Kind}
 _BOUNDS = f"e.position > (h.id << {SEQ_BITS}) + ? AND e.position <= (h.id << {SEQ_BITS}) + "
+_SIZE = f"""
+CASE WHEN length(e.body) <= {len(STUB_BEGINS) + 20}
+AND substr(e.body, 1, {len(STUB_BEGINS)}) = x'{STUB_BEGINS.hex()}'
+THEN max(length(e.body), CAST(substr(e.body, {len(STUB_BEGINS) + 1}) AS INTEGER))
+ELSE coalesce(length(e.body), 0) END
+"""
+"""A stub counts as its shared body. Otherwise each chunk would read all later stubs, and then drop them."""
 
 
 class _Statements:
@@ -52,8 +59,7 @@ class _Statements:
     def __init__(self, upto: str, *, purged: bool = False) -> None:
         bounds = f"{_BOUNDS}{upto} WHERE h.task = ? AND h.purged = {purged:d} ORDER BY e.position LIMIT ?"
         self.sizes = f"""
-SELECT json_group_array(size) FROM (SELECT coalesce(length(e.body), 0) AS size FROM handoffs h JOIN entries e
-ON {bounds})
+SELECT json_group_array(size) FROM (SELECT {_SIZE} AS size FROM handoffs h JOIN entries e ON {bounds})
 """  # noqa: S608
         self.rows = f"""
 SELECT e.position, e.fence_n, e.fence_session, e.kind, e.at, e.body_hash, e.prev, e.hash, e.body
