@@ -37,6 +37,7 @@
     ├── SecretUnreadable       secret_unreadable    a client's secret was encrypted with another key
     ├── Overloaded             overloaded           the memory budget has no room; retry
     ├── WorkspaceError         workspace            the agent's files cannot be saved or restored
+    │   └── WorkspaceTooLarge  workspace_too_large  the agent's files exceed a size limit
     ├── FilesInDoubt           files_in_doubt       a run must not go on with the files as they are
     ├── AgentExited            agent_exited         the command of ``run --`` cannot start the agent
     ├── AgentError             agent                a call to the agent failed (see ports.RunEnd for streams)
@@ -348,6 +349,8 @@ class WorkspaceError(SidecarError):
 
 class WorkspaceTooLarge(WorkspaceError):
     """The files of a workspace, or those that have changed, exceed a limit."""
+
+    code = "workspace_too_large"
 
 
 class FilesInDoubt(SidecarError):
