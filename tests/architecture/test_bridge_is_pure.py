@@ -14,6 +14,7 @@ PURE = frozenset(
     {
         "__future__", "abc", "base64", "bisect", "bridge", "collections", "copy", "dataclasses", "datetime",
         "difflib",
+        "shlex",
         "enum", "fnmatch", "functools", "hashlib", "heapq", "itertools", "json", "math", "operator", "orjson",
         "re", "string", "struct", "types", "typing", "unicodedata", "urllib.parse", "uuid", "contextlib", "hmac",
         "zlib", "stat",

@@ -440,7 +440,9 @@ class CommandSession:
                 (Reuse.DISCARD, f"{lost} cannot be written") if lost and now.sends else (action, reason)
             )
         if action is not Reuse.REPLAY:
-            log.info("task %s: %s is not simply replayed: %s", journal.run.task, step_of(recording.call), reason)
+            task, owned = journal.run.task, journal.run.journal
+            extra = {"task": task, "fence": owned.handoff.fence.n if owned else 0}
+            log.info("task %s: %s is not simply replayed: %s", task, step_of(recording.call), reason, extra=extra)
         if action is Reuse.DISCARD:
             return reason
         commands.note_begun(self._plan.order, is_replayed=True)
