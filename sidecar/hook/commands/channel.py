@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import _json
 import _socket
 import _thread
-import json
 import os
 import select
 
@@ -27,7 +27,7 @@ class Channel:
 
     def __init__(self, directory: str) -> None:
         with open(f"{directory}/proxy.json", "rb") as file:
-            proxy = json.load(file)
+            proxy = parsed(file.read().decode())
         self.port: int = proxy["port"]
         self._socket, self._buffer, self._sending = _socket.socket(), bytearray(), _thread.allocate_lock()
         self._socket.connect((b"127.0.0.1", self.port))
@@ -44,7 +44,7 @@ class Channel:
 
     def send(self, kind: str, payload: bytes = b"", /, **members: object) -> None:
         """Sends a frame. If the sidecar is gone, the next ``receive`` says so."""
-        head = f"{kind}{json.dumps({**members, 'size': len(payload)})}\n".encode()
+        head = f"{kind}{_written({**members, 'size': len(payload)})}\n".encode()
         with self._sending:
             try:
                 self._socket.sendall(head + payload)
@@ -55,7 +55,7 @@ class Channel:
         """Returns the next frame's letter, members and bytes. The letter is "" once the sidecar is gone."""
         try:
             line = self._line()
-            members = json.loads(line[1:])
+            members = parsed(line[1:].decode())
             while len(self._buffer) < members["size"]:
                 self._fill()
         except OSError:
@@ -76,6 +76,25 @@ class Channel:
         if not (more := self._socket.recv(READ_BYTES)):
             raise ConnectionResetError
         self._buffer += more
+
+
+class _JsonOptions:
+    strict, parse_float, parse_int, parse_constant = True, float, int, str
+    object_hook = object_pairs_hook = array_hook = None
+
+
+def parsed(text: str) -> Any:
+    """Parses JSON. The ``json`` package takes as long to import as Python to start."""
+    options: Any = _JsonOptions
+    return _json.make_scanner(options)(text, 0)[0]
+
+
+def _written(value: object) -> str:
+    if isinstance(value, dict):
+        return "{" + ",".join(f"{_written(name)}:{_written(each)}" for name, each in value.items()) + "}"
+    if isinstance(value, (list, tuple)):
+        return "[" + ",".join(map(_written, value)) + "]"
+    return _json.encode_basestring_ascii(value) if isinstance(value, str) else str(value).lower()
 
 
 def has_written(descriptor: int, data: bytes) -> bool:

@@ -170,7 +170,11 @@ class Runner:
         self._streams.drain()
         self._is_reported = True
         self._channel.send(
-            "r", status=self._status, is_running=is_running, input=self._streams.input, **self._observer.writes()
+            "r",
+            status=self._status or 0,
+            is_running=is_running,
+            input=self._streams.input,
+            **self._observer.writes(),
         )
         self._committed.get()
         has_written(self._pipes.status, b"%d%b" % (self._status or 0, b" " * is_running))

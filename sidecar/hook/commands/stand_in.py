@@ -6,13 +6,11 @@ The agent signals it, waits for it, and gets its status. If it is killed with th
 from __future__ import annotations
 
 import _signal as signal  # type: ignore[import-not-found]
-import json
 import os
 import select
 import stat
-from contextlib import suppress
 
-from .channel import READ_BYTES, Channel, has_written, read
+from .channel import READ_BYTES, Channel, has_written, parsed, read
 from .processes import EXIT_CANNOT_RUN, Command, close_all_but, end_with
 
 TYPE_CHECKING = False
@@ -45,7 +43,7 @@ def main(directory: str, about: str, path: str, *arguments: str) -> NoReturn:
     except OSError:  # the agent's sandbox has no network, so its commands are never recorded
         command.execute({"DHP_SHELL_PASSED": str(os.getpid())})
     channel.send(
-        "c", **json.loads(about), pid=os.getpid(), arguments=arguments, directory=command.directory,
+        "c", **parsed(about), pid=os.getpid(), arguments=arguments, directory=command.directory,
         env=command.env, input_file=_input_file(),
     )  # fmt: skip
     taken = bytearray()  # input that was read for a comparison
@@ -164,9 +162,8 @@ def _run(channel: Channel, command: Command, order: dict[str, Any], taken: bytes
         _catch(FORWARDED, own)
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     found = read(status[0])
-    if order["is_muted"] or not found.endswith(b" "):
-        with suppress(ChildProcessError):  # the agent's figures of CPU time then include the command's
-            os.waitpid(runner, 0)
+    if (order["is_muted"] or not found.endswith(b" ")) and signal.getsignal(signal.SIGCHLD) != signal.SIG_IGN:
+        os.waitpid(runner, 0)  # the agent's figures of CPU time then include the command's
     return int(found or -signal.SIGKILL)
 
 
