@@ -26,6 +26,7 @@ AGENTS: Final = (
     CodingAgent(["claude"], "@anthropic-ai/claude-"),
     CodingAgent(["codex", "codex.js"], "@openai/codex"),
     CodingAgent(["gemini", "a2a-server.mjs", "gemini-cli-a2a-server"], "@google/gemini-cli"),
+    CodingAgent(["opencode", ".opencode"], "opencode-ai/"),
 )
 
 UNNOTICED: Final = (
@@ -37,6 +38,8 @@ UNNOTICED: Final = (
 CACHES: Final = r".*/(?:\.cache|\.npm|Library/Caches|\.cargo/registry|go/pkg/mod|\.m2/repository)(?:/.*)?"
 """A command may write to these again without harm. A later one may need what it has put there."""
 
+_KILLING_SIGNALS: Final = (1, 2, 9, 15)
+"""SIGHUP, SIGINT, SIGKILL and SIGTERM."""
 _INTERPRETERS: Final = ("node", "bun", "deno", "python", "npx", "uvx")
 
 
@@ -50,6 +53,16 @@ def is_coding_agent(arguments: Sequence[str]) -> bool:
         for agent in AGENTS
         for path in paths
     )
+
+
+def killing_signal(status: int) -> int:
+    """Returns the signal by which a process was ended, or 0. A crash does not count: it would happen again.
+
+    Args:
+        status: a negated signal, or an exit status. A wrapper or a handler exits with 128 and the signal's number.
+    """
+    number = -status if status < 0 else status - 128
+    return number if number in _KILLING_SIGNALS else 0
 
 
 def name_of(path: str) -> str:

@@ -80,6 +80,11 @@ class AgentHung(Input):
 
 
 @dataclass(frozen=True, slots=True)
+class CliKilled(Input):
+    """The coding agent that does the run's work was killed from outside. The agent's own process lives."""
+
+
+@dataclass(frozen=True, slots=True)
 class CallUnsettled(Input):
     """The recording proxy holds a call that could repeat an effect."""
 

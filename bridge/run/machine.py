@@ -52,7 +52,7 @@ GROUPS: Final = {
 
 COMMANDS: Final = (
     on.Start, on.Recover, on.Message, on.Answer, on.Cancel, on.Abort, on.Stalled, on.AgentHung, on.CallUnsettled,
-    on.HandOver, on.Draining, on.Resolve, on.Fenced, on.Ended, on.Crashed,
+    on.HandOver, on.Draining, on.Resolve, on.Fenced, on.Ended, on.Crashed, on.CliKilled,
 )  # fmt: skip
 BACKGROUND: Final = (
     on.CallsHeld,
@@ -147,6 +147,8 @@ TABLE: Final = (
     # Giving a run up.
     _row("AGENT_LOST", on.Slept, to.agent_exited, "HOLDING"),
     _row("ACTIVE -ASKED", on.AgentHung, to.agent_hung, "HOLDING"),
+    _row("ACTIVE", on.CliKilled, to.cli_killed, "HOLDING"),
+    _row("HOLDING", on.CliKilled, to.drop_stream),
     _row("FOLLOWING RESTORING -ASKED", on.Stalled, to.stalled, "HOLDING"),
     _row("ACTIVE", on.CallUnsettled, to.call_unsettled, "HOLDING"),
     _row("ACTIVE", on.HandOver, to.hand_over, "HOLDING"),
@@ -156,7 +158,7 @@ TABLE: Final = (
     _row("GIVING_UP", on.Events, to.read_on),
     _row("HOLDING", _STREAM_STOPS, to.stream_stopped),
     _row("HOLDING", on.CallsHeld, to.calls_held, f"CLOSING {_EXITS}"),
-    _row("CLOSING", _STREAM_STOPS, to.closed, "RELEASING REVIEW SUSPENDED IDLE"),
+    _row("CLOSING", (*_STREAM_STOPS, on.CliKilled), to.closed, "RELEASING REVIEW SUSPENDED IDLE"),
     _row("REVIEW", on.Resolve, to.resolve, "RELEASING"),
     _row("RELEASING", on.Committed, to.released, "RELEASED"),
     _row("ACTIVE CONCLUDING", on.Crashed, to.crashed, "HOLDING"),

@@ -58,6 +58,7 @@ UNPROVEN_END = {
     "detail": "Two runs closed their streams at the same point without a terminal status, and the sidecar cannot "
     "tell whether the agent was restarted. If the agent ends its tasks this way, set agent.omits_terminal_status.",
 }
+CLI_KILLED = "cli_killed"
 CANCELED_TEXT = "Canceled by the client."
 _TASK_NOT_FOUND = ERRORS["TaskNotFound"].jsonrpc
 
@@ -690,6 +691,16 @@ def agent_hung(run: Run, command: on.AgentHung, _: Facts) -> Step:
     return _give_up(run, ToReview(HUNG_AGAIN) if command.again else ToOrphan("agent_hangs", alive=True))
 
 
+def cli_killed(run: Run, _: on.CliKilled, facts: Facts) -> Step:
+    """Orphans the task, and reads no further event: the agent is about to report a failure or half an answer."""
+    return _give_up(run._replace(streaming=False), ToOrphan("drain" if facts.draining else CLI_KILLED, alive=True))
+
+
+def drop_stream(run: Run, _: on.CliKilled, __: Facts) -> Step:
+    """Reads no further event of a run that is being given up already."""
+    return run._replace(streaming=False), [do.Stop()]
+
+
 def stalled(run: Run, _: on.Stalled, facts: Facts) -> Step:
     """Asks for a review, unless the run waits for credentials."""
     return (run, []) if facts.needs_credentials else _give_up(run, ToReview(NO_PROGRESS))
@@ -763,9 +774,10 @@ def resolve(run: Run, command: on.Resolve, _: Facts) -> Step:
 
 
 def released(run: Run, _: on.Committed, __: Facts) -> Step:
-    """Gives up the journal. After a committed handover no owner will reattach, so the run is canceled."""
-    handed_over = run.request is not None and isinstance(run.exit, ToOrphan) and run.exit.planned
-    return Run(RunPhase.RELEASED), [do.Abandon(), do.CancelRun()] if handed_over else [do.Abandon()]
+    """Gives up the journal. No owner will reattach after a handover or a killed CLI, so that run is canceled."""
+    is_unwanted = isinstance(run.exit, ToOrphan) and (run.exit.planned or run.exit.reason == CLI_KILLED)
+    cancel = [do.CancelRun()] if is_unwanted and run.request is not None else []
+    return Run(RunPhase.RELEASED), [do.Abandon(), *cancel]
 
 
 def note_drain(run: Run, _: on.Draining, __: Facts) -> Step:

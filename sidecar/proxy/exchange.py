@@ -379,6 +379,7 @@ class Exchange:
             child is None or await child.is_worth_finishing()
         ):
             await asyncio.sleep(DEATH_NOTICED_S)
+            await self._run.check_parts(awaits_report=True)
             has_died = self._run.halting or await self._shared.link.probe() is Probe.REFUSED
             while self._run.is_wanted and time.monotonic() < deadline:
                 # An effect happens anyway, so its answer is worth having. A stream that the agent closed may not.

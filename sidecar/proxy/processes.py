@@ -11,6 +11,9 @@ from typing import NamedTuple
 
 import psutil
 
+from bridge.calls.coding_agents import is_coding_agent
+from bridge.steps.orders import script_of
+from sidecar.proxy.commands.shells import PART
 from sidecar.proxy.routes import Origin
 
 COMMAND, RUN = "DHP_HOOK_COMMAND", "DHP_HOOK_RUN"
@@ -22,7 +25,7 @@ class ServerOwner(Enum):
     """Whose server listens on a loopback port."""
 
     FOREIGN = auto()  # or there is none
-    AGENT = auto()  # it starts and ends with the agent
+    AGENT = auto()  # it starts and ends with the agent, or is a coding agent's that the agent has started
     SAME_COMMAND = auto()  # the tool command that calls it has started it, as a test does
     OTHER_COMMAND = auto()  # another tool command has started it, and it may be a tunnel
 
@@ -79,13 +82,24 @@ class AgentProcesses:
         members = self.members()
         if (server := with_socket(members, address.port, psutil.CONN_LISTEN, address.host)) is None:
             return ServerOwner.FOREIGN
-        if not _variable(server, COMMAND):
+        if not _variable(server, COMMAND) or (_variable(server, PART) and _is_coding_agent(server)):
             return ServerOwner.AGENT
         with suppress(psutil.Error, OSError):
             client = with_socket(members, client_port, psutil.CONN_ESTABLISHED)
             if client is not None and _share_command(client, server):
                 return ServerOwner.SAME_COMMAND
         return ServerOwner.OTHER_COMMAND
+
+
+def _is_coding_agent(process: psutil.Process) -> bool:
+    """Whether a process with ``PART`` is the coding agent's own. An unrecorded command has it too."""
+    with suppress(psutil.Error):
+        for each in (process, *process.parents()):
+            if not _variable(each, PART) or script_of(each.cmdline()):
+                return False
+            if is_coding_agent(each.cmdline()) or is_coding_agent(each.cmdline()[1:2]):  # after a shebang
+                return True
+    return False
 
 
 def _share_command(client: psutil.Process, server: psutil.Process) -> bool:

@@ -62,16 +62,8 @@ from sidecar.util.background import cancel_and_wait, finishes_before, spawn
 log = logging.getLogger(__name__)
 
 _JSON = ("content-type", "application/json")
-_DOCUMENTS = (
-    "/",
-    "/ca.pem",
-    "/.dhp/ids",
-    "/.dhp/stdio",
-    "/.dhp/function",
-    "/.dhp/command",
-    "/.dhp/local",
-    "/.dhp/note",
-)
+_REPORTS = ("/.dhp/ended", "/.dhp/local", "/.dhp/note")
+_DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function", "/.dhp/command", *_REPORTS)
 _ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected")
 """Refusals that clients answer by themselves."""
 NOTE_CHARACTERS_MAX = 500
@@ -351,12 +343,8 @@ class _Session:
         elif path == "/.dhp/ids":
             ids = await self._recorder.recorded_ids(headers.get("dhp-run", "").strip().lower())
             await self._connection.finish(200, [_JSON], write({"ids": ids}))
-        elif path == "/.dhp/local":
-            await self._recorder.note_local_change(headers.get("dhp-run", ""), dict(parse_qsl(query)))
-            await self._connection.finish(200, [_JSON], b"{}")
-        elif path == "/.dhp/note":
-            text = dict(parse_qsl(query)).get("text", "")[:NOTE_CHARACTERS_MAX]
-            self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))
+        elif path in _REPORTS:
+            await self._take_report(path, headers.get("dhp-run", ""), dict(parse_qsl(query)))
             await self._connection.finish(200, [_JSON], b"{}")
         elif path == "/.dhp/function":
             streams = await self._connection.hand_over()
@@ -365,6 +353,19 @@ class _Session:
             await self._proxy.commands.serve(self._recorder, await self._connection.hand_over())
         else:
             await self._stdio.serve(headers.get(SESSION_HEADER, ""), await self._connection.hand_over())
+
+    async def _take_report(self, path: str, token: str, report: Mapping[str, str]) -> None:
+        if path == "/.dhp/local":
+            await self._recorder.note_local_change(token, report)
+        elif path == "/.dhp/note":
+            text = report.get("text", "")[:NOTE_CHARACTERS_MAX]
+            self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))
+        elif self._proxy.commands is not None:
+            try:
+                pid, status = int(report["pid"]), int(report["status"])
+            except (KeyError, ValueError):
+                raise Refusal(400, "proxy_bad_request", "the report of an end needs a pid and a status") from None
+            await self._proxy.commands.parts.note_ended(pid, status)
 
     async def _exchange_values(self, envelope: Envelope) -> None:
         try:
@@ -511,18 +512,25 @@ class _Session:
         if (commands := self._proxy.commands) is None:
             return request
         command, token = await self._own_command(), dict(request.headers).get("dhp-run", "")
+        if listener is ServerOwner.OTHER_COMMAND:
+            await commands.note_request(server.port, command.token if command else token.removesuffix("?"))
         if command is not None and command.token and token.removesuffix("?") in ("", command.token):
             if listener is ServerOwner.OTHER_COMMAND and request.method not in ("GET", "HEAD"):
                 await command.note_server(server.port)
             active = [each.token for each in self._recorder.runs_of("")]
             if active == [command.token] or not (command.may_serve_others or token.endswith("?")):
                 return replace(with_header(request, "dhp-run", command.token), parent=command.call)
-        elif (
+            for run in (each for each in self._recorder.runs_of("") if each.token in command.callers):
+                self._recorder.steps.commands(run).may_be_bypassed = True  # it may be an unknown coding agent
+            return with_header(request, "dhp-run", f"{command.token}?") if token else request
+        if (
             not token
             and commands.has_parts
-            and is_run_token(part := (await self._client.program()).env.get(PART, ""))
+            and is_run_token((env := (await self._client.program()).env).get(PART, ""))
         ):
-            return with_header(request, "dhp-run", f"{part}?")
+            if len(runs := self._recorder.runs_of(env[PART])) == 1:
+                commands.parts.note_work(env, runs[0])
+            return with_header(request, "dhp-run", f"{env[PART]}?")
         return request
 
     async def _reply(

@@ -136,6 +136,18 @@ class OutputGuard(Protocol):
         ...
 
 
+class PartCheck(Protocol):
+    """Gives a run up if a coding agent that works for it has been killed, and nothing has reported that yet."""
+
+    async def __call__(self, *, awaits_report: bool = False) -> None:
+        """With ``awaits_report``, waits briefly for the hook's word on one that is gone altogether."""
+        ...
+
+
+async def _has_no_parts(*, awaits_report: bool = False) -> None:
+    pass
+
+
 class Turn(NamedTuple):
     """Where a run is in its task's conversation.
 
@@ -172,6 +184,7 @@ class Run:
         messages: returns the client's messages that it was sent.
         journal: None for a rehearsal, which writes nothing and sends nothing.
         halt: stops following the run, and fails the task with the given text. An empty text starts a review.
+        lose: drops the run at once, because its coding agent was killed.
         on_children: called when ``CallLedger.waits_for`` may have changed.
         has_slot: waits some seconds for the slot of a run whose children have ended; returns whether it may go on.
         blocks_child: returns whether a child with this group and context would wait for the run's directory.
@@ -200,6 +213,8 @@ class Run:
     messages: Callable[[], Sequence[Json]]
     journal: OwnedJournal | None = None
     halt: Callable[[str], None] = lambda _: None
+    lose: Callable[[], None] = lambda: None
+    check_parts: PartCheck = _has_no_parts
     on_children: Callable[[], None] = lambda: None
     has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
     blocks_child: Callable[[str, str], bool] = lambda _group, _context: False

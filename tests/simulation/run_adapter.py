@@ -168,6 +168,8 @@ class RunAdapter:
             self.deliver(on.CallUnsettled())
         elif self.facts.state is not State.REVIEW and self.car.world.strikes("abort", 0.05):
             self.deliver(on.Abort(FAILED, "aborted"))
+        elif self.car.world.strikes("cli_killed", 0.3 if self.state.phase is RunPhase.HOLDING else 0.05):
+            self.deliver(on.CliKilled())
         for child in sorted(self._slot.children_at_work - {""}):
             if self.car.world.terminal_of(child):
                 self._slot.note_child_ended(child)

@@ -40,6 +40,7 @@ _OWNER_LOST = {
 _RUN_LOST = {
     "agent_gone": "the agent of {} died",
     "agent_hangs": "the agent of {} hung",
+    "cli_killed": "the CLI of the agent of {} was killed",
     "resume_failed": "the agent of {} did not resume the task",
     "run_forgotten": "the agent of {} forgot the run",
     "owner_failed": "{} had an internal error",

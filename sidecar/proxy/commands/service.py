@@ -21,6 +21,7 @@ from bridge.steps.orders import script_of, wrapper_paths
 from sidecar.config import Config
 from sidecar.errors import StoreError
 from sidecar.proxy.commands.frames import Frames, Start
+from sidecar.proxy.commands.parts import Parts
 from sidecar.proxy.commands.session import CommandSession, Plan
 from sidecar.proxy.commands.shells import DIRECTORY, PART, Shells
 from sidecar.proxy.envelope import Streams
@@ -40,6 +41,7 @@ class Commands:
     Attributes:
         shells: lead a native program's commands here.
         observes: their uses of the world can be seen.
+        parts: the coding agents that the agent has started.
         has_parts: the agent has started a coding agent, whose calls have no token.
     """
 
@@ -47,6 +49,7 @@ class Commands:
         self._config, self.shells, self.has_parts = config, shells, False
         self.observes = _may_observe(config)
         self._sessions: set[CommandSession] = set()
+        self.parts = Parts(shells.directory / "parts", self._runners)
 
     def spared(self) -> set[int]:
         """Returns the runners whose commands go on after their agent's death. It blocks."""
@@ -56,6 +59,12 @@ class Commands:
             each.note_lost(other for other in sessions - spared if other.processes())
         return {each.runner for each in spared}
 
+    def _runners(self, tokens: Collection[str]) -> tuple[set[int], set[int]]:
+        """Returns the runners of some lost runs' commands, and all the others, which go on. It blocks."""
+        sessions = [*self._sessions]
+        lost = {each.runner for each in sessions if each.token in tokens and not each.is_worth_finishing()}
+        return lost, {each.runner for each in sessions} - lost
+
     async def with_socket(self, port: int, status: str) -> CommandSession | None:
         """Returns the command that has a loopback socket."""
         sessions = [each for each in self._sessions if each.runner]
@@ -64,6 +73,11 @@ class Commands:
             return next((each for each in sessions if with_socket(each.processes(), port, status)), None)
 
         return await asyncio.to_thread(find) if sessions else None
+
+    async def note_request(self, port: int, token: str) -> None:
+        """Notes a run's request to a command's server."""
+        if (server := await self.with_socket(port, psutil.CONN_LISTEN)) is not None:
+            server.callers.add(token)
 
     async def serve(self, recorder: Recorder, streams: Streams) -> None:
         """Serves one stand-in, until its command has no process left."""
@@ -103,6 +117,8 @@ class Commands:
             self.has_parts = True
             for run in runs:
                 steps.commands(run).may_be_bypassed = True
+            if PART not in env:  # a part's own children end with it, or it with them
+                self.parts.watch(start, hint or "0", next((each for each in runs if each.token == hint), None))
             own = {PART: hint or "0", DIRECTORY: str(shells.directory)}
             return shells.intercepting(env, by_path=True) | own
         is_over = not orders and await recorder.is_over(hint)
@@ -113,6 +129,7 @@ class Commands:
         orderer = _orderer(orders, hint, start.directory)
         token = orderer.token if orderer is not None else start.token
         known = next((each for each in (*runs, *orders) if each.token == token.removesuffix("?")), None)
+        self.parts.note_work(env, known)
         if known is not None and not await self._records(recorder, known):
             return shells.plain(env)
         order = orders[orderer] if orderer is not None else next(iter(orders.values()), "")

@@ -110,6 +110,7 @@ class CommandSession:
         runner: the id of that process, or 0.
         call: its step, or 0 if it has none.
         token: its run's, once that is known.
+        callers: the tokens of the runs that have called its server. Such a command is not meant to end.
     """
 
     def __init__(
@@ -118,6 +119,7 @@ class CommandSession:
         self._config, self._recorder, self._frames, self._service = config, recorder, frames, service
         self._start, self._plan = start, plan
         self.runner, self.call, self.token, self._is_talked_to = 0, 0, "", False
+        self.callers: set[str] = set()
         self._journal: CallJournal | None = None
         self._step: LiveStep | None = None
         self._root, self._named = start.directory, leftovers.resolved(plan.named)
@@ -133,8 +135,8 @@ class CommandSession:
 
     @property
     def may_serve_others(self) -> bool:
-        """Whether it may be a worker: the agent writes to its input, or it has outlived its turn."""
-        return self._is_talked_to or self._is_released
+        """Whether it may be a worker: the agent writes to it, another run calls it, or it has outlived its turn."""
+        return self._is_talked_to or self._is_released or bool(self.callers - {self.token})
 
     @property
     def _is_canceled(self) -> bool:
@@ -224,7 +226,7 @@ class CommandSession:
         One that the agent has not waited for may never end. It is given time only to avoid a review.
         """
         journal = self._journal
-        if journal is None or not self._is_live or self._answered.is_set() or self._is_talked_to:
+        if journal is None or not self._is_live or self._answered.is_set() or self._is_talked_to or self.callers:
             return False
         if self._recorder.steps.commands(journal.run).model_calls == self._model_calls:
             return True

@@ -294,7 +294,9 @@ class RunDriver:
 
     def _attach(self) -> None:
         self.agent.attach(self._halt, self.feed)
-        if (run := self.agent.client.recorded_run) is not None and self._slots.is_limited:
+        if (run := self.agent.client.recorded_run) is not None:
+            run.lose = partial(self.feed, on.CliKilled())
+        if run is not None and self._slots.is_limited:
             run.on_children, run.has_slot = self._follow_children, partial(self._slots.granted, run.task)
             run.blocks_child = self._slot.blocks_child
             if self._run.phase is RunPhase.REATTACHING:

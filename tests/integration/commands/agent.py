@@ -20,6 +20,7 @@ from pathlib import Path
 
 NOTES = Path(sys.argv[1])
 PIPES = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+KEPT = {}
 
 
 def note(what, **members):
@@ -75,6 +76,46 @@ def signalled(script, cwd, name, group=False):
         first = process.stdout.readline()
         os.kill(-process.pid if group else process.pid, getattr(signal, name))
         return texts(process.wait(), first + process.stdout.read())
+
+
+def ended(words, cwd, name, group=False, waits=True):
+    """Signals a program that has written its first line."""
+    KEPT[uuid.uuid4()] = process = subprocess.Popen(words, cwd=cwd, start_new_session=True, **PIPES)
+    process.stdout.readline()
+    (os.killpg if group else os.kill)(process.pid, getattr(signal, name))
+    return texts(process.wait() if waits else None, process.stdout.read())
+
+
+def unwaited(words, cwd):
+    """Takes the end of a program's output for the end of its answer."""
+    KEPT[uuid.uuid4()] = process = subprocess.Popen(words, cwd=cwd, **PIPES)
+    return texts(None, process.stdout.read())
+
+
+def with_loop(words, cwd, kills=False, loop=asyncio):
+    async def start():
+        process = await asyncio.create_subprocess_exec(*words, cwd=cwd, **PIPES)
+        if kills:
+            await process.stdout.readline()
+            process.kill()
+        outputs = await process.communicate()
+        return texts(process.returncode, *outputs)
+
+    return loop.run(start())
+
+
+def with_uvloop(words, cwd, **options):
+    import uvloop
+
+    return with_loop(words, cwd, loop=uvloop, **options)
+
+
+def served(words, cwd, text):
+    """Posts to a server that the first such step starts."""
+    if words[0] not in KEPT:
+        process = subprocess.Popen(words, cwd=cwd, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        KEPT[words[0]] = process, int(process.stdout.readline())
+    return [urllib.request.urlopen(f"http://127.0.0.1:{KEPT[words[0]][1]}/prompt", text.encode()).status]
 
 
 def native(script, cwd):

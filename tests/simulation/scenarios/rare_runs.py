@@ -16,6 +16,8 @@ HARMLESS = (
     "unasked_messages", "slow_response", "slow_answer", "late_rival", "slow_calls", "slow_close", "cancel_ignored",
 )  # fmt: skip
 """These end no run, and matter only together with others."""
+CLI_KILLED = "cli_killed"
+"""It ends most runs that it meets, so few worlds have it."""
 NEEDS = {"lone_drain": "drain", "agent_unsure": "slow_close"}
 FAULTS_OF_RUNS = (
     "kill", "agent_kill", "agent_breaks", "cancel", "drain", "agent_slow", "agent_restart", "stored_result",
@@ -25,7 +27,8 @@ FAULTS_OF_RUNS = (
 
 def story(seed: int) -> tuple[int, Counter[str]]:
     rng = random.Random(seed)
-    on = [each for each in RARE_FAULTS if rng.random() < (0.8 if each in HARMLESS else 0.4)]
+    on = [each for each in RARE_FAULTS if each != CLI_KILLED and rng.random() < (0.8 if each in HARMLESS else 0.4)]
+    on += [CLI_KILLED] * (seed % 8 == 7)
     on += [each for each in FAULTS_OF_RUNS if rng.random() < 0.3]
     on += [NEEDS[each] for each in on if each in NEEDS]
     options = Options(frozenset(on), voters=1, sidecars=2, tasks=3, safety_ms=8_000, every_ms=800)

@@ -47,6 +47,7 @@ PROCESSES = {
     "subprocess": "subprocess.patch",
     "uvloop": "uvloop.patch_subprocess",
 }
+SIGNALS = {"os": "os.patch_signals", "uvloop": "uvloop.patch_signals"}
 VALUES = {
     "bson.objectid": "bson.patch",
     "cuid2.generator": "cuid2.patch",
@@ -85,4 +86,4 @@ def install() -> None:
         runs.inherited[0].is_command = True
     later = [] if not runs.IS_COMMAND else [WORK] if description else [VALUES, WORK]
     runs.at_first_message.append(lambda: patching.on_import(*later))
-    patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))
+    patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, SIGNALS, VALUES, WORK) if each not in later))

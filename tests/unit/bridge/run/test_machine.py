@@ -115,7 +115,7 @@ ANY_TIME = [
     on.Message(lines.MORE), on.Answer(lines.YES), on.Answer(lines.NO, lines.YES), on.Cancel(), on.Stalled(),
     on.AgentHung(), on.CallUnsettled(), on.HandOver("drain"), on.Draining(), on.Resolve({}), on.Fenced(),
     on.Crashed(), on.Forwarded(lines.MORE), on.CancelSent(), on.CancelTimeout(), on.CloseTimeout(),
-    on.QuietTimeout(), on.TurnClosing(), *[on.CallsHeld()] * 8,
+    on.QuietTimeout(), on.TurnClosing(), on.CliKilled(), *[on.CallsHeld()] * 8,
 ]  # fmt: skip
 
 

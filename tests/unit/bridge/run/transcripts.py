@@ -887,6 +887,17 @@ TRANSCRIPTS = {
         (on.AgentHung(), "holding", *HOLD),
         orphans("agent_hangs", detach=ZOMBIE),
     ],
+    "the run of a killed CLI is dropped at once, and canceled when its task is released": [
+        *AT_WORK,
+        (on.CliKilled(), "holding", *HOLD),
+        orphans("cli_killed", detach=ZOMBIE),
+        (on.Committed(), "released", do.Abandon(), do.CancelRun()),
+    ],
+    "a CLI that is killed while its run is given up leaves the reason as it is": [
+        *STALLED,
+        (on.CliKilled(), "holding", do.Stop()),
+        (on.CallsHeld(), "review", do.Review(NO_PROGRESS), ZOMBIE),
+    ],
     "a second hang needs a review": [
         *BROKEN,
         (on.AgentHung(again=True), "holding", *HOLD),

@@ -80,3 +80,27 @@ def patch(module: "Any") -> None:
         if hasattr(module, each):
             patch_start(each)
     module.register_at_fork(after_in_child=runs.after_fork)
+
+
+def patch_signals(module: "Any") -> None:
+    """Covers the functions of ``os`` that signal a child or wait for it."""
+    if not HOOK["DHP_COMMANDS"] or runs.IS_COMMAND:
+        return
+
+    def send(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
+        if runs.has_served() and len(args) == 2 and isinstance(args[0], int) and args[1]:
+            with harmless:
+                load("parts").before_signal(args[0] if original.__name__ == "kill" else -args[0])
+        return original(*args, **kwargs)
+
+    harmless = Harmless("a killed child process may fail its task")
+    wrap(module, "kill")(send)
+    wrap(module, "killpg")(send)
+
+    @wrap(module, "waitpid")
+    def wait(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
+        pid, status = result = original(*args, **kwargs)
+        if status and runs.has_served() and (os.WIFEXITED(status) or os.WIFSIGNALED(status)):
+            with harmless:
+                load("parts").after_wait(pid, os.waitstatus_to_exitcode(status))
+        return result

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import sys
+
+from .. import runs
 from ..background import patch_loop
 from ..patching import load, wrap
 from ..processes import PIPE, harmless, options_of
+from ..variables import HOOK
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -35,3 +39,26 @@ def patch_subprocess(module: Any) -> None:
     execute = module.Loop.subprocess_exec
     wrap(module.Loop, "subprocess_exec")(start)
     wrap(module.Loop, "subprocess_shell")(start)
+
+
+def patch_signals(module: Any) -> None:
+    """Covers asyncio's ``Process`` on uvloop, which signals its children and waits for them in native code."""
+    if not HOOK["DHP_COMMANDS"] or runs.IS_COMMAND:
+        return
+    processes, native = sys.modules["asyncio.subprocess"], module.loop.UVProcessTransport
+
+    def send(original: Function, process: Any, /, *args: Any, **kwargs: Any) -> Any:
+        with harmless:
+            if type(process._transport) is native and process.returncode is None and args != (0,):
+                load("parts").before_signal(process.pid)
+        return original(process, *args, **kwargs)
+
+    for name in ("send_signal", "terminate", "kill"):
+        wrap(processes.Process, name)(send)
+
+    @wrap(processes.SubprocessStreamProtocol, "process_exited")
+    def exited(original: Function, protocol: Any, /) -> Any:
+        with harmless:
+            if type(transport := protocol._transport) is native:
+                load("parts").after_wait(transport.get_pid(), transport.get_returncode())
+        return original(protocol)
