@@ -6,8 +6,32 @@ has ordered are recorded: the others are its housekeeping, which differs from on
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+import re
+from collections.abc import Mapping, Sequence
+from posixpath import join, normpath
+from typing import Any, Final, NamedTuple
+
+
+class SessionStore(NamedTuple):
+    """Where an agent saves its sessions, each as a file to which it only appends, and how it is told to use one.
+
+    Attributes:
+        variable, home: the variable that names its directory, and the default within the user's.
+        named: the glob of the session ``{id}``.
+        newest: the glob of the sessions to continue. Without ``{slug}``, a file's start names its directory.
+        resumes, creates: the words that precede a session's id.
+        continues: those that ask for the newest session of the working directory.
+        moves: those that precede another working directory.
+    """
+
+    variable: str
+    home: str
+    named: str
+    newest: str
+    resumes: Sequence[str]
+    continues: Sequence[str]
+    creates: Sequence[str] = ()
+    moves: Sequence[str] = ()
 
 
 class CodingAgent(NamedTuple):
@@ -20,11 +44,21 @@ class CodingAgent(NamedTuple):
 
     programs: Sequence[str]
     package: str = ""
+    sessions: SessionStore | None = None
 
+
+_CLAUDE: Final = SessionStore(
+    "CLAUDE_CONFIG_DIR", ".claude", "projects/*/{id}.jsonl", "projects/{slug}/*.jsonl",
+    resumes=["--resume", "-r"], continues=["--continue", "-c"], creates=["--session-id"],
+)  # fmt: skip
+_CODEX: Final = SessionStore(
+    "CODEX_HOME", ".codex", "sessions/*/*/*/rollout-*-{id}.jsonl", "sessions/*/*/*/rollout-*.jsonl",
+    resumes=["resume"], continues=["--last"], moves=["--cd", "-C"],
+)  # fmt: skip
 
 AGENTS: Final = (
-    CodingAgent(["claude"], "@anthropic-ai/claude-"),
-    CodingAgent(["codex", "codex.js"], "@openai/codex"),
+    CodingAgent(["claude"], "@anthropic-ai/claude-", _CLAUDE),
+    CodingAgent(["codex", "codex.js"], "@openai/codex", _CODEX),
     CodingAgent(["gemini", "a2a-server.mjs", "gemini-cli-a2a-server"], "@google/gemini-cli"),
     CodingAgent(["opencode", ".opencode"], "opencode-ai/"),
 )
@@ -38,21 +72,88 @@ UNNOTICED: Final = (
 CACHES: Final = r".*/(?:\.cache|\.npm|Library/Caches|\.cargo/registry|go/pkg/mod|\.m2/repository)(?:/.*)?"
 """A command may write to these again without harm. A later one may need what it has put there."""
 
+NEWEST: Final = "newest"
+_SESSION_ID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _KILLING_SIGNALS: Final = (1, 2, 9, 15)
 """SIGHUP, SIGINT, SIGKILL and SIGTERM."""
 _INTERPRETERS: Final = ("node", "bun", "deno", "python", "npx", "uvx")
 
 
+class Session(NamedTuple):
+    """The session that a command line asks for.
+
+    Attributes:
+        key: its id, or ``NEWEST``.
+        home, pattern: its file is the newest match of this glob in that directory.
+        directory: if not empty, the start of that file must name it.
+        is_new: the agent is to create it, and fails if it exists.
+    """
+
+    key: str
+    home: str
+    pattern: str
+    directory: str = ""
+    is_new: bool = False
+
+
+class SavedSession(NamedTuple):
+    """A session's file at one moment. Its path is relative to ``Session.home``, and empty if there is none."""
+
+    path: str = ""
+    size: int = 0
+    digest: str = ""
+
+
 def is_coding_agent(arguments: Sequence[str]) -> bool:
     """Returns whether a command line starts one of ``AGENTS``."""
+    return _agent_of(arguments) is not None
+
+
+def _agent_of(arguments: Sequence[str]) -> CodingAgent | None:
     paths = arguments[:1]
     if paths and name_of(paths[0]).startswith(_INTERPRETERS):
         paths = [each for each in arguments[1:] if not each.startswith("-")][:1]
-    return any(
-        name_of(path) in agent.programs or (agent.package and agent.package in path)
+    found = (
+        agent
         for agent in AGENTS
         for path in paths
+        if name_of(path) in agent.programs or (agent.package and agent.package in path)
     )
+    return next(found, None)
+
+
+def session_of(arguments: Sequence[str], directory: str, env: Mapping[str, str]) -> Session | None:
+    """Returns the saved session that a coding agent is told to use, if it can be found without the agent."""
+    agent = _agent_of(arguments)
+    if agent is None or (store := agent.sessions) is None or not (env.get(store.variable) or env.get("HOME")):
+        return None
+    home = join(directory, env.get(store.variable) or join(env["HOME"], store.home))
+    words = [word for each in arguments for word in (each.split("=", 1) if each.startswith("--") else [each])]
+
+    def after(names: Sequence[str]) -> list[str]:
+        return next((words[at + 1 :] for at, each in enumerate(words) if each in names), [])
+
+    for names in (store.resumes, store.creates):
+        if found := next(filter(_SESSION_ID.fullmatch, after(names)), None):
+            return Session(found, home, store.named.format(id=found), is_new=names is store.creates)
+    if not any(each in words for each in store.continues):
+        return None
+    directory = normpath(join(directory, *after(store.moves)[:1]))
+    pattern = store.newest.format(slug=re.sub("[^a-zA-Z0-9]", "-", directory))
+    return Session(NEWEST, home, pattern, directory if pattern == store.newest else "")
+
+
+def earlier_state(notes: Sequence[Mapping[str, Any]], key: str, run: int, turn: int) -> SavedSession | None:
+    """Returns a session's state when the newest lost run first used it in a turn, given the ``session`` entries.
+
+    It is None once the run has used the session itself, because the file then holds its own steps.
+    """
+    own = [each for each in notes if each["key"] == key]
+    in_turn = [each for each in own if each["turn"] == turn]
+    if not in_turn or any(each["run"] == run for each in own):
+        return None
+    first = next(each for each in in_turn if each["run"] == in_turn[-1]["run"])
+    return SavedSession(first["path"], first["size"], first["digest"])
 
 
 def killing_signal(status: int) -> int:

@@ -24,6 +24,8 @@ may hold a secret are encrypted together in ``sealed``.
 - ``replayed``: a run was given the recorded answer, or with ``failure`` the recorded failure.
 - ``child``: the id or a new state of the task that the call, an A2A message, has begun or continued.
 - ``local``: a run wrote a file or started a program, and no workspace is saved. It is about no call.
+- ``unrecorded``: the agent is about to use a connection to an ``address`` that is not recorded. About no call.
+- ``session``: a coding agent is about to use a session that it saves by itself. About no call.
 - ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
 - ``format``: the entries that follow need a reader of this format.
 - ``fork``: the entries that ``bridge.forks.copies`` describes follow (``copying``), or are complete.
@@ -144,6 +146,8 @@ class CallPhase(StrEnum):
     REPLAYED = "replayed"
     CHILD = "child"
     LOCAL = "local"
+    UNRECORDED = "unrecorded"
+    SESSION = "session"
     VALUES = "values"
     FORMAT = "format"
     CONTENT = "content"
@@ -193,6 +197,7 @@ class CallLedger:
         children: the messages to other agents, by step.
         child_targets: the targets of those.
         local_change: the first file that the task wrote or program that it started without a workspace, or "".
+        unrecorded: the addresses to which the agent has had connections that are not recorded.
         format: that of the entries from here on.
         has_calls: a call was sent or held. Otherwise the entries are only about files.
         is_copying: the task is a fork that lacks some of its original's entries, and so must not run.
@@ -213,6 +218,7 @@ class CallLedger:
     child_targets: set[str] = field(default_factory=set)
     format: int = 1
     local_change: str = ""
+    unrecorded: set[str] = field(default_factory=set)
     has_calls: bool = False
     is_copying: bool = False
     _is_fork: bool = False
@@ -251,6 +257,8 @@ class CallLedger:
             self.unsettled[step] = _mark(step, body) | ({"happened": True} if body["reason"] == DIVERGED else {})
         elif phase == CallPhase.LOCAL:
             self.local_change = body["change"]
+        elif phase == CallPhase.UNRECORDED:
+            self.unrecorded.add(body["address"])
         elif phase in (CallPhase.FILES, CallPhase.UNPROTECTED):
             self.affected.add(FILES_TARGET)
         elif phase == CallPhase.VALUES and "refused" in body:
@@ -370,6 +378,7 @@ class CallLedger:
             "tokens": {"input": self.input_tokens, "output": self.output_tokens, "saved": self.saved_tokens},
             "misses": [*self.misses],
             "unsettled": [*self.unsettled.values()],
+            **({"unrecorded": sorted(self.unrecorded)} if self.unrecorded else {}),
         }
 
     def child_tasks(self) -> list[Json]:

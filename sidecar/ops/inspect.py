@@ -376,6 +376,8 @@ def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everythin
             f"calls: {calls.sent:,} sent, {calls.recorded:,} recorded, {calls.replayed:,} replayed, "
             f"{calls.missed:,} missed; tokens: {calls.tokens:,} spent, {calls.saved_tokens:,} saved"
         )
+    for address in sorted(calls.unrecorded) if calls else ():
+        screen.line(visible(f"connection not recorded: {address}", 300))
     if isinstance(parent, dict):
         screen.line(f"parent: {_id(parent['task'])} ({step_of(parent['call'])})")
     if handoff.fork:

@@ -197,6 +197,9 @@ class Recorder(Protocol):
     async def note_local_change(self, token: str, change: Mapping[str, str]) -> None:
         """Commits that a run ``wrote`` a file or ``started`` a program, unless its task has such a note."""
 
+    async def note_unrecorded(self, token: str, address: str) -> None:
+        """Commits that the run with this token is about to use a connection that is not recorded."""
+
     async def exchange_values(self, token: str, request: Json) -> Json:
         """Answers a hook: journals its report of draws, and returns the values of earlier runs for a ``scope``.
 

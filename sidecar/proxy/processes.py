@@ -72,6 +72,16 @@ class AgentProcesses:
         """Returns the program that calls the proxy from a port, if it is one of the agent's."""
         return await asyncio.to_thread(self._client, client_port)
 
+    async def serves_path(self, path: str) -> bool:
+        """Returns whether a Unix socket is the agent's own, and not that of a program which a task has started."""
+
+        def serves(process: psutil.Process) -> bool:
+            with suppress(psutil.Error):
+                return any(str(each.laddr) == path for each in process.net_connections("unix"))
+            return False
+
+        return await asyncio.to_thread(lambda: any(_is_agents(each) and serves(each) for each in self.members()))
+
     def _client(self, client_port: int) -> Program | None:
         with suppress(psutil.Error, OSError):
             if process := with_socket(self.members(), client_port, psutil.CONN_ESTABLISHED):
@@ -82,7 +92,7 @@ class AgentProcesses:
         members = self.members()
         if (server := with_socket(members, address.port, psutil.CONN_LISTEN, address.host)) is None:
             return ServerOwner.FOREIGN
-        if not _variable(server, COMMAND) or (_variable(server, PART) and _is_coding_agent(server)):
+        if _is_agents(server):
             return ServerOwner.AGENT
         with suppress(psutil.Error, OSError):
             client = with_socket(members, client_port, psutil.CONN_ESTABLISHED)
@@ -91,8 +101,10 @@ class AgentProcesses:
         return ServerOwner.OTHER_COMMAND
 
 
-def _is_coding_agent(process: psutil.Process) -> bool:
-    """Whether a process with ``PART`` is the coding agent's own. An unrecorded command has it too."""
+def _is_agents(process: psutil.Process) -> bool:
+    """Whether no task has started a process, or it is a coding agent's. An unrecorded command has ``PART`` too."""
+    if not _variable(process, COMMAND):
+        return True
     with suppress(psutil.Error):
         for each in (process, *process.parents()):
             if not _variable(each, PART) or script_of(each.cmdline()):

@@ -177,6 +177,12 @@ class JournalRecorder:
                 "writes files" if "wrote" in change else "starts programs", extra={"task": run.task, "fence": 0},
             )  # fmt: skip
 
+    async def note_unrecorded(self, token: str, address: str) -> None:
+        """Commits a use of a connection that is not recorded; see ``Recorder.note_unrecorded``."""
+        with suppress(CallRefused):
+            if (run := self._run_of(token.removesuffix("?"))) is not None:
+                await self.steps.journal(run).note_unrecorded(address)
+
     async def may_replay(self, token: str, target: str) -> bool:
         """Returns whether a call may need no connection to its target; see ``Recorder.may_replay``."""
         if self._children.sidecars.group_of_server(f"//{target}"):  # the call will wait for that sidecar

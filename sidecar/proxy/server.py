@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 import logging
+import re
 import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, suppress
@@ -17,13 +18,14 @@ import h11
 import psutil
 
 from bridge.calls.attribution import is_run_token
+from bridge.calls.coding_agents import UNNOTICED
 from bridge.calls.headers import SESSION_HEADER
 from bridge.calls.keys import COMMANDS
 from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
 from sidecar import hook
 from sidecar.config import Config
-from sidecar.config.options import is_loopback
+from sidecar.config.options import authority, is_loopback
 from sidecar.errors import ConfigError
 from sidecar.net.server import ClientLimits, bind
 from sidecar.proxy import environment, handshake
@@ -48,7 +50,7 @@ from sidecar.proxy.messages import (
     with_header,
     without,
 )
-from sidecar.proxy.processes import AgentProcesses, ServerOwner
+from sidecar.proxy.processes import RUN, AgentProcesses, ServerOwner
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Refusal, Routes, refuse_web_pages, split_target
 from sidecar.proxy.stdio import StdioServers
 from sidecar.proxy.trust import Trust
@@ -62,11 +64,12 @@ from sidecar.util.background import cancel_and_wait, finishes_before, spawn
 log = logging.getLogger(__name__)
 
 _JSON = ("content-type", "application/json")
-_REPORTS = ("/.dhp/ended", "/.dhp/local", "/.dhp/note")
+_REPORTS = ("/.dhp/ended", "/.dhp/local", "/.dhp/note", "/.dhp/unrecorded")
 _DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function", "/.dhp/command", *_REPORTS)
 _ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected")
 """Refusals that clients answer by themselves."""
 NOTE_CHARACTERS_MAX = 500
+ADDRESS_CHARACTERS_MAX = 300
 REDIAL_S = 0.1
 _UNRECORDED = (ServerOwner.AGENT, ServerOwner.SAME_COMMAND)
 
@@ -147,6 +150,18 @@ class ProxyServer:
 
     async def _is_agents_server(self, origin: Origin) -> bool:
         return is_loopback(origin.host) and await self.processes.listener(origin) is not ServerOwner.FOREIGN
+
+    async def is_own(self, address: str) -> bool:
+        """Returns whether ``HOST:PORT`` or a socket's path is the sidecar's, the agent's, or for name lookups."""
+        host, _, port = address.rpartition(":")
+        if address.startswith(("/", "@")) or not port.isdecimal():
+            return bool(re.fullmatch(UNNOTICED, address)) or await self.processes.serves_path(address)
+        if not is_loopback(host := host.strip("[]")):
+            return False
+        origin = Origin("http", host, int(port))
+        return (
+            origin.port == self.config.control_port or await self.processes.listener(origin) is ServerOwner.AGENT
+        )
 
     async def run_forever(self, recorder: Recorder) -> None:
         """Serves until it is cancelled. ``recorder`` answers the calls."""
@@ -360,6 +375,10 @@ class _Session:
         elif path == "/.dhp/note":
             text = report.get("text", "")[:NOTE_CHARACTERS_MAX]
             self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))
+        elif path == "/.dhp/unrecorded":
+            address = report.get("address", "")[:ADDRESS_CHARACTERS_MAX]
+            if address.isprintable() and address and not await self._proxy.is_own(address):
+                await self._recorder.note_unrecorded(token, address)
         elif self._proxy.commands is not None:
             try:
                 pid, status = int(report["pid"]), int(report["status"])
@@ -393,10 +412,14 @@ class _Session:
             self._proxy.unprotected.note(origin, "their client has its own certificate, CAs or pins")
         elif recorded and await self._listener(origin) not in _UNRECORDED:
             self._tunnel = await tunnels.intercept(
-                self._connection, origin, self._client.dialer, own_cas=self._client.own_cas
+                self._connection,
+                origin,
+                self._client.dialer,
+                partial(self._note_unrecorded, origin, headers),
+                own_cas=self._client.own_cas,
             )
             return
-        await self._note_unrecorded(origin)
+        await self._note_unrecorded(origin, headers)
         try:
             await tunnels.copy(self._connection, origin, self._client.dialer)
         except UpstreamFailed as error:  # clients raise a connection error for this
@@ -462,7 +485,7 @@ class _Session:
         destination = replace(destination, recorded=listener not in (None, *_UNRECORDED))
         recorded = destination.recorded and await self._can_record(destination, envelope)
         if not recorded:
-            await self._note_unrecorded(origin)
+            await self._note_unrecorded(origin, dict(envelope.request_headers))
 
         reply = partial(self._reply, request, destination, envelope, listener)
 
@@ -503,9 +526,15 @@ class _Session:
             self._command = spawn(commands.with_socket(self._connection.client_port, psutil.CONN_ESTABLISHED))
         return await self._command if self._command else None
 
-    async def _note_unrecorded(self, server: Origin) -> None:
+    async def _note_unrecorded(self, server: Origin, headers: Mapping[str, str]) -> None:
         if (command := await self._own_command()) is not None:
             await command.note_unrecorded(server.host, server.port)
+        elif not (self._client.direct or self._client.function) and self._recorder.runs_of(""):
+            env = {} if "dhp-run" in headers else (await self._client.program()).env
+            token = headers.get("dhp-run") or env.get(PART) or env.get(RUN, "").partition(".")[0]
+            is_sidecar = is_loopback(server.host) and server.port == self._proxy.config.control_port
+            if token and not is_sidecar and await self._client.listener(server) not in _UNRECORDED:
+                await self._recorder.note_unrecorded(token, authority(server.host, server.port))
 
     async def _with_origin(self, request: Request, server: Origin, listener: ServerOwner | None) -> Request:
         """Adds the run and the step of the command that makes a call, or the run that has started its program."""

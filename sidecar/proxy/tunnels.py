@@ -11,7 +11,7 @@ import logging
 import re
 import ssl
 import weakref
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 from functools import lru_cache
 from typing import NamedTuple
@@ -117,7 +117,13 @@ class Tunnels:
             await connection.splice(server)
 
     async def intercept(
-        self, connection: Connection, origin: Origin, dialer: Dialer, *, own_cas: bool = False
+        self,
+        connection: Connection,
+        origin: Origin,
+        dialer: Dialer,
+        before_copy: Callable[[], Awaitable[None]],
+        *,
+        own_cas: bool = False,
     ) -> Origin | None:
         """Takes the place of a recorded server, and returns it. Returns None after copying the tunnel instead.
 
@@ -125,6 +131,7 @@ class Tunnels:
             connection: has sent the ``CONNECT``.
             origin: the server that it names.
             dialer: connects as this client would.
+            before_copy: is awaited if the tunnel will not be recorded.
             own_cas: the client is known not to trust the proxy's CA.
         """
         await connection.accept_tunnel()
@@ -137,6 +144,7 @@ class Tunnels:
         hello = Hello.parse(first) if first[0] == _HANDSHAKE else None
         if obstacle := await self._obstacle(origin, hello, dialer, own_cas=own_cas):
             self._unprotected.note(origin, obstacle)
+            await before_copy()
             server: Streams = await dialer.tunnel(origin)
             with closing(server[1]):
                 await connection.splice(server)

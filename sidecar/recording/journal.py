@@ -29,6 +29,8 @@ from sidecar.telemetry.prices import list_price
 
 COMMIT_S = 5.0
 """After this wait for its intent, a call is sent only if its agent still waits: it must not follow a retry."""
+NOTE_COMMIT_S = 1.0
+ADDRESSES_MAX = 64
 
 _CHARACTER_BYTES = 2
 """About the most that a character of a request takes in an entry, which escapes it once more."""
@@ -134,6 +136,19 @@ class CallJournal:
         if self.ledger is None or not self.ledger.local_change:
             text = " ".join(f"{name} {change[name][:200]}" for name in ("wrote", "started") if name in change)
             await self.committed(self.append({"phase": CallPhase.LOCAL, "call": 0, "change": text}))
+
+    async def note_unrecorded(self, address: str) -> None:
+        """Commits a run's first use of an address that is not recorded. A slow store delays that only briefly.
+
+        Raises:
+            CallRefused: the run may no longer write.
+        """
+        if address not in self.run.unrecorded and len(self.run.unrecorded) < ADDRESSES_MAX:
+            position = self.append({"phase": CallPhase.UNRECORDED, "call": 0, "address": address})
+            self.run.unrecorded.add(address)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(NOTE_COMMIT_S):
+                    await self.committed(position)
 
     def append(self, body: Json, private: Json | None = None, *, may_wait: bool = False) -> int:
         """Appends an entry, with ``private`` and the ``PRIVATE`` members encrypted, and returns its position.

@@ -199,6 +199,7 @@ class Run:
         in_flight: an event for each call that waits for its answer.
         child_waits: the open requests in which it waits for a child that is at work.
         waited_at: the monotonic time at which the last of those ended, or another call showed progress.
+        unrecorded: the addresses of its connections that are journalled as not recorded.
         halting: the run is about to be given up, so no further call may be sent.
         token_is_shared: a call of another run has carried its token, which is therefore no evidence.
         has_diverged: it has made another call in the place of a recorded one.
@@ -230,6 +231,7 @@ class Run:
     in_flight: set[asyncio.Event] = field(default_factory=set)
     child_waits: set[object] = field(default_factory=set)
     waited_at: float = float("-inf")
+    unrecorded: set[str] = field(default_factory=set)
     halting: bool = False
     token_is_shared: bool = False
     has_diverged: bool = False

@@ -13,6 +13,7 @@ const runs = require('./runs.cjs');
 const { listensAt } = require('./libraries/http_server.cjs');
 const { Transport } = require('./transport.cjs');
 const trust = require('./trust.cjs');
+const { beforeUse } = require('./unrecorded.cjs');
 
 const ATTEMPTS_MAX = 2;
 const OWN_CONNECTION = ['lookup', 'localAddress', 'localPort', 'blockList'];
@@ -160,11 +161,14 @@ class Link {
       this.#request = undefined;
       this.#hasSwitched = /websocket|spdy|tcp/i.test(request.headers.upgrade);
     }
-    if (rest.length) await this.#transport.write(rest);
+    if (!rest.length) return;
+    if (!this.#transport.carrier) beforeUse(this.route, runs.current());
+    await this.#transport.write(rest);
   }
 
   async #flush() {
     const { run, token } = this.#isRecorded ? this.#origin : {};
+    if (!this.#transport.carrier) beforeUse(this.route, this.#origin?.run);
     await this.#transport.write(this.#request.take(run, await token));
   }
 

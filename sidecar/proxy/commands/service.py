@@ -20,6 +20,7 @@ from bridge.steps.kinds.command import Identity
 from bridge.steps.orders import script_of, wrapper_paths
 from sidecar.config import Config
 from sidecar.errors import StoreError
+from sidecar.proxy.commands import saved_sessions
 from sidecar.proxy.commands.frames import Frames, Start
 from sidecar.proxy.commands.parts import Parts
 from sidecar.proxy.commands.session import CommandSession, Plan
@@ -118,7 +119,10 @@ class Commands:
             for run in runs:
                 steps.commands(run).may_be_bypassed = True
             if PART not in env:  # a part's own children end with it, or it with them
-                self.parts.watch(start, hint or "0", next((each for each in runs if each.token == hint), None))
+                starter = next((each for each in runs if each.token == hint), None)
+                self.parts.watch(start, hint or "0", starter)
+                if starter is not None and self._config.saves_files:
+                    await saved_sessions.prepare(steps.journal(starter), start)
             own = {PART: hint or "0", DIRECTORY: str(shells.directory)}
             return shells.intercepting(env, by_path=True) | own
         is_over = not orders and await recorder.is_over(hint)

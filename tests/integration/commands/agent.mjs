@@ -2,14 +2,24 @@
 import { exec, execSync, spawn, spawnSync } from 'node:child_process';
 import { appendFileSync, existsSync, readFileSync } from 'node:fs';
 import { createServer } from 'node:http';
+import { connect } from 'node:net';
 import { text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { connect as connectSecurely } from 'node:tls';
 
 const [NOTES, CONTROL] = process.argv.slice(2);
 const note = (what, members) =>
   appendFileSync(`${NOTES}/agent.jsonl`, `${JSON.stringify({ what, pid: process.pid, ...members })}\n`);
 
+const pool = {};
+
 const ways = {
+  posted: async (url) => [(await fetch(url, { method: 'POST', body: 'x' })).status],
+  pooled(port, { way }) {
+    pool[port] ??= (way === 'tls' ? connectSecurely : connect)({ host: '127.0.0.1', port, rejectUnauthorized: false });
+    pool[port].write('x');
+    return new Promise((resolve) => pool[port].once('data', (data) => resolve([String(data)])));
+  },
   exec: (script, options) =>
     new Promise((resolve) =>
       exec(script, options, (error, out, err) => resolve([error?.code ?? error?.signal ?? 0, out, err])),

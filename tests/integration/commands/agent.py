@@ -10,6 +10,8 @@ import os
 import pty
 import shlex
 import signal
+import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -116,6 +118,28 @@ def served(words, cwd, text):
         process = subprocess.Popen(words, cwd=cwd, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         KEPT[words[0]] = process, int(process.stdout.readline())
     return [urllib.request.urlopen(f"http://127.0.0.1:{KEPT[words[0]][1]}/prompt", text.encode()).status]
+
+
+def posted(url, _cwd):
+    return [urllib.request.urlopen(url, b"x").status]
+
+
+def pooled(port, _cwd, way):
+    """Uses a connection to an echo server, which the first such step opens."""
+    if way in ("plain", "tls"):
+        if port not in KEPT:
+            context, connection = ssl._create_unverified_context(), socket.create_connection(("127.0.0.1", port))
+            KEPT[port] = context.wrap_socket(connection) if way == "tls" else connection
+        KEPT[port].sendall(b"x")
+        return [KEPT[port].recv(1).decode()]
+
+    async def use():
+        reader, writer = KEPT[port] = KEPT.get(port) or await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"x")
+        return [(await reader.read(1)).decode()]
+
+    KEPT[way] = KEPT.get(way) or __import__(way).new_event_loop()
+    return KEPT[way].run_until_complete(use())
 
 
 def native(script, cwd):

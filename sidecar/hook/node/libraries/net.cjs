@@ -9,6 +9,8 @@ const clients = require('./http_clients.cjs');
 const { Link, namedIn, refusal, unprotected } = require('../links.cjs');
 const { guarded, hiddenIn, wrap } = require('../patching.cjs');
 const proxy = require('../proxy.cjs');
+const runs = require('../runs.cjs');
+const { beforeUse } = require('../unrecorded.cjs');
 const { listensAt } = require('./http_server.cjs');
 
 const REQUEST_LINE = /^([A-Z-]+) (\S+)( HTTP\/1\.[01]\r\n|$)/;
@@ -17,6 +19,8 @@ const { nextTick } = process; // fake timers may replace it
 
 /** By socket: its link, or null if the hook leaves it alone. */
 const links = new WeakMap();
+/** By outgoing socket: its server, and the run that has written to it before it was connected. */
+const [servers, earlyWriters] = [new WeakMap(), new WeakMap()];
 
 /** Returns the options and the callback in the arguments of connect(). net.connect() passes them as a pair. */
 function connectArguments(args) {
@@ -46,7 +50,14 @@ function leaveAlone(socket, server, reason) {
 function watchForHttp2(socket, server) {
   socket.once(socket.encrypted ? 'secureConnect' : 'connect', () => {
     const session = hiddenIn(socket, 'boundSession') ?? hiddenIn(socket, 'session');
-    if (socket.alpnProtocol === 'h2' || session?.request) leaveAlone(socket, server, 'they use HTTP/2');
+    if (socket.alpnProtocol !== 'h2' && !session?.request) return;
+    leaveAlone(socket, server, 'they use HTTP/2');
+    beforeUse(server, runs.current());
+    if (!session?.request) return;
+    wrap(session, 'request', function (original, args) {
+      beforeUse(server, runs.current());
+      return original.apply(this, args);
+    });
   });
 }
 
@@ -55,12 +66,13 @@ function takeOver(socket, original, args) {
   const [options, callback] = connectArguments(args);
   const server = { host: proxy.bare(options.host || 'localhost'), port: Number(options.port) };
   links.set(socket, null);
+  servers.set(socket, options.path ? { path: String(options.path) } : server);
   if (options.path || !Number.isInteger(server.port) || server.port < 1 || server.port > 65535) return false;
   const purpose = clients.purposeOf(options, server);
   const link = new Link(socket, server, options, Boolean(purpose));
   links.set(socket, link);
   if (purpose !== 'requests' || !link.canAskFirst) {
-    if (proxy.OFFLINE || proxy.records(server)) watchForHttp2(socket, server);
+    if (!proxy.isAt(server)) watchForHttp2(socket, server);
     return false;
   }
   socket.connecting = true;
@@ -120,6 +132,15 @@ function bytesForLink(socket, [isSeveral, data, encoding]) {
   return undefined;
 }
 
+/** Reports a write that no link carries. Node repeats an early one in the context of the code that has connected. */
+function noteDirectWrite(socket, [, data]) {
+  const server = servers.get(socket) ?? servers.get(socket._parent);
+  if (!server || !data?.length) return;
+  if (socket.connecting) earlyWriters.set(socket, runs.current());
+  else beforeUse(links.get(socket)?.route ?? server, earlyWriters.get(socket) ?? runs.current());
+  if (!socket.connecting) earlyWriters.delete(socket);
+}
+
 function install() {
   wrap(Socket.prototype, 'connect', function (original, args) {
     return guarded('a connection', () => takeOver(this, original, args)) ? this : original.apply(this, args);
@@ -127,7 +148,10 @@ function install() {
   wrap(Socket.prototype, '_writeGeneric', function (original, args) {
     // While a socket connects, Node keeps the write and makes it again.
     const bytes = !this.connecting && guarded('a write', () => bytesForLink(this, args));
-    if (!bytes) return original.apply(this, args);
+    if (!bytes) {
+      guarded('a write', () => noteDirectWrite(this, args));
+      return original.apply(this, args);
+    }
     [this._pendingData, this._pendingEncoding] = [null, ''];
     const done = (error) => (error ? nextTick(args[3], error) : nextTick(args[3]));
     links.get(this).write(bytes).then(done, done);

@@ -48,6 +48,13 @@ PROCESSES = {
     "uvloop": "uvloop.patch_subprocess",
 }
 SIGNALS = {"os": "os.patch_signals", "uvloop": "uvloop.patch_signals"}
+SOCKETS = {
+    "asyncio.selector_events": "socket.patch_transports",
+    "socket": "socket.patch",
+    "ssl": "socket.patch_tls",
+    "uvloop": "socket.patch_uvloop",
+}
+"""These and ``SIGNALS`` are for the agent's own processes. A command is observed from outside."""
 VALUES = {
     "bson.objectid": "bson.patch",
     "cuid2.generator": "cuid2.patch",
@@ -86,4 +93,6 @@ def install() -> None:
         runs.inherited[0].is_command = True
     later = [] if not runs.IS_COMMAND else [WORK] if description else [VALUES, WORK]
     runs.at_first_message.append(lambda: patching.on_import(*later))
-    patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, SIGNALS, VALUES, WORK) if each not in later))
+    patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))
+    if not runs.IS_COMMAND:
+        patching.on_import(SIGNALS, SOCKETS)

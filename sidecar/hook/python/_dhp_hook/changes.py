@@ -9,7 +9,7 @@ import os
 import sys
 
 from . import proxy, runs
-from .patching import PACKAGES, log_once
+from .patching import PACKAGES, load, log_once
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,6 +25,8 @@ _FILES = {
 """By event, the position of the argument that names the program or the file."""
 _TEMPORARY = ("tempfile.mkstemp", "tempfile.mkdtemp")
 _EVENTS = frozenset((*_PROGRAMS, *_FILES, *_TEMPORARY))
+_SOCKETS = frozenset(("socket.connect", "socket.sendto", "socket.sendmsg"))
+"""They are for ``unrecorded``. A second audit hook would slow every event down."""
 _HARMLESS_CALLERS = (
     "platform.", "ctypes.util.", "uuid.", "logging.", "tempfile.", "shutil._rmtree",
     "importlib._bootstrap_external.", "_frozen_importlib_external.",
@@ -51,6 +53,9 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
             _inspect(event, arguments)
         except Exception as error:  # it would fail the agent's own operation
             log_once(f"a change to files cannot be inspected: {type(error).__name__}")
+    elif event in _SOCKETS and runs.current() is not None and not runs.IS_COMMAND:
+        with (unrecorded := load("unrecorded")).harmless:
+            unrecorded.on_audit(event, *arguments)
 
 
 def _inspect(event: str, arguments: tuple[Any, ...]) -> None:

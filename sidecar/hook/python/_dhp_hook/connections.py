@@ -203,7 +203,8 @@ async def connect(
     """
     answer = await request_tunnel(server, exchange, close)
     if answer is FAILED:
-        await result_of(close(await result_of(connect_alone())))  # the server may have started just now
+        with runs.using(None):  # the connection is closed unused
+            await result_of(close(await result_of(connect_alone())))  # the server may have started just now
         answer = await request_tunnel(server, exchange, close)
     if answer is not FAILED and answer is not DIRECT:
         return answer, True

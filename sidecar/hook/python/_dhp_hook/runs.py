@@ -51,6 +51,7 @@ class Run:
         texts: renderings of the clock, and ids that are not replayed, each with its longest run of digits, or
             None until that is needed.
         sent: the ids and texts that have occurred in a call. They are never forgotten.
+        addresses: those of its connections past the proxy that the sidecar has been told of.
         dates: the objects that hold a clock reading, by ``id``.
         seconds: the readings of ``time.time()``, each with whether a library took it.
     """
@@ -64,6 +65,7 @@ class Run:
         self.unnamed: list[tuple[str, Any, str]] = []
         self.texts: dict[str, str | None] = {}
         self.sent: set[str] = set()
+        self.addresses: set[object] = set()
         self.dates: dict[int, object] = {}
         self.seconds: dict[float, bool] = {}
         self.own_ids: dict[str, None] = {}

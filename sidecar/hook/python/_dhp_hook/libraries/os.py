@@ -84,7 +84,7 @@ def patch(module: "Any") -> None:
 
 def patch_signals(module: "Any") -> None:
     """Covers the functions of ``os`` that signal a child or wait for it."""
-    if not HOOK["DHP_COMMANDS"] or runs.IS_COMMAND:
+    if not HOOK["DHP_COMMANDS"]:
         return
 
     def send(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":

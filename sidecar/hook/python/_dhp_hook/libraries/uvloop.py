@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 
-from .. import runs
 from ..background import patch_loop
 from ..patching import load, wrap
 from ..processes import PIPE, harmless, options_of
@@ -43,7 +42,7 @@ def patch_subprocess(module: Any) -> None:
 
 def patch_signals(module: Any) -> None:
     """Covers asyncio's ``Process`` on uvloop, which signals its children and waits for them in native code."""
-    if not HOOK["DHP_COMMANDS"] or runs.IS_COMMAND:
+    if not HOOK["DHP_COMMANDS"]:
         return
     processes, native = sys.modules["asyncio.subprocess"], module.loop.UVProcessTransport
 
