@@ -4,6 +4,7 @@ import pytest
 
 from tests.matrix import matrix
 from tests.published import coding_agents, isolation
+from tests.published.coding_agents import resumed
 from tests.published.coding_agents.catalog import AGENTS
 
 WITH_CLI = [name for name, each in AGENTS.items() if each.cli]
@@ -33,6 +34,15 @@ def test_a_kill_at_any_point_costs_nothing(tmp_path, name, conversations):
 @pytest.mark.parametrize("name", WITH_CLI)
 def test_a_kill_of_only_the_cli_costs_nothing(tmp_path, name):
     assert faults(tmp_path, name, "--kills", 5, "--kill", "cli") == []
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("victim", ["agent", "cli"])
+@pytest.mark.parametrize("name", ["claude", "codex"])
+def test_a_kill_in_a_resumed_session_costs_nothing(tmp_path, name, victim):
+    AGENTS[name].install()
+    [row] = isolation.output_of(resumed.__name__, name, victim, tmp_path)
+    assert (row["runs"], row["faults"]) == (2, [])
 
 
 @pytest.mark.matrix

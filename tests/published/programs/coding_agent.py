@@ -1,12 +1,14 @@
 """A published agent behind an a2a-sdk executor: ``coding_agent.py claude|codex|deepagents PORT [CLI]``.
 
 It works in the directory ``WORKSPACE``, in which ``{context}`` stands for the id of the conversation.
+With the directory ``SESSIONS``, it notes there the session of Claude or Codex, and resumes that in later tasks.
 """
 
 import asyncio
 import json
 import os
 import sys
+from pathlib import Path
 from subprocess import PIPE
 
 import uvicorn
@@ -19,6 +21,16 @@ from a2a.types import AgentCapabilities, AgentCard, AgentInterface, Part
 from starlette.applications import Starlette
 
 
+def session(new=None):
+    """Stores the id of the only conversation's session, if one is given, and returns it."""
+    if "SESSIONS" not in os.environ:
+        return None
+    file = Path(os.environ["SESSIONS"], "session")
+    if new:
+        file.write_text(new)
+    return file.read_text() if file.exists() else None
+
+
 async def claude(prompt, directory):
     from claude_agent_sdk import ClaudeAgentOptions, query
 
@@ -27,16 +39,20 @@ async def claude(prompt, directory):
         setting_sources=[],
         allowed_tools=["Bash", "Read", "Edit"],
         system_prompt={"type": "preset", "preset": "claude_code"},
+        resume=session(),
     )
-    return [each async for each in query(prompt=prompt, options=options)][-1].result
+    last = [each async for each in query(prompt=prompt, options=options)][-1]
+    session(last.session_id)
+    return last.result
 
 
 async def codex(prompt, directory):
-    command = [sys.argv[3], "exec", "--json", "--cd", directory]
+    command = [sys.argv[3], "exec", "--json", "--cd", directory, *(["resume", session(), "-"] if session() else [])]
     process = await asyncio.create_subprocess_exec(*command, cwd=directory, stdin=PIPE, stdout=PIPE)
     output, _ = await process.communicate(prompt.encode())
     if process.returncode:
         raise RuntimeError(f"codex ended with status {process.returncode}: {output[-1000:]}")
+    session(json.loads(output.splitlines()[0])["thread_id"])
     items = [json.loads(line).get("item", {}) for line in output.splitlines()]
     return [each["text"] for each in items if each.get("type") == "agent_message"][-1]
 
