@@ -13,11 +13,12 @@ import psutil
 
 from bridge.calls.coding_agents import is_coding_agent
 from bridge.steps.orders import script_of
-from sidecar.proxy.commands.shells import PART
 from sidecar.proxy.routes import Origin
 
 COMMAND, RUN = "DHP_HOOK_COMMAND", "DHP_HOOK_RUN"
 """The hook sets the first for each program that a task starts, and the second unless it can get work later."""
+PART = "DHP_HOOK_PART"
+"""Marks the processes of a coding agent that the agent has started, with the token of the run that did."""
 _ANY, _LOCALHOST = ("0.0.0.0", "::"), ("127.0.0.1", "::1", "::ffff:127.0.0.1")  # noqa: S104
 
 

@@ -33,7 +33,7 @@ from sidecar.proxy.addresses import Addresses
 from sidecar.proxy.client import Client
 from sidecar.proxy.commands.service import Commands
 from sidecar.proxy.commands.session import CommandSession
-from sidecar.proxy.commands.shells import DIRECTORY, PART, Shells
+from sidecar.proxy.commands.shells import DIRECTORY, Shells
 from sidecar.proxy.connection import READ_BYTES, Connection
 from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.dialer import Dialer
@@ -50,7 +50,7 @@ from sidecar.proxy.messages import (
     with_header,
     without,
 )
-from sidecar.proxy.processes import RUN, AgentProcesses, ServerOwner
+from sidecar.proxy.processes import PART, RUN, AgentProcesses, ServerOwner
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Refusal, Routes, refuse_web_pages, split_target
 from sidecar.proxy.stdio import StdioServers
 from sidecar.proxy.trust import Trust

@@ -20,8 +20,7 @@ import psutil
 from bridge.calls.coding_agents import killing_signal
 from sidecar.hook.commands.processes import are_alive
 from sidecar.proxy.commands.frames import Start
-from sidecar.proxy.commands.shells import PART
-from sidecar.proxy.processes import COMMAND
+from sidecar.proxy.processes import COMMAND, PART
 from sidecar.runtime.runs import Run
 
 log = logging.getLogger(__name__)

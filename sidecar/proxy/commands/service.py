@@ -24,10 +24,10 @@ from sidecar.proxy.commands import saved_sessions
 from sidecar.proxy.commands.frames import Frames, Start
 from sidecar.proxy.commands.parts import Parts
 from sidecar.proxy.commands.session import CommandSession, Plan
-from sidecar.proxy.commands.shells import DIRECTORY, PART, Shells
+from sidecar.proxy.commands.shells import DIRECTORY, Shells
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.messages import Recorder
-from sidecar.proxy.processes import with_socket
+from sidecar.proxy.processes import PART, with_socket
 from sidecar.recording.journal import CallRefused, journal_unavailable
 from sidecar.runtime.runs import Run
 

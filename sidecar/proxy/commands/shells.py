@@ -13,11 +13,10 @@ from pathlib import Path
 
 from sidecar import hook
 from sidecar.errors import ConfigError
+from sidecar.proxy.processes import PART
 
 DIRECTORY = "DHP_COMMANDS"
 """Tells a hook to start programs through the stand-in. The processes of a command lack it."""
-PART = "DHP_HOOK_PART"
-"""Marks the processes of a coding agent that the agent has started, with the token of the run that did."""
 _USERS, _PASSED = "DHP_USERS_SHELL", "DHP_SHELL_PASSED"
 
 _BASH_ENV = """\

@@ -47,7 +47,14 @@ async def claude(prompt, directory):
 
 
 async def codex(prompt, directory):
-    command = [sys.argv[3], "exec", "--json", "--cd", directory, *(["resume", session(), "-"] if session() else [])]
+    command = [
+        sys.argv[3],
+        "exec",
+        "--json",
+        "--cd",
+        directory,
+        *(["resume", session(), "-"] if session() else []),
+    ]
     process = await asyncio.create_subprocess_exec(*command, cwd=directory, stdin=PIPE, stdout=PIPE)
     output, _ = await process.communicate(prompt.encode())
     if process.returncode:

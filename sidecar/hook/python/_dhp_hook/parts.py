@@ -62,5 +62,5 @@ def _field(pid: int, position: int) -> int:
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
             return int(file.read().rpartition(b")")[2].split()[position])
-    except (OSError, IndexError):
+    except Exception:  # also that of a guard against blocking calls
         return 0
