@@ -310,8 +310,8 @@ def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
         handoff.exempt += len(entry.body or b"")
     elif body.get("phase") == "fork":  # nor do the entries that a fork has copied count
         handoff.exempt = max(handoff.exempt, handoff.size)
-    else:
-        handoff.called = True
+    else:  # an agent may ask its rate limiter's store before it turns a request away
+        handoff.called |= body.get("phase") != "unrecorded"
 
 
 def _on_ended(handoff: Handoff, entry: Entry, _: Body) -> None:

@@ -69,7 +69,8 @@ async def test_each_task_that_uses_a_pooled_connection_has_its_address(bench, ec
     assert f"connection not recorded: {excepted}" in str(shown)
 
 
-@pytest.mark.parametrize("agent", [PYTHON, pytest.param(NODE, marks=pytest.mark.matrix)], ids=["python", "node"])
+@pytest.mark.matrix
+@pytest.mark.parametrize("agent", [PYTHON, NODE], ids=["python", "node"])
 async def test_recorded_calls_are_not_listed_but_a_coding_agents_tunnel_is(bench, echo_port, agent):
     port = echo_port(secure=False)
     (bench.stage.directory / "claude").write_text(
