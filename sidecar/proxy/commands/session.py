@@ -135,7 +135,7 @@ class CommandSession:
 
     @property
     def may_serve_others(self) -> bool:
-        """Whether it may be a worker: the agent writes to it, another run calls it, or it has outlived its turn."""
+        """Whether it may be a worker: the agent writes to it, another run calls it, or its turn has ended."""
         return self._is_talked_to or self._is_released or bool(self.callers - {self.token})
 
     @property

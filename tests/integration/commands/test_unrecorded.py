@@ -50,7 +50,10 @@ async def addresses(bench):
 
 @pytest.mark.parametrize(
     ("agent", "ways"),
-    [(PYTHON, ["plain", "tls", "asyncio", "uvloop"]), (NODE, ["plain", "tls"])],
+    [
+        (PYTHON, ["plain", "tls", "asyncio", "uvloop"]),
+        pytest.param(NODE, ["plain", "tls"], marks=pytest.mark.matrix),
+    ],
     ids=["python", "node"],
 )
 async def test_each_task_that_uses_a_pooled_connection_has_its_address(bench, echo_port, agent, ways):
