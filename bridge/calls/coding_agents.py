@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from posixpath import join, normpath
 from typing import Any, Final, NamedTuple
 
 
@@ -127,7 +126,7 @@ def session_of(arguments: Sequence[str], directory: str, env: Mapping[str, str])
     agent = _agent_of(arguments)
     if agent is None or (store := agent.sessions) is None or not (env.get(store.variable) or env.get("HOME")):
         return None
-    home = join(directory, env.get(store.variable) or join(env["HOME"], store.home))
+    home = _joined(directory, env.get(store.variable) or f"{env['HOME']}/{store.home}")
     words = [word for each in arguments for word in (each.split("=", 1) if each.startswith("--") else [each])]
 
     def after(names: Sequence[str]) -> list[str]:
@@ -138,9 +137,13 @@ def session_of(arguments: Sequence[str], directory: str, env: Mapping[str, str])
             return Session(found, home, store.named.format(id=found), is_new=names is store.creates)
     if not any(each in words for each in store.continues):
         return None
-    directory = normpath(join(directory, *after(store.moves)[:1]))
+    directory = _joined(directory, *after(store.moves)[:1])
     pattern = store.newest.format(slug=re.sub("[^a-zA-Z0-9]", "-", directory))
     return Session(NEWEST, home, pattern, directory if pattern == store.newest else "")
+
+
+def _joined(directory: str, path: str = "") -> str:
+    return path if path.startswith("/") else f"{directory}/{path}".removesuffix("/")
 
 
 def earlier_state(notes: Sequence[Mapping[str, Any]], key: str, run: int, turn: int) -> SavedSession | None:

@@ -78,7 +78,7 @@ def _rewind(session: Session, earlier: SavedSession | None, token: str) -> tuple
 
 def _file_of(session: Session) -> Path | None:
     files = sorted(Path(session.home).glob(session.pattern), key=lambda each: each.stat().st_mtime_ns)
-    mark = json.dumps(session.directory, ensure_ascii=False).encode(errors="replace")
+    mark = json.dumps(os.path.normpath(session.directory), ensure_ascii=False).encode(errors="replace")
     for each in reversed(files):
         with each.open("rb") as file:
             if not session.directory or mark in file.read(_HEAD_BYTES):

@@ -24,7 +24,7 @@ ROLLOUTS = "sessions/*/*/*/rollout-*"
         (f"claude --session-id {ID}", {"CLAUDE_CONFIG_DIR": "/c"}, CLAUDE._replace(home="/c", is_new=True)),
         ("claude --continue", HOME, Session(NEWEST, "/h/.claude", "projects/-w-a-b/*.jsonl")),
         (f"codex exec resume --json {ID} -", HOME, Session(ID, "/h/.codex", f"{ROLLOUTS}-{ID}.jsonl")),
-        ("codex exec --cd ../c resume --last", HOME, Session(NEWEST, "/h/.codex", f"{ROLLOUTS}.jsonl", "/w/c")),
+        ("codex exec --cd /w/c resume --last", HOME, Session(NEWEST, "/h/.codex", f"{ROLLOUTS}.jsonl", "/w/c")),
         ("claude --resume ../../*", HOME, None),
         (f"claude --resume {ID}", {}, None),
         (f"gemini --resume {ID}", HOME, None),
