@@ -82,6 +82,9 @@ class Notes:
     async def may_replay(self, token, target):
         return self.replays
 
+    def runs_of(self, token):
+        return []
+
     async def is_idle(self):
         return self.idle
 
