@@ -33,7 +33,7 @@ const ways = {
   },
   spawnSync(words, options) {
     const done = spawnSync(words[0], words.slice(1), options);
-    return [done.status ?? done.error.code, String(done.stdout)];
+    return [done.status ?? done.error?.code ?? done.signal, String(done.stdout)];
   },
   spawn: (words, { input, ...options }) =>
     new Promise((resolve) => {
@@ -79,6 +79,7 @@ const server = createServer(async (request, response) => {
   const send = (result) => response.write(`data: ${JSON.stringify({ jsonrpc: '2.0', id, result })}\n\n`);
   response.writeHead(200, { 'content-type': 'text/event-stream' });
   send({ task: { id: taskId, contextId, status: { state: 'TASK_STATE_WORKING' } } });
+  await sleep(0); // the event must leave before a command blocks the loop
   await work(params.message.parts[0].text);
   send({ statusUpdate: { taskId, contextId, status: { state: 'TASK_STATE_COMPLETED' } } });
   return response.end();
