@@ -64,11 +64,14 @@ AGENTS: Final = (
 
 UNNOTICED: Final = (
     r"/dev/(?:null|zero|full|u?random|tty|ptmx|pts/\d+|std(?:in|out|err)|log)|/proc/\d+/.*"
+    r"|/dev/shm/(?:sem\.|psm_).*|.*/GMfifo\d+"  # of Python's multiprocessing, and of make
     r"|(?:/var)?/run/(?:nscd|systemd/(?:resolve|userdb|journal))/.*"
     r"|.*/(?:__pycache__|\.\w+_cache|pytest-of-[^/]+|node-compile-cache|\.npm/_logs)(?:/.*)?"
 )
 """The paths whose use changes nothing that a later command needs: devices, name lookups, logs and pure caches."""
-CACHES: Final = r".*/(?:\.cache|\.npm|Library/Caches|\.cargo/registry|go/pkg/mod|\.m2/repository)(?:/.*)?"
+CACHES: Final = (
+    r".*/(?:\.cache|\.vite(?:-temp)?|\.npm|Library/Caches|\.cargo/registry|go/pkg/mod|\.m2/repository)(?:/.*)?"
+)
 """A command may write to these again without harm. A later one may need what it has put there."""
 
 NEWEST: Final = "newest"

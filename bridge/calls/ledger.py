@@ -198,6 +198,7 @@ class CallLedger:
         child_targets: the targets of those.
         local_change: the first file that the task wrote or program that it started without a workspace, or "".
         unrecorded: the addresses to which the agent has had connections that are not recorded.
+        has_written: the agent itself has written such a file.
         format: that of the entries from here on.
         has_calls: a call was sent or held. Otherwise the entries are only about files.
         is_copying: the task is a fork that lacks some of its original's entries, and so must not run.
@@ -218,6 +219,7 @@ class CallLedger:
     child_targets: set[str] = field(default_factory=set)
     format: int = 1
     local_change: str = ""
+    has_written: bool = False
     unrecorded: set[str] = field(default_factory=set)
     has_calls: bool = False
     is_copying: bool = False
@@ -256,7 +258,8 @@ class CallLedger:
         elif phase == CallPhase.UNUSED:
             self.unsettled[step] = _mark(step, body) | ({"happened": True} if body["reason"] == DIVERGED else {})
         elif phase == CallPhase.LOCAL:
-            self.local_change = body["change"]
+            self.local_change = self.local_change or body["change"]
+            self.has_written |= body["change"].startswith("wrote")
         elif phase == CallPhase.UNRECORDED:
             self.unrecorded.add(body["address"])
         elif phase in (CallPhase.FILES, CallPhase.UNPROTECTED):

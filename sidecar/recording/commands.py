@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from bridge.calls.commands import result_in
 from bridge.calls.keys import COMMANDS, Effect
 from bridge.calls.ledger import COMMANDS_FORMAT, CallPhase, content_of
 from bridge.steps.history import History
@@ -55,13 +56,17 @@ class RunCommands:
     Attributes:
         running: those that have processes.
         model_calls, steps: how many of each the agent has asked for.
+        rewritten: the paths outside the snapshots that this run has set back to an earlier command's state.
+        has_rewritten_more: there are more of those than are known.
         may_be_bypassed: a coding agent may have started a shell that the sidecar has not recognized.
     """
 
     def __init__(self) -> None:
         self.running: set[RunningCommand] = set()
         self.model_calls = self.steps = 0
-        self.may_be_bypassed = False
+        self.may_be_bypassed = self.has_rewritten_more = False
+        self.rewritten: set[str] = set()
+        self._writes_again: bool | None = None
         self._answers: deque[_Answer] = deque(maxlen=ANSWERS_KEPT)
         self._begun: dict[str, bool] = {}  # by ordered text, whether it has only been replayed
         self._tracked: dict[tuple[int, str], tuple[str, int]] = {}  # by call and stored path: the path and time
@@ -161,6 +166,23 @@ class RunCommands:
         if is_question:
             await self.journal_changes(journal)
 
+    async def writes_again(self, journal: CallJournal, history: History, taken: Recording) -> bool:
+        """Returns ``Situation.writes_again``, as it is when the run has taken its first recording of a command.
+
+        Raises:
+            CallRefused, StoreError: the journal cannot be read.
+        """
+        if self._writes_again is None:
+            found = self.may_be_bypassed or (journal.ledger is not None and journal.ledger.has_written)
+            for each in [taken, *(each for each in history.unused.values() if each.target == COMMANDS)]:
+                ended = result_in(await journal.read(each.answer_at)) if each.answer_at and not found else None
+                if ended is None or ended[0].has_more or ended[0].is_running:
+                    found = True
+                    break
+                found = not await asyncio.to_thread(_are_unchanged, ended[0].left)
+            self._writes_again = found
+        return self._writes_again
+
     async def notes(self, journal: CallJournal) -> tuple[Collection[tuple[int, str]], Collection[int]]:
         """Returns what earlier runs no longer needed, by call and path, and the commands with late output.
 
@@ -177,6 +199,10 @@ class RunCommands:
                         gone = {each for each in gone if each[0] != body["call"]}
                 self._gone = gone
         return self._gone, self._late
+
+
+def _are_unchanged(left: Iterable[Sequence[Any]]) -> bool:
+    return all(holds(unescaped(path), time_ns, exactly=True) for path, time_ns in left)
 
 
 def time_of(path: str) -> int:

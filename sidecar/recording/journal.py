@@ -128,12 +128,13 @@ class CallJournal:
         return None
 
     async def note_local_change(self, change: Mapping[str, str]) -> None:
-        """Commits a task's first write to a file or start of a program.
+        """Commits a task's first start of a program, and its first write to a file.
 
         Raises:
             CallRefused: the run may no longer write.
         """
-        if self.ledger is None or not self.ledger.local_change:
+        ledger = self.ledger
+        if ledger is None or not (ledger.has_written if "wrote" in change else ledger.local_change):
             text = " ".join(f"{name} {change[name][:200]}" for name in ("wrote", "started") if name in change)
             await self.committed(self.append({"phase": CallPhase.LOCAL, "call": 0, "change": text}))
 

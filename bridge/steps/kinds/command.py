@@ -124,6 +124,7 @@ class Situation(NamedTuple):
         needs_server: the command, or one that it has used, had processes until that run was lost.
         is_late: those processes wrote output after the command's end, which the agent may have read.
         host: this machine.
+        writes_again: there is no workspace, and the re-run will write files that the earlier run has written.
     """
 
     sends: bool = True
@@ -132,6 +133,7 @@ class Situation(NamedTuple):
     needs_server: bool = False
     is_late: bool = False
     host: str = ""
+    writes_again: bool = False
 
 
 class Reuse(Enum):
@@ -154,6 +156,8 @@ def reuse(result: Result, now: Situation) -> tuple[Reuse, str]:
         "it has left or used a background process, which is gone": now.needs_server,
         "its background processes wrote output that is not recorded": now.is_late,
         "it was not observed, and may have left files on another machine": result.host not in ("", now.host),
+        # ``rm -f out`` has done nothing the first time.
+        "the files are not restored, so it may have more to do now": now.writes_again and not result.is_outside,
         lacks: lacks_files and (result.is_outside or not result.saved),
     }
     if reason := next((text for text, holds in obstacles.items() if holds), ""):

@@ -125,6 +125,7 @@ class Observer:
         self._asked: set[tuple[object, ...]] = set()
         self._written: dict[str, bool] = {}  # whether each path was there before
         self._scratch: set[str] = {*places["named"]}
+        self._replaced: set[str] = set()  # the temporary files that have none of their old content
         self._has_more = False
         self._pid, self._arguments = 0, tuple[int, ...]()
 
@@ -152,7 +153,7 @@ class Observer:
     def writes(self) -> dict[str, object]:
         """Returns the newest paths outside the saved files that the command has written, or removed."""
         written = [path for path, was_there in [*self._written.items()] if was_there or os.path.lexists(path)]
-        return {"written": written, "has_more": self._has_more, "scratch": [*self._scratch.intersection(written)]}
+        return {"written": written, "has_more": self._has_more, "scratch": [*self._replaced.intersection(written)]}
 
     def _serve(self) -> None:
         import select
@@ -254,7 +255,9 @@ class Observer:
         if is_inside and places["saves"] and not self._is_excluded(path[len(places["root"]) + 1 :]):
             return
         if starts_anew and not is_inside and os.path.dirname(path) in places["temporary"]:
-            self._scratch.add(path)
+            self._replaced.add(path)
+            if not os.path.lexists(path):  # otherwise its new content may be made from its old one
+                self._scratch.add(path)
         if not (self._is_scratch(path) or re.fullmatch(places["caches"], path)):
             use = "unsaved" if is_inside or os.path.dirname(path) in places["temporary"] else "outside"
             self._use(use, path=path)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127  # as in a shell
 HAS_PROC = sys.platform == "linux"
 _EXITING = 0x4  # PF_EXITING
-_PARENT, _FLAGS, _PENDING = 1, 6, 28
+_PARENT, _FLAGS, _PENDING, _ARGUMENTS_END = 1, 6, 28, 46
 """Positions in ``/proc/PID/stat`` after the name."""
 
 
@@ -73,6 +73,19 @@ def close_all_but(*kept: int) -> None:
 def _status(pid: int) -> list[bytes]:
     with open(f"/proc/{pid}/stat", "rb") as file:
         return file.read().rpartition(b")")[2].split()
+
+
+def hide_arguments(count: int) -> None:
+    """Blanks this process's last arguments, so that ``pgrep -f`` finds only the command itself."""
+    try:
+        end, size = (
+            int(_status(os.getpid())[_ARGUMENTS_END]),
+            sum(len(os.fsencode(each)) + 1 for each in sys.argv[-count:]),
+        )
+        with open("/proc/self/mem", "r+b", buffering=0) as memory:
+            os.pwrite(memory.fileno(), bytes(size), end - size)
+    except (OSError, IndexError):
+        return
 
 
 def are_alive(pids: Iterable[int]) -> bool:

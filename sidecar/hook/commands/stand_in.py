@@ -11,7 +11,7 @@ import select
 import stat
 
 from .channel import READ_BYTES, Channel, has_written, parsed, read
-from .processes import EXIT_CANNOT_RUN, Command, close_all_but, end_with
+from .processes import EXIT_CANNOT_RUN, Command, close_all_but, end_with, hide_arguments
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -46,6 +46,7 @@ def main(directory: str, about: str, path: str, *arguments: str) -> NoReturn:
         "c", **parsed(about), pid=os.getpid(), arguments=arguments, directory=command.directory,
         env=command.env, input_file=_input_file(),
     )  # fmt: skip
+    hide_arguments(len(arguments) + 2)
     taken = bytearray()  # input that was read for a comparison
     while True:
         kind, members, payload = channel.receive()
@@ -87,9 +88,9 @@ def _input_digest(taken: bytearray, size: int, *, is_closed: bool) -> str:
     """Reads as much input as a recorded command got. Returns its digest, or "" if there is more or less."""
     from hashlib import sha256
 
-    has_ended = False
+    has_ended, end_of_file = False, b"\x04" * os.isatty(0)
     while len(taken) < size + is_closed and not has_ended and select.select([0], [], [], INPUT_WAIT_S)[0]:
-        taken += (data := read(0, min(READ_BYTES, size + is_closed - len(taken))))
+        taken += (data := read(0, min(READ_BYTES, size + is_closed - len(taken))) or end_of_file)
         has_ended = not data
     return sha256(taken).hexdigest() if len(taken) == size and has_ended == is_closed else ""
 

@@ -17,6 +17,10 @@ if TYPE_CHECKING:
 
 DRAIN_READS = 32
 """Enough for the largest buffer of a pipe. A background process may go on writing for ever."""
+EARLY_BYTES = 1024
+"""A terminal takes this much without a reader."""
+_NOTHING = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
+"""The SHA-256 of no bytes."""
 PARENT = os.getppid()
 """The agent. This module is imported before the runner is forked."""
 
@@ -40,7 +44,7 @@ class Streams:
         self._outputs: dict[int, int] = {}  # the agent's descriptor, by ours
         self._input: int | None = None
         self._digest: Any = None
-        self._input_bytes, self._is_closed = 0, False
+        self._input_bytes, self._early, self._is_closed = 0, 0, False
         self._drains: list[tuple[int, int]] = []
         self._master, self._modes = -1, list["Any"]()
         on_terminal = [each for each in range(3) if os.isatty(each) and not _is_parents(each)]
@@ -68,7 +72,16 @@ class Streams:
         self._outputs[self._master] = next(filter(None, numbers), 0)
         self._input = os.dup(self._master) if 0 in numbers else None
         if not self._is_muted:
+            self._taken += _typed(self._modes[6][termios.VEOF]) if 0 in numbers else b""
             tty.setraw(numbers[0], termios.TCSANOW)
+            self._taken += _typed(b"") if 0 in numbers else b""
+        if self._taken and 0 in numbers:  # the agent's terminal has echoed it already
+            termios.tcsetattr(
+                slave, termios.TCSANOW, [*self._modes[:3], self._modes[3] & ~termios.ECHO, *self._modes[4:]]
+            )
+            self._early = os.write(self._master, self._taken[:EARLY_BYTES])
+            select.select([slave], [], [], 0)  # the kernel takes the input now
+            termios.tcsetattr(slave, termios.TCSANOW, self._modes)
 
     def copy_window_size(self) -> None:
         """Gives the command's terminal the size of the agent's."""
@@ -89,7 +102,7 @@ class Streams:
     def input(self) -> dict[str, object]:
         """The input that the command has been given, if any."""
         if self._digest is None:
-            return {}
+            return {"bytes": 0, "digest": _NOTHING, "is_closed": True} if self._is_closed else {}
         return {"bytes": self._input_bytes, "digest": self._digest.hexdigest(), "is_closed": self._is_closed}
 
     def start(self, on_output: Callable[[int, bytes], None], on_input: Callable[[bool], None]) -> None:
@@ -141,14 +154,23 @@ class Streams:
         while data:
             self._digest.update(data)
             self._input_bytes += len(data)
+            data, self._early = data[self._early :], 0
             if not has_written(ours, data):
                 os.dup2(os.open(os.devnull, os.O_RDWR), 0)
                 return
             data = b"" if self._is_muted else read(0)
         if not self._is_abandoned():
-            self._is_closed = True
+            self._is_closed = not os.isatty(ours)  # a terminal ends only with its command
             on_input(False)
             os.close(ours)
+
+
+def _typed(end_of_file: bytes) -> bytes:
+    """Returns what is waiting at the agent's terminal. A read of nothing stands for the key that ends a file."""
+    found = b""
+    while len(found) < EARLY_BYTES and select.select([0], [], [], 0)[0] and (data := read(0) or end_of_file):
+        found += data
+    return found
 
 
 def _mode(descriptor: int) -> int:

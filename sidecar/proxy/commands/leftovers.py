@@ -5,7 +5,9 @@ All functions block.
 
 from __future__ import annotations
 
+import errno
 import os
+import re
 import stat
 import tempfile
 from collections.abc import Collection, Mapping, Sequence
@@ -13,8 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from bridge.calls.coding_agents import CACHES
 from bridge.workspace.tree import escaped, unescaped
-from sidecar.recording.commands import holds, time_of
+from sidecar.recording.commands import DIRECTORY, holds, time_of
 
 FILES_MAX, FILE_BYTES_MAX = 8, 64 << 10
 LISTED_MAX = 32
@@ -57,31 +60,43 @@ def collect(
 
 def restore(
     files: Sequence[Sequence[Any]], content: bytes, named: Sequence[str], temporary: Collection[str]
-) -> str:
-    """Writes ``Result.files``. Returns the path of one that cannot be written, or ""."""
-    at = 0
+) -> list[str]:
+    """Writes those of ``Result.files`` that differ, and returns their paths.
+
+    Raises:
+        OSError: one cannot be written.
+    """
+    at, written = 0, []
     for name, mode, size in files:
         path = unescaped(name) if isinstance(name, str) else "".join(named[name : name + 1])
         if isinstance(name, str) and str(Path(path).parent) not in temporary:  # an export may name any path
-            return name
-        try:
-            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, mode & 0o777)
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(content[at : at + size])
-        except OSError:
-            return escaped(path) or "a temporary file"
+            raise PermissionError(errno.EPERM, "not a temporary file", path)
+        with os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, mode & 0o777), "r+b") as file:
+            if file.read(size + 1) != content[at : at + size]:
+                file.seek(0)
+                file.truncate(file.write(content[at : at + size]))
+                written.append(path)
         at += size
-    return ""
+    return written
 
 
-def listed(written: Sequence[str], root: str, *, all_of_them: bool) -> list[list[Any]]:
-    """Returns ``Result.left``. A path inside the root is relative, since another host may have it elsewhere."""
+def listed(written: Sequence[str], root: str, *, has_workspace: bool) -> list[list[Any]]:
+    """Returns ``Result.left``. A path in the workspace is relative, since another host may have that elsewhere."""
+    found = [(path, time_of(path)) for path in written]
+    if not has_workspace:
+        return [[escaped(path), time] for path, time in found]
+    found.sort(key=lambda each: (each[1] > 0, each[1] > DIRECTORY, not re.fullmatch(CACHES, each[0])))
+    return [[escaped(path.removeprefix(f"{root}/")), time] for path, time in found[-LISTED_MAX:]]
+
+
+def missing(left: Sequence[Sequence[Any]], root: str, rewritten: Collection[str], *, exactly: bool) -> list[str]:
+    """Returns the paths in ``Result.left`` that are not as the command has left them.
+
+    A ``rewritten`` one is newer than that, but has the content of an earlier command.
+    """
+    paths = ((name, str(Path(root, unescaped(name))), time) for name, time in left)
     return [
-        [escaped(path.removeprefix(f"{root}/")), time_of(path)]
-        for path in (written if all_of_them else written[-LISTED_MAX:])
+        name
+        for name, path, time in paths
+        if (path in rewritten and time > DIRECTORY) or not holds(path, time, exactly=exactly)
     ]
-
-
-def missing(left: Sequence[Sequence[Any]], root: str, *, exactly: bool) -> list[str]:
-    """Returns the paths in ``Result.left`` that are not as the command has left them."""
-    return [path for path, time in left if not holds(str(Path(root, unescaped(path))), time, exactly=exactly)]

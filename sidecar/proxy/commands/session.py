@@ -397,7 +397,7 @@ class CommandSession:
         files, content, stored = leftovers.collect(end.get("scratch", ()), self._named, times)
         saved, written = self._config.saves_files, [each for each in end.get("written", ()) if each not in stored]
         return result._replace(
-            files=files, left=leftovers.listed(written, self._root, all_of_them=not saved), saved=saved,
+            files=files, left=leftovers.listed(written, self._root, has_workspace=saved), saved=saved,
             has_more=end.get("has_more", False) or not self._is_observed,
             is_running=end.get("is_running", False),
             servers=sorted(self._used_servers), is_outside=self._is_outside,
@@ -437,10 +437,12 @@ class CommandSession:
         if action is Reuse.RESTORE and await self._run_muted(journal, recording) != result.status:
             action = Reuse.DISCARD
         if action is not Reuse.DISCARD:
-            lost = await asyncio.to_thread(leftovers.restore, result.files, content, self._named, self._temporary)
-            action, reason = (
-                (Reuse.DISCARD, f"{lost} cannot be written") if lost and now.sends else (action, reason)
-            )
+            try:
+                restore = partial(leftovers.restore, result.files, content, self._named, self._temporary)
+                commands.rewritten.update(await asyncio.to_thread(restore))
+            except OSError as error:
+                if now.sends:
+                    action, reason = Reuse.DISCARD, f"{escaped(error.filename or 'a file')} cannot be written"
         if action is not Reuse.REPLAY:
             task, owned = journal.run.task, journal.run.journal
             extra = {"task": task, "fence": owned.handoff.fence.n if owned else 0}
@@ -456,14 +458,18 @@ class CommandSession:
         needs_notes = result.left or result.is_running or result.servers
         gone, late = await steps.commands(run).notes(journal) if needs_notes else ((), ())
         left = [each for each in result.left if (call, each[0]) not in gone]
-        missing = await asyncio.to_thread(leftovers.missing, left, self._root, exactly=not result.saved)
+        commands, driver = steps.commands(run), await steps.of(journal)
+        find = partial(leftovers.missing, left, self._root, {*commands.rewritten}, exactly=not result.saved)
+        missing = await asyncio.to_thread(find)
+        missing += [each[0] for each in left if commands.has_rewritten_more and not each[0].startswith("/")]
         if result.saved:
             steps.commands(run).track(call, self._root, [each for each in left if each[0] not in missing])
         servers = [*result.servers, *[call] * result.is_running]
         return Situation(
-            (await steps.of(journal)).facts.policy.sends,
+            driver.facts.policy.sends,
             run.has_diverged and not (run.files is not None and await run.files.are_as_before(call)),
             missing, any((each, PROCESSES) not in gone for each in servers), call in late, _this_host(),
+            not result.saved and await commands.writes_again(journal, driver.history, recording),
         )  # fmt: skip
 
     async def _run_muted(self, journal: CallJournal, recording: Recording) -> int | None:
@@ -477,6 +483,9 @@ class CommandSession:
                 await self._replies.get()
         self._is_muted = self._is_talked_to = self._is_outside = False
         self.runner = self._uses = 0
+        commands = self._recorder.steps.commands(journal.run)
+        commands.rewritten.update(end.members.get("written", ()))
+        commands.has_rewritten_more |= end.members.get("has_more", True)
         return end.members.get("status")
 
     async def _track_left_out(self) -> None:

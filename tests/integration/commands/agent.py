@@ -21,13 +21,13 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 NOTES = Path(sys.argv[1])
+LOG = os.open(NOTES / "agent.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT)  # so that no task opens a file
 PIPES = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
 KEPT = {}
 
 
 def note(what, **members):
-    with (NOTES / "agent.jsonl").open("a") as log:
-        log.write(json.dumps({"what": what, "pid": os.getpid(), **members}) + "\n")
+    os.write(LOG, json.dumps({"what": what, "pid": os.getpid(), **members}).encode() + b"\n")
 
 
 def texts(status, *outputs):
@@ -58,12 +58,13 @@ def system(script, cwd):
     return [os.system(f"cd {cwd}; {script}")]
 
 
-def terminal(script, cwd):
+def terminal(script, cwd, typed=""):
     pid, master = pty.fork()
     if not pid:
         os.chdir(cwd)
         os.execvp("sh", ["sh", "-c", script])
     output = b""
+    os.write(master, typed.encode())
     try:
         while data := os.read(master, 4096):
             output += data

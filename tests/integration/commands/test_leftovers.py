@@ -16,7 +16,8 @@ async def test_a_lost_package_is_installed_again_and_a_temporary_file_brought_ba
     await bench.start()
     install = "mkdir -p .venv/lib; echo tool > .venv/lib/tool; date +%N | tee -a lock"
     await bench.send(
-        {"sh": install, "model": bench.model}, {"sh": "date +%N | tee $TMPDIR/note", "model": bench.model}, "hold",
+        {"sh": install, "model": bench.model}, {"sh": "date +%N | tee $TMPDIR/note", "model": bench.model},
+        {"sh": "echo patched > .venv/lib/tool"}, {"sh": "echo more >> $TMPDIR/note"}, "hold",
         {"sh": "cat .venv/lib/tool lock $TMPDIR/note", "model": bench.model},
     )  # fmt: skip
     await bench.kill_everything()
@@ -24,9 +25,9 @@ async def test_a_lost_package_is_installed_again_and_a_temporary_file_brought_ba
     (bench.temporary / "note").unlink()
     await bench.restart()
 
-    installed, noted, found = await bench.results()
+    installed, noted, *_, found = await bench.results()
 
-    assert (found[1], len(bench.calls)) == (f"tool\n{installed[1]}{noted[1]}", 3)
+    assert (found[1], len(bench.calls)) == (f"patched\n{installed[1]}{noted[1]}more\n", 3)
 
 
 @pytest.mark.matrix

@@ -28,6 +28,8 @@ HABITS = {
         {"sh": "pwd; exit 4", "how": "with_asyncio"},
         {"sh": "exit 5", "how": "system"},
         {"sh": "test -t 0 && test -t 1 && echo terminal > /dev/tty; exit 6", "how": "terminal"},
+        {"sh": "cat", "how": "terminal", "typed": "hi\n\x04"},
+        {"sh": ["pgrep", "-fc", "in no other command line"]},
     ]),
     "node": (NODE, [
         {"sh": "echo out; echo err >&2; exit 3", "how": "exec"},
@@ -102,16 +104,24 @@ async def test_a_secret_variable_in_the_output_is_not_stored_in_clear_and_large_
 
 
 @observed
-async def test_without_a_workspace_a_command_is_replayed_only_while_its_files_are_as_it_left_them(bench):
+@pytest.mark.parametrize(
+    ("scripts", "content", "replayed"),
+    [
+        (["rm -f f", "echo a >> f", "echo b >> f"], "a\nb\n", 1),
+        pytest.param(["echo a >> f", "date +%N"], "a\n", 3, marks=pytest.mark.matrix),
+    ],
+)
+async def test_without_a_workspace_commands_are_replayed_only_if_no_file_is_written_again(
+    bench, scripts, content, replayed
+):
     await bench.start(workspace=False)
-    scripts = [f"echo x >> {bench.outside}/pushed", "echo a > f; date +%N", "echo b > f", "date +%N"]
-    await bench.send(*({"sh": each} for each in scripts), "hold")
+    await bench.send(*({"sh": each} for each in (f"echo x >> {bench.outside}/pushed", *scripts)), "hold")
     bench.kill_agent()
 
     await bench.results()
 
     totals = (await bench.end()).calls
-    assert (bench.count("pushed"), (bench.files / "f").read_text(), totals.replayed) == (1, "b\n", 2)
+    assert (bench.count("pushed"), (bench.files / "f").read_text(), totals.replayed) == (1, content, replayed)
     assert "unprotected-files" in json.dumps(await bench.stage.task(bench.sidecar, bench.task))
 
 
@@ -154,11 +164,13 @@ async def test_an_interrupted_command_runs_again_from_its_snapshot_if_it_has_cha
     [
         ("curl -s --noproxy '*' -d x {bench.url}/issues", "it connects to 127.0.0.1:"),
         pytest.param("echo x >> {bench.outside}/log", "it writes ", marks=pytest.mark.matrix),
+        pytest.param("sed -i s/x/xx/ $TMPDIR/old", "which no snapshot has", marks=pytest.mark.matrix),
         pytest.param("echo x >> $TMPDIR/log", "which no snapshot has", marks=pytest.mark.matrix),
     ],
 )
 async def test_an_interrupted_command_that_has_used_more_needs_a_review(bench, script, use):
     await bench.start()
+    (bench.temporary / "old").write_text("x")
     await inside(bench, waiting(bench, script.format(bench=bench)))
     await bench.kill_everything()
     await bench.restart()

@@ -1,4 +1,4 @@
-// Tells the sidecar when a run first writes a file or starts a program, because a re-run will do that again.
+// Tells the sidecar when a run first starts a program, and first writes a file, because a re-run will do that again.
 'use strict';
 
 const fs = require('node:fs');
@@ -16,19 +16,19 @@ const { O_WRONLY, O_RDWR, O_CREAT, O_TRUNC } = fs.constants;
 const TEMPORARY_MAX = 4096;
 const { existsSync } = fs;
 
-/** For each run that has been reported, whether the sidecar has answered. */
-const reported = new WeakMap();
+/** By action, and for each run that has been reported, whether the sidecar has answered. */
+const reports = { started: new WeakMap(), wrote: new WeakMap() };
 /** The directories from mkdtemp(), which a re-run does not find. */
 const temporary = new Set();
 
 /**
- * Reports the current run's first change. The agent does not wait for that, unless it is about to block its event
+ * Reports the current run's first program, or its first write. The agent does not wait for that, unless it is about to block its event
  * loop for as long as a program runs: then another thread sends the report first. A child process has nothing to
  * add, since its start has been reported.
  */
 function report(action, name, blocks = false) {
-  const run = runs.current();
-  if (!run || run.isInherited || reported.get(run) || (reported.has(run) && !blocks)) return;
+  const [run, reported] = [runs.current(), reports[action]];
+  if (!run || run.isInherited || reports.wrote.get(run) || reported.get(run) || (reported.has(run) && !blocks)) return;
   const target = `/.dhp/local?${new URLSearchParams({ [action]: name.slice(-200) })}`;
   reported.set(run, blocks);
   if (!blocks) proxy.ask(target, run.token).then(() => reported.set(run, true), () => reported.delete(run));
@@ -61,7 +61,7 @@ function install() {
     for (const [owner, member] of [[fs, name], [fs, `${name}Sync`], [fs.promises, name]]) {
       wrap(owner, member, function (original, args) {
         const run = runs.current();
-        if (run && !reported.has(run)) guarded('a change to a file', () => inspect(name, args));
+        if (run && !reports.wrote.has(run)) guarded('a change to a file', () => inspect(name, args));
         return original.apply(this, args);
       });
     }

@@ -1,4 +1,4 @@
-"""Tells the sidecar when a run first writes a file or starts a program, because a re-run will do that again.
+"""Tells the sidecar of a run's first program and its first write to a file, which a re-run may repeat.
 
 Python's audit events show both, whichever library is used. The report is committed before the action happens.
 """
@@ -48,7 +48,7 @@ def watch() -> None:
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if event in _EVENTS and (run := runs.current()) is not None and run.token not in _reported:
+    if event in _EVENTS and (run := runs.current()) is not None and f"wrote {run.token}" not in _reported:
         try:
             _inspect(event, arguments)
         except Exception as error:  # it would fail the agent's own operation
@@ -108,10 +108,14 @@ def _remember(table: dict[str, None], key: str) -> None:
 
 def _report(action: str, name: str) -> None:
     run = runs.current()
-    if run is None or run.token in _reported or not _watching:
+    if (
+        run is None
+        or not _watching
+        or not _reported.keys().isdisjoint((key := f"{action} {run.token}", f"wrote {run.token}"))
+    ):
         return
-    _remember(_reported, run.token)
+    _remember(_reported, key)
     try:
         proxy.notify("local", action, name[-200:], run.token)
     except OSError:
-        _reported.pop(run.token, None)  # the sidecar may be back for the next change
+        _reported.pop(key, None)  # the sidecar may be back for the next change
