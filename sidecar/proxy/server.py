@@ -65,7 +65,7 @@ log = logging.getLogger(__name__)
 
 _JSON = ("content-type", "application/json")
 _REPORTS = ("/.dhp/ended", "/.dhp/local", "/.dhp/note", "/.dhp/unrecorded")
-_DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function", "/.dhp/command", *_REPORTS)
+_DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function", *_REPORTS)
 _ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected")
 """Refusals that clients answer by themselves."""
 NOTE_CHARACTERS_MAX = 500
@@ -111,8 +111,8 @@ class ProxyServer:
         self.tunnels = Tunnels(self.credentials, self.unprotected, discovers=self.private)
         self.commands: Commands | None = None
         if config.records(COMMANDS) and not config.observes:
-            shells = Shells(self.credentials.directory / "commands", record.port, self.credentials.userinfo, env)
-            self.commands = Commands(config, shells)
+            shells = Shells(self.credentials.directory / "commands", env)
+            self.commands = Commands(config, shells, record.port)
         self._connections: set[asyncio.Task[None]] = set()
         self._limits = ClientLimits(config.front.connections_max, config.front.body_timeout_s)
 
@@ -175,7 +175,7 @@ class ProxyServer:
             extra={"record_port": record.port, "routes": ",".join(record.upstreams()), "hosts": record.hosts},
         )  # fmt: skip
         try:
-            await asyncio.Event().wait()
+            await (self.commands.run_forever(recorder) if self.commands else asyncio.Event().wait())
         finally:
             server.close()
             await cancel_and_wait(*self._connections)
@@ -364,8 +364,6 @@ class _Session:
         elif path == "/.dhp/function":
             streams = await self._connection.hand_over()
             await FunctionCall(self._recorder, headers.get("dhp-run", ""), streams).serve()
-        elif path == "/.dhp/command" and self._proxy.commands is not None:
-            await self._proxy.commands.serve(self._recorder, await self._connection.hand_over())
         else:
             await self._stdio.serve(headers.get(SESSION_HEADER, ""), await self._connection.hand_over())
 

@@ -13,30 +13,24 @@ if TYPE_CHECKING:
     from typing import Any
 
 READ_BYTES = 1 << 16
+SOCKET = "socket"
 
 
 class Channel:
     """One command's connection. Any thread may send, and one may receive.
 
     Args:
-        directory: has the proxy's address and secret, which other users must not find among the arguments.
+        directory: the sidecar's private one, with its socket.
 
     Raises:
         OSError: the sidecar cannot be reached.
     """
 
     def __init__(self, directory: str) -> None:
-        with open(f"{directory}/proxy.json", "rb") as file:
-            proxy = parsed(file.read().decode())
-        self.port: int = proxy["port"]
-        self._socket, self._buffer, self._sending = _socket.socket(), bytearray(), _thread.allocate_lock()
-        self._socket.connect((b"127.0.0.1", self.port))
-        self._socket.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
-        self._socket.sendall(proxy["request"].encode())
-        if self._line()[9:12] != b"200":
-            raise ConnectionRefusedError
-        while self._line().strip():
-            pass
+        self._socket = _socket.socket(_socket.AF_UNIX)
+        self._buffer, self._sending = bytearray(), _thread.allocate_lock()
+        os.chdir(directory)  # a socket's whole path may be too long for an address
+        self._socket.connect(SOCKET)
 
     def fileno(self) -> int:
         """Returns the socket's descriptor."""

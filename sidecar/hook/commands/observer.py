@@ -15,6 +15,7 @@ import stat
 import struct
 import sys
 
+from .channel import SOCKET
 from .processes import is_descendant
 
 TYPE_CHECKING = False
@@ -75,6 +76,8 @@ _RECEIVE, _SEND, _SET_FLAGS, _WAKE_AT_ONCE = 0xC0502100, 0xC0182101, 0x40082104,
 _NO_NEW_PRIVILEGES, _CHILD_SUBREAPER = 38, 36
 _NOTICE = struct.Struct("QIIiIQ6Q")
 
+_SIDECAR = os.path.realpath(SOCKET)
+"""This module is imported in the socket's directory. A shell inside a command may reach a stand-in."""
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -295,7 +298,7 @@ class Observer:
         elif family == _socket.AF_UNIX:
             name = os.fsdecode(data[3:].partition(b"\0")[0])
             path = self._resolved(chr(data[2]) + name, follows=False) if data[2] else f"@{name}"
-            if path.startswith("@") or os.path.exists(path):
+            if path.startswith("@") or (os.path.exists(path) and path != _SIDECAR):
                 self._use("socket", path, path=path)
         elif family not in (_socket.AF_UNSPEC, _socket.AF_NETLINK):
             self._use("unknown")

@@ -52,7 +52,7 @@ class Runner:
     ) -> None:
         self._channel, self._command, self._order, self._pipes = channel, command, order, pipes
         self._streams = Streams(taken, self._is_abandoned, is_muted=order["is_muted"])
-        self._observer = observer.Observer(order["places"], channel.port, order["agent"][0], self._ask)
+        self._observer = observer.Observer(order["places"], order["proxy_port"], order["agent"][0], self._ask)
         self._replies: SimpleQueue[str] = SimpleQueue()
         self._committed: SimpleQueue[None] = SimpleQueue()
         self._watched = [pipes.own, pipes.group, pipes.woken]

@@ -1,4 +1,4 @@
-"""The frames on a command's connection, which begins with ``GET /.dhp/command``.
+"""The frames on a command's connection to the sidecar's Unix socket.
 
 A frame is a line with a letter and a JSON object, and then ``size`` bytes.
 

@@ -7,9 +7,10 @@ import logging
 import os
 import shlex
 import shutil
+import socket
 import sys
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import psutil
@@ -29,7 +30,9 @@ from sidecar.proxy.envelope import Streams
 from sidecar.proxy.messages import Recorder
 from sidecar.proxy.processes import PART, with_socket
 from sidecar.recording.journal import CallRefused, journal_unavailable
+from sidecar.resources import memory
 from sidecar.runtime.runs import Run
+from sidecar.util.background import cancel_and_wait, spawn
 
 log = logging.getLogger(__name__)
 
@@ -40,13 +43,15 @@ class Commands:
     """The commands of a launched agent.
 
     Attributes:
+        proxy_port: a command's connections to it are recorded.
         shells: lead a native program's commands here.
         observes: their uses of the world can be seen.
         parts: the coding agents that the agent has started.
         has_parts: the agent has started a coding agent, whose calls have no token.
     """
 
-    def __init__(self, config: Config, shells: Shells) -> None:
+    def __init__(self, config: Config, shells: Shells, proxy_port: int) -> None:
+        self.proxy_port = proxy_port
         self._config, self.shells, self.has_parts = config, shells, False
         self.observes = _may_observe(config)
         self._sessions: set[CommandSession] = set()
@@ -80,7 +85,25 @@ class Commands:
         if (server := await self.with_socket(port, psutil.CONN_LISTEN)) is not None:
             server.callers.add(token)
 
-    async def serve(self, recorder: Recorder, streams: Streams) -> None:
+    async def run_forever(self, recorder: Recorder) -> None:
+        """Serves the stand-ins until it is cancelled."""
+        connections = set[asyncio.Task[None]]()
+
+        async def serve(streams: Streams) -> None:
+            with closing(streams[1]), memory.Reservation(accepted=True):
+                await self._serve(recorder, streams)
+
+        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            connections.add(task := spawn(serve((reader, writer))))
+            task.add_done_callback(connections.discard)
+
+        with closing(await asyncio.start_unix_server(accept, sock=self.shells.listener, backlog=socket.SOMAXCONN)):
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await cancel_and_wait(*connections)
+
+    async def _serve(self, recorder: Recorder, streams: Streams) -> None:
         """Serves one stand-in, until its command has no process left."""
         frames = Frames(streams)
         if not (first := await frames.receive()).kind:

@@ -51,6 +51,7 @@ POLL_S = 0.05
 DEATH_NOTICED_S = 0.1
 """After a command's death by a signal, the time for its agent to die as well if both are being killed."""
 SETTLE_S = 2.0
+IDLE_S, IDLE_SHARE = 15.0, 0.02
 SIGNAL_SLACK_MS = 5_000
 USES_MAX = 16
 """How many uses of the world are journalled for one command. The first has made it an effect."""
@@ -97,6 +98,7 @@ class Service(Protocol):
     """
 
     observes: bool
+    proxy_port: int
 
     async def with_socket(self, port: int, status: str) -> CommandSession | None:
         """Returns the command that has a loopback socket."""
@@ -131,6 +133,7 @@ class CommandSession:
         self._began_s, self._model_calls, self._steps, self._uses = 0.0, 0, 0, 0
         self._is_live = self._is_muted = self._is_outside = self._is_observed = False
         self._asking = asyncio.Lock()
+        self._busy: tuple[float, float] | None = None  # its CPU time when it was last seen at work, and when
         self._has_ended = self._is_stopped = self._is_released = self._has_left_processes = False
 
     @property
@@ -223,17 +226,27 @@ class CommandSession:
     def is_worth_finishing(self) -> bool:
         """Returns whether the command goes on for a re-run if its run is lost. It blocks.
 
-        One that the agent has not waited for may never end. It is given time only to avoid a review.
+        One that the agent has not waited for may never end. It is given time only to avoid a review, and a server
+        is given none.
         """
         journal = self._journal
         if journal is None or not self._is_live or self._answered.is_set() or self._is_talked_to or self.callers:
             return False
-        if self._recorder.steps.commands(journal.run).model_calls == self._model_calls:
-            return True
+        commands = self._recorder.steps.commands(journal.run)
+        if commands.model_calls != self._model_calls and not self._uses:
+            return False
         with suppress(psutil.Error):
             sockets = (each for process in self.processes() for each in process.net_connections("tcp"))
-            return self._uses > 0 and not any(each.status == psutil.CONN_LISTEN for each in sockets)
-        return False
+            if any(each.status == psutil.CONN_LISTEN for each in sockets):  # a server, or the tests of one
+                return commands.steps == self._steps and not self._is_idle()
+        return True
+
+    def _is_idle(self) -> bool:
+        """Whether the command has used next to no CPU time for ``IDLE_S``, in which this is asked often."""
+        used_s, now_s = sum(sum(each.cpu_times()[:4]) for each in self.processes()), time.monotonic()
+        if self._busy is None or abs(used_s - self._busy[0]) > IDLE_S * IDLE_SHARE:
+            self._busy = used_s, now_s
+        return now_s - self._busy[1] > IDLE_S
 
     def note_lost(self, others: Iterable[CommandSession]) -> None:
         """Notes that other commands are killed with the agent. This one's result may be due to that."""
@@ -334,7 +347,7 @@ class CommandSession:
         commands = self._recorder.steps.commands(journal.run)
         commands.running.add(self)
         commands.note_begun(self._plan.order, is_replayed=False)
-        self._model_calls = commands.model_calls
+        self._model_calls, self._steps = commands.model_calls, commands.steps
 
     async def _go(self, journal: CallJournal | None) -> None:
         files, plan = journal.run.files if journal else None, self._plan
@@ -343,6 +356,7 @@ class CommandSession:
         self._frames.send(
             "g", agent=plan.agent, variables=plan.variables, observes=plan.observes, places=places,
             bytes_max=self._config.record.answer_bytes_max, is_muted=self._is_muted,
+            proxy_port=self._service.proxy_port,
         )  # fmt: skip
 
     @asynccontextmanager

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 import shutil
+import socket
 import sys
-from base64 import b64encode
 from collections.abc import Mapping
 from pathlib import Path
 
 from sidecar import hook
 from sidecar.errors import ConfigError
+from sidecar.hook.commands.channel import SOCKET
 from sidecar.proxy.processes import PART
+from sidecar.util import host
+from sidecar.util.files import opened
 
 DIRECTORY = "DHP_COMMANDS"
 """Tells a hook to start programs through the stand-in. The processes of a command lack it."""
@@ -40,31 +42,31 @@ class Shells:
 
     Args:
         directory: is created.
-        port, userinfo: the proxy's.
         env: the user's variables.
+
+    Attributes:
+        listener: the socket to which stand-ins connect. Only this user can reach it.
 
     Raises:
         ConfigError: the files cannot be written.
     """
 
-    def __init__(self, directory: Path, port: int, userinfo: str, env: Mapping[str, str]) -> None:
+    def __init__(self, directory: Path, env: Mapping[str, str]) -> None:
         self.directory, self._bin = directory, directory / "bin"
         found = {name: shutil.which(name, path=env.get("PATH")) for name in ("sh", "bash", "zsh")}
         self._real = {name: path for name, path in found.items() if path}
         stand_in = shlex.join([sys.executable, "-I", "-S", str(hook.STAND_IN), str(directory), "{}"])
-        request = (
-            f"GET /.dhp/command HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n"
-            f"Proxy-Authorization: Basic {b64encode(userinfo.encode()).decode()}\r\n\r\n"
-        )
         try:
             directory.mkdir(mode=0o700)
             self._bin.mkdir()
-            (directory / "proxy.json").write_text(json.dumps({"port": port, "request": request}))
             (directory / "bash_env").write_text(_BASH_ENV.format(passed=_PASSED, users=_USERS, stand_in=stand_in))
             for name, path in self._real.items():
                 script = f'#!/bin/sh\nexec {stand_in} {shlex.quote(path)} {shlex.quote(path)} "$@"\n'
                 (self._bin / name).write_text(script.replace("\nexec", f"\n{_PASSED}=$$ exec"))
                 (self._bin / name).chmod(0o700)
+            with opened(directory, os.O_RDONLY | os.O_DIRECTORY) as descriptor:
+                address = f"{host.socket_directory(directory, descriptor)}/{SOCKET}"
+                self.listener = socket.create_server(address, family=socket.AF_UNIX, backlog=socket.SOMAXCONN)
         except OSError as error:
             hint = "set --record-directory to a directory that this user can write"
             raise ConfigError(f"the files that record commands cannot be written: {error}", hint) from error

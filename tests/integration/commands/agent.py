@@ -38,8 +38,6 @@ def run(script, cwd, **options):
     options |= {"input": options["input"].encode()} if "input" in options else {}
     try:
         done = subprocess.run(script, shell=isinstance(script, str), cwd=cwd, check=False, **PIPES, **options)
-    except subprocess.TimeoutExpired as error:
-        return texts("timeout", error.stdout, error.stderr)
     except OSError as error:
         return [type(error).__name__, error.filename]
     return texts(done.returncode, done.stdout, done.stderr)

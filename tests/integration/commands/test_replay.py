@@ -21,7 +21,7 @@ HABITS = {
         {"sh": "tr a b", "input": "banana" * 50_000},
         {"sh": "kill -SEGV $$"},
         {"sh": "yes | head -1; grep -E 'Sig(Ign|Blk)' /proc/self/status; ls /dev/fd"},
-        {"sh": "echo begun; exec sleep 600", "timeout": 3},
+        {"sh": "echo ready; exec sleep 600", "how": "signalled", "name": "SIGKILL"},
         {"sh": TRAPS, "how": "signalled", "name": "SIGTERM"},
         {"sh": TRAPS, "how": "signalled", "name": "SIGTERM", "group": True},
         {"sh": "echo ready; sleep 600; echo never", "how": "signalled", "name": "SIGKILL", "group": True},

@@ -178,7 +178,7 @@ def test_a_providers_variable_leads_an_agent_in_any_language_to_the_proxy(server
         assert [(each.target, each.path) for each in proxy.notes.calls] == [(servers.plain.url[7:], "/v1/models")]
         assert proxy.env["ANTHROPIC_BASE_URL"].endswith("/~https/api.anthropic.com")
         restored = json.loads(proxy.env["DHP_PROXY_RESTORE"])
-        assert restored == {"OPENAI_BASE_URL": env["OPENAI_BASE_URL"], "ANTHROPIC_BASE_URL": None}
+        assert restored == {"OPENAI_BASE_URL": env["OPENAI_BASE_URL"], "ANTHROPIC_BASE_URL": None, "BASH_ENV": None}
         Path(".env").touch()  # it may name another address for that key
         assert "ANTHROPIC_BASE_URL" not in proxy.server.agent_environment(env)
 
@@ -382,7 +382,7 @@ def test_the_secret_and_the_cas_key_are_new_and_in_no_file(proxy, servers):
     with client(proxy) as web:
         web.get(servers.secure.url)
     directories = {Path(proxy.env[each]).parent for each in TRUST_VARIABLES}
-    stored = b"".join(file.read_bytes() for each in directories for file in each.iterdir())
+    stored = b"".join(file.read_bytes() for each in directories for file in each.rglob("*") if file.is_file())
     assert b"PRIVATE KEY" not in stored
     assert proxy.server.credentials.secret.encode() not in stored
     with serving({}) as other:
