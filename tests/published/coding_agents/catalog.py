@@ -1,5 +1,6 @@
 """How each published agent is installed, started offline and told to use its tools."""
 
+import json
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NamedTuple
@@ -20,29 +21,31 @@ class Agent(NamedTuple):
     Attributes:
         install: installs it, and returns its command line.
         tools: for ``shell``, ``read`` and ``edit``, the tool's name and arguments. These may name ``{command}``,
-            ``{path}``, ``{old}`` and ``{new}``.
-        home: the files that it needs in its home directory.
+            ``{path}``, ``{old}`` and ``{new}``. Without a name, the arguments are a text for the model's answer.
+        home: the files that it needs in its home directory, as texts or JSON objects.
         cli: the name of the child process that does its work, if it has one.
         version: that of the A2A protocol.
         metadata: that of a message, which may name ``{workspace}``.
         ends_in: the state of its journal after a turn.
+        last_words: how the model gives its final ``{text}``.
     """
 
     install: Callable[[], list]
-    tools: Mapping[str, tuple[str, dict]]
+    tools: Mapping[str, tuple[str, dict | str]]
     env: Mapping[str, str]
-    home: Mapping[str, str] = {}
+    home: Mapping[str, str | dict] = {}
     cli: str = ""
     version: str = "1.0"
     metadata: Mapping[str, object] = {}
     ends_in: str = "completed"
+    last_words: str = "{text}"
 
     def prepare(self, directory, model):
         """Fills the home directory in ``directory``, and returns the agent's variables."""
         places = {"model": model, "tmp": directory / "tmp", "port": "{port}"}
         for name, text in filled(self.home, **places).items():
             (file := directory / "home" / name).parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(text)
+            file.write_text(text if isinstance(text, str) else json.dumps(text))
         return filled(self.env, **places)
 
     def order(self, tool, **values):
@@ -55,12 +58,14 @@ def filled(template, **values):
     """Returns a JSON value with ``str.format`` applied to its strings."""
     if isinstance(template, Mapping):
         return {name: filled(each, **values) for name, each in template.items()}
+    if isinstance(template, list):
+        return [filled(each, **values) for each in template]
     return template.format(**values) if isinstance(template, str) else template
 
 
-def executor(kind, *arguments):
+def executor(kind, *arguments, pins="coding_agents"):
     """Returns the command of the a2a-sdk executor that wraps an agent without a server of its own."""
-    return [python_of("coding_agents", PINS), PROGRAMS / "coding_agent.py", kind, "{port}", *arguments]
+    return [python_of(pins, PINS), PROGRAMS / "coding_agent.py", kind, "{port}", *arguments]
 
 
 def gemini_bundle():
@@ -115,6 +120,20 @@ in_app_updates = false
 api_key_model_discovery = false
 api_key_cyber_access_programs = false
 """
+_MINI_BLOCK = "```mswea_bash_command\n{}\n```"
+_OPENCODE_QUIET = ("AUTOUPDATE", "MODELS_FETCH", "DEFAULT_PLUGINS", "LSP_DOWNLOAD", "SHARE")
+_OPENCODE_CONFIG = {
+    "model": "fake/coder",
+    "permission": "allow",
+    "provider": {
+        "fake": {
+            "npm": "@ai-sdk/openai-compatible",
+            "options": {"baseURL": "{model}/v1", "apiKey": "key"},
+            "models": {"coder": {}},
+        }
+    },
+}
+_PI_PROVIDER = {"baseUrl": "{model}/v1", "api": "openai-completions", "apiKey": "key", "models": [{"id": "coder"}]}
 
 AGENTS = {
     "gemini": Agent(
@@ -164,5 +183,37 @@ AGENTS = {
         install=lambda: executor("deepagents"),
         tools={"shell": ("execute", _SHELL), "read": ("read_file", _FILE), "edit": ("edit_file", _EDIT)},
         env={"OPENAI_BASE_URL": "{model}/v1", "OPENAI_API_KEY": "key"},
+    ),
+    "mini": Agent(
+        install=lambda: executor("mini", pins="mini_swe_agent"),
+        tools={
+            "shell": ("", _MINI_BLOCK.format("{command}")),
+            "read": ("", _MINI_BLOCK.format("cat {path}")),
+            "edit": ("", _MINI_BLOCK.format("sed -i s/{old}/{new}/ {path}")),
+        },
+        env={"OPENAI_BASE_URL": "{model}/v1", "OPENAI_API_KEY": "key", "MSWEA_COST_TRACKING": "ignore_errors"},
+        last_words=_MINI_BLOCK.format("echo COMPLETE_TASK_AND_SUBMIT_FINAL_OUTPUT; echo '{text}'"),
+    ),
+    "opencode": Agent(
+        install=lambda: executor("opencode", node_modules(PINS / "opencode") / "opencode-linux-x64/bin/opencode"),
+        tools={
+            "shell": ("bash", {**_SHELL, "description": "Runs it."}),
+            "read": ("read", {"filePath": "{path}"}),
+            "edit": ("edit", {"filePath": "{path}", "oldString": "{old}", "newString": "{new}"}),
+        },
+        env={f"OPENCODE_DISABLE_{each}": "1" for each in _OPENCODE_QUIET},
+        home={".config/opencode/opencode.json": _OPENCODE_CONFIG},
+        cli="opencode",
+    ),
+    "pi": Agent(
+        install=lambda: executor("pi", node_modules(PINS / "pi") / ".bin" / "pi"),
+        tools={
+            "shell": ("bash", _SHELL),
+            "read": ("read", {"path": "{path}"}),
+            "edit": ("edit", {"path": "{path}", "edits": [{"oldText": "{old}", "newText": "{new}"}]}),
+        },
+        env={"PI_OFFLINE": "1", "PI_TELEMETRY": "0", "PI_SKIP_VERSION_CHECK": "1"},
+        home={".pi/agent/models.json": {"providers": {"fake": _PI_PROVIDER}}},
+        cli="pi",
     ),
 }

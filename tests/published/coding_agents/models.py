@@ -26,6 +26,8 @@ class Model(Shop):
         self.server.seen.append([self.path, request, dict(self.headers)])
         api = next(each for name, each in APIS.items() if name in self.path)
         written = api(self.server.reply(request, [*results_in(request)]))
+        if api is _chat and request.get("stream"):
+            written = _chunks(written)
         body = (json.dumps(written) if isinstance(written, dict) else "".join(written)).encode()
         self.send_response(200)
         self.send_header("Content-Type", "application/json" if isinstance(written, dict) else "text/event-stream")
@@ -44,6 +46,7 @@ def results_in(value):
             yield from results_in(each)
     elif isinstance(value, dict):
         is_result = value.get("role") == "tool" or value.get("type") in ("tool_result", "function_call_output")
+        is_result |= value.get("role") == "user" and str(value.get("content")).startswith("<returncode>")
         yield from (
             [json.dumps(value)] if is_result or "functionResponse" in value else results_in([*value.values()])
         )
@@ -76,6 +79,16 @@ def _chat(answer):
         message["tool_calls"] = [{"id": f"call_{answer.id}", "type": "function", "function": function}]
     choice = {"index": 0, "message": message, "finish_reason": "tool_calls" if answer.tool else "stop"}
     return {"id": answer.id, "object": "chat.completion", "created": 0, "model": "gpt-4o", "choices": [choice]}
+
+
+def _chunks(completion):
+    (choice,) = completion["choices"]
+    calls = [{"index": 0, **each} for each in choice["message"].pop("tool_calls", ())]
+    deltas = [choice["message"], *({"tool_calls": [each]} for each in calls)]
+    for each in (*({"delta": each} for each in deltas), {"delta": {}, "finish_reason": choice["finish_reason"]}):
+        chunk = {**completion, "object": "chat.completion.chunk", "choices": [{"index": 0, **each}]}
+        yield f"data: {json.dumps(chunk)}\n\n"
+    yield "data: [DONE]\n\n"
 
 
 def _responses(answer):

@@ -66,7 +66,7 @@ class Job:
         words = f"Next comes {step}, says {secrets.token_hex(4)}."
         if step == "answer":
             self.answers.append(f"I have pushed {commit}, says {secrets.token_hex(4)}.")
-            return Answer(secrets.token_hex(12), self.answers[-1])
+            return Answer(secrets.token_hex(12), agent.last_words.format(text=self.answers[-1]))
         commands = {
             "ls": "ls -la",
             "append": "echo 'Fixed the greeting.' >> NOTES.md",
@@ -83,7 +83,10 @@ class Job:
             "old": "helo",
             "new": "hello",
         }
-        return Answer(secrets.token_hex(12), words, *agent.order("shell" if step in commands else step, **values))
+        tool, arguments = agent.order("shell" if step in commands else step, **values)
+        if not tool:
+            return Answer(secrets.token_hex(12), f"{words}\n\n{arguments}")
+        return Answer(secrets.token_hex(12), words, tool, arguments)
 
     def counts(self):
         """Returns the numbers of new commits on its branches, of issues and of pushes."""

@@ -1,4 +1,4 @@
-"""A published agent behind an a2a-sdk executor: ``coding_agent.py claude|codex|deepagents PORT [CLI]``.
+"""A published agent behind an a2a-sdk executor: ``coding_agent.py NAME PORT [CLI]``.
 
 It works in the directory ``WORKSPACE``, in which ``{context}`` stands for the id of the conversation.
 With the directory ``SESSIONS``, it notes there the session of Claude or Codex, and resumes that in later tasks.
@@ -46,19 +46,18 @@ async def claude(prompt, directory):
     return last.result
 
 
-async def codex(prompt, directory):
-    command = [
-        sys.argv[3],
-        "exec",
-        "--json",
-        "--cd",
-        directory,
-        *(["resume", session(), "-"] if session() else []),
-    ]
+async def output_of_cli(arguments, prompt, directory):
+    command = [sys.argv[3], *arguments]
     process = await asyncio.create_subprocess_exec(*command, cwd=directory, stdin=PIPE, stdout=PIPE)
     output, _ = await process.communicate(prompt.encode())
     if process.returncode:
-        raise RuntimeError(f"codex ended with status {process.returncode}: {output[-1000:]}")
+        raise RuntimeError(f"{sys.argv[1]} ended with status {process.returncode}: {output[-1000:]}")
+    return output.decode()
+
+
+async def codex(prompt, directory):
+    resume = ["resume", session(), "-"] if session() else []
+    output = await output_of_cli(["exec", "--json", "--cd", directory, *resume], prompt, directory)
     session(json.loads(output.splitlines()[0])["thread_id"])
     items = [json.loads(line).get("item", {}) for line in output.splitlines()]
     return [each["text"] for each in items if each.get("type") == "agent_message"][-1]
@@ -72,6 +71,28 @@ async def deepagents(prompt, directory):
     backend = LocalShellBackend(root_dir=directory, virtual_mode=False)
     agent = create_deep_agent(ChatOpenAI(model="gpt-4o"), backend=backend)
     return (await agent.ainvoke({"messages": [("user", prompt)]}))["messages"][-1].content
+
+
+async def mini(prompt, directory):
+    from minisweagent.agents.default import DefaultAgent
+    from minisweagent.config import get_config_from_spec
+    from minisweagent.environments.local import LocalEnvironment
+    from minisweagent.models.litellm_textbased_model import LitellmTextbasedModel
+
+    config = get_config_from_spec("default.yaml")
+    model = LitellmTextbasedModel(model_name="openai/gpt-4o", **config["model"])
+    agent = DefaultAgent(model, LocalEnvironment(cwd=directory, **config["environment"]), **config["agent"])
+    return (await asyncio.to_thread(agent.run, prompt))["submission"]
+
+
+async def opencode(prompt, directory):
+    arguments = ["run", "--format", "json", "--title", "Task", "--dir", directory]
+    events = map(json.loads, (await output_of_cli(arguments, prompt, directory)).splitlines())
+    return [each["part"]["text"] for each in events if each["type"] == "text"][-1]
+
+
+async def pi(prompt, directory):
+    return await output_of_cli(["--print", "--provider", "fake", "--model", "coder"], prompt, directory)
 
 
 class Executor(AgentExecutor):
