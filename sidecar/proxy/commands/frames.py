@@ -19,9 +19,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+import shutil
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
+from bridge.calls.coding_agents import is_coding_agent
 from sidecar.proxy.envelope import Streams
 from sidecar.records import Json
 
@@ -56,6 +60,13 @@ class Start(NamedTuple):
     def of(cls, members: Json) -> Start:
         """Returns the start that a frame describes."""
         return cls(**{name: each for name, each in members.items() if name in cls._fields})
+
+    def resolved_arguments(self) -> Sequence[str]:
+        """Returns the arguments, with the program's real path unless its name is that of a coding agent."""
+        name = self.arguments[0] if self.arguments else ""
+        found = Path(self.directory, name) if "/" in name else shutil.which(name, path=self.env.get("PATH", ""))
+        resolved = [os.path.realpath(found), *self.arguments[1:]] if found else self.arguments
+        return self.arguments if is_coding_agent(self.arguments) else resolved
 
 
 class Frames:

@@ -10,10 +10,11 @@ import asyncio
 import json
 import logging
 import os
+from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
 
-from bridge.calls.coding_agents import SavedSession, Session, earlier_state, session_of
+from bridge.calls.coding_agents import NEWEST, SavedSession, Session, earlier_state, session_of
 from bridge.calls.ledger import CallPhase
 from bridge.workspace.tree import escaped
 from sidecar.proxy.commands.frames import Start
@@ -31,7 +32,7 @@ async def prepare(journal: CallJournal, start: Start) -> None:
     Raises:
         CallRefused, StoreError: the program must not start.
     """
-    run, session = journal.run, session_of(start.arguments, start.directory, start.env)
+    run, session = journal.run, session_of(start.resolved_arguments(), start.directory, start.env)
     if session is None or run.journal is None or run.journal.handoff.cut:  # a checkpoint has later files
         return
     answers = run.turn().answers
@@ -55,12 +56,14 @@ async def prepare(journal: CallJournal, start: Start) -> None:
 
 def _rewind(session: Session, earlier: SavedSession | None, token: str) -> tuple[SavedSession, str]:
     """Returns the session's state afterwards, and the reason if it is not that of the turn's start."""
-    file = _file_of(session)
-    if file is None:
+    files = _files_of(session)
+    if (file := next(files, None)) is None:
         return SavedSession(), "is not on this host" if earlier is not None and earlier.path else ""
     path, content, obstacle = str(file.relative_to(session.home)), file.read_bytes(), ""
     aside = file.with_name(f"{file.name}.before-{token}")
-    if earlier is not None and not earlier.path and session.is_new:
+    # The turn may have begun without a session to continue. Of several, some are not the lost run's.
+    is_only_newest = session.key == NEWEST and next(files, None) is None
+    if earlier is not None and not earlier.path and (session.is_new or is_only_newest):
         file.rename(aside)
         return SavedSession(), ""
     if earlier is not None and earlier.path == path:
@@ -76,11 +79,12 @@ def _rewind(session: Session, earlier: SavedSession | None, token: str) -> tuple
     return SavedSession(path, len(content), sha256(content).hexdigest()), obstacle
 
 
-def _file_of(session: Session) -> Path | None:
+def _files_of(session: Session) -> Iterator[Path]:
+    """Yields the files that may be the session's, newest first."""
     files = sorted(Path(session.home).glob(session.pattern), key=lambda each: each.stat().st_mtime_ns)
     mark = json.dumps(os.path.normpath(session.directory), ensure_ascii=False).encode(errors="replace")
     for each in reversed(files):
         with each.open("rb") as file:
-            if not session.directory or mark in file.read(_HEAD_BYTES):
-                return each
-    return None
+            head = file.read(_HEAD_BYTES)
+        if not session.directory or mark in head:
+            yield each

@@ -1,6 +1,7 @@
 """A session that a coding agent has saved in its home directory is set back with the files."""
 
 import json
+import re
 import uuid
 
 import pytest
@@ -43,6 +44,18 @@ async def test_a_rerun_begins_with_the_session_as_its_turn_did(bench, option, ea
     assert [each[1] for each in results] == [f"{earlier}step\n", f"{earlier}step\nstep\n"]
     assert [each.read_text() for each in file.parent.glob("*.before-*")] == [f"{earlier}step\nstep\n"]
     assert other.read_text() == "ab"
+
+
+@pytest.mark.matrix
+async def test_a_rerun_does_not_continue_a_session_that_the_lost_run_has_begun(bench):
+    file, step = prepare(bench, "--continue")
+    slug = re.sub("[^a-zA-Z0-9]", "-", str(bench.files))
+    step["env"]["file"] = str(file.parent.with_name(slug) / file.name)
+    await bench.start()
+    await bench.send(step, "hold")
+    bench.kill_agent()
+
+    assert [each[1] for each in await bench.results()] == ["step\n"]
 
 
 @pytest.mark.matrix
