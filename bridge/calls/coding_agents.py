@@ -54,13 +54,25 @@ _CODEX: Final = SessionStore(
     "CODEX_HOME", ".codex", "sessions/*/*/*/rollout-*-{id}.jsonl", "sessions/*/*/*/rollout-*.jsonl",
     resumes=["resume"], continues=["--last"], moves=["--cd", "-C"],
 )  # fmt: skip
+_PI: Final = SessionStore(
+    "PI_CODING_AGENT_DIR", ".pi/agent", "sessions/*/*_{id}.jsonl", "sessions/*/*.jsonl",
+    resumes=["--session"], continues=["--continue", "-c"],
+)  # fmt: skip
 
 AGENTS: Final = (
     CodingAgent(["claude"], "@anthropic-ai/claude-", _CLAUDE),
     CodingAgent(["codex", "codex.js"], "@openai/codex", _CODEX),
     CodingAgent(["gemini", "a2a-server.mjs", "gemini-cli-a2a-server"], "@google/gemini-cli"),
     CodingAgent(["opencode", ".opencode"], "opencode-ai/"),
+    CodingAgent([], "/pi-coding-agent/", _PI),  # other programs are called pi too
+    CodingAgent(["qwen"], "@qwen-code/qwen-code"),
 )
+
+INSERTIONS: Final = (
+    r"\n\nCo-authored-by: [^\n'\"$`\\<>]{1,100} <[\w.+@-]{1,100}>",  # Qwen Code, in a commit's message
+    r"\n\nGenerated with Qwen Code(?: \(\d+-shotted by [\w .-]{1,100}\))?",  # in a pull request's text
+)
+"""The texts that an agent writes into the middle of its model's command."""
 
 UNNOTICED: Final = (
     r"/dev/(?:null|zero|full|u?random|tty|ptmx|pts/\d+|std(?:in|out|err)|log)|/proc/\d+/.*"

@@ -24,6 +24,7 @@ HEADERS: Final = {
     "x-claude-code-(.+-id|prev-tool-durations)": (),
     "x-codex-(.+-id|turn-.+|routing-hint)": ("session-id", "thread-id", "session_id", "conversation_id"),
     "x-gemini-api-privileged-user-id": (),
+    "x-opencode-(.*session(-id)?|request)|x-session-affinity": ("x-session-id", "x-parent-session-id"),
 }
 """An agent's own headers, and the common names that it sends with them. Elsewhere those may name stored state."""
 
@@ -32,6 +33,11 @@ PROMPTS: Final = (
     r"<system-reminder>\n.*?# currentDate\nToday's date is ([\d-]{10})\.",  # Claude, in a user message
     r"<environment_context>\n.*?<current_date>([\d-]{10})</current_date>",  # Codex
     r"This is the Gemini CLI\. [^\n]*\nToday's date is ([^\n]{1,60}) \(formatted according to",
+    r"<system-reminder>\nThis is the Qwen Code\. [^\n]*\nToday's date is ([^\n]{1,60})\.\n",
+    r"<system-reminder>\nThe current date is: ([^\n]{1,60})\. Note: This is the authoritative",  # Qwen Code
+    # opencode, whose prompt begins differently for each model
+    r".*?\nYou are powered by the model [^\n]*\n[^\n]*\n<env>\n(?:  [^\n]*\n){1,8}  Today's date: ([\w ]{15})\n",
+    r"You are an expert coding assistant operating inside pi,.*?\nCurrent date: ([\d-]{10})\nCurrent working",
 )
 """The beginnings of the messages in which an agent describes its environment. Each group is left out."""
 FRAMES: Final = (r"(?:Chunk ID: (\w+)\n|Exit code: -?\d+\n)?Wall time: ([\d.]+) seconds\n",)  # Codex

@@ -10,7 +10,7 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from bridge.calls.coding_agents import name_of
+from bridge.calls.coding_agents import INSERTIONS, name_of
 from bridge.calls.streams import events_of
 
 SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh"})
@@ -22,6 +22,7 @@ _BLOCK = re.compile(r"```\w{0,30}\n(.*?)```", re.DOTALL)
 _CHANGES_DIRECTORY = re.compile(r"\Acd \S+ && ")
 _QUOTING = re.compile(r"""\\?<\s*/dev/null|[\s'"\\]""")
 _PATH = re.compile(r"""(?<![\w/.~-])/[^\s'";|&<>()]+""")
+_INSERTION = re.compile("|".join(INSERTIONS))
 _WRAPPER_MAX: Final = 500
 _DEPTH: Final = 2
 
@@ -83,6 +84,13 @@ def ordered(arguments: Sequence[str], commands: Collection[str]) -> str:
     It is the whole script, a word of it that is evaluated, or a statement in a short wrapper.
     """
     script = script_of(arguments) or shlex.join(arguments)
+    found = _ordered(script, commands)
+    if _INSERTION.search(script):
+        return max(found, _ordered(_INSERTION.sub("", script), commands), key=len)
+    return found
+
+
+def _ordered(script: str, commands: Collection[str]) -> str:
     words = {_squeezed(each) for each in (script, *_evaluated(script, _DEPTH))}
     for command in sorted(commands, key=len, reverse=True):
         if words & {_squeezed(command), _squeezed(_CHANGES_DIRECTORY.sub("", command))}:

@@ -137,7 +137,7 @@ class Commands:
             if (order := await steps.commands(run).order_of(steps.journal(run), start.arguments))
         }
         runs = recorder.runs_of(hint)
-        if is_coding_agent(start.arguments) and not orders:
+        if not orders and is_coding_agent(start.resolved_arguments()):
             self.has_parts = True
             for run in runs:
                 steps.commands(run).may_be_bypassed = True

@@ -51,6 +51,34 @@ def gemini(run, output="ok", **more):
     return GEMINI, {"contents": contents, **more}, {"x-gemini-api-privileged-user-id": f"{run}"}
 
 
+def chat(system, output, more):
+    messages = [{"role": "system", "content": system}, {"role": "tool", "content": output}]
+    return "/v1/chat/completions", {"model": "m", "messages": messages, **more}
+
+
+def opencode(run, output="ok", **more):
+    env = f"<env>\n  Platform: linux\n  Today's date: Tue Dec 0{run} 2026\n</env>"
+    system = f"You are opencode.\nYou are powered by the model named m.\nHere is some information:\n{env}"
+    headers = dict.fromkeys(["x-opencode-session-id", "x-session-affinity", "x-session-id"], f"ses_{run}")
+    return *chat(system, output, more), headers
+
+
+def pi(run, output="ok", **more):
+    system = "You are an expert coding assistant operating inside pi, a coding agent harness."
+    return *chat(f"{system}\nCurrent date: 2026-12-0{run}\nCurrent working directory: /a", output, more), {}
+
+
+def qwen(run, output="ok", **more):
+    texts = (
+        f"This is the Qwen Code. Hello.\nToday's date is May {run}, 2026.\n",
+        f"The current date is: May {run}, 2026. Note: This is the authoritative current date",
+    )
+    return *chat([{"type": "text", "text": f"<system-reminder>\n{each}"} for each in texts], output, more), {}
+
+
+AGENTS = [codex, claude, gemini, opencode, pi, qwen]
+
+
 def history_with(recorded, **members):
     first, second = History(1), History(2)
     intent = first.intent("task", 1, model.describe(recorded), "", None) | members
@@ -63,12 +91,12 @@ def matches(recorded, new):
     return history_with(recorded).find(model.describe(new)) is not None
 
 
-@pytest.mark.parametrize("agent", [codex, claude, gemini])
+@pytest.mark.parametrize("agent", AGENTS)
 def test_another_process_of_an_agent_on_another_day_makes_the_same_call(agent):
     assert matches(call(*agent(1)), call(*agent(2)))
 
 
-@pytest.mark.parametrize("agent", [codex, claude, gemini])
+@pytest.mark.parametrize("agent", AGENTS)
 @pytest.mark.parametrize(
     "change", [{"output": "failed"}, {"model": "other"}, {"instructions": "Be brief."}, {"temperature": 1}]
 )
@@ -76,7 +104,7 @@ def test_the_model_the_instructions_and_the_conversation_count(agent, change):
     assert not matches(call(*agent(1)), call(*agent(2, **change)))
 
 
-@pytest.mark.parametrize("agent", [codex, claude, gemini])
+@pytest.mark.parametrize("agent", AGENTS)
 def test_a_call_that_is_an_effect_matches_only_exactly(agent):
     rules = CallRules(effects=["llm"])
     assert not matches(call(*agent(1), rules), call(*agent(2), rules))

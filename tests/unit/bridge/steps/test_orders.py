@@ -69,6 +69,13 @@ def test_only_a_shell_has_a_script():
     assert [*map(script_of, lines)] == ["", "", "", "x"]
 
 
+def test_a_command_is_recognized_after_an_agent_has_signed_its_commit():
+    signed = "git commit -m 'Fix\n\nCo-authored-by: Qwen-Coder <qwen@example.com>'"
+    for command in ("git commit -m 'Fix'", signed):
+        assert ordered(["bash", "-c", signed], [command]) == command
+    assert ordered(["bash", "-c", signed], ["git commit -m 'Other'"]) == ""
+
+
 def test_the_paths_of_a_wrapper_are_those_that_the_command_lacks():
     assert wrapper_paths("cat /etc/a > /tmp/b; cat ./c /tmp/b", "cat /etc/a") == ["/tmp/b"]
 
@@ -83,6 +90,8 @@ def test_a_prompt_quotes_a_command_however_often_it_is_escaped():
     [
         (["/site-packages/claude_agent_sdk/_bundled/claude", "-p"], True),
         (["node", "--no-warnings", "/node_modules/@anthropic-ai/claude-code/cli.js"], True),
+        (["/node_modules/@mariozechner/pi-coding-agent/dist/cli.js"], True),
+        (["/usr/bin/pi", "100"], False),
         (["grep", "claude"], False),
         (["python", "tool.py", "codex"], False),
         ([], False),
