@@ -38,7 +38,7 @@ def test_a_kill_of_only_the_cli_costs_nothing(tmp_path, name):
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("victim", ["agent", "cli"])
-@pytest.mark.parametrize("name", ["claude", "codex"])
+@pytest.mark.parametrize("name", ["claude", "codex", "pi"])
 def test_a_kill_in_a_resumed_session_costs_nothing(tmp_path, name, victim):
     AGENTS[name].install()
     [row] = isolation.output_of(resumed.__name__, name, victim, tmp_path)

@@ -134,6 +134,11 @@ _OPENCODE_CONFIG = {
     },
 }
 _PI_PROVIDER = {"baseUrl": "{model}/v1", "api": "openai-completions", "apiKey": "key", "models": [{"id": "coder"}]}
+_QWEN_SETTINGS = {
+    "general": {"enableAutoUpdate": False},
+    "privacy": {"usageStatisticsEnabled": False},
+    "telemetry": {"enabled": False},
+}
 
 AGENTS = {
     "gemini": Agent(
@@ -201,7 +206,8 @@ AGENTS = {
             "read": ("read", {"filePath": "{path}"}),
             "edit": ("edit", {"filePath": "{path}", "oldString": "{old}", "newString": "{new}"}),
         },
-        env={f"OPENCODE_DISABLE_{each}": "1" for each in _OPENCODE_QUIET},
+        # It installs its plugin library at each start.
+        env={"npm_config_offline": "true", **{f"OPENCODE_DISABLE_{each}": "1" for each in _OPENCODE_QUIET}},
         home={".config/opencode/opencode.json": _OPENCODE_CONFIG},
         cli="opencode",
     ),
@@ -215,5 +221,11 @@ AGENTS = {
         env={"PI_OFFLINE": "1", "PI_TELEMETRY": "0", "PI_SKIP_VERSION_CHECK": "1"},
         home={".pi/agent/models.json": {"providers": {"fake": _PI_PROVIDER}}},
         cli="pi",
+    ),
+    "qwen": Agent(
+        install=lambda: executor("qwen", node_modules(PINS / "qwen") / ".bin" / "qwen", runtimes.node(24)),
+        tools={"shell": ("run_shell_command", _SHELL), "read": ("read_file", _FILE), "edit": ("edit", _EDIT)},
+        env={"OPENAI_BASE_URL": "{model}/v1", "OPENAI_API_KEY": "key", "OPENAI_MODEL": "coder"},
+        home={".qwen/settings.json": _QWEN_SETTINGS},
     ),
 }

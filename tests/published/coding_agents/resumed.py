@@ -1,6 +1,6 @@
 """Kills a coding agent in a conversation's second task, which resumes the first one's saved session.
 
-    python -m tests.published.coding_agents.resumed claude|codex agent|cli DIRECTORY
+    python -m tests.published.coding_agents.resumed NAME agent|cli DIRECTORY
 
 It prints the task's row as JSON.
 """

@@ -100,7 +100,8 @@ class Job:
 
     def displaced_commits(self):
         """Returns how many commits a restore has taken back and not brought forward again."""
-        return len(self._git("rev-list", "--all", "--not", "--branches").split())
+        # Qwen Code adds a note to each commit.
+        return len(self._git("rev-list", "--exclude=refs/notes/*", "--all", "--not", "--branches").split())
 
     def faults(self, shown):
         """Returns what is wrong with a finished job. ``shown`` is the task as its client gets it."""

@@ -1,7 +1,7 @@
 """A published agent behind an a2a-sdk executor: ``coding_agent.py NAME PORT [CLI]``.
 
 It works in the directory ``WORKSPACE``, in which ``{context}`` stands for the id of the conversation.
-With the directory ``SESSIONS``, it notes there the session of Claude or Codex, and resumes that in later tasks.
+With the directory ``SESSIONS``, it notes there the agent's session, and resumes that in later tasks.
 """
 
 import asyncio
@@ -87,12 +87,20 @@ async def mini(prompt, directory):
 
 async def opencode(prompt, directory):
     arguments = ["run", "--format", "json", "--title", "Task", "--dir", directory]
-    events = map(json.loads, (await output_of_cli(arguments, prompt, directory)).splitlines())
+    arguments += ["--session", session()] if session() else []
+    events = [*map(json.loads, (await output_of_cli(arguments, prompt, directory)).splitlines())]
+    session(events[0]["sessionID"])
     return [each["part"]["text"] for each in events if each["type"] == "text"][-1]
 
 
 async def pi(prompt, directory):
-    return await output_of_cli(["--print", "--provider", "fake", "--model", "coder"], prompt, directory)
+    arguments = ["--print", "--provider", "fake", "--model", "coder", *["--continue"] * ("SESSIONS" in os.environ)]
+    return await output_of_cli(arguments, prompt, directory)
+
+
+async def qwen(prompt, directory):
+    os.environ["PATH"] = f"{Path(sys.argv[4]).parent}:{os.environ['PATH']}"  # it needs a newer Node.js
+    return await output_of_cli(["--yolo", "--auth-type", "openai"], prompt, directory)
 
 
 class Executor(AgentExecutor):
