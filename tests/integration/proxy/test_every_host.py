@@ -178,7 +178,11 @@ def test_a_providers_variable_leads_an_agent_in_any_language_to_the_proxy(server
         assert [(each.target, each.path) for each in proxy.notes.calls] == [(servers.plain.url[7:], "/v1/models")]
         assert proxy.env["ANTHROPIC_BASE_URL"].endswith("/~https/api.anthropic.com")
         restored = json.loads(proxy.env["DHP_PROXY_RESTORE"])
-        assert restored == {"OPENAI_BASE_URL": env["OPENAI_BASE_URL"], "ANTHROPIC_BASE_URL": None, "BASH_ENV": None}
+        assert restored == {
+            "OPENAI_BASE_URL": env["OPENAI_BASE_URL"],
+            "ANTHROPIC_BASE_URL": None,
+            "BASH_ENV": None,
+        }
         Path(".env").touch()  # it may name another address for that key
         assert "ANTHROPIC_BASE_URL" not in proxy.server.agent_environment(env)
 
