@@ -45,10 +45,10 @@ _OUTCOME = "application/vnd.dhp.outcome+json"
 
 
 class FunctionCall:
-    """One call of a function, on its own connection."""
+    """One call of a function, on its own connection. ``parent`` is as in ``Request``."""
 
-    def __init__(self, recorder: Recorder, token: str, streams: Streams) -> None:
-        self._recorder, self._token = recorder, token
+    def __init__(self, recorder: Recorder, token: str, streams: Streams, parent: int = 0) -> None:
+        self._recorder, self._token, self._parent = recorder, token, parent
         self._reader, self._writer = streams
         self._frames: asyncio.Queue[bytes] = asyncio.Queue()
         self._has_run, self._hung_up = False, asyncio.Event()
@@ -81,7 +81,15 @@ class FunctionCall:
         body, headers = call["body"].encode(), [(RUN_HEADER, self._token)] if self._token else []
         identify = partial(function.identify, call["name"], body, call["fresh"], repeatable=call["repeatable"])
         return Request(
-            FUNCTIONS, "POST", "/", "python://function/", headers, body, self._hung_up, identify=identify
+            FUNCTIONS,
+            "POST",
+            "/",
+            "python://function/",
+            headers,
+            body,
+            self._hung_up,
+            identify=identify,
+            parent=self._parent,
         )
 
     @asynccontextmanager

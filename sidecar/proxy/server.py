@@ -362,10 +362,11 @@ class _Session:
             await self._take_report(path, headers.get("dhp-run", ""), dict(parse_qsl(query)))
             await self._connection.finish(200, [_JSON], b"{}")
         elif path == "/.dhp/function":
-            streams = await self._connection.hand_over()
-            await FunctionCall(self._recorder, headers.get("dhp-run", ""), streams).serve()
+            parent, streams = await self._parent(), await self._connection.hand_over()
+            await FunctionCall(self._recorder, headers.get("dhp-run", ""), streams, parent).serve()
         else:
-            await self._stdio.serve(headers.get(SESSION_HEADER, ""), await self._connection.hand_over())
+            parent, streams = await self._parent(), await self._connection.hand_over()
+            await self._stdio.serve(headers.get(SESSION_HEADER, ""), streams, parent)
 
     async def _take_report(self, path: str, token: str, report: Mapping[str, str]) -> None:
         if path == "/.dhp/local":
@@ -461,15 +462,19 @@ class _Session:
                         raise
                 await asyncio.sleep(REDIAL_S)
 
+        async def not_connected(*, timed_out: bool) -> None:
+            if not await self._parent():  # a command's result covers it
+                await self._recorder.note_not_connected(settings.run, origin.authority, timed_out=timed_out)
+
         try:
             if not await finishes_before(connect(), self._connection.on_hang_up(lambda: None)):
                 raise ConnectionResetError("the agent has closed the connection")
         except TimeoutError:
-            await self._recorder.note_not_connected(settings.run, origin.authority, timed_out=True)
+            await not_connected(timed_out=True)
             raise Refusal(504, "proxy_not_connected", f"{origin.authority} has not answered in time") from None
         except UpstreamFailed as error:
             self._proxy.processes.note_closed(origin.port)
-            await self._recorder.note_not_connected(settings.run, origin.authority, timed_out=False)
+            await not_connected(timed_out=False)
             raise Refusal(502, "proxy_not_connected", str(error)) from None
 
     async def _call(self, method: str, destination: Destination, envelope: Envelope, dialer: Dialer) -> None:
@@ -523,6 +528,11 @@ class _Session:
         if self._command is None and (commands := self._proxy.commands) is not None:
             self._command = spawn(commands.with_socket(self._connection.client_port, psutil.CONN_ESTABLISHED))
         return await self._command if self._command else None
+
+    async def _parent(self) -> int:
+        """Returns the step of the client's command, unless that may work for several runs."""
+        command = await self._own_command()
+        return 0 if command is None or command.may_serve_others else command.call
 
     async def _note_unrecorded(self, server: Origin, headers: Mapping[str, str]) -> None:
         if (command := await self._own_command()) is not None:

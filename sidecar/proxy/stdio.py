@@ -79,8 +79,8 @@ class _Relay:
         tasks: the tasks that have used its server.
     """
 
-    def __init__(self, session: str, writer: asyncio.StreamWriter) -> None:
-        self.session, self.writer = session, writer
+    def __init__(self, session: str, writer: asyncio.StreamWriter, parent: int) -> None:
+        self.session, self.writer, self.parent = session, writer, parent
         self.name = self.identity = ""
         self.calls: dict[str, _Call] = {}
         self.delivered: dict[str, tuple[_Call, asyncio.Future[bytes | None]]] = {}
@@ -128,10 +128,10 @@ class StdioServers:
         """Cancels the calls in flight."""
         await cancel_and_wait(*self._work)
 
-    async def serve(self, session: str, streams: Streams) -> None:
-        """Reads a relay's frames until its connection or its server ends."""
+    async def serve(self, session: str, streams: Streams, parent: int = 0) -> None:
+        """Reads a relay's frames until its connection or its server ends. ``parent`` is as in ``Request``."""
         reader, writer = streams
-        relay = self._relays[session] = _Relay(session, writer)
+        relay = self._relays[session] = _Relay(session, writer, parent)
         try:
             async for frame in read_lines(reader):
                 if frame == b"q":
@@ -255,7 +255,17 @@ class StdioServers:
         # Two servers of one name may act for different accounts, so their arguments count like a credential.
         headers = [_JSON, (SESSION_HEADER, relay.session), ("authorization", f"Arguments {relay.identity}")]
         headers += [each for each in tags.items() if each[1]]
-        request = Request(relay.target, "POST", "/", url, headers, line, call.hung_up, is_from_sidecar=call.silent)
+        request = Request(
+            relay.target,
+            "POST",
+            "/",
+            url,
+            headers,
+            line,
+            call.hung_up,
+            is_from_sidecar=call.silent,
+            parent=relay.parent,
+        )
         try:
             with memory.Reservation(accepted=True):
                 await memory.reserve(memory.json_cost(line, memory.ANSWER_COPIES))
