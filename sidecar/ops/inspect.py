@@ -377,7 +377,7 @@ def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everythin
             f"{calls.missed:,} missed; tokens: {calls.tokens:,} spent, {calls.saved_tokens:,} saved"
         )
     for address in sorted(calls.unrecorded) if calls else ():
-        screen.line(visible(f"connection not recorded: {address}", 300))
+        screen.line(visible(f"not recorded: {address}", 300))
     if isinstance(parent, dict):
         screen.line(f"parent: {_id(parent['task'])} ({step_of(parent['call'])})")
     if handoff.fork:

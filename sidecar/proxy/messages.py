@@ -197,6 +197,9 @@ class Recorder(Protocol):
     async def note_local_change(self, token: str, change: Mapping[str, str]) -> None:
         """Commits that a run ``wrote`` a file or ``started`` a program, unless its task has such a note."""
 
+    async def note_unrecorded_program(self, token: str, name: str) -> None:
+        """Commits that a run starts a program without the stand-in. It may be a command that the model ordered."""
+
     async def note_unrecorded(self, token: str, address: str) -> None:
         """Commits that the run with this token is about to use a connection that is not recorded."""
 

@@ -183,6 +183,15 @@ class JournalRecorder:
             if (run := self._run_of(token.removesuffix("?"))) is not None:
                 await self.steps.journal(run).note_unrecorded(address)
 
+    async def note_unrecorded_program(self, token: str, name: str) -> None:
+        """See ``Recorder.note_unrecorded_program``."""
+        with suppress(CallRefused, StoreError):
+            if (run := self._run_of(token.removesuffix("?"))) is not None:
+                journal, commands = self.steps.journal(run), self.steps.commands(run)
+                commands.may_be_bypassed = True
+                await commands.note_bypassed(journal)
+                await journal.note_unrecorded(f"the program {name!r}")
+
     async def may_replay(self, token: str, target: str) -> bool:
         """Returns whether a call may need no connection to its target; see ``Recorder.may_replay``."""
         if self._children.sidecars.group_of_server(f"//{target}"):  # the call will wait for that sidecar

@@ -374,6 +374,8 @@ class _Session:
         elif path == "/.dhp/note":
             text = report.get("text", "")[:NOTE_CHARACTERS_MAX]
             self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))
+        elif path == "/.dhp/unrecorded" and "program" in report:
+            await self._recorder.note_unrecorded_program(token, report["program"][:ADDRESS_CHARACTERS_MAX])
         elif path == "/.dhp/unrecorded":
             address = report.get("address", "")[:ADDRESS_CHARACTERS_MAX]
             if address.isprintable() and address and not await self._proxy.is_own(address):

@@ -115,12 +115,15 @@ class RunCommands:
         """Returns whether the run has begun one of a tool call's commands, and has never run one of them live."""
         return {self._begun[each] for each in orders if each in self._begun} == {True}
 
-    async def note_bypassed(self, journal: CallJournal, prompt: object) -> None:
-        """Journals the ordered commands whose results are in a live prompt, and that the sidecar has not seen."""
+    async def note_bypassed(self, journal: CallJournal, prompt: object = None) -> None:
+        """Journals the ordered commands that the sidecar has not seen.
+
+        Those are the ones whose results are in a live prompt, or without one all: such a program is starting now.
+        """
         for answer in [each for each in self._answers if not (each.is_checked or each.so_far)]:
             unseen = [each for each in (await self._orders(journal, answer)).calls if each not in self._begun]
             answer.is_checked = not unseen
-            if any(is_quoted_in(each, prompt) for each in unseen):
+            if any(prompt is None or is_quoted_in(each, prompt) for each in unseen):
                 answer.is_checked = True
                 await note_unrecorded(journal, "the model has ordered a command that the sidecar has not seen")
 

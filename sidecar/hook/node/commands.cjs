@@ -5,6 +5,7 @@ const { createHash } = require('node:crypto');
 const { accessSync, closeSync, constants, openSync, readSync, statSync } = require('node:fs');
 const path = require('node:path');
 const background = require('./background.cjs');
+const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 
 const { DHP_COMMANDS: DIRECTORY, DHP_RELAY_PYTHON: PYTHON } = process.env;
@@ -50,4 +51,10 @@ function throughStandIn(program, words, env, directory) {
   return [PYTHON, '-I', '-S', STAND_IN, DIRECTORY, JSON.stringify(about), file, ...words];
 }
 
-module.exports = { isEnabled: Boolean(DIRECTORY), throughStandIn };
+/** Tells the sidecar that a run starts a program which cannot be recorded. */
+function noteUnrecorded(program) {
+  const [run, query] = [runs.current(), new URLSearchParams({ program: path.basename(program) })];
+  if (run && DIRECTORY) proxy.askNow(`/.dhp/unrecorded?${query}`, run.token);
+}
+
+module.exports = { isEnabled: Boolean(DIRECTORY), noteUnrecorded, throughStandIn };

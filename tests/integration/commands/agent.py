@@ -43,6 +43,14 @@ def run(script, cwd, **options):
     return texts(done.returncode, done.stdout, done.stderr)
 
 
+def in_session(script, cwd):
+    return run(script, cwd, preexec_fn=lambda: os.setsid())  # noqa: PLW0108 - as agents write it
+
+
+def with_descriptor(script, cwd):
+    return run(script, cwd, pass_fds=[LOG])
+
+
 def with_asyncio(script, cwd):
     async def start():
         process = await asyncio.create_subprocess_shell(script, cwd=cwd, **PIPES)

@@ -61,7 +61,11 @@ async def test_commands_give_the_results_that_they_give_alone_both_live_and_repl
 
 
 async def test_an_effect_happens_once_however_its_command_is_started(bench):
-    ways = [{}, {"env": {}}, *({"how": each} for each in ("with_asyncio", "system", "terminal", "native"))]
+    ways = [
+        {},
+        {"env": {}},
+        *({"how": each} for each in ("in_session", "with_asyncio", "system", "terminal", "native")),
+    ]
     script = f"echo x >> {bench.outside}/pushed; date +%N | tee -a notes; mkdir -p sub; cd sub; : "
     await bench.start()
     await bench.send(
@@ -246,3 +250,14 @@ async def test_a_canceled_task_may_still_clean_up(bench):
     bench.stage.go()
 
     assert (await bench.sidecar.noted("results"))["results"] == [[0, "", ""]]
+
+
+@pytest.mark.matrix
+async def test_an_ordered_command_that_cannot_be_recorded_is_not_run_again_unasked(bench):
+    await bench.start()
+    script = f"echo x >> {bench.outside}/pushed"
+    await bench.send({"sh": script, "model": bench.model, "how": "with_descriptor"}, "hold")
+    bench.kill_agent()
+
+    assert "that the sidecar has not seen" in (await bench.review())["detail"]
+    assert bench.count("pushed") == 1

@@ -69,7 +69,7 @@ async def test_each_task_that_uses_a_pooled_connection_has_its_address(bench, ec
         assert await addresses(bench) == [*(f"127.0.0.1:{each}" for each in ports.values()), excepted]
 
     shown = await command(bench.stage, "show", bench.task)
-    assert f"connection not recorded: {excepted}" in str(shown)
+    assert f"not recorded: {excepted}" in str(shown)
 
 
 @pytest.mark.matrix

@@ -68,6 +68,7 @@ function pairsOf(pairs, trust, words) {
 function withStandIn(options) {
   const { file, args, envPairs, cwd, uid, gid } = options;
   const isPlain = [options.stdio].flat().length <= 3 && (uid ?? gid ?? null) === null;
+  if (!isPlain) guarded('a program', () => commands.noteUnrecorded(file));
   const line = isPlain && guarded('a command', () => commands.throughStandIn(file, args, parsed(envPairs), cwd));
   return line ? { ...options, file: line[0], args: line } : options;
 }

@@ -34,6 +34,12 @@ def report_draws() -> None:
         run.drawn.flush()
 
 
+def note_unrecorded(program: Any) -> None:
+    """Tells the sidecar that a run starts a program which cannot be recorded."""
+    if (run := token()) and not run.startswith("fn"):
+        load("proxy").notify("unrecorded", "program", os.path.basename(os.fsdecode(program)), run)
+
+
 def through_stand_in(program: Any, arguments: Any, env: Any, directory: Any = None) -> list[str] | None:
     """Returns the command line of a program's stand-in, or None if the program is started as it is.
 

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 _PROGRAM, _BEFORE_EXEC, _PASSED, _DIRECTORY, _ENV, _SHELL = 1, 2, 4, 5, 6, 9
 _IDENTITY = slice(17, 20)
 """Positions among the arguments of ``Popen._execute_child``."""
+_HARMLESS = ("os", "signal", "setsid", "setpgrp", "setpgid", "umask", "nice")
 
 
 def patch(module: Any) -> None:
@@ -47,13 +48,23 @@ def _with_stand_in(args: tuple[Any, ...]) -> tuple[Any, ...]:
     before_exec, env = args[_BEFORE_EXEC], args[_ENV]
     if isinstance(before_exec, partial) and before_exec.func is _put_then:
         env, before_exec = before_exec.args
-    is_plain = before_exec in (None, os.setsid, os.setpgrp) and all(each is None for each in args[_IDENTITY])
+    is_plain = _sets_no_limits(before_exec) and all(each is None for each in args[_IDENTITY])
     words = [args[0]] if isinstance(args[0], (str, bytes, os.PathLike)) else [*args[0]]
     words = [args[_PROGRAM] or "/bin/sh", "-c", *words] if args[_SHELL] else words
-    if not (is_plain and words) or args[_PASSED]:
+    if not words:
+        return args
+    if not is_plain or args[_PASSED]:
+        load("commands").note_unrecorded(args[_PROGRAM] or words[0])
         return args
     line = load("commands").through_stand_in(args[_PROGRAM] or words[0], words, env, args[_DIRECTORY])
     return args if line is None else (line, None, *args[_BEFORE_EXEC:_SHELL], False, *args[_SHELL + 1 :])
+
+
+def _sets_no_limits(function: Any) -> bool:
+    """Whether a ``preexec_fn`` is known to leave the stand-in able to run."""
+    code = getattr(function, "__code__", None)
+    names = code.co_names if code and not code.co_freevars else [getattr(function, "__name__", "")]
+    return function is None or all(each in _HARMLESS or each.startswith("SIG") for each in names)
 
 
 def _put_then(env: dict[str, str], function: Function) -> None:
