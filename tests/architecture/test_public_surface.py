@@ -139,6 +139,7 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/launch/process.py",  # hands it on to the keeper
         "sidecar/launch/tree.py",  # that of the agent's processes
         "sidecar/main.py",
+        "sidecar/proxy/commands/parts.py",  # that of the agent's processes
         "sidecar/proxy/processes.py",  # that of the agent's processes
         "sidecar/tools/chaos/workers/child.py",  # arms failpoints, as ``cli`` does
         "sidecar/mcp/command.py",

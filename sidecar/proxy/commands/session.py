@@ -459,8 +459,10 @@ class CommandSession:
                     action, reason = Reuse.DISCARD, f"{escaped(error.filename or 'a file')} cannot be written"
         if action is not Reuse.REPLAY:
             task, owned = journal.run.task, journal.run.journal
-            extra = {"task": task, "fence": owned.handoff.fence.n if owned else 0}
-            log.info("task %s: %s is not simply replayed: %s", task, step_of(recording.call), reason, extra=extra)
+            log.info(
+                "task %s: %s is not simply replayed: %s", task, step_of(recording.call), reason,
+                extra={"task": task, "fence": owned.handoff.fence.n if owned else 0},
+            )  # fmt: skip
         if action is Reuse.DISCARD:
             return reason
         commands.note_begun(self._plan.order, is_replayed=True)

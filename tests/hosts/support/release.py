@@ -3,7 +3,9 @@
 import atexit
 import compileall
 import shutil
+import socket
 import subprocess
+import sys
 from functools import cache
 
 import pytest
@@ -41,6 +43,11 @@ def _checked_out(commit, tmp_path_factory, parts=("sidecar", "bridge")):
         pytest.skip(f"commit {commit} is not in this checkout's history")
     directory = tmp_path_factory.mktemp("release")
     subprocess.run(["tar", "-x"], cwd=directory, input=archive.stdout, check=True)
+    if "sidecar" in parts and sys.platform == "linux" and not hasattr(socket, "TCP_NOTSENT_LOWAT"):
+        with (directory / "sidecar" / "__init__.py").open(
+            "a"
+        ) as file:  # conda-forge's Python lacks what they need
+            file.write("__import__('socket').TCP_NOTSENT_LOWAT = 25\n")
     compileall.compile_dir(directory, quiet=1)  # once, instead of in each sidecar
     return directory
 
