@@ -685,7 +685,8 @@ def _launcher(
     launcher = Launcher(config, env, sidecar.link, sidecar.supervisor.crash_guard.agent_exited, serving, restore)
     if proxy is not None:
         proxy.processes.members = launcher.processes
-        launcher.spared = proxy.commands.spared if proxy.commands else launcher.spared
+        if proxy.commands is not None:
+            launcher.spared, proxy.commands.agent_pid = proxy.commands.spared, launcher.agent_pid
     return launcher
 
 

@@ -94,6 +94,10 @@ class Launcher:
         """Returns the agent's processes. It blocks."""
         return self._process.tree.members()
 
+    def agent_pid(self) -> int:
+        """Returns the id of the newest process that the command has started. It may have ended."""
+        return self._process.pid
+
     def stop_restarting(self) -> None:
         """Leaves the agent down the next time that it ends."""
         self._stopping = True

@@ -9,7 +9,7 @@ import shlex
 import shutil
 import socket
 import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -21,6 +21,7 @@ from bridge.steps.kinds.command import Identity
 from bridge.steps.orders import script_of, wrapper_paths
 from sidecar.config import Config
 from sidecar.errors import StoreError
+from sidecar.hook.commands.processes import are_alive
 from sidecar.proxy.commands import saved_sessions
 from sidecar.proxy.commands.frames import Frames, Start
 from sidecar.proxy.commands.parts import Parts
@@ -48,14 +49,20 @@ class Commands:
         observes: their uses of the world can be seen.
         parts: the coding agents that the agent has started.
         has_parts: the agent has started a coding agent, whose calls have no token.
+        agent_pid: returns the id of the launched process, or 0 until that is known.
     """
 
     def __init__(self, config: Config, shells: Shells, proxy_port: int) -> None:
         self.proxy_port = proxy_port
         self._config, self.shells, self.has_parts = config, shells, False
         self.observes = _may_observe(config)
+        self.agent_pid: Callable[[], int] = lambda: 0
         self._sessions: set[CommandSession] = set()
         self.parts = Parts(shells.directory / "parts", self._runners)
+
+    def is_agent_dead(self) -> bool:
+        """See ``Service.is_agent_dead``."""
+        return bool(pid := self.agent_pid()) and not are_alive([pid])
 
     def spared(self) -> set[int]:
         """Returns the runners whose commands go on after their agent's death. It blocks."""
@@ -116,6 +123,9 @@ class Commands:
             return
         if not isinstance(plan, Plan):
             frames.send("p", variables=plan)
+        elif self.is_agent_dead():  # the end of its orphaned parent would look like an order to kill it
+            log.info("a command is not started, because its agent has died")
+            await frames.receive()
         else:
             self._sessions.add(session := CommandSession(self._config, recorder, frames, start, plan, self))
             try:

@@ -100,6 +100,10 @@ class Service(Protocol):
     observes: bool
     proxy_port: int
 
+    def is_agent_dead(self) -> bool:
+        """Returns whether the agent has died. What is left of it is about to be killed, and starts no command."""
+        ...
+
     async def with_socket(self, port: int, status: str) -> CommandSession | None:
         """Returns the command that has a loopback socket."""
         ...
@@ -230,7 +234,9 @@ class CommandSession:
         is given none.
         """
         journal = self._journal
-        if journal is None or not self._is_live or self._answered.is_set() or self._is_talked_to or self.callers:
+        if journal is None or not self._is_live or self._is_stopped:
+            return False
+        if self._answered.is_set() or self._is_talked_to or self.callers:
             return False
         commands = self._recorder.steps.commands(journal.run)
         if commands.model_calls != self._model_calls and not self._uses:
@@ -271,6 +277,9 @@ class CommandSession:
         """Lets the runner go on once a use is journalled, or ends the command."""
         if use["use"] == "started":
             self.runner, self._is_observed = use["pid"], use["is_observed"]
+            if self._service.is_agent_dead():  # the runner was not known in time to be spared
+                self.runner, self._is_stopped = 0, True
+                return
             self._service.observes &= self._is_observed
         if await self._allows(use):
             self._frames.send("y")

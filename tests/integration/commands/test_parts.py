@@ -89,6 +89,32 @@ async def test_the_command_of_a_killed_cli_is_finished_for_the_rerun(bench):
     assert (await reasons(bench), bench.count("log"), len(bench.calls)) == (["cli_killed"], 2, 1)
 
 
+async def test_the_cli_of_a_dead_agent_starts_no_command(bench):
+    await bench.start(directory=bench.files / "{context}")
+    wait = f"until [ -e {bench.stage.directory}/$1 ]; do sleep 0.01; done"
+    cli = f'case $PWD in */late) echo >> {bench.outside}/cli; (set -- gate; {wait});; esac; "$SHELL" -c "$1"'
+    program(bench, "claude", f"#!/bin/sh\n{cli}\n")
+    script = f"echo >> {bench.outside}/$(basename $PWD); case $PWD in */early) set -- go; {wait};; esac"
+    step, tasks = {"sh": script, "model": bench.model, "how": "native"}, []
+    for name, sign in (("early", "early"), ("late", "cli")):
+        (bench.files / name).mkdir()
+        tasks.append(await bench.send(step, contextId=name))
+        await wait_for(lambda sign=sign: bench.count(sign))
+    keeper = psutil.Process(bench.sidecar.notes("start")[-1]["pid"]).parent()
+
+    keeper.suspend()  # as on a busy machine, the agent's other processes live on for a while
+    try:
+        bench.kill_agent()
+        await wait_for(lambda: reasons(bench))
+        (bench.stage.directory / "gate").touch()
+        await wait_for(lambda: bench.count("late") or bench.sidecar.logged("its agent has died"))
+    finally:
+        keeper.resume()
+
+    assert [(await bench.end(each)).state for each in tasks] == ["completed"] * 2
+    assert (bench.count("early"), bench.count("late"), len(bench.calls)) == (1, 1, 2)
+
+
 @pytest.mark.parametrize("language", ["python", pytest.param("node", marks=matrix)])
 async def test_a_cli_that_the_agent_ends_or_that_crashes_gives_an_ordinary_result(bench, language):
     cli = program(bench, "codex", '#!/bin/sh\necho ready\n[ -z "$1" ] || kill -SEGV $$\nexec sleep 600\n')
