@@ -122,7 +122,7 @@ def test_a_secret_that_becomes_state_of_the_process_is_not_recorded(python, prox
     python("a1", "import sys\nsys.path.insert(0, '')\nimport keys\npost('a', [keys.key(), keys.AT_IMPORT])")
 
     assert not proxy.drawn
-    assert len(proxy.seen[0].listed["secrets"]) == 2
+    assert [*map(len, proxy.seen[0].listed["secrets"])].count(64) == 2  # leading digits may be listed as well
 
 
 LIBRARY = {
