@@ -115,17 +115,22 @@ class Commands:
         frames = Frames(streams)
         if not (first := await frames.receive()).kind:
             return
+        start = Start.of(first.members)
+        agent, parent = await asyncio.to_thread(self._ancestors, start.pid)
+        if any(each.runner in agent for each in self._sessions):  # it is part of a command
+            frames.send("p", variables=self.shells.plain(start.env))
+            return
         try:
-            plan = await self._plan(recorder, start := Start.of(first.members))
+            plan = await self._plan(recorder, start, agent, parent) if agent else self.shells.plain(start.env)
         except (CallRefused, StoreError) as error:
             refusal = error if isinstance(error, CallRefused) else journal_unavailable(str(error))
             frames.send("e", message=f"dhp-sidecar refused this command: {refusal.message}")
             return
-        if not isinstance(plan, Plan):
-            frames.send("p", variables=plan)
-        elif self.is_agent_dead():  # the end of its orphaned parent would look like an order to kill it
+        if self.is_agent_dead():  # it could run unrecorded, or be killed with its orphaned parent
             log.info("a command is not started, because its agent has died")
             await frames.receive()
+        elif not isinstance(plan, Plan):
+            frames.send("p", variables=plan)
         else:
             self._sessions.add(session := CommandSession(self._config, recorder, frames, start, plan, self))
             try:
@@ -133,12 +138,11 @@ class Commands:
             finally:
                 self._sessions.remove(session)
 
-    async def _plan(self, recorder: Recorder, start: Start) -> Plan | Mapping[str, str | None]:
+    async def _plan(
+        self, recorder: Recorder, start: Start, agent: Sequence[int], parent: list[str]
+    ) -> Plan | Mapping[str, str | None]:
         """Returns how to record a command, or the variables with which a program that is none is started."""
         shells, env, steps = self.shells, start.env, recorder.steps
-        agent, parent = await asyncio.to_thread(self._ancestors, start.pid)
-        if not agent or any(each.runner in agent for each in self._sessions):  # it is part of a command
-            return shells.plain(env)
         hint = start.token.removesuffix("?") or env.get(PART, "")
         is_of_coder = PART in env or is_coding_agent(parent)
         orders = {
@@ -184,8 +188,9 @@ class Commands:
     def _ancestors(self, pid: int) -> tuple[list[int], list[str]]:
         """Returns a stand-in's ancestors below the keeper, and its parent's arguments. It may be in a sandbox."""
         with suppress(psutil.Error):
-            process, found = psutil.Process(pid), list[int]()
-            parent = psutil.Process(process.ppid()).cmdline()
+            process, found, parent = psutil.Process(pid), list[int](), list[str]()
+            with suppress(psutil.NoSuchProcess):  # a parent that has just died has no arguments
+                parent = psutil.Process(process.ppid()).cmdline()
             if str(self.shells.directory) not in process.cmdline():
                 return [], []
             while (pid := psutil.Process(pid).ppid()) not in (0, 1, os.getpid()):
