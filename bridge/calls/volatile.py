@@ -1,4 +1,4 @@
-"""The parts of a model call that an agent makes anew in each process, and that do not change what it asks.
+"""The parts of a model call that differ in each process of an agent, and that do not change what it asks.
 
 These are session ids, cache keys, item ids, and the dates and timings in the texts of known agents. A value that
 the model may use later, such as a process id, does not belong here but in ``local_output``.

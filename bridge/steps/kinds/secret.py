@@ -291,7 +291,7 @@ class ProcessSecrets:
             self._conversations[user.task] = user.conversation
 
     def revoke(self, marks: Collection[str]) -> None:
-        """Lets no task use the secrets with these marks. Their task draws anew, but the process may keep them."""
+        """Lets no task use the secrets with these marks. Their task draws again, but the process may keep them."""
         for each in self._secrets.values():
             if not each.marks.isdisjoint(marks):
                 each.users, each.token = set(), None
