@@ -10,7 +10,7 @@ import shutil
 import socket
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 import psutil
@@ -23,6 +23,7 @@ from sidecar.config import Config
 from sidecar.errors import StoreError
 from sidecar.hook.commands.processes import are_alive
 from sidecar.proxy.commands import saved_sessions
+from sidecar.proxy.commands.ancestry import ancestry_of
 from sidecar.proxy.commands.frames import Frames, Start
 from sidecar.proxy.commands.parts import Parts
 from sidecar.proxy.commands.session import CommandSession, Plan
@@ -116,11 +117,11 @@ class Commands:
         if not (first := await frames.receive()).kind:
             return
         start = Start.of(first.members)
-        agent, parent = await asyncio.to_thread(self._ancestors, start.pid)
-        if any(each.runner in agent for each in self._sessions):  # it is part of a command
-            frames.send("p", variables=self.shells.plain(start.env))
-            return
         try:
+            agent, parent = await asyncio.to_thread(ancestry_of, start.pid, str(self.shells.directory))
+            if any(each.runner in agent for each in self._sessions):  # it is part of a command
+                frames.send("p", variables=self.shells.plain(start.env))
+                return
             plan = await self._plan(recorder, start, agent, parent) if agent else self.shells.plain(start.env)
         except (CallRefused, StoreError) as error:
             refusal = error if isinstance(error, CallRefused) else journal_unavailable(str(error))
@@ -184,19 +185,6 @@ class Commands:
         driver = await recorder.steps.of(recorder.steps.journal(run))
         can_replay = self.observes or self._config.saves_files
         return COMMANDS in driver.history.targets or (driver.facts.policy.sends and can_replay)
-
-    def _ancestors(self, pid: int) -> tuple[list[int], list[str]]:
-        """Returns a stand-in's ancestors below the keeper, and its parent's arguments. It may be in a sandbox."""
-        with suppress(psutil.Error):
-            process, found, parent = psutil.Process(pid), list[int](), list[str]()
-            with suppress(psutil.NoSuchProcess):  # a parent that has just died has no arguments
-                parent = psutil.Process(process.ppid()).cmdline()
-            if str(self.shells.directory) not in process.cmdline():
-                return [], []
-            while (pid := psutil.Process(pid).ppid()) not in (0, 1, os.getpid()):
-                found.append(pid)
-            return found[:-1] or found, parent
-        return [], []
 
 
 def _may_observe(config: Config) -> bool:
