@@ -639,6 +639,8 @@ def backed_off(run: Run, _: on.Slept, facts: Facts) -> Step:
 
 def quiet_timeout(run: Run, _: on.QuietTimeout, facts: Facts) -> Step:
     """Answers the clients of an agent that closed its stream after a result and does not show an ended task."""
+    if run.quiet and run.phase is RunPhase.REATTACHING and not run.pause_ms and run.end is not None:
+        return run, [do.SetTimer(rules.QUIET_MS, on.QuietTimeout())]  # the agent has yet to show anything
     release = run.quiet and facts.state is State.RUNNING
     return run._replace(quiet=False), [do.ReleaseClients()] if release else []
 

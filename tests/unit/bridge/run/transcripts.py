@@ -742,7 +742,13 @@ TRANSCRIPTS = {
     "clients are released if nothing follows a result": [
         *AT_WORK,
         closes_cleanly(WHOLE),
-        (on.QuietTimeout(), "reattaching", do.ReleaseClients()),
+        (on.TaskRead(new=False), "streaming", do.Subscribe()),
+        (on.QuietTimeout(), "streaming", do.ReleaseClients()),
+    ],
+    "clients keep waiting for an agent that is slow to show its Task": [
+        *AT_WORK,
+        closes_cleanly(WHOLE),
+        (on.QuietTimeout(), "reattaching", QUIET_TIMER),
     ],
     "clients keep waiting while the run goes on": [
         *AT_WORK,
