@@ -69,8 +69,8 @@ PARALLEL = ("-n", "3", "--dist", "worksteal")
 PER_CORE = ("-n", "2", "--dist", "worksteal")
 # The same, where the tests of a file share state.
 BY_FILE = ("-n", "2", "--dist", "loadfile")
-# The same, where tests marked with one xdist_group share a costly process.
-BY_GROUP = ("-n", "2", "--dist", "loadgroup")
+# For tests that mostly wait, where those marked with one xdist_group share a costly process.
+BY_GROUP = ("-n", "3", "--dist", "loadgroup")
 
 COVERAGE = ("--cov=bridge", "--cov-branch", "--cov-fail-under=100", "--cov-report=term:skip-covered")
 KILLS = (
@@ -86,7 +86,6 @@ SUITES = (
     Suite("unit", 75, BY_FILE, quick=True, marks="not random"),
     Suite("store", 30, PER_CORE, quick=True, directory="contract/store", marks="sqlite"),
     Suite("kills", 30, PER_CORE, quick=True, tests=KILLS),
-    Suite("alone", 60),  # measures latencies, so nothing runs beside it
     # These use the time that the suites after them spend waiting.
     Suite("simulation", 240, background=True),
     Suite("model", 150, background=True),  # skipped where spin or a C compiler is missing
@@ -98,14 +97,13 @@ SUITES = (
     Suite("package", 120, paired=True),  # includes installing into a clean environment
     Suite("container", 240),  # skipped where no engine runs
     Suite("malformed", 65, PARALLEL, paired=True),  # nonsense at every endpoint
-    Suite(
-        "kubernetes", 100, ("-n", "3", "--dist", "loadgroup")
-    ),  # skipped where Helm or the API server is missing
+    Suite("kubernetes", 100, BY_GROUP),  # skipped where Helm or the API server is missing
     Suite("contract", 130, PARALLEL, marks="not sqlite", paired=True),
     Suite("frameworks", 300, BY_GROUP),
     Suite("conformance", 100, BY_FILE, paired=True),  # what A2A demands, of an agent and through the sidecar
     Suite("published", 150, PARALLEL),  # other people's agents and test suites
     Suite("tour", 120, PARALLEL),  # the demo and the benchmarks
+    Suite("alone", 60),  # measures latencies, so it comes last, when the background has nothing left to run
 )
 
 

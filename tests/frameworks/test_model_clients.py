@@ -179,6 +179,7 @@ async def test_vertex_gets_its_project_location_and_token_and_a_refreshed_token_
         assert headers["authorization"] == f"Bearer ya29.{KEY}-0"
 
 
+@pytest.mark.matrix
 async def test_an_answer_that_holds_the_api_key_by_chance_is_replayed_unchanged(trial):
     trial.assert_replayed(await trial.killed_at_gate("common_word_as_key"), 2)
     assert all("anything" in each for each in trial.got(1))

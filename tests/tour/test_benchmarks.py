@@ -44,7 +44,7 @@ def forked(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(kind, "popen", staticmethod(forking.start))
 
 
-@pytest.mark.parametrize("name", matrix(GROUPS, ci=["stream", "get", "gateway", "idle", "wire"]))
+@pytest.mark.parametrize("name", matrix(GROUPS, ci=["stream", "gateway"]))
 async def test_each_part_reports_its_named_measurements(name: str, request: pytest.FixtureRequest) -> None:
     if name == "checkpoints":
         request.getfixturevalue("postgres_binaries")

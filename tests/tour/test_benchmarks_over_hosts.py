@@ -37,7 +37,7 @@ def test_each_part_is_tried() -> None:
 
 @pytest.mark.parametrize(
     "name",
-    [*matrix(sorted(set(GROUPS) - {"crowd"}), ci=["hosts", "loaded"]), pytest.param("crowd", marks=on_demand)],
+    [*matrix(sorted(set(GROUPS) - {"crowd"}), ci=["hosts"]), pytest.param("crowd", marks=on_demand)],
 )
 async def test_each_part_reports_its_named_measurements(name: str) -> None:
     await measures(name, GROUPS[name])

@@ -87,8 +87,10 @@ def run_ci(tmp_path, failing=""):
 def test_ci_runs_make_test_first_and_every_suite_once(tmp_path):
     done, commands = run_ci(tmp_path)
     assert (done.returncode, commands[0]) == (0, "test")
-    assert sorted(commands[1:3]) == ["lint", "setup"]
-    assert suites_run_by("test", *commands[3:]) == [*map(without_matrix, SUITES)]
+    assert "lint" in commands
+    setup, *rest = (each for each in commands[1:] if each != "lint")
+    assert setup == "setup"
+    assert suites_run_by("test", *rest) == [*map(without_matrix, SUITES)]
 
 
 @pytest.mark.parametrize("target", ["test-all", "check"])
@@ -120,8 +122,8 @@ def test_every_test_belongs_to_a_suite():
     assert sorted(found) == sorted(everything)
 
 
-@pytest.mark.parametrize(("failing", "steps"), [("lint", 3), ("test", 4), ("test-rest", 4)])
-def test_ci_fails_with_any_step_and_goes_on_after_failed_tests(tmp_path, failing, steps):
+@pytest.mark.parametrize("failing", ["lint", "test", "test-rest"])
+def test_ci_fails_with_any_step_and_goes_on_after_it(tmp_path, failing):
     done, commands = run_ci(tmp_path, failing)
-    assert (done.returncode, len(commands)) == (2, steps)
+    assert (done.returncode, len(commands)) == (2, 4)
     assert done.stdout.endswith(f"failed: {failing}\n")

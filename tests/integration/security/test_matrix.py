@@ -107,7 +107,7 @@ def faults(place, found, wanted):
             yield f"{place} | {wire} | {caller} | {operation}: {answer.verdict}, not {right}: {answer.text:.200}"
 
 
-@pytest.mark.parametrize("name", matrix(MODES, ci=["agent", "jwt"]))
+@pytest.mark.parametrize("name", matrix(MODES, ci=["jwt"]))
 async def test_each_caller_gets_only_its_own_permissions(stage, name):
     mode = MODES[name](stage.directory)
     options = {"auth__mode": name, "push__allow": "127.0.0.1", **mode.options}

@@ -12,6 +12,7 @@ TASKS, TASK_MIB = 10, 5
 
 
 @pytest.mark.slow
+@pytest.mark.matrix
 async def test_ended_tasks_give_their_memory_back(stage: Stage) -> None:
     """A cycle between an owner and its journal once kept 18 MB of each 5 MB task until the collector came by."""
     agent = stage.agent("long")

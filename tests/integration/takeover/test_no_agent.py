@@ -29,6 +29,7 @@ async def asked(at: SidecarProcess, binding: str, *, streaming: bool) -> list[St
 
 
 @pytest.mark.slow
+@pytest.mark.matrix
 async def test_stock_clients_live_through_a_long_time_without_any_agent(stage: Stage) -> None:
     """All ways to ask at once: they wait together."""
     agent = stage.agent("long")
