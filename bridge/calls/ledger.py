@@ -81,6 +81,8 @@ COMMANDS_FORMAT: Final = 7
 
 So has a task that leaves out git-ignored files: such a reader would move them aside in a restore.
 """
+STORES_FORMAT: Final = 8
+"""The format of a task with a recorded transaction, mail or session. A reader of format 7 would repeat those."""
 
 _KNOWN: Final = ("task", "state")
 _FORK_DIVERGED: Final = (
@@ -240,7 +242,7 @@ class CallLedger:
         phase, step = body.get("phase"), step_of(body.get("call", 0))
         used_in, used_out = body.get("usage") or (0, 0)
         if phase == CallPhase.FORMAT:
-            if body["format"] > COMMANDS_FORMAT:
+            if body["format"] > STORES_FORMAT:
                 raise FormatNewer(f"its calls are recorded in format {body['format']}; upgrade this sidecar")
             self.format = body["format"]
         elif phase == CallPhase.FORK:

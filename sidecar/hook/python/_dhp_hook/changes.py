@@ -110,6 +110,7 @@ def _report(action: str, name: str) -> None:
     run = runs.current()
     if (
         run is None
+        or runs.in_store.get()
         or not _watching
         or not _reported.keys().isdisjoint((key := f"{action} {run.token}", f"wrote {run.token}"))
     ):

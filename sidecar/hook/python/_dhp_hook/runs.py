@@ -151,6 +151,8 @@ class ProcessStart:
 _of_process = Work(None)
 """The work of code that has none of its own. Only in a tool command does it have a run."""
 work: "ContextVar[Work]" = ContextVar("dhp_work", default=_of_process)
+in_store: "ContextVar[bool]" = ContextVar("dhp_in_store", default=False)
+"""The code is inside a store or a client that is protected as a whole. Its connections and files do not count."""
 inherited: "list[Run]" = []
 """The run for which this process was started."""
 before_fork = [""]
@@ -214,6 +216,19 @@ class using:  # noqa: N801 - it reads as a function
         try:  # noqa: SIM105
             work.reset(self._token)
         except ValueError:
+            pass
+
+
+class inside_store:  # noqa: N801 - it reads as a function
+    """Sets ``in_store`` for a block."""
+
+    def __enter__(self) -> None:
+        self._token = in_store.set(True)
+
+    def __exit__(self, *_: object) -> None:
+        try:  # noqa: SIM105
+            in_store.reset(self._token)
+        except ValueError:  # as in ``using``
             pass
 
 

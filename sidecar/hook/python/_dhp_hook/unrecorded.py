@@ -66,6 +66,8 @@ def before_use(address: Any) -> None:
 def _is_new(address: Any) -> bool:
     """A pair of sockets has no address. A recorded function's connections are part of its step."""
     run = runs.current()
-    if run is None or not address or type(address) not in (tuple, str, bytes) or address in run.addresses:
+    if run is None or runs.in_store.get():
+        return False
+    if not address or type(address) not in (tuple, str, bytes) or address in run.addresses:
         return False
     return not (run.token.startswith("fn") or (type(address) is tuple and proxy.is_at(*address[:2])))
