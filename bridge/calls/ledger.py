@@ -26,6 +26,8 @@ may hold a secret are encrypted together in ``sealed``.
 - ``local``: a run wrote a file or started a program, and no workspace is saved. It is about no call.
 - ``unrecorded``: the agent is about to use a connection to an ``address`` that is not recorded. About no call.
 - ``session``: a coding agent is about to use a session that it saves by itself. About no call.
+- ``mark``: a framework is about to use a session in a store that outlives its process. About no call.
+- ``memory``: a framework keeps a session in its process's memory. About no call, and needs no newer format.
 - ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
 - ``format``: the entries that follow need a reader of this format.
 - ``fork``: the entries that ``bridge.forks.copies`` describes follow (``copying``), or are complete.
@@ -150,6 +152,8 @@ class CallPhase(StrEnum):
     LOCAL = "local"
     UNRECORDED = "unrecorded"
     SESSION = "session"
+    MARK = "mark"
+    MEMORY = "memory"
     VALUES = "values"
     FORMAT = "format"
     CONTENT = "content"
@@ -201,6 +205,8 @@ class CallLedger:
         local_change: the first file that the task wrote or program that it started without a workspace, or "".
         unrecorded: the addresses to which the agent has had connections that are not recorded.
         has_written: the agent itself has written such a file.
+        has_lasting_session: its framework has used a session store that outlives the agent's process.
+        has_volatile_session: its framework has used a session store that is known to be in memory.
         format: that of the entries from here on.
         has_calls: a call was sent or held. Otherwise the entries are only about files.
         is_copying: the task is a fork that lacks some of its original's entries, and so must not run.
@@ -223,6 +229,8 @@ class CallLedger:
     local_change: str = ""
     has_written: bool = False
     unrecorded: set[str] = field(default_factory=set)
+    has_lasting_session: bool = False
+    has_volatile_session: bool = False
     has_calls: bool = False
     is_copying: bool = False
     _is_fork: bool = False
@@ -264,6 +272,9 @@ class CallLedger:
             self.has_written |= body["change"].startswith("wrote")
         elif phase == CallPhase.UNRECORDED:
             self.unrecorded.add(body["address"])
+        elif phase in (CallPhase.MARK, CallPhase.MEMORY):
+            self.has_lasting_session |= phase == CallPhase.MARK
+            self.has_volatile_session |= phase == CallPhase.MEMORY
         elif phase in (CallPhase.FILES, CallPhase.UNPROTECTED):
             self.affected.add(FILES_TARGET)
         elif phase == CallPhase.VALUES and "refused" in body:

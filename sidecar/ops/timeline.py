@@ -281,6 +281,8 @@ _ABOUT_FILES: dict[str, Callable[[Json], str]] = {
     ),
     "unprotected": lambda body: f"files: not protected from here on: {body['reason']}",
     "doubt": lambda body: f"files: in doubt: {body['reason']}",
+    "mark": lambda _: "session: noted before the framework changes it",
+    "memory": lambda _: "session: in the agent's memory",
     "effect": lambda body: f"{step_of(body['call'])} is an effect, because {body['use']}",
     "left": lambda body: "commands: " + ("late output" if body.get("late") else "leftovers are gone"),
     "fork": lambda body: f"the copies from the original task {'begin' if 'copying' in body else 'end'}",
