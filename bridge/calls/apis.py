@@ -42,6 +42,7 @@ class Api(StrEnum):
     """A request for a short-lived token, which each process makes for itself."""
     CODE_EXCHANGE = "code_exchange"
     """A request for a token with a code that works only once, so a re-run needs the same answer."""
+    MAIL = "mail"
     HTTP = "http"
 
 

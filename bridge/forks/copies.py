@@ -14,7 +14,7 @@ from typing import Any, Final
 from bridge.a2a.protocol.dialect import WORKING
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.calls.keys import COMMANDS, Effect
-from bridge.calls.ledger import COMMANDS_FORMAT, FORMAT_ENTRY, STEPS_FORMAT, CallPhase, step_of
+from bridge.calls.ledger import COMMANDS_FORMAT, FORMAT_ENTRY, STEPS_FORMAT, STORES_FORMAT, CallPhase, step_of
 from bridge.calls.requests import RequestWriter, StoredRequests
 from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
@@ -199,6 +199,8 @@ class Copy:
             yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT}))
         if any(each.target == COMMANDS for each in self.kept.values()):
             yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": COMMANDS_FORMAT}))
+        if any(each.get("format") == STORES_FORMAT for each in self._original.calls.values()):
+            yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STORES_FORMAT}))
 
     def _about_commands(self, position: int, body: Json) -> Iterator[Draft]:
         """Yields the entry that makes a command an effect, or says what was left of it before the fork's step."""

@@ -20,6 +20,7 @@ import json
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 
@@ -37,11 +38,19 @@ from sidecar.proxy.messages import (
     single_chunk,
 )
 from sidecar.proxy.stdio import read_lines
+from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.util.background import spawn
 
 _OUTCOME = "application/vnd.dhp.outcome+json"
 """Tells a function's own outcome from the plain JSON that an operator has given for it."""
+_NO_OUTCOME = {"code": "not_recorded", "message": "the call has failed, and its outcome is not recorded"}
+
+
+def outcome_response(status: int, body: bytes, omitted: str) -> Response:
+    """Returns the answer that holds an outcome. ``omitted`` is the reason why it cannot be replayed, or ""."""
+    headers = [("content-type", _OUTCOME), ("content-length", str(len(body)))]
+    return Response(status, headers + ([(OMITTED_HEADER, omitted)] if omitted else []), single_chunk(body))
 
 
 class FunctionCall:
@@ -78,18 +87,16 @@ class FunctionCall:
 
     def _request(self, line: bytes) -> Request:
         call = json.loads(line)
-        body, headers = call["body"].encode(), [(RUN_HEADER, self._token)] if self._token else []
-        identify = partial(function.identify, call["name"], body, call["fresh"], repeatable=call["repeatable"])
+        request = self._plain_request(call)
+        name, repeatable = call["name"], call["repeatable"]
+        return replace(
+            request, identify=partial(function.identify, name, request.body, call["fresh"], repeatable=repeatable)
+        )
+
+    def _plain_request(self, call: Json) -> Request:
+        headers, body = [(RUN_HEADER, self._token)] if self._token else [], call["body"].encode()
         return Request(
-            FUNCTIONS,
-            "POST",
-            "/",
-            "python://function/",
-            headers,
-            body,
-            self._hung_up,
-            identify=identify,
-            parent=self._parent,
+            FUNCTIONS, "POST", "/", "python://function/", headers, body, self._hung_up, parent=self._parent
         )
 
     @asynccontextmanager
@@ -112,18 +119,17 @@ class FunctionCall:
             raise ConnectionResetError("the function was interrupted")
         if kind not in (b"r", b"o"):
             raise UpstreamFailed("the function's process gave no outcome", sent=kind != b"n")
-        headers = [("content-type", _OUTCOME), ("content-length", str(len(body)))]
-        headers += [(OMITTED_HEADER, json.loads(body))] if kind == b"o" else []
-        yield Response(HTTPStatus.OK, headers, single_chunk(body))
+        yield outcome_response(HTTPStatus.OK, body, json.loads(body) if kind == b"o" else "")
 
     async def _reply(self, response: Response) -> None:
         body = b"".join([chunk async for chunk in response.body])  # its end waits for the commit
+        is_own = ("content-type", _OUTCOME) in response.headers
         if self._has_run:
             self._write(b"d")
-        elif response.status != HTTPStatus.OK:
-            self._write(b"e", json.dumps(json.loads(body)["error"]).encode())
+        elif response.status != HTTPStatus.OK and not is_own:
+            self._write(b"e", json.dumps(json.loads(body).get("error", _NO_OUTCOME)).encode())
         else:
-            self._write(b"a", body if ("content-type", _OUTCOME) in response.headers else b'{"given":%b}' % body)
+            self._write(b"a", body if is_own else b'{"given":%b}' % body)
             kind = (await self._frames.get())[:1]
             if kind == b"u":
                 raise AnswerUnusable

@@ -176,6 +176,9 @@ class Recorder(Protocol):
     async def note_not_connected(self, token: str, target: str, *, timed_out: bool) -> None:
         """Commits that a run could not connect to a target."""
 
+    async def next_on(self, token: str, target: str) -> str:
+        """Returns the label of the oldest recording for a target that a run has yet to be given, or ""."""
+
     async def fails_next(self, token: str, target: str) -> bool:
         """Whether ``connection_failure`` would replay one now."""
 

@@ -206,6 +206,14 @@ class JournalRecorder:
             return True
         return False
 
+    async def next_on(self, token: str, target: str) -> str:
+        """See ``Recorder.next_on``."""
+        with suppress(CallRefused, StoreError):
+            if (run := self._run_of(token)) is not None:
+                found = (await self.steps.of(self.steps.journal(run))).history.next_on(target)
+                return found.label if found is not None else ""
+        return ""
+
     async def fails_next(self, token: str, target: str) -> bool:
         """Returns whether a run's next connection to a target fails again; see ``Recorder.fails_next``."""
         with suppress(CallRefused, StoreError):

@@ -39,6 +39,7 @@ from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.dialer import Dialer
 from sidecar.proxy.envelope import TRUST_HEADER, Envelope
 from sidecar.proxy.functions import FunctionCall
+from sidecar.proxy.mail import MailCall
 from sidecar.proxy.messages import (
     OMITTED_HEADER,
     Recorder,
@@ -65,7 +66,7 @@ log = logging.getLogger(__name__)
 
 _JSON = ("content-type", "application/json")
 _REPORTS = ("/.dhp/ended", "/.dhp/local", "/.dhp/note", "/.dhp/unrecorded")
-_DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function", *_REPORTS)
+_DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function", "/.dhp/mail", "/.dhp/next", *_REPORTS)
 _ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected")
 """Refusals that clients answer by themselves."""
 NOTE_CHARACTERS_MAX = 500
@@ -361,6 +362,13 @@ class _Session:
         elif path in _REPORTS:
             await self._take_report(path, headers.get("dhp-run", ""), dict(parse_qsl(query)))
             await self._connection.finish(200, [_JSON], b"{}")
+        elif path == "/.dhp/next":
+            target = dict(parse_qsl(query)).get("target", "")
+            label = await self._recorder.next_on(headers.get("dhp-run", ""), target)
+            await self._connection.finish(200, [_JSON], write({"label": label}))
+        elif path == "/.dhp/mail":
+            streams = await self._connection.hand_over()
+            await MailCall(self._recorder, headers.get("dhp-run", ""), streams, record.rules()).serve()
         elif path == "/.dhp/function":
             parent, streams = await self._parent(), await self._connection.hand_over()
             await FunctionCall(self._recorder, headers.get("dhp-run", ""), streams, parent).serve()

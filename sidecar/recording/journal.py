@@ -9,9 +9,19 @@ from contextlib import suppress
 from copy import deepcopy
 from http import HTTPStatus
 
+from bridge.calls.apis import Api
 from bridge.calls.children import Progress
 from bridge.calls.keys import COMMANDS, Call
-from bridge.calls.ledger import COMMANDS_FORMAT, FORMAT, FORMAT_ENTRY, STEPS_FORMAT, CallLedger, CallPhase, step_of
+from bridge.calls.ledger import (
+    COMMANDS_FORMAT,
+    FORMAT,
+    FORMAT_ENTRY,
+    STEPS_FORMAT,
+    STORES_FORMAT,
+    CallLedger,
+    CallPhase,
+    step_of,
+)
 from bridge.calls.requests import StoredRequest, StoredRequests
 from bridge.calls.spend import Spend
 from bridge.calls.storage import PRIVATE, needs_format_2
@@ -177,6 +187,8 @@ class CallJournal:
         position = self.append(intent)
         if "child" in intent:
             self.run.on_children()
+        if call.api is Api.MAIL:
+            return self.require_format(STORES_FORMAT) or position
         if call.target == COMMANDS:
             return self.require_format(COMMANDS_FORMAT) or position
         if "optional" in intent:

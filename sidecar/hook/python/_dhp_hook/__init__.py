@@ -47,6 +47,7 @@ PROCESSES = {
     "subprocess": "subprocess.patch",
     "uvloop": "uvloop.patch_subprocess",
 }
+MAIL = {"email.utils": "smtplib.patch_ids", "smtplib": "smtplib.patch"}
 SIGNALS = {"os": "os.patch_signals", "uvloop": "uvloop.patch_signals"}
 SOCKETS = {
     "asyncio.selector_events": "socket.patch_transports",
@@ -54,7 +55,7 @@ SOCKETS = {
     "ssl": "socket.patch_tls",
     "uvloop": "socket.patch_uvloop",
 }
-"""These and ``SIGNALS`` are for the agent's own processes. A command is observed from outside."""
+"""These, ``MAIL`` and ``SIGNALS`` are for the agent's own processes. A command is observed from outside."""
 VALUES = {
     "bson.objectid": "bson.patch",
     "cuid2.generator": "cuid2.patch",
@@ -95,4 +96,4 @@ def install() -> None:
     runs.at_first_message.append(lambda: patching.on_import(*later))
     patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))
     if not runs.IS_COMMAND:
-        patching.on_import(SIGNALS, SOCKETS)
+        patching.on_import(MAIL, SIGNALS, SOCKETS)

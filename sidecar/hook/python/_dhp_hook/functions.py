@@ -52,16 +52,11 @@ class Recorded:
             CallRefused: the function was not called.
         """
         call = _Call(self, args, kwargs)
-        while (connection := _connect(call)) is None:
-            time.sleep(PAUSE_S)
-        with closing(connection), connection.makefile("rb") as lines, call.using(connection.sendall):
-            while not call.is_decided:
-                call.take(lines.readline())
+        with call.deciding():
             if call.may_run:
                 with call.running():
                     call.result = self.function(*args, **kwargs)
-                with suppress(OSError):
-                    lines.readline()
+                call.await_commit()
         return call.outcome()
 
     async def call_async(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -189,7 +184,7 @@ def _plain(value: object) -> object:
     return value if is_plain else None
 
 
-def _connect(call: _Call) -> socket.socket | None:
+def _connect(call: Conversation) -> socket.socket | None:
     try:
         connection = socket.create_connection((proxy.HOST, proxy.PORT))
     except OSError:
@@ -209,19 +204,21 @@ async def _connect_async(call: _Call) -> Any:
         return None
 
 
-class _Call:
-    """One call's side of the conversation with the sidecar, without the reading.
+class Conversation:
+    """One call's side of the conversation with the sidecar.
 
     Attributes:
         is_decided: the sidecar has let the function run, or has given its recorded outcome.
     """
 
-    def __init__(self, function: Recorded, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-        self._function, self._raw_arguments = function, (args, kwargs)
+    path = "/.dhp/function"
+
+    def __init__(self, name: str) -> None:
+        self._name = name
         self._run, self._deadline = runs.of_call(), time.monotonic() + RECONNECT_S
         self._run_token = runs.token_of(self._run) if self._run else ""
-        self._arguments = function.arguments(args, kwargs)
         self._write: Callable[[bytes], object] = len
+        self._read: Callable[[], bytes] = bytes
         self._status, self._token, self._is_accepted, self._has_begun = b"", "", False, False
         self._error: BaseException | None = None
         self.result: Any = None
@@ -236,14 +233,30 @@ class _Call:
             raise self._unavailable()
 
     def _unavailable(self) -> CallRefused:
-        return CallRefused(f"{self._function.name} was not called, because dhp-sidecar does not answer")
+        return CallRefused(f"{self._name} was not called, because dhp-sidecar does not answer")
+
+    @contextmanager
+    def deciding(self) -> Iterator[None]:
+        """Blocks until the sidecar has decided, and keeps the connection for the block."""
+        while (connection := _connect(self)) is None:
+            time.sleep(PAUSE_S)
+        with closing(connection), connection.makefile("rb") as lines, self.using(connection.sendall):
+            self._read = lines.readline
+            while not self.is_decided:
+                self.take(lines.readline())
+            yield
+
+    def await_commit(self) -> None:
+        """Blocks until the sidecar has confirmed a frame, or is gone."""
+        with suppress(OSError):
+            self._read()
 
     @contextmanager
     def using(self, write: Callable[[bytes], object]) -> Iterator[None]:
         """Opens the conversation. If the caller gives up before the function begins, it tells the sidecar."""
         self._write = write
         try:
-            write(proxy.request("/.dhp/function", self._run_token, "1.1"))
+            write(proxy.request(self.path, self._run_token, "1.1"))
             yield
         except BaseException as error:
             if not self._has_begun:
@@ -277,6 +290,37 @@ class _Call:
             self._replay(value)
 
     def _request(self) -> dict[str, Any]:
+        raise NotImplementedError
+
+    def _replay(self, outcome: dict[str, Any]) -> None:
+        try:
+            if "raised" in outcome:
+                self._error = values.read(outcome["raised"])
+            else:
+                self.result = outcome["given"] if "given" in outcome else values.read(outcome["returned"])
+        except Exception as error:
+            log_once(f"the recorded outcome of {self._name} cannot be rebuilt: {type(error).__name__}")
+            self._send(b"u")
+            return
+        self.is_decided = True
+        self._send(b"k")
+
+    def outcome(self) -> Any:
+        """Returns the result, or raises the exception."""
+        if self._error is not None:
+            raise self._error
+        return self.result
+
+
+class _Call(Conversation):
+    """One call of a function."""
+
+    def __init__(self, function: Recorded, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        super().__init__(function.name)
+        self._function, self._raw_arguments = function, (args, kwargs)
+        self._arguments = function.arguments(args, kwargs)
+
+    def _request(self) -> dict[str, Any]:
         function = self._function
         body: dict[str, Any] = {"function": function.identity(), "state": function.captured()}
         for name, value in body["state"].items():
@@ -299,19 +343,6 @@ class _Call:
             f'needs a review. If the {kind} does not tell calls apart, use @recorded(ignore="{name}")'
         )
         return os.urandom(16).hex()
-
-    def _replay(self, outcome: dict[str, Any]) -> None:
-        try:
-            if "raised" in outcome:
-                self._error = values.read(outcome["raised"])
-            else:
-                self.result = outcome["given"] if "given" in outcome else values.read(outcome["returned"])
-        except Exception as error:
-            log_once(f"the recorded outcome of {self._function.name} cannot be rebuilt: {type(error).__name__}")
-            self._send(b"u")
-            return
-        self.is_decided = True
-        self._send(b"k")
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -338,9 +369,3 @@ class _Call:
         for name, before in self._arguments.items():
             if not isinstance(before, values.Unsupported) and after[name] != before:
                 raise values.Unsupported(f"it changed its argument {name}")
-
-    def outcome(self) -> Any:
-        """Returns the result, or raises the exception."""
-        if self._error is not None:
-            raise self._error
-        return self.result

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from bridge.calls.keys import CallRules, describe
-from bridge.calls.ledger import CallLedger
+from bridge.calls.ledger import FORMAT_ENTRY, STORES_FORMAT, CallLedger
 from bridge.calls.log import CallLog
 from bridge.calls.requests import RequestWriter, StoredRequest, StoredRequests
 from bridge.forks.copies import GAP_MAX, Copy, Original, possible_forks
@@ -281,3 +281,10 @@ def test_a_fork_replays_the_failures_before_its_step_that_the_original_went_on_f
     assert [history.may_replay(history.find(call(name=name))) for name in "ab"] == [True, True]
     assert history.find(call(name="c")) is None
     assert [each["format"] for each in fork.bodies() if each["phase"] == "format"] == [6]
+
+
+def test_a_fork_needs_a_reader_that_knows_its_originals_mail():
+    task = Task()
+    task.made(call())
+    task.add(**FORMAT_ENTRY | {"format": STORES_FORMAT})
+    assert task.fork().bodies()[-1]["format"] == STORES_FORMAT

@@ -8,8 +8,9 @@ from bridge.calls.keys import CallContext, CallRules, Effect, describe
 from bridge.calls.local_output import LocalOutput
 from bridge.calls.requests import RequestWriter
 from bridge.calls.storage import asks_for_secret
-from bridge.steps.kinds import child, function, http, mcp, model
+from bridge.steps.kinds import child, function, http, mail, mcp, model
 from bridge.steps.kinds.catalog import kind_of
+from bridge.steps.model import Outcome
 
 MESSAGE = {
     "jsonrpc": "2.0",
@@ -91,3 +92,33 @@ def test_a_get_can_be_declared_an_effect(rules, effect):
 def test_the_exchange_of_a_code_is_a_secret_read():
     made = call({"grant_type": "authorization_code", "code": "c"})
     assert (made.effect, made.is_unjournalled, asks_for_secret(made, {})) == (Effect.NONE, False, True)
+
+
+@pytest.mark.parametrize(
+    ("name", "rules", "effect"),
+    [
+        ("mail", {}, Effect.ONCE),
+        ("mail", {"idempotent": ["smtp.test"]}, Effect.ONCE),
+        ("mail", {"repeatable": ["smtp.test"]}, Effect.REPEATABLE),
+        ("login", {}, Effect.NONE),
+    ],
+)
+def test_a_mail_is_an_effect_unless_its_server_is_declared_repeatable(name, rules, effect):
+    sent = {"name": name, "body": "{}", "fresh": ""}
+    made = mail.identify("smtp.test:25", sent, CallRules(**rules), CallContext())
+    assert (made.label, made.effect) == (f"SMTP smtp.test:25#{name}", effect)
+
+
+@pytest.mark.parametrize(
+    ("given", "was_handed_over", "outcome"),
+    [
+        ({"returned": {}}, True, Outcome.ANSWERED),
+        ({"raised": {}}, False, Outcome.FAILED),
+        ({}, False, Outcome.FAILED),
+        ({"raised": {}, "refused": True}, True, Outcome.FAILED),
+        ({"raised": {}}, True, Outcome.UNKNOWN),
+        ({}, True, Outcome.UNKNOWN),
+    ],
+)
+def test_a_mail_is_in_doubt_only_after_it_was_handed_over(given, was_handed_over, outcome):
+    assert http.outcome(mail.status_of(given, was_handed_over=was_handed_over)) is outcome

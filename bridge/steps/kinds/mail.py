@@ -1,0 +1,47 @@
+"""A mail that the agent's own process sends over SMTP, or a failure of the handshake before it.
+
+The hook describes the message without the parts that its library makes up. Outcomes have the statuses of
+``kinds.http``, which also describes these steps.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from bridge.calls import keys
+from bridge.calls.apis import Api
+from bridge.calls.fresh import FRESH_HEADER
+from bridge.calls.keys import Call, CallContext, CallRules, Effect
+from bridge.jsontext import Json
+
+SEND: Final = "mail"
+"""The operation that is an effect. The others are ``connect``, ``starttls`` and ``login``."""
+
+_SENT, _IN_DOUBT, _NOT_SENT = 200, 500, 503
+
+
+def identify(target: str, call: Json, rules: CallRules, context: CallContext) -> Call:
+    """Identifies an operation. No mail server honours an idempotency key, so only ``repeatable`` applies.
+
+    Args:
+        target: the server, as ``HOST:PORT``.
+        call: the hook's ``name`` of the operation, JSON ``body`` and ``fresh`` values.
+        rules: the operator's declarations.
+        context: has the keys for digests.
+    """
+    headers = {"content-type": "application/json", FRESH_HEADER: call["fresh"]}
+    found = keys.describe(
+        target, "SMTP", f"/{call['name']}", headers, call["body"].encode(),
+        rules=CallRules(repeatable=rules.repeatable), context=context,
+    )  # fmt: skip
+    effect = found.effect if call["name"] == SEND else Effect.NONE
+    return replace(found, label=f"SMTP {target}#{call['name']}", api=Api.MAIL, effect=effect)
+
+
+def status_of(outcome: Json, *, was_handed_over: bool) -> int:
+    """Returns the status that stands for the hook's outcome, which is empty if the agent has given none."""
+    if "returned" in outcome:
+        return _SENT
+    may_have_left = was_handed_over and not outcome.get("refused")
+    return _IN_DOUBT if may_have_left else _NOT_SENT
