@@ -25,6 +25,7 @@ import uvloop
 
 from bridge.jsontext import parse
 from bridge.lifecycle.handoff import Handoff
+from bridge.steps.deploys import version_of
 from sidecar import hook
 from sidecar.agent import AgentSettings, GroupLink, GroupView, HttpAgentLink
 from sidecar.agent.gate import AgentGate
@@ -256,7 +257,12 @@ class Sidecar:
         hub = self.hub = StreamHub(store.cached_entries, store.watch, partial(unseal_response, self.push_sender))
         claimer = self.claimer = Claimer(env, lease, agent, store)
         self.credentials = ClientCredentials(env, self.push_sender, link)
-        self.steps = StepDrivers(env, store, self.push_sender)
+        self.steps = StepDrivers(
+            env,
+            store,
+            self.push_sender,
+            lambda: version_of(link.code if isinstance(link, LaunchedLink) else "", link.card),
+        )
         self.sweep_requested = asyncio.Event()
         self.runs = Runs(self.steps.may_end_turn, OutputSecrets(self.steps, store))
         self.traces = TraceReservations(env, lease, agent, store, self.runs)

@@ -7,6 +7,7 @@ may hold a secret are encrypted together in ``sealed``.
   the same call. If the agent gave that call up, or it may have happened, the retry is a new call, which
   ``replaces`` it. With ``origin``, the effect may be another task's, and is in the journal of each task that may
   have made it. Its ``request`` is described in ``requests``. With ``optional``, a re-run need not make it.
+  ``bridge.steps.deploys`` describes ``deploy`` and ``outdated``.
 - ``held``: the call was not sent, and waits for an operator.
 - ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
   its content is complete is stored ``again`` at its end.
@@ -234,6 +235,7 @@ class CallLedger:
     has_calls: bool = False
     is_copying: bool = False
     _is_fork: bool = False
+    _drift: tuple[int, str] = (0, "")  # the newest run, and its first miss in words
     _failed: set[str] = field(default_factory=set)  # the steps whose run has been given their failure
 
     @property
@@ -249,6 +251,8 @@ class CallLedger:
         """
         phase, step = body.get("phase"), step_of(body.get("call", 0))
         used_in, used_out = body.get("usage") or (0, 0)
+        if phase in (CallPhase.INTENT, CallPhase.HELD, CallPhase.REPLAYED) and "copied" not in body:
+            self._note_drift(body)
         if phase == CallPhase.FORMAT:
             if body["format"] > STORES_FORMAT:
                 raise FormatNewer(f"its calls are recorded in format {body['format']}; upgrade this sidecar")
@@ -266,7 +270,9 @@ class CallLedger:
             self.affected.add(body["target"])
             self.unsettled |= {} if "has_ended" in body else {step: self.unsettled.get(step) or _mark(step, body)}
         elif phase == CallPhase.UNUSED:
-            self.unsettled[step] = _mark(step, body) | ({"happened": True} if body["reason"] == DIVERGED else {})
+            self.unsettled[step] = self._explained(step, body) | (
+                {"happened": True} if body["reason"] == DIVERGED else {}
+            )
         elif phase == CallPhase.LOCAL:
             self.local_change = self.local_change or body["change"]
             self.has_written |= body["change"].startswith("wrote")
@@ -289,6 +295,19 @@ class CallLedger:
             self.saved_tokens += used_in + used_out
         elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
             self._end(step, body)
+
+    def _note_drift(self, body: Mapping[str, Any]) -> None:
+        run, first = self._drift
+        self._drift = (
+            body.get("run", run),
+            (first * (body.get("run", run) == run) or body.get("miss", {}).get("words", "")),
+        )
+
+    def _explained(self, step: str, body: Mapping[str, Any]) -> Json:
+        """Returns an effect's mark. That of a divergence says in words where the run has left the earlier one."""
+        words = filter(None, (self._drift[1], body.get("miss", {}).get("words")))
+        because = [*dict.fromkeys(words)] if body.get("reason") == DIVERGED else []
+        return _mark(step, body) | ({"because": because} if because else {})
 
     def _end(self, step: str, body: Mapping[str, Any]) -> None:
         phase, (used_in, used_out) = body["phase"], body.get("usage") or (0, 0)
@@ -314,7 +333,7 @@ class CallLedger:
             self.misses.append({"step": step, "call": body["label"], "nearest": nearest, "paths": paths})
         self.unsettled.pop(step_of(body.get("replaces", 0)), None)  # its retry is in doubt from now on
         if body["phase"] == CallPhase.HELD or body.get("effect") == "once":
-            self.unsettled[step] = _mark(step, body)
+            self.unsettled[step] = self._explained(step, body)
         if body.get("effect") in ("once", "idempotent"):
             self.affected.add(body["target"])
         if "child" in body:

@@ -227,6 +227,7 @@ class Copy:
             "origin",
             "request",
             "miss",
+            "outdated",
             "replaces",
             "retries",
             "encloses",
@@ -249,6 +250,8 @@ class Copy:
         }
         if body.get("miss", {}).get("nearest") in self.kept:
             copy["miss"] = body["miss"] | {"nearest": new[body["miss"]["nearest"]]}
+        if outdated := [new[each] for each in body.get("outdated", ()) if each in self.kept]:
+            copy["outdated"] = outdated
         if Effect(body.get("effect", "")).guarded:
             # A target forgets an idempotency key after a while, and a child belongs to the original.
             is_harmless = recording.outcome is Outcome.ANSWERED and recording.effect.guarded

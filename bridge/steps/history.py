@@ -57,6 +57,7 @@ class History:
         varying: the fresh texts of earlier runs that a re-run cannot make again.
         is_overruled: ``record.on_divergence`` has dealt with a divergence, in place of a review.
         targets: those of all recordings, used or not.
+        before_question: the last step that a run had made when it asked a question, or 0.
         last_ms: the wall-clock time of the last entry of an earlier run's steps.
     """
 
@@ -68,6 +69,7 @@ class History:
         self.varying: set[str] = set()
         self.targets: set[str] = set()
         self.is_overruled, self.last_ms = False, 0
+        self.before_question = self._last_made = 0
         self._contexts: set[str] = set()  # that children are known to have
         self._open: OrderedDict[int, Recording] = OrderedDict()
         self._delivered: deque[Recording] = deque(maxlen=_DELIVERED_KEPT)
@@ -129,12 +131,14 @@ class History:
                 if (recording := steps.get(effect["step"])) is not None:
                     self._resolve(recording, effect, body.get("attempt"))
         elif kind is Kind.SUSPENDED:
+            self.before_question = max(self.before_question, self._last_made)
             self._drop_last_answered()
         elif kind is Kind.INPUT:
             self._inputs.append(position)
             self._turn_ms = None
         elif kind is Kind.BOUND and body.get("fresh"):
             self._last_input, self._turn_ms = max(self._inputs, default=0), None
+            self._last_made = 0
         elif kind is Kind.STEP and self.run:
             self._apply_receipts(body.get("receipts") or ())
             if "state" in body:
@@ -166,6 +170,8 @@ class History:
     def _apply_intent(self, body: Mapping[str, Any], at: int) -> None:
         begun = self._open[body["call"]] = Recording.of(body)
         self.targets.add(begun.target)
+        self._last_made = max(self._last_made, begun.call)
+        self.outdate(body.get("outdated", ()))
         self._turn_ms = at if self._turn_ms is None else self._turn_ms
         begun.asked_ms, begun.offset_ms = at, at - self._turn_ms
         if (retried := self._open.get(body.get("retries", 0))) is not None:
@@ -205,7 +211,8 @@ class History:
 
     def _apply_later(self, recording: Recording, position: int, body: Mapping[str, Any], at: int) -> None:
         phase = body["phase"]
-        recording.parent = body.get("parent", 0) if phase == CallPhase.REPLAYED else recording.parent
+        if phase == CallPhase.REPLAYED:
+            recording.parent, self._last_made = body.get("parent", 0), max(self._last_made, recording.call)
         if phase == CallPhase.EFFECT:
             self._apply_escalation(recording)
         elif phase == CallPhase.CHILD:
@@ -418,6 +425,11 @@ class History:
             del self._open[call]
         for each in self._open.values() if recording.encloses else ():
             each.replaced |= recording.call < each.call <= recording.encloses and not each.effect.guarded
+
+    def outdate(self, calls: Collection[int]) -> None:
+        """Keeps recordings from being expected or replayed, because a deploy has changed the path to them."""
+        for each in filter(None, map(self._open.get, calls)):
+            each.replaced = True
 
     def cancel_retry(self, recording: Recording) -> None:
         """Undoes ``put_back``, because the agent has got the answer after all."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from bridge.calls.keys import Effect
@@ -41,6 +41,7 @@ class Recording:
         shares_key: that request was sent with the same idempotency key.
         steady_key: its key without fresh values and local output that varies, or "" if it has no such output.
         frame_key: the same without the frames around its commands' results, or "" if it has none.
+        deploy: for a model call, that member of its intent; see ``deploys``.
         is_copied: it is of the task that this one is a fork of.
         is_owed: as such, it is an effect that a run must not leave unused, because the task is a retry.
         first_sent_ms: as such, the wall-clock time of the original's intent, or 0.
@@ -96,6 +97,7 @@ class Recording:
     shares_key: bool = False
     steady_key: str = ""
     frame_key: str = ""
+    deploy: Json = field(default_factory=dict)
     is_copied: bool = False
     is_owed: bool = False
     first_sent_ms: int = 0
@@ -146,6 +148,7 @@ class Recording:
             in_flight=True,
             steady_key=intent.get("steady_key", ""),
             frame_key=intent.get("frame_key", ""),
+            deploy=intent.get("deploy", {}),
             is_copied="copied" in intent,
             is_owed="owed" in intent.get("copied", ()),
             first_sent_ms=intent.get("copied", {}).get("at", 0),

@@ -9,6 +9,8 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
+from functools import partial
+from pathlib import Path
 
 import psutil
 
@@ -18,6 +20,7 @@ from sidecar.agent.address import without_queries
 from sidecar.config import OPTIONS, Config, listener_name
 from sidecar.errors import AgentExited
 from sidecar.launch.discovery import Discovery, Located, hinted_bases
+from sidecar.launch.fingerprint import fingerprint
 from sidecar.launch.link import LaunchedLink
 from sidecar.launch.process import AgentProcess, Exit, reap_forever
 from sidecar.launch.tree import RELAY
@@ -63,6 +66,8 @@ class Launcher:
         seat = f"{listener_name(config.host, config.port)}-{config.program}"
         state = str(config.workspace.state_path) if config.saves_files else ""
         self._process, self._before_start = AgentProcess(config.command, env, seat, state), before_start
+        workspace = Path(config.workspace.directory).absolute() if config.saves_files else None
+        self._fingerprint = partial(fingerprint, config.command, env, Path.cwd(), workspace)
         hints = hinted_bases(config.command, config.agent.endpoint)
         self._discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints)
         self._program, self._link, self._exited, self._serving = config.command[0], link, exited, serving
@@ -110,6 +115,7 @@ class Launcher:
     async def _run_once(self) -> Exit:
         await self._process.prepare()
         await self._before_start()
+        self._link.code = await asyncio.to_thread(self._fingerprint)
         self._serving_since, began = None, time.monotonic()
         if failure := await self._process.start():
             return failure

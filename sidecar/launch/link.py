@@ -20,13 +20,14 @@ class LaunchedLink(HttpAgentLink):
         changed: called when the agent becomes ready, is lost, or changes its card.
 
     Attributes:
+        code: the ``fingerprint`` of the agent that was started last.
         is_hung: the watchdog has given the agent up, and it has not answered since.
     """
 
     def __init__(self, config: Config, changed: Callable[[], None]) -> None:
         super().__init__(config.agent.url or _UNKNOWN_URL, AgentSettings.from_config(config), changed)
         self._name = super().endpoint if config.agent.url else f"command:{config.name}/{config.program}"
-        self.reason, self.is_hung = _STARTING, False
+        self.reason, self.is_hung, self.code = _STARTING, False, ""
         self._http.suspended = True
 
     @property

@@ -302,6 +302,7 @@ def _questions(details: Json, widest: int = _WIDEST) -> Iterator[str]:
                 yield f"did this task make {step}?{call}{key}"
             else:
                 yield f"did {step} happen?{call}{key}"
+            yield from (visible(each, widest) for each in effect.get("because", ()))
             if "skipped" in effect:
                 yield f"the re-run has skipped {visible(', '.join(effect['skipped']), widest)}"
             if "differs" in effect:

@@ -11,6 +11,7 @@ from bridge.calls import frames, local_output
 from bridge.calls.keys import Call
 from bridge.calls.ledger import CallPhase, content_of
 from bridge.steps.kinds import model
+from bridge.steps.records import Recording
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.recording.driver import StepDriver
 from sidecar.recording.journal import CallJournal
@@ -39,12 +40,23 @@ async def _match_frames(journal: CallJournal, driver: StepDriver, call: Call) ->
         driver.history, driver.local_output, driver.frames, call
     )
     for each in candidates:
-        intent, last_uses = await journal.read(each.call), await _last_uses(journal, driver)
-        if (changed := driver.frames.changed(intent, results, driver.commands.were_replayed)) is not None:
-            changed |= local_output.changed(intent.get("local_values", ()), values)
-            if all(last_uses.get(value, 0) < each.call for value in changed):
-                each.accept(model.describe(call))
-                return
+        if await is_harmless(journal, driver, each, values, results):
+            each.accept(model.describe(call))
+            return
+
+
+async def is_harmless(
+    journal: CallJournal, driver: StepDriver, recording: Recording, values: list[str], results: list[frames.Result]
+) -> bool:
+    """Returns whether a call with these values and framed results differs from a recording only in unused ones."""
+    if not (values or results):
+        return True
+    intent, last_uses = await journal.read(recording.call), await _last_uses(journal, driver)
+    changed = driver.frames.changed(intent, results, driver.commands.were_replayed) if results else set()
+    if changed is None:
+        return False
+    changed |= local_output.changed(intent.get("local_values", ()), values)
+    return all(last_uses.get(value, 0) < recording.call for value in changed)
 
 
 async def _last_uses(journal: CallJournal, driver: StepDriver) -> dict[str, int]:

@@ -7,8 +7,10 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 
+from bridge.calls import drift
 from bridge.calls.keys import COMMANDS, Call, Effect, differences, outline
 from bridge.calls.ledger import step_of
+from bridge.calls.requests import StoredRequest
 from bridge.calls.spend import model_of
 from bridge.calls.storage import fits_request
 from bridge.steps import actions as do
@@ -20,7 +22,7 @@ from bridge.steps.model import Ending, Outcome
 from bridge.steps.records import Recording
 from bridge.workspace.tree import escaped
 from sidecar.errors import FilesInDoubt
-from sidecar.proxy import local_output, replies
+from sidecar.proxy import deploys, local_output, replies
 from sidecar.proxy.children import ChildCall, with_aliases
 from sidecar.proxy.exchange import Exchange, Exchanges, SessionLost
 from sidecar.proxy.messages import AnswerUnusable, Reply, Request, Send, UpstreamFailed
@@ -82,6 +84,8 @@ class StepCall:
         if (cap := self._config.record.max_usd) and self._step.is_paid and self._run.journal is not None:
             overspent = (await self._journal.spend()).refusal(cap)
         await local_output.match(self._journal, self._driver, self._call)
+        if self._step.is_paid:
+            await deploys.match(self._journal, self._driver, self._call)
         if (files := self._workspace) is None:
             await self._ask(overspent)
             return
@@ -210,6 +214,9 @@ class StepCall:
             self._driver.commands.note_answer(recording)
         paid = stored.get("copied", stored)
         members = {"usage": paid.get("usage", (0, 0))} | ({"meter": paid["meter"]} if "meter" in paid else {})
+        if recording.call in self._driver.deploys.passed and self._run.on_deploy is not None:
+            members["other_instructions"] = True
+            self._run.on_deploy()
         if self._workspace is not None and not is_failure:
             members |= await self._workspace.before_replay(call, recording.call)
         return on.Loaded(request, members)
@@ -256,19 +263,31 @@ class StepCall:
         if self._stored:
             await self._reply(replies.start(self._call, self._headers, self._stored, silence()))
 
-    async def _miss(self, candidates: Sequence[Recording]) -> Json | None:
+    async def _miss(self, candidates: Sequence[Recording], *, may_send: bool) -> Json | None:
         """Returns the nearest of these recordings and the paths that differ from it; None if there is none."""
         call, compared = self._call, []
         for each in candidates:
             paths = differences((await self._journal.read(each.call)).get("outline", {}), call)
-            compared.append((paths + ([] if each.has_caller_of(self._step) else ["(credentials)"]), each.call))
+            compared.append((paths + ([] if each.has_caller_of(self._step) else ["(credentials)"]), each))
         if not compared:
             return None
         paths, nearest = min(compared, key=lambda each: len(each[0]))
-        miss, self._run.has_diverged = {"nearest": nearest, "paths": paths[:PATHS_MAX]}, True
+        miss, self._run.has_diverged = {"nearest": nearest.call, "paths": paths[:PATHS_MAX]}, True
+        # A run's first miss is the cause of its later ones.
+        if self._is_own and self._run.journal is not None and not (may_send and self._driver.has_missed):
+            miss["words"], self._driver.has_missed = await self._in_words(nearest, paths[:PATHS_MAX]), True
         self._observer.count("calls.missed")
         log.warning("task %s: %r %s", self._run.task, call.label, explained(miss), extra=self._extra())
         return miss
+
+    async def _in_words(self, nearest: Recording, paths: Sequence[str]) -> str:
+        call, step = self._call, step_of(nearest.call)
+        if not nearest.has_operation_of(self._step):
+            return f"the re-run makes {call.label} where an earlier run made {nearest.label} ({step})"
+        old = (await self._journal.requests()).get(nearest.call)
+        ignored = [*self._history.varying, *call.fresh.varying]
+        words = drift.in_words(old, self._stored_request(), call.api, paths, ignored)
+        return f"{call.label} is not as in {step}: {words}"
 
     # --- live calls -------------------------------------------------------------------------------------------
 
@@ -277,7 +296,9 @@ class StepCall:
         if self._workspace is not None and self._files is None and self._is_own and not run.recorded_only:
             await self._snapshot(self._workspace, prepare.request.earlier)
         # An agent's housekeeping differs between its processes, so a new command that may run is no miss.
-        miss = await self._miss(() if self._request.transport and prepare.may_send else prepare.near)
+        miss = await self._miss(
+            () if self._request.transport and prepare.may_send else prepare.near, may_send=prepare.may_send
+        )
         if prepare.may_send and not self._call.parent and self._own is None:
             await self._driver.commands.journal_changes(self._journal)
             if self._orders and self._driver.commands.may_be_bypassed:
@@ -317,17 +338,26 @@ class StepCall:
 
     def _described(self, intent: Json) -> Json:
         """Adds the members that locate a later miss, name the snapshot, or are only for people to read."""
-        call, request, config = self._call, self._request, self._config
-        intent = intent | model.steady_members(self._driver.local_output, call)
-        intent |= model.frame_members(self._driver.local_output, self._driver.frames, call)
+        call, driver, config = self._call, self._driver, self._config
+        intent = intent | model.steady_members(driver.local_output, call)
+        intent |= model.frame_members(driver.local_output, driver.frames, call)
+        if self._step.is_paid:
+            intent |= driver.deploys.members(
+                driver.frames.without_values(driver.local_output.without_values(call)[0])[0]
+            )
         if self._is_own:
             intent |= {"api": call.api} | ({"model": model_of(call)} if self._step.is_paid else {})
-        if self._is_own and config.stores_requests:
-            data = request.body
-            if call.body is None:
-                encoding = self._headers.get("content-encoding", "")
-                data = decoded(data, encoding, config.front.request_bytes_max) or data
-            stored = self._run.requests.redacted(call, request.path, self._headers, data)
+        if (stored := self._stored_request()) is not None:
             limits = config.record.answer_bytes_max, config.journal.task_bytes_max
             intent["request"] = self._journal.request_member(stored, *limits)
-        return intent | (self._files or {}) | {"outline": outline(call)}
+        return intent | driver.deploys.take_outdated() | (self._files or {}) | {"outline": outline(call)}
+
+    def _stored_request(self) -> StoredRequest | None:
+        call, request, config = self._call, self._request, self._config
+        if not (self._is_own and config.stores_requests):
+            return None
+        data = request.body
+        if call.body is None:
+            encoding = self._headers.get("content-encoding", "")
+            data = decoded(data, encoding, config.front.request_bytes_max) or data
+        return self._run.requests.redacted(call, request.path, self._headers, data)

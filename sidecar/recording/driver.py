@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Self
 
@@ -12,6 +13,7 @@ from bridge.calls.ledger import STEPS_FORMAT
 from bridge.calls.local_output import LocalOutput
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
+from bridge.steps.deploys import Deploys
 from bridge.steps.history import History
 from bridge.steps.kinds import connection
 from bridge.steps.kinds.model import new_frames
@@ -37,14 +39,19 @@ class StepDriver:
 
     Attributes:
         commands: the run's.
+        deploys: the model calls of the agent's other versions.
+        has_missed: the run has had a miss.
         local_output: the varying values in the run's prompts.
         frames: those around the results of its commands.
         last_uses: by such a value, the position of the last answer that uses it. None until it is needed.
     """
 
-    def __init__(self, env: Environment, journal: CallJournal, history: History, commands: RunCommands) -> None:
+    def __init__(
+        self, env: Environment, journal: CallJournal, history: History, commands: RunCommands, version: str
+    ) -> None:
         self._env, self._journal, self._run, self.commands = env, journal, journal.run, commands
         self.history, self._machine = history, Machine(journal.run.task, history)
+        self.deploys, self.has_missed = Deploys(history, version), False
         self.local_output, self.frames = LocalOutput(), new_frames()
         self.last_uses: dict[str, int] | None = None
         self._pending: dict[on.Request, PendingStep] = {}
@@ -153,12 +160,17 @@ class PendingStep:
 class StepDrivers:
     """Makes each run's driver when it is first needed.
 
+    Args:
+        version: returns that of the agent; see ``bridge.steps.deploys``.
+
     Attributes:
         secrets: those that the runs have been given again.
     """
 
-    def __init__(self, env: Environment, store: EntryReader, sealer: Sealer) -> None:
-        self._env, self._store, self._sealer = env, store, sealer
+    def __init__(
+        self, env: Environment, store: EntryReader, sealer: Sealer, version: Callable[[], str] = str
+    ) -> None:
+        self._env, self._store, self._sealer, self._version = env, store, sealer, version
         self.secrets = ProcessSecrets()
         self._commands = BoundedDict[str, RunCommands](RUNS_KEPT)
 
@@ -183,7 +195,7 @@ class StepDrivers:
         history = await journal.history(is_complete=run.journal is None or self._env.config.offline)
         if not isinstance(run.steps, StepDriver):
             history.waive(self._env.config.records)
-            run.steps = StepDriver(self._env, self.journal(run), history, self.commands(run))
+            run.steps = StepDriver(self._env, self.journal(run), history, self.commands(run), self._version())
         return run.steps
 
     async def may_end_turn(self, run: Run, *, is_question: bool) -> bool:

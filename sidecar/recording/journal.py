@@ -261,6 +261,17 @@ class CallJournal:
             if entry.kind is Kind.CALL and entry.body is not None and entry.body.startswith(starts):
                 yield entry.seq, self._opened(parse_stored(entry.body))
 
+    async def requests(self) -> StoredRequests:
+        """Returns the task's stored requests.
+
+        Raises:
+            StoreError: the journal cannot be read.
+        """
+        requests = StoredRequests()
+        async for position, body in self.calls(CallPhase.INTENT, CallPhase.HELD):
+            requests.apply(position, body)
+        return requests
+
     async def spend(self) -> Spend:
         """Returns the cost of the task's calls so far.
 

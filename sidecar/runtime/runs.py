@@ -186,6 +186,7 @@ class Run:
         halt: stops following the run, and fails the task with the given text. An empty text starts a review.
         lose: drops the run at once, because its coding agent was killed.
         on_children: called when ``CallLedger.waits_for`` may have changed.
+        on_deploy: called when it is given an answer to other instructions. None if it must not be.
         has_slot: waits some seconds for the slot of a run whose children have ended; returns whether it may go on.
         blocks_child: returns whether a child with this group and context would wait for the run's directory.
         turn: returns where it is in the conversation.
@@ -217,6 +218,7 @@ class Run:
     lose: Callable[[], None] = lambda: None
     check_parts: PartCheck = _has_no_parts
     on_children: Callable[[], None] = lambda: None
+    on_deploy: Callable[[], None] | None = None
     has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
     blocks_child: Callable[[str, str], bool] = lambda _group, _context: False
     turn: Callable[[], Turn] = Turn

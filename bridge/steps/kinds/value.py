@@ -119,9 +119,9 @@ class DrawnValues:
         elif kind is Kind.CALL and body["phase"] == CallPhase.VALUES:
             self._apply_values(position, dict(body))
         elif kind is not Kind.CALL or body["phase"] in _STEPS:
-            if kind is Kind.CALL and body["phase"] == CallPhase.INTENT and "miss" in body:
+            if kind is Kind.CALL and body["phase"] == CallPhase.INTENT and ("miss" in body or "outdated" in body):
                 # The run has left the path on which the values after the missed call were drawn.
-                nearest, run = body["miss"]["nearest"], body["run"]
+                nearest, run = body["miss"]["nearest"] if "miss" in body else min(body["outdated"]), body["run"]
                 self.entries = {
                     at: each for at, each in self.entries.items() if at < nearest or each["run"] == run
                 }

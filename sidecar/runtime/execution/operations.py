@@ -186,6 +186,8 @@ class AgentOperations:
         if (run := self.client.recorded_run) is not None:
             run.turn, run.files = self._turn, None if self._workspace is None else self._workspace.calls
             run.context = lambda: self._viewer.context_id
+            if not self._journal.handoff.fork:
+                run.on_deploy = lambda: self.relay.note_redeployed()  # noqa: PLW0108 - it changes
 
     def _turn(self) -> Turn:
         run = self.relay.run

@@ -59,6 +59,7 @@ class Rehearsal:
         self._env, self._link, self._runs = env, link, runs
         self._ids, self._headers = relay.ids, headers
         self._tenant = relay.viewer.caller.tenant
+        self._on_deploy = None if relay.journal.handoff.fork else relay.note_redeployed
         self.missed = False
 
     async def play(self, task: TaskTurns) -> str:
@@ -69,6 +70,7 @@ class Rehearsal:
         ids = IdMap(task.task_id, self._ids.public_context, "", self._ids.agent_context)
         ids.others = self._ids.others
         async with self._runs.rehearsal(task.task_id, [turn.params["message"] for turn in task.turns]) as run:
+            run.on_deploy = self._on_deploy
             playing = asyncio.ensure_future(self._send_turns(task, ids, run))
             missed = asyncio.ensure_future(_after_miss(run))
             try:

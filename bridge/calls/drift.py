@@ -1,0 +1,99 @@
+"""Says in plain words how a re-run's call differs from its recording, for the operator who reviews it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from itertools import zip_longest
+from typing import Final
+
+from bridge.calls.apis import MODELS
+from bridge.calls.fresh import masked
+from bridge.calls.prompts import Message, prompt_of, settings_of
+from bridge.calls.requests import StoredRequest
+from bridge.jsontext import write
+
+SHOWN_MAX: Final = 2
+_CONTEXT_WORDS: Final = 3
+_QUOTE_MAX: Final = 60
+_WORD = re.compile(r"\s*(?:\w+|\S)")
+_ROLES: Final = {
+    "system": "the system prompt", "developer": "the system prompt", "user": "a user message",
+    "assistant": "an earlier answer of the model",
+}  # fmt: skip
+
+
+def in_words(
+    old: StoredRequest | None,
+    new: StoredRequest | None,
+    api: str,
+    paths: Sequence[str],
+    ignored: Sequence[str] = (),
+) -> str:
+    """Returns the first differences between two requests, or only their places if one is not stored.
+
+    Args:
+        old: the recorded request.
+        new: the re-run's.
+        api: theirs.
+        paths: those of ``keys.differences``.
+        ignored: the texts that may differ between runs.
+    """
+    found: list[str] = []
+    if old is not None and new is not None and not (old.omitted or new.omitted):
+        old, new = old.steady(api), new.steady(api)
+        before, now = (masked(each.body, ignored) for each in (old, new))
+        found += _values("its address", old.line, new.line)
+        if api in MODELS:
+            found += _messages(prompt_of(before), prompt_of(now))
+            before, now = settings_of(before), settings_of(now)
+        found += _values("", before, now)
+    places = f"it differs at {', '.join(paths)}" if paths else "it is the same request"
+    return "; ".join(found[:SHOWN_MAX]).replace("\0", "…") or places
+
+
+def _messages(old: Sequence[Message], new: Sequence[Message]) -> Iterator[str]:
+    for before, now in zip_longest(old, new):
+        if before is None or now is None or before.role != now.role:
+            yield f"the conversation has {len(new)} messages where it had {len(old)}"
+            return
+        name = "a tool's result" if any(each.kind == "result" for each in now.parts) else _ROLES.get(now.role)
+        yield from _values(
+            name or "a message", *("\n".join(part.text for part in each.parts) for each in (before, now))
+        )
+
+
+def _values(place: str, old: object, new: object) -> Iterator[str]:
+    if isinstance(old, dict) and isinstance(new, dict):
+        for name in {**new, **old}:
+            yield from _values(f"{place}.{name}".lstrip("."), old.get(name, ...), new.get(name, ...))
+    elif isinstance(old, list) and isinstance(new, list):
+        for at, pair in enumerate(zip_longest(old, new, fillvalue=...)):
+            yield from _values(f"{place}[{at}]", *pair)
+    elif old != new:
+        before, now = (
+            _quotes(old, new) if isinstance(old, str) and isinstance(new, str) else map(_shown, (old, new))
+        )
+        yield f"{place or 'its body'} has {now} where it had {before}"
+
+
+def _shown(value: object) -> str:
+    return "nothing" if value is ... else _cut(write(value).decode())
+
+
+def _cut(text: str) -> str:
+    return text if len(text) <= _QUOTE_MAX else f"{text[:_QUOTE_MAX]}…"
+
+
+def _quotes(old: str, new: str) -> list[str]:
+    """Returns two texts from shortly before their first difference until shortly after their last."""
+    words = [_WORD.findall(each) for each in (old, new)]
+    start = _equal_start(*words)
+    end = _equal_start(*(each[start:][::-1] for each in words))
+    start, end = (max(0, each - _CONTEXT_WORDS) for each in (start, end))
+    return [f'"{_cut(" ".join("".join(each[start : len(each) - end]).split()))}"' for each in words]
+
+
+def _equal_start(old: Sequence[str], new: Sequence[str]) -> int:
+    pairs = enumerate(zip(old, new, strict=False))
+    return next((at for at, (one, other) in pairs if one != other), min(len(old), len(new)))
