@@ -43,6 +43,8 @@ FUNCTIONS: Final = "@recorded"
 """The target of the calls to the agent's ``@recorded`` functions. No route or host can have this name."""
 COMMANDS: Final = "@commands"
 """The target of the programs that the agent starts."""
+DATABASES: Final = "sql:"
+"""Begins the target of a database, which goes on with a file's path or with ``HOST:PORT/NAME``."""
 
 _KEYED_HEADERS: Final = ("range", "soapaction", "x-amz-target", "x-http-method-override")
 """The headers that the key itself covers. Changing them would change the keys of stored recordings."""

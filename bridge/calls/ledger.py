@@ -29,6 +29,7 @@ may hold a secret are encrypted together in ``sealed``.
 - ``session``: a coding agent is about to use a session that it saves by itself. About no call.
 - ``mark``: a framework is about to use a session in a store that outlives its process. About no call.
 - ``memory``: a framework keeps a session in its process's memory. About no call, and needs no newer format.
+- ``reads``: transactions that wrote nothing; see ``bridge.steps.kinds.transaction``. It is about no call.
 - ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
 - ``format``: the entries that follow need a reader of this format.
 - ``fork``: the entries that ``bridge.forks.copies`` describes follow (``copying``), or are complete.
@@ -100,6 +101,10 @@ _COMMAND_IN_DOUBT: Final = (
     "A command cannot be replayed, and running it again may repeat an effect: {}. --not-done runs it again; "
     "--done answers it with status 0. To avoid this review, use --record-repeatable '@commands#TEXT'."
 )
+_SQL_IN_DOUBT: Final = (
+    "A re-run has stopped before it used a database, because {}. Check the rows. --not-done runs the statements "
+    "on the database as it is; for a COMMIT, --done goes on without it."
+)
 _NOT_ATTEMPTED: Final = frozenset({501, 503})
 _DETAILS: Final = {
     UNKNOWN_EFFECT: "A call with an effect was sent, and its answer is not recorded.",
@@ -155,6 +160,7 @@ class CallPhase(StrEnum):
     SESSION = "session"
     MARK = "mark"
     MEMORY = "memory"
+    READS = "reads"
     VALUES = "values"
     FORMAT = "format"
     CONTENT = "content"
@@ -389,7 +395,9 @@ class CallLedger:
             reason = reasons.pop() if len(reasons) == 1 else UNKNOWN_EFFECT
             detail = _FORK_DIVERGED if self._is_fork and reason == DIVERGED else _DETAILS[reason]
             detail = _LEFT_UNUSED if all("happened" in each for each in effects) else detail
-            if reason == UNKNOWN_EFFECT and all("use" in each for each in effects):
+            if all("use" in each and each["call"].startswith("SQL ") for each in effects):
+                detail = _SQL_IN_DOUBT.format("; ".join(each["use"] for each in effects))
+            elif reason == UNKNOWN_EFFECT and all("use" in each for each in effects):
                 detail = _COMMAND_IN_DOUBT.format("; ".join(each["use"] for each in effects))
             return {"reason": reason, "detail": detail, "effects": effects}
         if rerun and (targets := sorted(each for each in self.affected if not records(each))):

@@ -75,6 +75,11 @@ class RequestWriter:
             text = request.text if (request := earlier.get(position)) else ""
             self._deltas.encode(position, text, len(text))
 
+    @property
+    def secrets(self) -> list[bytes]:
+        """The credentials of the run's latest calls."""
+        return [*self._secrets]
+
     def note_secrets(self, call: Call, path: str, headers: Mapping[str, str]) -> list[bytes]:
         """Remembers the credentials of a call, whether it is sent or replayed. Returns all that are known."""
         # A long segment of the path may be a webhook's secret, but more often is an id that prompts should show.

@@ -181,7 +181,7 @@ class Copy:
                 drafts += self._about_commands(entry.seq, body)
             elif body is not None and body["phase"] == CallPhase.FOLLOWED:
                 drafts += self._followed(body)
-            elif body is not None and entry.seq in values:
+            elif body is not None and (entry.seq in values or self._is_read(entry.seq, body)):
                 drafts.append(Draft(Kind.CALL, write(body | {"run": body["run"] - self._runs, "copied": {}})))
             elif body is not None and body["phase"] == CallPhase.DECIDED:
                 drafts += self._decisions(body)
@@ -211,6 +211,10 @@ class Copy:
             gone = [[new[call], path] for call, path in body.get("gone", ()) if call in self.kept]
             late = [new[call] for call in body.get("late", ()) if call in self.kept]
             yield Draft(Kind.CALL, write(body | {"gone": gone, "late": late}))
+
+    def _is_read(self, position: int, body: Json) -> bool:
+        """Whether an entry has, or drops, reads of a database before the fork's step."""
+        return body["phase"] == CallPhase.READS and position < self._step and "used" not in body
 
     def _followed(self, body: Json) -> Iterator[Draft]:
         """Yields the entries that make a failure before the fork's step happen again."""

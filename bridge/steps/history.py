@@ -85,7 +85,7 @@ class History:
         self._last_effect_at = 0  # the position of this run's newest effect that is no retry
         self._superseded_before = -inf  # a run has diverged from the runs before this one
         self._reached = 0.0  # the newest recording that this run has taken, optional ones apart; inf beyond them
-        self._resumes = False
+        self._resumes_at = 0  # the position of the last checkpoint
         self._due: deque[Recording] = deque()  # of earlier runs, in the order in which they were asked for
         self._effects: deque[Recording] = deque()  # the guarded effects among those
         self._key_uses: dict[str, tuple[int, Recording]] = {}  # since when a target has each key, and its last try
@@ -142,7 +142,7 @@ class History:
         elif kind is Kind.STEP and self.run:
             self._apply_receipts(body.get("receipts") or ())
             if "state" in body:
-                self._apply_checkpoint()
+                self._apply_checkpoint(position)
 
     def _apply_receipts(self, marks: Sequence[Mapping[str, Any]]) -> None:
         """An agent that reports its effects through the durability extension skips those that it has made."""
@@ -151,7 +151,7 @@ class History:
         while marks and self._effects:
             self._effects.pop().is_waived = True
 
-    def _apply_checkpoint(self) -> None:
+    def _apply_checkpoint(self, position: int) -> None:
         """A run resumes from the checkpoint, so it does not make the calls before it again."""
         for each in self._open.values():
             each.is_waived |= each.run >= 0
@@ -165,7 +165,7 @@ class History:
         self._affected.clear()
         # The hook's keys count from a run's start, and would give an old effect's id to a new one.
         self.ids.clear()
-        self._resumes = True
+        self._resumes_at = position
 
     def _apply_intent(self, body: Mapping[str, Any], at: int) -> None:
         begun = self._open[body["call"]] = Recording.of(body)
@@ -189,7 +189,7 @@ class History:
             return
         self._note_earlier_run(begun)
         self.varying.update(body.get("varying", ()))
-        for key, value in () if self._resumes else body.get("ids", {}).items():
+        for key, value in () if self._resumes_at else body.get("ids", {}).items():
             self.ids.setdefault(key, value)
         if begun.nearest and body["phase"] == CallPhase.INTENT:
             self._superseded_before = begun.run
@@ -515,6 +515,10 @@ class History:
         while (due := self.next_due(before)) is not None:
             due.is_late |= due.is_optional  # the client had it cached, so a later answer goes first
             self._due.popleft()
+
+    def begins_at(self, *, from_turn: bool) -> int:
+        """Returns the position before which the run repeats nothing; see ``unused_effects``."""
+        return max(self._resumes_at, self._last_input if from_turn else 0)
 
     def unused_effects(self, *, answers: int | None = None, from_turn: bool = False) -> list[Recording]:
         """Returns the effects of earlier runs that this run has yet to make again. A plain fork's copies are free.

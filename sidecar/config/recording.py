@@ -6,10 +6,12 @@ import ipaddress
 import re
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from pathlib import Path
 from typing import Literal
 from urllib.parse import urlsplit
 
-from bridge.calls.keys import COMMANDS, FUNCTIONS, MASKS, CallRules
+from bridge.calls.keys import COMMANDS, DATABASES, FUNCTIONS, MASKS, CallRules
+from bridge.steps.kinds.transaction import declared_form, is_declared
 from sidecar.config.options import authority, is_loopback, option, plain_url
 from sidecar.errors import ConfigError
 
@@ -60,7 +62,8 @@ class RecordedHost:
 
 def _targets(items: str) -> list[str]:
     """Returns a list's declarations without a scheme or a trailing slash, and with the target in lower case."""
-    bare = (re.sub(r"(?i)\Ahttps?://", "", each).rstrip("/") for each in items.split(","))
+    plain = (_database(each) if _names_database(each) else each for each in items.split(","))
+    bare = (re.sub(r"(?i)\Ahttps?://", "", each).rstrip("/") for each in plain)
     return [re.sub(r"\A[^/#]+", lambda target: target[0].lower(), each) for each in bare if each]
 
 
@@ -108,8 +111,8 @@ class RecordOptions:
         shown="none"
     )
     except_hosts: str = option(
-        "", "hosts whose calls pass unrecorded, written like record.hosts", flag="--record-except", shape="list",
-        shown="none"
+        "", "hosts whose calls pass unrecorded, written like record.hosts, and databases by URL or path",
+        flag="--record-except", shape="list", shown="none"
     )
     disabled: bool = option(False, "record nothing, and leave the agent's environment alone", flag="--no-record")
     requests: bool = option(
@@ -252,6 +255,8 @@ class RecordOptions:
         """Returns whether a route or a host is recorded. A stdio server or a function always is."""
         if target in self.upstreams() or target.startswith("stdio:") or target == FUNCTIONS:
             return True
+        if target.startswith(DATABASES):
+            return every_host and not is_declared(target, [*map(_database, self.except_hosts.split(","))])
         if target == COMMANDS:
             return every_host and self.commands != "off"
         address = urlsplit(f"//{target}")
@@ -274,7 +279,19 @@ class RecordOptions:
         Raises:
             ConfigError: an item is not a host.
         """
-        return _hosts("record.except_hosts", self.except_hosts)
+        items = (each * (not _names_database(each)) for each in self.except_hosts.split(","))
+        return _hosts("record.except_hosts", ",".join(items))
+
+
+def _names_database(item: str) -> bool:
+    """Whether an item is a database's URL or a file's path. A file's bare name passes for a host."""
+    return declared_form(item) != item.rstrip("/") or item.startswith(("/", "./", "../", "~/"))
+
+
+def _database(item: str) -> str:
+    found = declared_form(item)
+    is_path = found.startswith(("/", ".", "~")) or (item.lower().startswith("sqlite") and found != item)
+    return str(Path(found).expanduser().resolve()) if is_path else found
 
 
 def _hosts(name: str, items: str) -> tuple[RecordedHost, ...]:

@@ -149,7 +149,7 @@ repeated. If its deadline has passed, give it a new one:
     ),
 }
 
-LOCAL_TOOLS = "Local tools that are not recorded (file edits, databases) do run again."
+LOCAL_TOOLS = "Local tools that are not recorded (file edits, other connections) do run again."
 
 ORDERS = {
     "cancel": ("cancel a task, as its client could", _ORDER_NOTES),

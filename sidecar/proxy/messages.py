@@ -71,6 +71,7 @@ class Request:
         effect: the call gets a new connection. If an idle one turned out to be dead, its outcome would be unknown.
         identify: for a step that is no HTTP request, returns its identity by the rules of its kind.
         transport: for such a step, if it has a say in its replay.
+        members: for such a step, those that its intent gets besides.
         parent: the step of the command that makes the call, or 0.
         is_from_sidecar: the sidecar asks for itself, so the call is no step of any run.
     """
@@ -87,6 +88,7 @@ class Request:
     transport: Transport | None = None
     parent: int = 0
     is_from_sidecar: bool = False
+    members: Json = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

@@ -54,6 +54,7 @@ from sidecar.proxy.messages import (
 from sidecar.proxy.processes import PART, RUN, AgentProcesses, ServerOwner
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Refusal, Routes, refuse_web_pages, split_target
 from sidecar.proxy.stdio import StdioServers
+from sidecar.proxy.transactions import DatabaseSession
 from sidecar.proxy.trust import Trust
 from sidecar.proxy.tunnels import Tunnels, UnprotectedWarnings
 from sidecar.proxy.uploads import read_body
@@ -66,7 +67,17 @@ log = logging.getLogger(__name__)
 
 _JSON = ("content-type", "application/json")
 _REPORTS = ("/.dhp/ended", "/.dhp/local", "/.dhp/note", "/.dhp/unrecorded")
-_DOCUMENTS = ("/", "/ca.pem", "/.dhp/ids", "/.dhp/stdio", "/.dhp/function", "/.dhp/mail", "/.dhp/next", *_REPORTS)
+_DOCUMENTS = (
+    "/",
+    "/ca.pem",
+    "/.dhp/ids",
+    "/.dhp/stdio",
+    "/.dhp/function",
+    "/.dhp/database",
+    "/.dhp/mail",
+    "/.dhp/next",
+    *_REPORTS,
+)
 _ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected")
 """Refusals that clients answer by themselves."""
 NOTE_CHARACTERS_MAX = 500
@@ -369,6 +380,8 @@ class _Session:
         elif path == "/.dhp/mail":
             streams = await self._connection.hand_over()
             await MailCall(self._recorder, headers.get("dhp-run", ""), streams, record.rules()).serve()
+        elif path == "/.dhp/database":
+            await DatabaseSession(self._proxy.config, self._recorder, await self._connection.hand_over()).serve()
         elif path == "/.dhp/function":
             parent, streams = await self._parent(), await self._connection.hand_over()
             await FunctionCall(self._recorder, headers.get("dhp-run", ""), streams, parent).serve()

@@ -350,6 +350,7 @@ class StepCall:
         if (stored := self._stored_request()) is not None:
             limits = config.record.answer_bytes_max, config.journal.task_bytes_max
             intent["request"] = self._journal.request_member(stored, *limits)
+        intent |= self._request.members
         return intent | driver.deploys.take_outdated() | (self._files or {}) | {"outline": outline(call)}
 
     def _stored_request(self) -> StoredRequest | None:

@@ -44,6 +44,7 @@ class StepDriver:
         local_output: the varying values in the run's prompts.
         frames: those around the results of its commands.
         last_uses: by such a value, the position of the last answer that uses it. None until it is needed.
+        transactions: the run's ``RunTransactions``, once it has used a database.
     """
 
     def __init__(
@@ -54,6 +55,7 @@ class StepDriver:
         self.deploys, self.has_missed = Deploys(history, version), False
         self.local_output, self.frames = LocalOutput(), new_frames()
         self.last_uses: dict[str, int] | None = None
+        self.transactions: object = None
         self._pending: dict[on.Request, PendingStep] = {}
         self._timer: asyncio.TimerHandle | None = None
 

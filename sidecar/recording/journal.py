@@ -11,7 +11,7 @@ from http import HTTPStatus
 
 from bridge.calls.apis import Api
 from bridge.calls.children import Progress
-from bridge.calls.keys import COMMANDS, Call
+from bridge.calls.keys import COMMANDS, DATABASES, Call
 from bridge.calls.ledger import (
     COMMANDS_FORMAT,
     FORMAT,
@@ -187,7 +187,7 @@ class CallJournal:
         position = self.append(intent)
         if "child" in intent:
             self.run.on_children()
-        if call.api is Api.MAIL:
+        if call.api is Api.MAIL or call.target.startswith(DATABASES):
             return self.require_format(STORES_FORMAT) or position
         if call.target == COMMANDS:
             return self.require_format(COMMANDS_FORMAT) or position

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Protocol
 
 from bridge.calls.apis import MODELS, Api
-from bridge.calls.keys import COMMANDS, FUNCTIONS, Call
+from bridge.calls.keys import COMMANDS, DATABASES, FUNCTIONS, Call
 from bridge.jsontext import Json
-from bridge.steps.kinds import child, command, function, http, mcp, model
+from bridge.steps.kinds import child, command, function, http, mcp, model, transaction
 from bridge.steps.model import Outcome, Step
 
 
@@ -42,6 +42,8 @@ def kind_of(call: Call) -> StepKind:
     """Returns the kind of a call."""
     if call.target in (FUNCTIONS, COMMANDS):
         return function if call.target == FUNCTIONS else command
+    if call.target.startswith(DATABASES):
+        return transaction
     if call.child is not None:
         return child
     if call.api in MODELS:

@@ -47,6 +47,16 @@ PROCESSES = {
     "subprocess": "subprocess.patch",
     "uvloop": "uvloop.patch_subprocess",
 }
+DATABASES = {
+    "a2a.server.tasks.database_push_notification_config_store": "a2a.patch",
+    "a2a.server.tasks.database_task_store": "a2a.patch",
+    "aiosqlite.core": "aiosqlite.patch",
+    "asyncpg.connection": "asyncpg.patch",
+    "psycopg": "psycopg.patch",
+    "psycopg2": "psycopg2.patch",
+    "sqlite3.dbapi2": "sqlite3.patch",
+}
+"""These are for the own processes of an agent that the sidecar has started."""
 MAIL = {"email.utils": "smtplib.patch_ids", "smtplib": "smtplib.patch"}
 SIGNALS = {"os": "os.patch_signals", "uvloop": "uvloop.patch_signals"}
 SOCKETS = {
@@ -97,3 +107,4 @@ def install() -> None:
     patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))
     if not runs.IS_COMMAND:
         patching.on_import(MAIL, SIGNALS, SOCKETS)
+        patching.on_import(DATABASES if variables.HOOK["DHP_PROXY_HOSTS"] == "*" else {})

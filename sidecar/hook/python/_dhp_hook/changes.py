@@ -67,11 +67,12 @@ def _inspect(event: str, arguments: tuple[Any, ...]) -> None:
     elif not isinstance(name := arguments[_FILES[event]], int) and (event != "open" or arguments[2] & _WRITES):
         path = os.path.abspath(os.fsdecode(name))
         changes_nothing = event == "os.mkdir" and os.path.isdir(path)
-        if not (changes_nothing or _is_ignored(path) or has_harmless_caller()):
+        if not (changes_nothing or is_ignored(path) or has_harmless_caller()):
             _report("wrote", path)
 
 
-def _is_ignored(path: str) -> bool:
+def is_ignored(path: str) -> bool:
+    """Whether a file is a device, a compiled module or one that a run has made for a while."""
     if path.startswith(("/dev/", "/proc/", "/sys/")) and not path.startswith("/dev/shm/"):  # noqa: S108
         return True
     parts = path.split(os.sep)

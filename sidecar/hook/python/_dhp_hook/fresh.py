@@ -24,6 +24,8 @@ _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
 
 def header(run: Run, url: str, body: bytes, headers: str = "", *, is_call: bool = True) -> str:
     """Returns the header's value for a call or a child's arguments, or "" if they have no fresh value."""
+    if run.databases is not None:  # the call may depend on its reads
+        run.databases.flush()
     if not (run.ids or run.unnamed or run.texts or run.seconds or run.drawn):
         return ""
     import json

@@ -45,6 +45,7 @@ class Run:
         own_ids: the ids that the agent's own code has asked for.
         is_command: the process was started for this run, so its arguments tell it from its siblings.
         drawn: its ``draws.Draws``, once it has any.
+        databases: its ``databases.RunDatabases``, once it has used one.
         given: those that this run has got again.
         ids: the run's ids by key, oldest first.
         unnamed: newer ids that have no keys yet, each with its caller and its working directory.
@@ -71,6 +72,7 @@ class Run:
         self.own_ids: dict[str, None] = {}
         self.is_command = False
         self.drawn: Any = None
+        self.databases: Any = None
 
     def draws(self) -> "Any":
         """Returns the run's ``draws.Draws``, or None within a recorded function, which is replayed whole."""

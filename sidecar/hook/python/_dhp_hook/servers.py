@@ -70,5 +70,7 @@ def before_output(run: runs.Run | None, data: Any) -> None:
         with Harmless("the values behind an output may not be replayed"):
             output = load("occurrences").Output(data)
             for each in [run] if run else runs.known():
+                if each.databases is not None:
+                    each.databases.flush()
                 if each.drawn is not None:
                     each.drawn.before_output(output)

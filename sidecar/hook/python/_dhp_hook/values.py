@@ -17,8 +17,25 @@ from typing import Any
 
 TAG = "$"
 OBJECTS_MAX = 200_000
-_VALUE_MODULES = ("collections", "datetime", "decimal", "fractions", "pathlib", "pydantic_core", "zoneinfo")
+_VALUE_MODULES = (
+    "collections",
+    "datetime",
+    "decimal",
+    "fractions",
+    "ipaddress",
+    "pathlib",
+    "pydantic_core",
+    "zoneinfo",
+)
 _NEW = vars(copyreg)["__newobj__"]
+
+
+_CODECS: dict[type, tuple[str, Any]] = {}
+
+
+def register(kind: type, name: str, parts: Any, rebuilt: Any) -> None:
+    """Adds a type that cannot be pickled, with functions that take a value apart and put it together."""
+    _CODECS[kind], _READERS[name] = (name, parts), rebuilt
 
 
 class Unsupported(Exception):
@@ -91,6 +108,8 @@ class _Writer:
 
     def _object(self, value: Any) -> Any:
         kind = type(value)
+        if kind in _CODECS:
+            return {TAG: _CODECS[kind][0], "of": self.write(_CODECS[kind][1](value))}
         if isinstance(value, type):
             return {TAG: "class", "of": self._name(value)}
         if self._describes and kind.__module__ in ("uuid", "datetime") and not hasattr(value, "fromutc"):
@@ -102,7 +121,12 @@ class _Writer:
         # The finalizer of a copy could release what the original still uses.
         if kind is object or (hasattr(kind, "__del__") and not self._describes):
             raise Unsupported(f"a {kind.__name__} is not data")
-        arguments, state, items, pairs = (*_parts(value), None, None, None)[:4]
+        try:
+            arguments, state, items, pairs = (*_parts(value), None, None, None)[:4]
+        except Unsupported:
+            if not (self._describes and isinstance(value, str)):
+                raise
+            arguments, state, items, pairs = [str.__str__(value)], None, None, None
         parts = {"of": [*arguments], "state": state, "items": items and [*items], "pairs": pairs and dict(pairs)}
         members = {name: self.write(each) for name, each in parts.items() if each is not None}
         return {TAG: "object", "class": self._name(kind), **members}
@@ -178,7 +202,8 @@ def _rebuilt(members: dict[str, Any]) -> Any:
     kind, arguments, state = _class(members["class"]), members["of"], members.get("state")
     if issubclass(kind, BaseException):
         base = _builtin_base(kind)
-        value = base.__new__(kind, *arguments)
+        native: Any = next(each for each in kind.__mro__ if type(vars(each).get("__new__")) is type(len))
+        value = native.__new__(kind, *arguments)
         base.__init__(value, *arguments)
     else:
         value = kind(*arguments) if _is_constructed(kind) else kind.__new__(kind, *arguments)

@@ -1,0 +1,186 @@
+"""A run's side of the conversation about its databases. ``sidecar/proxy/transactions.py`` describes the requests.
+
+The coroutines here and in ``transactions`` serve blocking drivers too: for those they never wait, and ``finish``
+runs them.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from _socket import IPPROTO_TCP, TCP_NODELAY
+from _thread import RLock
+from contextlib import suppress
+
+from . import proxy, runs
+from .patching import load
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+    from typing import Any
+
+BATCH_BYTES_MAX = 1 << 20
+IDLE_MAX = 4
+
+_idle: dict[int, list[Channel]] = {}
+"""By process, because a forked child must not use its parent's."""
+
+
+def finish(coroutine: Coroutine[Any, Any, Any]) -> Any:
+    """Runs a coroutine that never waits."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return stop.value
+    raise RuntimeError("a blocking driver has tried to wait")
+
+
+async def pause(seconds: float, *, is_async: bool) -> None:
+    """Sleeps, as the driver would."""
+    await __import__("asyncio").sleep(seconds) if is_async else time.sleep(seconds)  # noqa: ASYNC251
+
+
+def report(run: runs.Run, target: str) -> None:
+    """Has the sidecar journal that a run uses a database in a way that is not recorded."""
+    if target not in run.addresses:
+        with suppress(OSError):
+            proxy.notify("unrecorded", "address", target, run.token)
+        run.addresses.add(target)
+
+
+def refusal(message: str, code: str = "sidecar_unavailable") -> Exception:
+    """Returns the error for a statement that is not run."""
+    return load("functions").CallRefused(message, code)  # type: ignore[no-any-return]
+
+
+class Channel:
+    """A connection to the sidecar. Leaving its block without an error keeps it for the next request."""
+
+    def __init__(self) -> None:
+        self._socket, self._is_async = proxy.Socket(), False
+        try:
+            self._socket.settimeout(None)
+            with runs.inside_store():
+                self._socket.connect((proxy.HOST, proxy.PORT or 0))
+            self._socket.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)
+            self._socket.sendall(proxy.request("/.dhp/database", "", "1.1"))
+            if b" 200 " not in finish(self._read(b"\r\n\r\n")):
+                raise ConnectionRefusedError
+        except OSError:
+            self._socket.close()
+            raise refusal("a statement was not run, because dhp-sidecar does not answer") from None
+
+    @classmethod
+    def take(cls, *, is_async: bool) -> Channel:
+        """Returns an idle channel, or a new one."""
+        try:
+            channel = _idle[os.getpid()].pop()
+        except LookupError:
+            channel = cls()
+        channel._is_async = is_async
+        return channel
+
+    def __enter__(self) -> Channel:  # noqa: PYI034
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        idle = _idle.setdefault(os.getpid(), [])
+        idle.append(self) if kind is None and len(idle) < IDLE_MAX and self._socket.fileno() >= 0 else self.close()
+
+    def close(self) -> None:
+        """Closes the connection."""
+        self._socket.close()
+
+    def tell(self, request: dict[str, Any]) -> None:
+        """Sends a request."""
+        with suppress(OSError):  # the next read finds the connection closed
+            self._socket.sendall(json.dumps(request, separators=(",", ":")).encode() + b"\n")
+
+    async def answer(self) -> dict[str, Any]:
+        """Returns the next answer, or raises the sidecar's refusal."""
+        try:
+            answer = dict(json.loads(await self._read(b"\n")))
+        except OSError:
+            raise refusal("a statement was not run, because dhp-sidecar does not answer") from None
+        if "refused" in answer:
+            raise refusal(answer["refused"], answer["code"])
+        return answer
+
+    async def _read(self, end: bytes) -> bytes:
+        data = bytearray()
+        while not data.endswith(end):
+            if self._is_async:
+                await self._readable()
+            if not (more := self._socket.recv(1 << 16)):
+                raise ConnectionResetError
+            data += more
+        return bytes(data)
+
+    async def _readable(self) -> None:
+        import asyncio
+
+        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(self._socket.fileno(), readable.set)
+        try:
+            await readable.wait()
+        finally:
+            loop.remove_reader(self._socket.fileno())
+
+
+class Database:
+    """One database, as one run knows it.
+
+    Attributes:
+        identity: tells it from another at the same address.
+        replays: earlier runs have left transactions on it.
+    """
+
+    def __init__(self, target: str, identity: str, *, replays: bool) -> None:
+        self.target, self.identity, self.replays = target, identity, replays
+
+
+class RunDatabases:
+    """The databases of one run in this process.
+
+    Attributes:
+        opened: by their targets and the hook's own identities. One that is not recorded has None.
+        writes: how many transactions the run has committed, or replayed as committed.
+        replaced_ids: its ids for which a replayed write has left an earlier run's in the database.
+    """
+
+    def __init__(self, token: str) -> None:
+        self._token, self._lock = token, RLock()
+        self.opened: dict[tuple[str, str], Database | None] = {}
+        self.writes = self._size = 0
+        self.replaced_ids: set[str] = set()
+        self._reads: list[tuple[dict[str, Any], list[str]]] = []
+
+    @classmethod
+    def of(cls, run: runs.Run) -> RunDatabases:
+        """Returns a run's."""
+        with runs.lock:
+            found = run.databases = run.databases or cls(run.token)
+        return found
+
+    def note_read(self, read: dict[str, Any], statements: list[str], size: int) -> None:
+        """Keeps a transaction that wrote nothing for the next ``flush``."""
+        self._reads.append((read, statements))
+        self._size += size
+
+    def flush(self, *, only_if_full: bool = False) -> None:
+        """Has the reads journalled, before anything that may depend on them. It blocks, but not for a commit."""
+        if only_if_full and self._size < BATCH_BYTES_MAX:
+            return
+        with self._lock:  # another thread's call must not overtake these reads
+            reads, self._size = self._reads[:], 0
+            del self._reads[: len(reads)]
+            try:
+                if reads:
+                    with Channel.take(is_async=False) as channel:
+                        request = {"op": "reads", "token": self._token, "reads": [each for each, _ in reads]}
+                        channel.tell(request | {"statements": [*{each for _, texts in reads for each in texts}]})
+                        finish(channel.answer())
+            except RuntimeError:  # they run again, and the sidecar keeps them from seeing the run's own writes
+                pass

@@ -1,0 +1,27 @@
+"""Covers aiosqlite, whose one thread works for every task that uses its connection."""
+
+from __future__ import annotations
+
+from contextvars import copy_context
+from functools import partial
+
+from ..patching import wrap
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+
+def patch(module: Any) -> None:
+    """Runs each call in its caller's context."""
+
+    @wrap(module.Connection, "_execute")
+    async def execute(original: Function, self: Any, function: Function, /, *args: Any, **kwargs: Any) -> Any:
+        return await original(self, copy_context().run, partial(function, *args, **kwargs))
+
+    @wrap(module.Connection, "_connect")
+    async def connect(original: Function, self: Any) -> Any:
+        self._connector = partial(copy_context().run, self._connector)
+        return await original(self)

@@ -1,0 +1,155 @@
+"""Covers asyncpg."""
+
+from __future__ import annotations
+
+import sys
+from weakref import WeakKeyDictionary
+
+from .. import drivers, runs, sql, transactions, values
+from ..patching import wrap
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+_METHODS = ("execute", "executemany", "fetch", "fetchmany", "fetchrow", "fetchval")
+_links: WeakKeyDictionary[Any, transactions.Link] = WeakKeyDictionary()
+
+
+class _Driver(drivers.Driver):
+    is_async = True
+
+    def __init__(self, connection: Any) -> None:
+        self.connection = connection
+
+    def in_transaction(self) -> bool:
+        return not self.connection.is_closed() and bool(self.connection.is_in_transaction())
+
+    async def query(self, text: str) -> list[Any]:
+        """It leaves no prepared statement behind, which a pooler would not know."""
+        connection = self.connection
+        if not text.startswith("SELECT"):
+            await connection._protocol.query(text, None)
+            return []
+        prepared = await connection._protocol.prepare("", text, None, record_class=_protocol().Record)
+        prepared._init_codecs()
+        return [tuple(each) for each in await connection._protocol.bind_execute(prepared, (), "", 0, False, None)]
+
+
+def _protocol() -> Any:
+    return sys.modules["asyncpg.protocol.protocol"]
+
+
+class _Operation(_Driver, drivers.Operation):
+    def __init__(self, owner: Any, method: Function, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        self.owner, self.method, self.args, self.kwargs = owner, method, args, kwargs
+        self._is_prepared = hasattr(owner, "get_statusmsg")
+        super().__init__(owner._connection if self._is_prepared else owner)
+        self.text = owner._query if self._is_prepared else args[0]
+
+    def parameters(self) -> Any:
+        given = self.args if self._is_prepared else self.args[1:]
+        return [self.method.__name__, self.kwargs.get("column", 0), *given]
+
+    async def run(self) -> Any:
+        return await self.method(self.owner, *self.args, **self.kwargs)
+
+    def result(self, value: Any) -> Any:
+        status = self.owner._last_status if self._is_prepared else None
+        if type(value) is list and value and {*map(type, value)} == {_protocol().Record}:
+            return [status and status.decode(), _names(value[0]), drivers.plain_rows(map(tuple, value))]
+        return [status and status.decode(), None, drivers.plain(value)]
+
+    def restore(self, result: Any) -> Any:
+        status, names, value = result or (None, None, None)
+        if self._is_prepared:
+            self.owner._last_status = status and status.encode()
+        return values.read(value) if names is None else [_record([names, each]) for each in values.read(value)]
+
+
+def _names(record: Any) -> list[str]:
+    return [*record.keys()]
+
+
+class _Columns(dict):  # type: ignore[type-arg]
+    """A record's positions by name. Iterating gives every column, although two may have one name."""
+
+    def __init__(self, names: list[str]) -> None:
+        super().__init__((name, at) for at, name in enumerate(names))
+        self._names = names
+
+    def __iter__(self) -> Any:
+        return iter(self._names)
+
+
+def _record(parts: Any) -> Any:
+    return _protocol()._create_record(_Columns(parts[0]) if parts[0] else None, tuple(parts[1]))
+
+
+async def _execute(original: Function, owner: Any, /, *args: Any, **kwargs: Any) -> Any:
+    is_prepared = hasattr(owner, "get_statusmsg")
+    connection = owner._connection if is_prepared else owner
+    if not (is_prepared or args):
+        args = tuple(kwargs.pop(name) for name in ("query", "command") if name in kwargs)
+    if "args" in kwargs:
+        args = (*args, kwargs.pop("args"))
+    if (link := _links.get(connection)) is None or not (is_prepared or (args and type(args[0]) is str)):
+        return await original(owner, *args, **kwargs)
+    if original.__name__.endswith("many") and args and hasattr(args[-1], "__next__") and drivers.current_run():
+        args = (*args[:-1], [*args[-1]])
+    return await link.exclusive(link.execute(_Operation(owner, original, args, kwargs)))
+
+
+async def _unrecorded(original: Function, owner: Any, /, *args: Any, **kwargs: Any) -> Any:
+    connection, name = getattr(owner, "_connection", owner), original.__name__
+    if (link := _links.get(connection)) is not None:
+        writes = name.startswith("copy") and "_to_" in name
+        writes |= hasattr(owner, "_query") and sql.parse(owner._query, True).kind == sql.WRITE
+        is_open = _Driver(connection).in_transaction()
+        link.note_unrecorded("COPY" if "copy" in name else "CURSOR", writes=writes, is_open=is_open)
+    return await original(owner, *args, **kwargs)
+
+
+async def _inside_store(original: Function, /, *args: Any, **kwargs: Any) -> Any:
+    with runs.inside_store():
+        return await original(*args, **kwargs)
+
+
+async def _close(original: Function, connection: Any, /, **kwargs: Any) -> Any:
+    driver, link = _Driver(connection), _links.get(connection)
+    if link is None or not driver.in_transaction():
+        return await _inside_store(original, connection, **kwargs)
+    return await link.end(driver, lambda: original(connection, **kwargs), commits=False)
+
+
+async def _connect(original: Function, /, *args: Any, **kwargs: Any) -> Any:
+    connection = await _inside_store(original, *args, **kwargs)
+    address = connection._addr
+    host, port = ("localhost", address.rpartition(".")[2]) if isinstance(address, str) else address[:2]
+    try:
+        link = await transactions.Link.to_postgres(_Driver(connection), host, port, connection._params.database)
+    except BaseException:
+        connection.terminate()
+        raise
+    _links[connection] = link
+    return connection
+
+
+def patch(module: Any) -> None:
+    """Covers ``asyncpg.connection``, before the pool takes its methods."""
+    identifier = sys.modules["asyncpg.pgproto.pgproto"].UUID
+    values.register(_protocol().Record, "record", lambda each: [_names(each), [*each]], _record)
+    values.register(identifier, "asyncpg.UUID", str, identifier)
+    for owner in (module.Connection, module.prepared_stmt.PreparedStatement):
+        for name in filter(vars(owner).__contains__, _METHODS):
+            wrap(owner, name)(_execute)
+    for name in ("copy_from_table", "copy_from_query", "copy_to_table", "copy_records_to_table"):
+        wrap(module.Connection, name)(_unrecorded)
+    for name in ("_bind", "_bind_exec"):
+        wrap(module.cursor.BaseCursor, name)(_unrecorded)
+    for name in ("_get_statement", "_introspect_type", "_cancel"):
+        wrap(module.Connection, name)(_inside_store)
+    wrap(module.Connection, "close")(_close)
+    wrap(module, "connect")(_connect)

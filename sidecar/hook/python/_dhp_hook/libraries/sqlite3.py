@@ -1,0 +1,298 @@
+"""Covers ``sqlite3``. Its classes are native, so the module gets subclasses in their place."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections import deque
+from contextlib import closing, suppress
+from itertools import islice
+
+from .. import drivers, runs, sql, transactions, values
+from ..databases import finish
+from ..patching import load, wrap
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+_native: Any = __import__("_sqlite3")
+_Connection, _Cursor = _native.Connection, _native.Cursor
+_BEGINS = ("insert", "update", "delete", "replace")
+_LEGACY = getattr(_native, "LEGACY_TRANSACTION_CONTROL", -1)
+
+
+class _Driver(drivers.Driver):
+    def __init__(self, connection: Any) -> None:
+        self.connection = connection
+
+    def in_transaction(self) -> bool:
+        try:
+            return bool(self.connection.in_transaction)
+        except _native.ProgrammingError:  # it is closed, which the agent's own call reports
+            return False
+
+    async def query(self, text: str) -> list[Any]:
+        return [*_Cursor(self.connection).execute(text)]
+
+
+class _Result:
+    """A statement's outcome, which the cursor gives in place of its own.
+
+    Attributes:
+        rest: the error that ends the rows, or True if the native cursor has more.
+    """
+
+    __slots__ = ("description", "lastrowid", "rest", "rowcount", "rows")
+
+    def __init__(self, description: Any, rowcount: int, lastrowid: Any, rows: Any, rest: Any = None) -> None:
+        self.description, self.rowcount, self.lastrowid = description, rowcount, lastrowid
+        self.rows, self.rest = deque(rows), rest
+
+
+class _Operation(_Driver, drivers.Operation):
+    def __init__(self, cursor: Any, method: Function, text: str, *given: Any) -> None:
+        connection = self.connection = cursor.connection
+        self.cursor, self.method, self.text, self.given = cursor, method, text, given
+        self._verb = sql.parse(text, False).shown[:7].lower()
+        is_legacy = getattr(connection, "autocommit", _LEGACY) == _LEGACY and method is not _Cursor.executescript
+        self.begins = self._verb.startswith(_BEGINS) and is_legacy and connection.isolation_level is not None
+
+    def parameters(self) -> Any:
+        given = self.given[0] if self.given else ()
+        return [*map(_bound, given)] if self.method is _Cursor.executemany else _bound(given)
+
+    async def run(self) -> Any:
+        self.method(self.cursor, self.text, *self.given)
+        return self.cursor
+
+    def result(self, value: Any) -> Any:
+        """Reads the rows ahead. The connection's last row id is this statement's only if it has inserted."""
+        factory, rows, size, rest = value.row_factory, [], 0, None
+        value.row_factory = None
+        try:
+            while size <= drivers.ROWS_BYTES_MAX and (row := _Cursor.fetchone(value)) is not None:
+                rows.append(row)
+                size += len(repr(row))
+        except Exception as error:
+            rest = error
+        finally:
+            value.row_factory = factory
+        counts = _Cursor.rowcount.__get__(value), _Cursor.lastrowid.__get__(value)
+        description = _Cursor.description.__get__(value)
+        if value is self.cursor:
+            value._dhp = _Result(description, *counts, rows, rest or size > drivers.ROWS_BYTES_MAX)
+        if rest is not None or size > drivers.ROWS_BYTES_MAX:
+            raise values.Unsupported("a row raised an error" if rest else "its rows are too large")
+        lastrowid = counts[1] if self._verb.startswith(("insert", "replace", "with")) else None
+        return [
+            description and [each[0] for each in description],
+            counts[0],
+            lastrowid,
+            drivers.plain_rows(rows),
+        ]
+
+    async def run_aside(self) -> Any:
+        return self.result(self.method(_Cursor(self.connection), self.text, *self.given))
+
+    async def begin(self) -> None:
+        _Cursor.execute(self.cursor, "")  # resets it, or raises the error for a closed one
+        if self.begins and not self.in_transaction():
+            await self.query(f"BEGIN {self.connection.isolation_level}")
+
+    def restore(self, result: Any) -> Any:
+        names, rowcount, lastrowid, rows = result or (None, -1, None, [])
+        if names:  # ``sqlite3.Row`` takes them from the native cursor
+            columns = ", ".join('NULL AS "{}"'.format(each.replace('"', '""')) for each in names)
+            _Cursor.execute(self.cursor, f"SELECT {columns} WHERE 0")
+        description = _Cursor.description.__get__(self.cursor)
+        lastrowid = self.cursor.lastrowid if lastrowid is None else lastrowid
+        self.cursor._dhp = _Result(description, rowcount, lastrowid, map(tuple, values.read(rows)))
+        return self.cursor
+
+
+def _bound(given: Any) -> Any:
+    """Returns one statement's parameters. Blobs have many types, and ``sqlite3.Row`` is a sequence too."""
+    if isinstance(given, dict):
+        return {name: bytes(each) if type(each) is memoryview else each for name, each in given.items()}
+    return [bytes(each) if type(each) is memoryview else each for each in given]
+
+
+def _recorded(name: str) -> property:
+    native = getattr(_Cursor, name).__get__
+    return property(lambda self: native(self) if self._dhp is None else getattr(self._dhp, name))
+
+
+class Cursor(_Cursor):  # type: ignore[misc, valid-type]
+    """Gives the rows that were read ahead, or replayed."""
+
+    _dhp: Any = None
+    description, rowcount, lastrowid = map(_recorded, ("description", "rowcount", "lastrowid"))
+
+    def execute(self, text: Any, /, *given: Any) -> Any:
+        return _execute(self, _Cursor.execute, text, *given)
+
+    def executemany(self, text: Any, given: Any, /) -> Any:
+        is_recorded = drivers.current_run() is not None and hasattr(given, "__iter__")
+        return _execute(self, _Cursor.executemany, text, [*given] if is_recorded else given)
+
+    def executescript(self, text: Any, /) -> Any:
+        if getattr(self.connection, "autocommit", _LEGACY) == _LEGACY and type(text) is str:
+            _end(self.connection, _Connection.commit)
+        return _execute(self, _Cursor.executescript, text)
+
+    def __next__(self) -> Any:
+        result = self._dhp
+        if result is not None and result.rows:
+            row = result.rows.popleft()
+            return row if self.row_factory is None else self.row_factory(self, row)
+        if result is not None and isinstance(error := result.rest, Exception):
+            result.rest = None
+            raise error
+        return _Cursor.__next__(self)
+
+    def fetchone(self) -> Any:
+        return _Cursor.fetchone(self) if self._dhp is None else next(_rows(self), None)
+
+    def fetchmany(self, size: Any = None) -> Any:
+        size = self.arraysize if size is None else size
+        if self._dhp is None:
+            return _Cursor.fetchmany(self, size)
+        if size <= 0:  # versions of Python differ in whether that means none, all or an error
+            with closing(_Connection(":memory:")) as probe:
+                size = None if probe.execute("SELECT 1").fetchmany(size) else 0
+        return [*islice(_rows(self), size)]
+
+    def fetchall(self) -> Any:
+        return _Cursor.fetchall(self) if self._dhp is None else [*_rows(self)]
+
+    def close(self) -> None:
+        _Cursor.close(self)
+        if self._dhp is not None:
+            self._dhp.rows.clear()
+
+
+def _rows(cursor: Any) -> Any:
+    """Yields a cursor's rows as the native methods do, past any ``__next__`` of a subclass."""
+    with suppress(StopIteration):
+        while True:
+            yield Cursor.__next__(cursor)
+
+
+def _execute(cursor: Any, method: Function, text: Any, *given: Any) -> Any:
+    cursor._dhp, link = None, getattr(cursor.connection, "_dhp", None)
+    if link is None or type(text) is not str or len(given) > 1:
+        return method(cursor, text, *given)
+    return link.blocking(link.execute(_Operation(cursor, method, text, *given)))
+
+
+def _end(connection: Any, method: Function, *args: Any, commits: bool = True) -> Any:
+    async def act() -> Any:
+        return method(connection, *args)
+
+    if (link := getattr(connection, "_dhp", None)) is None or not (driver := _Driver(connection)).in_transaction():
+        return finish(act())
+    return link.blocking(link.end(driver, act, commits=commits))
+
+
+def _setting(name: str, committing: object) -> property:
+    native = getattr(_Connection, name)
+
+    def assign(self: Any, value: object) -> None:
+        _end(self, native.__set__, value) if value is committing else native.__set__(self, value)
+
+    return property(native.__get__, assign, native.__delete__)
+
+
+class Connection(_Connection):  # type: ignore[misc, valid-type]
+    """Has a ``Link`` if its database is a file."""
+
+    _dhp: Any = None
+    isolation_level = _setting("isolation_level", None)
+    if hasattr(_Connection, "autocommit"):
+        autocommit = _setting("autocommit", True)
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        path = ""
+        with suppress(Exception):
+            path = _path_of(args[0] if args else kwargs["database"])
+        is_new = bool(path) and not os.path.exists(path)
+        _Connection.__init__(self, *args, **kwargs)
+        # A run's temporary file ends with it.
+        is_lasting = path and not load("changes").is_ignored(path) and os.path.isfile(path)
+        maker = runs.current() if is_new else None
+        self._dhp = transactions.Link(f"sql:{os.path.realpath(path)}", "", maker) if is_lasting else None
+
+    def cursor(self, factory: Any = Cursor) -> Any:
+        return _Connection.cursor(self, factory)
+
+    def execute(self, text: Any, /, *given: Any) -> Any:
+        return Connection.cursor(self).execute(text, *given)
+
+    def executemany(self, text: Any, given: Any, /) -> Any:
+        return Connection.cursor(self).executemany(text, given)
+
+    def executescript(self, text: Any, /) -> Any:
+        return Connection.cursor(self).executescript(text)
+
+    def commit(self) -> None:
+        _Connection.commit(self) if _is_manual(self) else _end(self, _Connection.commit)
+
+    def rollback(self) -> None:
+        _Connection.rollback(self) if _is_manual(self) else _end(self, _Connection.rollback, commits=False)
+
+    def __exit__(self, *args: object) -> Any:
+        if _is_manual(self):
+            return _Connection.__exit__(self, *args)
+        return _end(self, _Connection.__exit__, *args, commits=args[0] is None)
+
+    def close(self) -> None:
+        _end(self, _Connection.close, commits=False)
+
+    def backup(self, target: Any, **kwargs: Any) -> None:
+        _note_unrecorded(target, "BACKUP")
+        _Connection.backup(self, target, **kwargs)
+
+    if hasattr(_Connection, "blobopen"):
+
+        def blobopen(self, *args: Any, **kwargs: Any) -> Any:
+            _note_unrecorded(self, "BLOB", writes=not kwargs.get("readonly"))
+            return _Connection.blobopen(self, *args, **kwargs)
+
+
+def _is_manual(connection: Any) -> bool:
+    """Whether ``commit`` and ``rollback`` do nothing."""
+    return getattr(connection, "autocommit", _LEGACY) is True
+
+
+def _note_unrecorded(connection: Any, name: str, *, writes: bool = True) -> None:
+    if (link := getattr(connection, "_dhp", None)) is not None:
+        link.note_unrecorded(name, writes=writes, is_open=_Driver(connection).in_transaction())
+
+
+def _path_of(database: Any) -> str:
+    name = os.fsdecode(database)
+    if name.startswith("file:") and not os.path.exists(name):
+        from urllib.parse import unquote, urlsplit
+
+        url = urlsplit(name)
+        name = "" if "mode=memory" in url.query or "vfs=memdb" in url.query else unquote(url.path)
+    return "" if name in ("", ":memory:") else os.path.abspath(name)
+
+
+def patch(module: Any) -> None:
+    """Covers ``sqlite3.dbapi2``, from which ``sqlite3`` takes its names."""
+    for ours, native in ((Connection, _Connection), (Cursor, _Cursor)):
+        ours.__module__, ours.__doc__ = native.__module__, native.__doc__
+        setattr(module, ours.__name__, ours)
+
+    @wrap(module, "connect")
+    def connect(original: Function, *args: Any, **kwargs: Any) -> Any:
+        if len(args) < 6:
+            kwargs.setdefault("factory", Connection)
+        return original(*args, **kwargs)
+
+    if hasattr(package := sys.modules.get("sqlite3"), "connect"):
+        vars(package).update(Connection=Connection, Cursor=Cursor, connect=module.connect)

@@ -1,0 +1,332 @@
+"""What a re-run does with a transaction that a kill has met, or with a database that is not as it was."""
+
+import shutil
+import signal
+import sqlite3
+from contextlib import closing
+
+import psycopg
+import pytest
+
+from bridge.calls.ledger import STORES_FORMAT
+from sidecar.testing.processes import wait_for
+from tests.integration.databases.conftest import Database
+from tests.integration.local.conftest import AGENT
+from tests.integration.support import commands
+from tests.matrix import matrix
+
+ORDER = """
+    db = connect()
+    def order(item):
+        cursor = db.execute(f"INSERT INTO orders (item) VALUES ('{item}') RETURNING id")
+        [(number,)] = cursor.fetchall()
+        db.commit()
+        return number
+    def balance():
+        [(found,)] = db.execute("SELECT balance FROM accounts WHERE name = 'ann'").fetchall()
+        return found
+"""
+SLOW_COMMIT = """
+    CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql
+        AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
+    CREATE CONSTRAINT TRIGGER wait AFTER INSERT ON orders INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION wait()
+"""
+WAITING = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'advisory' AND datname = current_database()"
+both = pytest.mark.parametrize("kind", matrix(["file", "server"]))
+
+
+@pytest.fixture
+def database(request, kind):
+    return request.getfixturevalue(kind)
+
+
+@both
+async def test_a_committed_transaction_is_replayed_and_an_open_one_runs_again(tasks, database):
+    await tasks.start()
+    seen = tasks.run(database, ORDER, """
+        result = [balance()]
+        db.execute("UPDATE accounts SET balance = balance - 10")
+        result += [order("tea")]
+        db.execute("DELETE FROM accounts WHERE name = 'bob'")
+        result += [balance()]
+        hold()
+        order("cake")
+    """)  # fmt: skip
+    await tasks.holding(seen)
+    tasks.sidecar.signal(signal.SIGSTOP)
+    tasks.kill()
+    database.query("UPDATE accounts SET balance = 7")
+    tasks.sidecar.signal(signal.SIGCONT)
+
+    assert await tasks.result(seen) == "[100, 1, 7]"
+    assert (database.items, database.rows[1]) == (["tea", "cake"], [("ann", 7)])
+    assert (await tasks.handoff(seen)).calls.format == STORES_FORMAT
+    assert "SQL UPDATE accounts SET balance = balance - ?" in await tasks.command("calls", seen.task_id)
+    entries = [each.body for each in await tasks.stage.journal(seen.task_id) if each.kind == "call"]
+    assert not [each for each in entries if b"'bob'" in each or b"'tea'" in each]
+
+
+@pytest.mark.matrix
+async def test_rows_that_may_hold_a_secret_are_encrypted_and_replayed(tasks, file):
+    file.query("CREATE TABLE users AS SELECT 'ann' AS name, 'hunter-two' AS password_hash")
+    await tasks.start()
+    seen = tasks.run(file, ORDER, """
+        [(_, found)] = db.execute("SELECT * FROM users")
+        result = len(found), len(db.execute("DELETE FROM users RETURNING *").fetchall()), order("tea")
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+
+    assert await tasks.result(seen) == "(10, 1, 1)"
+    assert "hunter-two" not in await tasks.command("export", seen.task_id)
+
+
+@pytest.mark.parametrize("has_happened", [True, False])
+async def test_postgres_says_whether_an_unanswered_commit_has_happened(tasks, server, has_happened):
+    server.query(SLOW_COMMIT)
+    await tasks.start()
+    with psycopg.connect(server.address, autocommit=True) as locker:
+        locker.execute("SELECT pg_advisory_lock(1)")
+        seen = tasks.run(server, ORDER, "result = [order('tea'), order('cake')]")
+        [(backend,)] = await wait_for(lambda: server.query(WAITING))
+        tasks.kill()
+        await tasks.sidecar.noted("start", 2)
+        if not has_happened:
+            server.query(f"SELECT pg_terminate_backend({backend}, 60000)")
+
+    numbers = await tasks.result(seen)
+    assert (server.items, numbers) == (["tea", "cake"], "[1, 2]" if has_happened else "[2, 3]")
+
+
+@pytest.mark.parametrize("decision", matrix(["--not-done", "--done"]))
+async def test_an_unanswered_commit_of_sqlite_needs_a_review(tasks, file, decision):
+    await tasks.start()
+    with closing(sqlite3.connect(file.address, isolation_level=None)) as reader:
+        reader.execute("BEGIN").execute("SELECT * FROM orders").fetchall()
+        seen = tasks.run(file, ORDER.replace("connect()", "connect(timeout=600)"), "result = order('tea')")
+        await tasks.sent(seen, 1)
+        tasks.kill()
+        effect = await tasks.review(seen)
+
+    assert (effect["reason"], effect["call"][:22]) == ("unknown_effect", "SQL INSERT INTO orders")
+    await tasks.resolve(seen, decision, effect["step"])
+    assert (await tasks.result(seen), file.items) == ("1", ["tea"] * (decision == "--not-done"))
+
+
+@pytest.mark.parametrize("change", matrix(["replaced", "emptied"]))
+async def test_another_file_gets_no_replay(tasks, file, change):
+    await tasks.start()
+    seen = tasks.run(file, ORDER, """
+        if IS_RESTARTED and CHANGE == "emptied":  # as an agent does when it starts
+            import _dhp_hook.runs as runs, contextvars
+            known, runs._known = runs._known, None
+            contextvars.Context().run(lambda: connect().executescript("DELETE FROM orders"))
+            runs._known = known
+        result = order("tea")
+        hold()
+    """.replace("CHANGE", repr(change)))  # fmt: skip
+    await tasks.holding(seen)
+    if change == "replaced":
+        shutil.move(Database(tasks.stage.directory / "new.db").address, file.address)
+    tasks.kill()
+
+    effect = await tasks.review(seen)
+    assert file.items == []
+    await tasks.resolve(seen, "--not-done", effect["step"])
+    assert (await tasks.result(seen), file.items) == ("1", ["tea"])
+
+
+@pytest.mark.matrix
+async def test_a_server_that_has_lost_a_commit_gets_no_replay(tasks, postgres_server):
+    database = Database(postgres_server.create_database())
+    await tasks.start()
+    with postgres_server.standby(synchronous=False) as standby:
+        standby.query(f"ALTER SYSTEM SET port = {postgres_server.port}")
+        standby.stop()
+        seen = tasks.run(database, ORDER, "result = order('tea'); hold()")
+        await tasks.holding(seen)
+        postgres_server.stop()
+        standby.start()
+        standby.promote()
+        tasks.kill()
+
+        assert "has lost that change" in (await tasks.review(seen))["use"]
+        assert database.items == []
+
+
+@both
+async def test_a_new_query_never_sees_the_runs_own_later_writes(tasks, database):
+    await tasks.start()
+    seen = tasks.run(database, ORDER, """
+        before = balance() if IS_RESTARTED else 100  # a cache that is cold now
+        db.commit()
+        db.execute("UPDATE accounts SET balance = balance - 10")
+        db.commit()
+        result = before, balance()
+        db.commit()
+        order("tea")
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+
+    assert "wrote to accounts only later" in (await tasks.review(seen))["use"]
+    assert database.rows[1] == [("ann", 90), ("bob", 90)]
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind", ["file", "server"])
+@pytest.mark.parametrize("first", ["", "db.execute('UPDATE accounts SET balance = 1')"], ids=["at once", "later"])
+async def test_another_write_in_the_place_of_a_recorded_one_is_not_committed(tasks, database, first):
+    await tasks.start()
+    seen = tasks.run(database, ORDER, first, "order('cake' if IS_RESTARTED else 'tea'); hold()")
+    await tasks.kill_agent(seen)
+
+    assert (await tasks.review(seen))["reason"] == "diverged"
+    assert database.items == ["tea"]
+
+
+async def test_settings_locks_and_temporary_tables_are_brought_back(tasks, server):
+    await tasks.start()
+    seen = tasks.run(server, ORDER, """
+        db.execute("SET search_path = nowhere, public; SET timezone = 'Asia/Tokyo'")
+        db.execute("SELECT pg_advisory_lock(%s)", [5])
+        db.execute("CREATE TEMP TABLE basket (item text)")
+        db.execute("INSERT INTO basket VALUES (%s)", ["tea"])
+        order("cake")
+        hold()
+        db.execute("INSERT INTO orders (item) SELECT item FROM basket")
+        result = db.execute('''SELECT current_setting('timezone'), current_setting('search_path'), objid::int
+            FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()''').fetchall()
+        db.commit()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+
+    assert await tasks.result(seen) == "[('Asia/Tokyo', 'nowhere, public', 5)]"
+    assert server.items == ["cake", "tea"]
+
+
+@pytest.mark.parametrize(("kind", "made", "used"), matrix([
+    ("file", "SELECT 1", "SELECT last_insert_rowid()"),
+    ("file", "CREATE TEMP TABLE copy AS SELECT * FROM accounts", "SELECT * FROM copy"),
+    ("server", "CREATE TEMP TABLE copy AS SELECT * FROM accounts", "SELECT * FROM copy"),
+    ("server", "SELECT 1", "SELECT lastval()"),
+]))  # fmt: skip
+async def test_state_that_cannot_be_brought_back_needs_a_review(tasks, database, made, used):
+    await tasks.start()
+    seen = tasks.run(database, ORDER, f"db.execute({made!r}); order('tea'); hold(); db.execute({used!r})")
+    await tasks.kill_agent(seen)
+
+    assert "ended with the connection of an earlier run" in (await tasks.review(seen))["use"]
+
+
+@pytest.mark.matrix
+async def test_another_tenants_rows_are_not_replayed(tasks, server):
+    await tasks.start()
+    setting = """db.execute("SELECT set_config('app.tenant', %s, true)", [str(IS_RESTARTED)])"""
+    seen = tasks.run(
+        server, ORDER.replace("'{item}'", "current_setting('app.tenant')"), setting, "order(''); hold()"
+    )
+    await tasks.kill_agent(seen)
+
+    assert ((await tasks.review(seen))["reason"], server.items) == ("diverged", ["False"])
+
+
+@pytest.mark.matrix
+async def test_of_two_transactions_that_begin_alike_the_open_one_runs_again(tasks, server):
+    await tasks.start()
+    seen = tasks.run(server, ORDER, """
+        other = connect()
+        other.execute("SELECT balance FROM accounts WHERE name = 'ann'")
+        if IS_RESTARTED:
+            other.execute("UPDATE accounts SET balance = 1 WHERE name = 'bob'")
+        result = balance(), order("tea")
+        hold()
+        other.commit()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+
+    assert await tasks.result(seen) == "(100, 1)"
+    assert (server.items, server.rows[1][1]) == (["tea"], ("bob", 1))
+
+
+@pytest.mark.matrix
+async def test_what_cannot_be_recorded_passes_and_is_never_repeated_silently(tasks, server, file):
+    await tasks.start()
+    copied = tasks.run(server, ORDER, """
+        with db.cursor().copy("COPY orders (amount) FROM STDIN") as copy:
+            copy.write_row([1])
+        db.commit()
+        hold()
+    """)  # fmt: skip
+    large = tasks.run(file, ORDER, """
+        rows = db.execute("WITH RECURSIVE n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 9000) "
+                          "SELECT i, zeroblob(1000) FROM n")
+        result = sum(row[0] for row in rows)
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(copied, large)
+
+    assert "rows could not be recorded" in (await tasks.review(copied))["use"]
+    assert (await tasks.result(large), server.items) == (str(sum(range(9001))), [None])
+    assert [len((await tasks.handoff(each)).calls.unrecorded) for each in (copied, large)] == [1, 1]
+
+
+async def test_a_database_in_memory_in_the_workspace_or_left_out_is_no_step(tasks, tmp_path):
+    (tmp_path / "files").mkdir()
+    inside, excepted = Database(tmp_path / "files" / "a.db"), Database(tmp_path / "b.db")
+    await tasks.start("--workspace", tmp_path / "files", "--record-except", f"sqlite:///{excepted.address}")
+    seen = tasks.run(inside, f"""
+        import tempfile
+        for address in (ADDRESS, ":memory:", {excepted.address!r}, tempfile.mkdtemp() + "/scratch.db"):
+            with driver.connect(address) as db:
+                db.execute("CREATE TABLE IF NOT EXISTS orders (amount)")
+                db.execute("INSERT INTO orders (amount) VALUES (1)")
+            db.close()
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+
+    await tasks.result(seen)
+    calls = (await tasks.handoff(seen)).calls
+    assert (len(inside.items), len(excepted.items)) == (1, 2)
+    assert (calls.sent, calls.unrecorded) == (0, {f"sql:{excepted.address}"})
+
+
+@pytest.mark.matrix
+async def test_a_file_that_the_run_makes_again_is_written_again(tasks, file):
+    await tasks.start()
+    seen = tasks.run(file, """
+        os.remove(ADDRESS)
+        with connect() as db:
+            db.execute("CREATE TABLE orders (id, item)")
+        with connect() as db:
+            db.execute("INSERT INTO orders VALUES (1, 'tea')")
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+
+    await tasks.result(seen)
+    assert file.items == ["tea"]
+
+
+@pytest.mark.matrix
+async def test_a_fork_and_a_test_write_nothing(tasks, file, monkeypatch):
+    await tasks.start()
+    seen = tasks.run(file, ORDER, """
+        result = [balance()]
+        db.execute("UPDATE accounts SET balance = balance - 10")
+        result += [order("tea"), balance()]
+    """)  # fmt: skip
+    result = await tasks.result(seen)
+    fork = (await tasks.command("fork", seen.task_id, f"--control-port={tasks.sidecar.control_port}")).strip()
+
+    async def has_completed():
+        return "completed" in await tasks.stage.kinds(fork)
+
+    await wait_for(has_completed)
+    assert result in await tasks.command("show", fork)
+    (export := tasks.stage.directory / "task.jsonl").write_text(await tasks.command("export", seen.task_id))
+    monkeypatch.setattr(commands, "ROOT", tasks.stage.directory)  # the directory that the test copies
+    done = await commands.command("test", export, "--", *AGENT, tasks.stage.directory)
+    assert "the same result" in done.out, done
+    assert (file.items, file.rows[1][0]) == (["tea"], ("ann", 90))
