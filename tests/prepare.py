@@ -44,6 +44,7 @@ GROUPS = {
         "coding agents": partial(environments.python_of, "coding_agents", pythons.PINS),
         "Codex": AGENTS["codex"].install,
         "SDK before 1.0": old_sdk.packages,
+        "database drivers": partial(overlay, INTEGRATION / "databases" / "drivers.txt"),
         "mail server": partial(overlay, INTEGRATION / "support" / "aiosmtpd.txt"),
         "lowest SDK": partial(overlay, INTEGRATION / "compat" / "lowest_sdk.txt"),
     },

@@ -4,6 +4,7 @@ import pytest
 
 from bridge.calls.keys import CallContext, Effect
 from bridge.calls.ledger import CallLedger
+from bridge.calls.requests import RequestWriter
 from bridge.journal import Kind
 from bridge.steps.history import History
 from bridge.steps.kinds import transaction
@@ -58,7 +59,9 @@ def test_equal_reads_are_given_once_and_in_order():
 
 def test_reads_that_are_used_dropped_own_or_before_the_runs_start_are_not_given():
     later = reads(6, run=1, used=["5.0"], dropped=["5.1"]), reads(7, "a", run=2, used=["5.2"])
-    recorded, history = loaded(reads(1, "a"), reads(5, "a", "a", "a", "a"), *later, begins_at=3)
+    recorded, history = loaded(
+        [(2, {"phase": "answer", "call": 0})], reads(1, "a"), reads(5, "a", "a", "a", "a"), *later, begins_at=3
+    )
     assert results(recorded, "a") == ["0", "3"]
     history.apply(9, Kind.STEP, {"state": {}})
     assert history.begins_at(from_turn=False) == 9
@@ -102,6 +105,11 @@ def test_a_write_stands_only_for_one_that_was_given_its_rows_on_the_same_databas
     assert reasons == ["", NO_ROWS, OTHER_DATABASE, OTHER_DATABASE]
     recorded, history = loaded(write(1, "a"), sends=False)
     assert recorded.objection(history.unused[1], "B", has_run=True) == ""
+
+
+def test_another_databases_writes_do_not_count():
+    recorded, _ = loaded(write(1, "a"))
+    assert (recorded.has_any(TARGET), recorded.has_any("sql:/a.db")) == (True, False)
 
 
 def test_a_new_query_must_not_see_a_table_that_an_unused_write_has_changed():
@@ -149,7 +157,7 @@ def test_a_database_is_declared_as_people_write_it(text, target):
     ],
 )  # fmt: skip
 def test_rows_that_may_hold_a_secret_go_into_the_encrypted_member(rows, statement, member):
-    assert transaction.rows_member(rows, [statement], [b"known value"]) == {member: rows}
+    assert transaction.rows_member(rows, [statement], [*RequestWriter().secrets, b"known value"]) == {member: rows}
 
 
 def test_the_review_of_a_statement_gives_its_reason():
