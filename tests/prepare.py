@@ -45,6 +45,7 @@ GROUPS = {
         "Codex": AGENTS["codex"].install,
         "SDK before 1.0": old_sdk.packages,
         "database drivers": partial(overlay, INTEGRATION / "databases" / "drivers.txt"),
+        "Node drivers": partial(environments.node_modules, INTEGRATION / "local" / "node_drivers"),
         "mail server": partial(overlay, INTEGRATION / "support" / "aiosmtpd.txt"),
         "lowest SDK": partial(overlay, INTEGRATION / "compat" / "lowest_sdk.txt"),
     },

@@ -90,8 +90,8 @@ def _quotes(old: str, new: str) -> list[str]:
     words = [_WORD.findall(each) for each in (old, new)]
     start = _equal_start(*words)
     end = _equal_start(*(each[start:][::-1] for each in words))
-    start, end = (max(0, each - _CONTEXT_WORDS) for each in (start, end))
-    return [f'"{_cut(" ".join("".join(each[start : len(each) - end]).split()))}"' for each in words]
+    before, end = "".join(words[0][:start][-_CONTEXT_WORDS:])[-_QUOTE_MAX // 2 :], max(0, end - _CONTEXT_WORDS)
+    return [f'"{_cut(" ".join((before + "".join(each[start : len(each) - end])).split()))}"' for each in words]
 
 
 def _equal_start(old: Sequence[str], new: Sequence[str]) -> int:

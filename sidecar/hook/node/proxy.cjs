@@ -168,6 +168,8 @@ module.exports = {
   splitAuthority,
   isAt,
   records,
+  send,
+  headOn,
   ask,
   askNow,
   note,

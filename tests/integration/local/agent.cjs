@@ -5,7 +5,7 @@ const http = require('node:http');
 const DIRECTORY = process.argv[2];
 const LOG = fs.openSync(`${DIRECTORY}/agent.jsonl`, 'a');
 const IS_RESTARTED = fs.fstatSync(LOG).size > 0;
-const note = (what) => fs.writeSync(LOG, `${JSON.stringify({ what, pid: process.pid })}\n`);
+const note = (what, value) => fs.writeSync(LOG, `${JSON.stringify({ what, value, pid: process.pid })}\n`);
 const hold = () => new Promise((resolve) => note('hold') && IS_RESTARTED && resolve());
 
 const server = http.createServer(async (request, response) => {
@@ -26,7 +26,7 @@ const server = http.createServer(async (request, response) => {
   const send = (result) => new Promise((sent) => response.write(`data: ${JSON.stringify({ jsonrpc: '2.0', id, result })}\n\n`, sent));
   const ids = { taskId: String(Math.random()), contextId: String(Math.random()) };
   await send({ task: { id: ids.taskId, contextId: ids.contextId, status: { state: 'TASK_STATE_WORKING' } } });
-  const text = await eval(`(async () => {${params.message.parts[0].text}\n})()`).then(() => 'None', (error) => error.stack);
+  const text = await eval(`(async () => {${params.message.parts[0].text}\n})()`).then((result) => JSON.stringify(result) ?? 'None', (error) => error.stack);
   await send({ artifactUpdate: { ...ids, artifact: { artifactId: 'a', parts: [{ text }] } } });
   await send({ statusUpdate: { ...ids, status: { state: 'TASK_STATE_COMPLETED' } } });
   return response.end();

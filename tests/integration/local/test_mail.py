@@ -1,15 +1,20 @@
-"""Mail through ``smtplib`` in a real agent that is killed, with a real server."""
+"""Mail through ``smtplib`` and nodemailer in a real agent that is killed, with a real server."""
 
+import json
+import shutil
 from base64 import b64encode
+from pathlib import Path
 
 import pytest
 
 from bridge.calls.ledger import STORES_FORMAT
 from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port, wait_for
+from tests.frameworks.environments import node_modules
 from tests.integration.local.conftest import AGENT, SLOW_S
 from tests.integration.support import commands
 from tests.integration.support.mail_server import PASSWORD, mail_server
+from tests.matrix import matrix
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:aiosmtpd")
 
@@ -176,3 +181,104 @@ async def test_a_fork_sends_nothing_and_a_test_does_not_connect(local, server, m
     done = await commands.command("test", file, "--", *AGENT, local.stage.directory)
     assert (done.status, "+ Goodbye" in done.out) == (1, True), done
     assert (server.connections, server.subjects) == (connections, ["b", "d"])
+
+
+NODE_HEAD = f"""
+    const send = (subject, to = 'ann@example.com', more = {{}}, options = {{}}) => {{
+      const auth = {{ user: 'agent', pass: [...{PASSWORD[::-1]!r}].reverse().join('') }};
+      const transport = nodemailer.createTransport({{
+        host: '127.0.0.1', port: PORTS.plain, auth, tls: {{ rejectUnauthorized: false }}, pool: POOL,
+        ...options,
+      }});
+      return transport.sendMail({{ from: 'agent@example.com', to, subject, text: 'Hello', ...more }})
+        .catch((error) => [error instanceof Error, error.message, {{ ...error }}])
+        .finally(() => transport.close());
+    }};
+"""
+LOADS = {
+    "import": "(await import('nodemailer')).default",
+    "require": "require('nodemailer')",
+    "version 6": "require('./old/node_modules/nodemailer')",
+}
+
+
+async def start_node(local):
+    here, directory = Path(__file__).parent, local.stage.directory
+    (directory / "node_modules").symlink_to(node_modules(here / "node_drivers"))
+    shutil.copytree(directory / "node_modules/nodemailer6", directory / "old/node_modules/nodemailer")
+    await local.start(command := ["node", shutil.copy(here / "agent.cjs", directory)])
+    return command
+
+
+def node_head(server, load="import", *, pool=False):
+    ports = json.dumps(server.ports | {"closed": free_port()})
+    return f"const [nodemailer, PORTS, POOL] = [{LOADS[load]}, {ports}, {json.dumps(pool)}];", NODE_HEAD
+
+
+@pytest.mark.parametrize(
+    ("load", "pool"), matrix([(load, pool) for pool in (False, True) for load in LOADS], ci=[("import", False)])
+)
+async def test_nodemailer_gets_each_outcome_again_and_only_a_mail_in_flight_needs_a_review(
+    local, server, load, pool
+):
+    await start_node(local)
+    head = node_head(server, load, pool=pool)
+    (local.stage.directory / "draws.cjs").write_text(  # evaluated code has no call sites
+        "const { randomBytes, randomUUID } = require('node:crypto');\n"
+        "module.exports = () => [randomUUID(), randomBytes(24).toString('hex'), new Date().toISOString()];"
+    )
+    outcomes = local.send(*head, """
+        const [id, token, time] = require('./draws.cjs')();
+        const content = require('node:stream').Readable.from([Buffer.alloc(3_000_000, 'abc\\xff')]);
+        const result = [
+          await send(`Grüße ${id}`, undefined, {
+            text: `Grüße, ${'x'.repeat(50)} ${token} ${time}`,
+            html: '<img src="data:image/png;base64,AAAA">', attachDataUrls: true,
+            attachments: [{ filename: 'a.pdf', content }],
+          }),
+          await send('tls', undefined, {}, { port: PORTS.tls, secure: true }),
+          await send('partly', 'ann@example.com, nobody@example.com'),
+          await send('unknown', 'nobody@example.com'),
+          await send('spam', 'spam@example.com'),
+          await send('closed', undefined, {}, { port: PORTS.closed }),
+          await send('denied', undefined, {}, IS_RESTARTED ? {} : { auth: { user: 'agent', pass: 'wrong' } }),
+          await send('last'),
+        ];
+        note('outcomes', result);
+        await hold();
+    """)  # fmt: skip
+    slow = local.send(*head, "return (await send('slow', 'slow@example.com')).accepted;")
+    early = local.send(*head, "return (await send('early', 'early@example.com')).accepted;")
+    other = local.send(*head, "await send('other', undefined, { text: `${process.pid}` }); await hold();")
+    await wait_for(lambda: len(server.stalled) == 2, SLOW_S, "the mails are in flight")
+    await local.kill_agent(outcomes, other)
+
+    assert (await local.result(outcomes), await local.result(early)) == ("None", '["early@example.com"]')
+    first, second = local.noted("outcomes")
+    assert (second, first[2]["rejected"]) == (first, ["nobody@example.com"])
+    assert [each[2]["code"] for each in first[3:7]] == ["EENVELOPE", "EMESSAGE", "ESOCKET", "EAUTH"]
+    assert (await local.review(other))["differs"] == ["$.text"]
+    await local.resolve(slow, "--done", (await local.review(slow))["step"])
+    assert await local.result(slow) == '["slow@example.com"]'
+    assert sorted(server.subjects)[1:] == ["early", "last", "other", "partly", "slow", "tls"]
+    [rich] = [each for each in server.mails if each.is_multipart()]
+    text, *_, attachment = (each.get_payload(decode=True) for each in rich.walk() if not each.is_multipart())
+    assert (len(attachment), rich["message-id"]) == (3_000_000, first[0]["messageId"])
+    stored = b"".join(each.body for each in await local.stage.journal(outcomes.task_id))
+    assert (len(stored) < 100_000, PASSWORD.encode() in stored, text.split()[2] in stored) == (True, False, False)
+    assert (await calls_of(local, outcomes)).unrecorded == set()
+
+
+@pytest.mark.matrix
+async def test_a_test_of_a_node_agent_does_not_connect(local, server, monkeypatch):
+    command = await start_node(local)
+    seen = local.send(*node_head(server), """
+        await nodemailer.createTransport({ host: '127.0.0.1', port: PORTS.plain, ignoreTLS: true }).verify();
+        return send('only');
+    """)  # fmt: skip
+    await local.result(seen)
+    assert (await calls_of(local, seen)).unrecorded == set()
+    (file := local.stage.directory / "task.jsonl").write_text(await local.command("export", seen.task_id))
+    monkeypatch.setattr(commands, "ROOT", local.stage.directory)  # the directory that the test copies
+    done = await commands.command("test", file, "--", *command, local.stage.directory)
+    assert ("1 call, the same result" in done.out, server.connections) == (True, 2), done

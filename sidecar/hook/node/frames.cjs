@@ -1,0 +1,84 @@
+// A connection to the sidecar for a step that happens in this process. A frame is a line: a letter, and a JSON value.
+'use strict';
+
+const { setTimeout: sleep } = require('node:timers/promises');
+const proxy = require('./proxy.cjs');
+const runs = require('./runs.cjs');
+
+/** How often a step tries to reach a sidecar that is being restarted, and the pause in between. */
+const [TRIES_MAX, PAUSE_MS] = [300, 100];
+const DEPTH_MAX = 6;
+const ERROR = '$error';
+
+/** Returns the error of a step that was not carried out. `code` is one of the proxy's refusals. */
+const refused = ({ code = 'sidecar_unavailable', message = 'dhp-sidecar does not answer' } = {}) =>
+  Object.assign(new Error(message), { code });
+
+class Frames {
+  #lines;
+
+  constructor(socket) {
+    this.socket = socket;
+    this.#lines = lines(socket);
+  }
+
+  send(kind, value = null) {
+    this.socket.write(`${kind}${JSON.stringify(value)}\n`);
+  }
+
+  /** Returns the next frame as its letter and its value, or [] if the sidecar is gone. */
+  async next() {
+    const { value: line } = await this.#lines.next().catch(() => ({}));
+    return line ? [line[0], JSON.parse(line.slice(1))] : [];
+  }
+
+  close() {
+    this.socket.end(() => this.socket.destroy());
+  }
+}
+
+async function* lines(socket) {
+  let rest = '';
+  for await (const chunk of socket.setEncoding('utf8')) {
+    const [first, ...others] = chunk.split('\n');
+    rest += first;
+    for (const each of others) {
+      yield rest;
+      rest = each;
+    }
+  }
+}
+
+/** Connects to one of the proxy's own paths for a run's token. */
+async function open(path, token) {
+  for (let tries = 1; ; tries += 1) {
+    const socket = proxy.send(`GET ${path} HTTP/1.1`, { 'DHP-Run': token });
+    const head = await proxy.headOn(socket).catch(() => '');
+    if (/^\S+ 200/.test(head)) return new Frames(socket);
+    socket.destroy();
+    if (head || tries === TRIES_MAX) throw refused();
+    await runs.using(null, () => sleep(PAUSE_MS));
+  }
+}
+
+/** Returns a result or an error as JSON. An error keeps its own members, as far as they are data. */
+function written(value, depth = DEPTH_MAX) {
+  if (Object(value) !== value) return value;
+  if (!depth || typeof value === 'function' || ArrayBuffer.isView(value)) return undefined;
+  if (Array.isArray(value)) return value.map((each) => written(each, depth - 1));
+  const members = Object.fromEntries(Object.entries(value).map(([name, each]) => [name, written(each, depth - 1)]));
+  return value instanceof Error ? { [ERROR]: [value.name, value.message], ...members } : members;
+}
+
+/** Undoes `written`. */
+function read(data) {
+  if (Object(data) !== data) return data;
+  if (Array.isArray(data)) return data.map(read);
+  const { [ERROR]: error, ...rest } = data;
+  const members = Object.fromEntries(Object.entries(rest).map(([name, each]) => [name, read(each)]));
+  if (!error) return members;
+  const Kind = [TypeError, RangeError].find((each) => each.name === error[0]) ?? Error;
+  return Object.assign(new Kind(error[1]), members);
+}
+
+module.exports = { refused, open, written, read };
