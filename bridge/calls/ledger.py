@@ -27,7 +27,8 @@ may hold a secret are encrypted together in ``sealed``.
 - ``local``: a run wrote a file or started a program, and no workspace is saved. It is about no call.
 - ``unrecorded``: the agent is about to use a connection to an ``address`` that is not recorded. About no call.
 - ``session``: a coding agent is about to use a session that it saves by itself. About no call.
-- ``mark``: a framework is about to use a session in a store that outlives its process. About no call.
+- ``mark``: a framework is about to use a session in a store that outlives its process; see ``sessions``. A
+  ``doubt`` that is ``of`` such a session asks for its review. Both are about no call.
 - ``memory``: a framework keeps a session in its process's memory. About no call, and needs no newer format.
 - ``reads``: transactions that wrote nothing; see ``bridge.steps.kinds.transaction``. It is about no call.
 - ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
@@ -61,6 +62,8 @@ SECRET_REUSED: Final = "secret_reused"  # noqa: S105
 """The reason of a review of a call or an output that was not sent because of a replayed secret, and its step."""
 SECRET_SHARED: Final = "secret_shared"  # noqa: S105
 """The same, if the secret was replayed to another task."""
+STORED_SESSION: Final = "stored_session"
+"""The reason of a review of a framework's session that cannot be set back, and its only step."""
 FILES_TARGET: Final = "--workspace"
 """Stands for the files among the targets that a sidecar must record to run a task again."""
 MISSES_KEPT: Final = 20
@@ -123,6 +126,11 @@ _DETAILS: Final = {
     WORKSPACE: (
         "The task's files may not be in the state that its run expects. With --not-done workspace, the next run "
         "begins with the saved files. With --done workspace, it begins with the directory as it is then."
+    ),
+    STORED_SESSION: (
+        "A re-run sends the task's messages again, and the framework's session cannot be set back to where the "
+        "task began. The agent might take a message for an answer. With --not-done stored_session, the next run "
+        "tries again. With --done stored_session, it begins with the session as it is then."
     ),
     SECRET_REUSED: (
         "A re-run was given a secret that an earlier run had drawn, and used it with other content. It may be a "
@@ -249,7 +257,7 @@ class CallLedger:
         """The task's spend."""
         return self.input_tokens + self.output_tokens
 
-    def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901
+    def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901, PLR0915
         """Applies the body of a ``call`` entry. An erased one has no phase and changes nothing.
 
         Raises:
@@ -293,7 +301,8 @@ class CallLedger:
             reason = SECRET_SHARED if "shared" in body else SECRET_REUSED
             self.unsettled[reason] = _mark(reason, {"label": body["refused"], "reason": reason})
         elif phase == CallPhase.DOUBT:
-            self.unsettled[WORKSPACE] = {"step": WORKSPACE, "call": body["reason"], "key": "", "reason": WORKSPACE}
+            reason = STORED_SESSION if "of" in body else WORKSPACE
+            self.unsettled[reason] = {"step": reason, "call": body["reason"], "key": "", "reason": reason}
         elif phase == CallPhase.CHILD:
             self.children[step] |= {"task": body["task"], "state": body["state"]}
         elif phase == CallPhase.REPLAYED:

@@ -16,6 +16,7 @@ from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.calls.keys import COMMANDS, Effect
 from bridge.calls.ledger import COMMANDS_FORMAT, FORMAT_ENTRY, STEPS_FORMAT, STORES_FORMAT, CallPhase, step_of
 from bridge.calls.requests import RequestWriter, StoredRequests
+from bridge.calls.sessions import valid_marks
 from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle.envelope import MessageKey, task_id
@@ -188,11 +189,16 @@ class Copy:
             elif entry.kind is Kind.CALL and entry.seq <= files_end:
                 drafts += self._files(entry, body)
         drafts += self._formats(has_values=bool(values))
+        marks = () if self._calls_only else valid_marks(original.entries)
+        drafts += (Draft(Kind.CALL, write(self._mark(each))) for each in marks)
         if messages:
             drafts.append(Draft(Kind.EVENT, write(_status_event({"state": WORKING}, ids))))
         if (receipts := original.shown.receipts) and not self._calls_only:
             drafts.append(Draft(Kind.STEP, write({"receipts": receipts})))
         return drafts
+
+    def _mark(self, body: Json) -> Json:
+        return body | {"run": 0, "forked": True}
 
     def _formats(self, *, has_values: bool) -> Iterator[Draft]:
         if has_values or any(each.is_optional for each in self.kept.values()):

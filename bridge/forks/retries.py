@@ -72,6 +72,9 @@ class RetryCopy(Copy):
         is_error = answer.get("status", 0) >= _FIRST_ERROR or (ended is not None and ended[0].status != 0)
         return is_error and not self._original.may_have_happened(recording)
 
+    def _mark(self, body: Json) -> Json:
+        return body | {"run": 0}  # the dead letter's half of a turn is the retry's to undo
+
     def _followed(self, body: Json) -> Iterator[Draft]:
         if self._followed_at[body["call"]] < self._last_effect:
             yield from super()._followed(body)

@@ -19,7 +19,14 @@ from typing import Any
 
 import orjson
 
-from bridge.calls.ledger import DIVERGED, SECRET_REUSED, SECRET_SHARED, SESSION_LOST, UNKNOWN_ORIGIN
+from bridge.calls.ledger import (
+    DIVERGED,
+    SECRET_REUSED,
+    SECRET_SHARED,
+    SESSION_LOST,
+    STORED_SESSION,
+    UNKNOWN_ORIGIN,
+)
 from bridge.consensus.placement import MEMBERS
 from bridge.consensus.tombstone import Tombstone
 from bridge.errors import BridgeError
@@ -298,6 +305,8 @@ def _questions(details: Json, widest: int = _WIDEST) -> Iterator[str]:
                 yield f"the re-run has left out {step}; does it stand?{call}{key}"
             elif effect.get("reason") in (DIVERGED, SECRET_REUSED, SECRET_SHARED, SESSION_LOST):
                 yield f"{step} was not sent:{call}{key}"
+            elif effect.get("reason") == STORED_SESSION:
+                yield f"may the task go on with its session as it is? ({step}){call}"
             elif effect.get("reason") == UNKNOWN_ORIGIN:
                 yield f"did this task make {step}?{call}{key}"
             else:

@@ -280,7 +280,7 @@ _ABOUT_FILES: dict[str, Callable[[Json], str]] = {
         f"files: git-ignored and too large to save: {listed([*map(unescaped, body['paths'])])}"
     ),
     "unprotected": lambda body: f"files: not protected from here on: {body['reason']}",
-    "doubt": lambda body: f"files: in doubt: {body['reason']}",
+    "doubt": lambda body: f"{body.get('of', 'files')}: in doubt: {body['reason']}",
     "mark": lambda _: "session: noted before the framework changes it",
     "memory": lambda _: "session: in the agent's memory",
     "reads": lambda body: "database: " + ("a read is replayed" if "used" in body else "reads"),

@@ -207,6 +207,10 @@ class Attribution:
         """
         return token in self._runs.closed or await self.with_token(token) is None
 
+    def waiting(self, token: str) -> Run | None:
+        """Returns the run with a token if it has ended a turn, and its task waits for the client."""
+        return self._runs.waiting.get(token)
+
     def note_refusal(self, token: str) -> None:
         """Notes that a run's call is refused because its task is not owned here."""
         self._agent.refused_runs[token] = None

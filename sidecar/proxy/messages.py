@@ -214,6 +214,9 @@ class Recorder(Protocol):
         The answer says whether the run ``follows`` its journal. It is empty if the hook should ask again later.
         """
 
+    async def exchange_session(self, token: str, request: Json) -> Json:
+        """Answers a hook's request about a framework's stored session. It raises ``StoreError`` for a retry."""
+
     async def recorded_ids(self, token: str) -> dict[str, str]:
         """Returns the fresh values that earlier runs of a task used, for the run with this token."""
 

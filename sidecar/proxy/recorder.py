@@ -45,6 +45,7 @@ from sidecar.proxy.messages import (
     without,
 )
 from sidecar.proxy.secret_reuse import checked_send, unattributed_send, unshared_send, watched_reply
+from sidecar.proxy.sessions import StoredSessions
 from sidecar.proxy.steps import StepCall
 from sidecar.proxy.unknown_origin import OwnedJournalOf, UnattributedEffects
 from sidecar.recording import connections
@@ -82,6 +83,7 @@ class JournalRecorder:
         self._sealer, self._digest_keys, self._rules = sender, digest_keys, env.config.record.rules()
         self._shared = Exchanges(link, env.observer, env.config.record.answer_bytes_max, children)
         self.steps, self._unattributed = steps, UnattributedEffects(env, self._shared, store, steps, journal_of)
+        self._sessions = StoredSessions(env, store, attribution, steps, self._unattributed.journal)
         self.functions: dict[str, str] = {}
         self._has_suggested_workspace = False
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
@@ -152,6 +154,10 @@ class JournalRecorder:
             taken = {} if scope is None else await values.take(str(scope), await self.recorded_ids(token))
             return taken | {"follows": not run.has_diverged}
         return {}
+
+    async def exchange_session(self, token: str, request: Json) -> Json:
+        """See ``StoredSessions.exchange``."""
+        return await self._sessions.exchange(token, request)
 
     async def note_local_change(self, token: str, change: Mapping[str, str]) -> None:
         """Commits that a run changes the local machine; see ``Recorder.note_local_change``."""

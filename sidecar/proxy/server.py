@@ -26,7 +26,7 @@ from bridge.jsontext import object_at, parse, write
 from sidecar import hook
 from sidecar.config import Config
 from sidecar.config.options import authority, is_loopback
-from sidecar.errors import ConfigError
+from sidecar.errors import ConfigError, StoreError
 from sidecar.net.server import ClientLimits, bind
 from sidecar.proxy import environment, handshake
 from sidecar.proxy.addresses import Addresses
@@ -294,8 +294,8 @@ class _Session:
                 self._proxy.cas.add(await read_body(chunks, envelope, handshake.CA_BYTES_MAX, None))
                 await self._connection.finish(200, [_JSON], b"{}")
                 return
-            if (method, path) == ("POST", "/.dhp/values") and self._client.admitted:
-                await self._exchange_values(envelope)
+            if method == "POST" and path in ("/.dhp/values", "/.dhp/session") and self._client.admitted:
+                await self._exchange(path, envelope)
                 return
             is_missing = path == "/ca.pem" and not self._proxy.credentials.certificate
             if method == "GET" and path.partition("?")[0] in _DOCUMENTS and not is_missing:
@@ -408,12 +408,16 @@ class _Session:
                 raise Refusal(400, "proxy_bad_request", "the report of an end needs a pid and a status") from None
             await self._proxy.commands.parts.note_ended(pid, status)
 
-    async def _exchange_values(self, envelope: Envelope) -> None:
+    async def _exchange(self, path: str, envelope: Envelope) -> None:
         try:
             request = object_at(parse(await read_body(self._connection.body(), envelope, REPORT_BYTES_MAX, None)))
         except MalformedJson:
-            raise Refusal(400, "proxy_bad_request", "the report of drawn values is not JSON") from None
-        answer = await self._recorder.exchange_values(envelope.by_name.get("dhp-run", ""), request)
+            raise Refusal(400, "proxy_bad_request", "the hook's report is not JSON") from None
+        exchange = self._recorder.exchange_values if path == "/.dhp/values" else self._recorder.exchange_session
+        try:
+            answer = await exchange(envelope.by_name.get("dhp-run", ""), request)
+        except StoreError as error:
+            raise Refusal(503, "store_unavailable", f"the journal is not available: {error}") from None
         await self._connection.finish(200, [_JSON], write(answer))
 
     async def _connect(self, origin: Origin, headers: Mapping[str, str]) -> None:

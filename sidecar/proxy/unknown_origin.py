@@ -89,7 +89,7 @@ class UnattributedEffects:
         key, intents, status = key or added, list[tuple[Run, int]](), 0
         try:
             for run in runs:
-                if (journal := await self._journal(run, request.hung_up)) is not None:
+                if (journal := await self.journal(run, request.hung_up)) is not None:
                     position = journal.next_position
                     step = kind_of(call).describe(call)._replace(own_key=key)
                     intent = rules.intent(run.task, run.number, position, step, origin) | {
@@ -130,7 +130,7 @@ class UnattributedEffects:
             del self._lost_keys[name]
         return key
 
-    async def _journal(self, run: Run, hung_up: asyncio.Event | None = None) -> CallJournal | None:
+    async def journal(self, run: Run, hung_up: asyncio.Event | None = None) -> CallJournal | None:
         """Returns the journal of a run that may have ended its turn meanwhile, or None if it will not run again.
 
         Raises:
@@ -153,7 +153,7 @@ class UnattributedEffects:
         """Appends the effect's outcome wherever that is still possible. Without it, the effect stays unknown."""
         for run, position in intents:
             with suppress(CallRefused, StoreError):
-                if (journal := await self._journal(run)) is not None:
+                if (journal := await self.journal(run)) is not None:
                     journal.append({**body, "call": position})
 
 

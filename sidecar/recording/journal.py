@@ -247,7 +247,7 @@ class CallJournal:
                 async for entry in entries_of(self._store, run.task):
                     if entry.kind in READ_KINDS and entry.body is not None:
                         body = {} if entry.kind is Kind.INPUT else parse_stored(entry.body)
-                        opened = body if "status" in body else self._opened(body)
+                        opened = body if "status" in body else self.opened(body)
                         history.apply(entry.seq, entry.kind, opened, entry.at)
                         requests.apply(entry.seq, body if entry.kind is Kind.CALL else {})
                 run.requests.resume(requests)
@@ -259,7 +259,7 @@ class CallJournal:
         starts = tuple(f'{{"phase":"{each}"'.encode() for each in phases) or b""
         async for entry in entries_of(self._store, self.run.task):
             if entry.kind is Kind.CALL and entry.body is not None and entry.body.startswith(starts):
-                yield entry.seq, self._opened(parse_stored(entry.body))
+                yield entry.seq, self.opened(parse_stored(entry.body))
 
     async def requests(self) -> StoredRequests:
         """Returns the task's stored requests.
@@ -298,9 +298,10 @@ class CallJournal:
         if not entries or entries[0].body is None:  # an earlier task can be erased during its rehearsal
             self.run.note_miss("its recordings have been deleted")
             raise CallRefused("not_recorded", "its recording has been deleted")
-        return self._opened(parse_stored(entries[0].body))
+        return self.opened(parse_stored(entries[0].body))
 
-    def _opened(self, body: Json) -> Json:
+    def opened(self, body: Json) -> Json:
+        """Returns an entry's body with its encrypted members, or still with ``sealed`` if the key is missing."""
         if "sealed" in body:
             with suppress(SecretUnreadable):
                 secret = self._sealer.unseal(body["sealed"])

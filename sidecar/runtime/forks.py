@@ -104,7 +104,9 @@ class Forks:
             if begun := next((each.handoff for each in relatives if _is_retry_of(each.handoff, order.task)), None):
                 return {"retried": begun.task_id, **facts}
             copies = [RetryCopy(original), *(effects_unknown_to(original, each.original) for each in relatives)]
-            if not (any(each.kept for each in copies) or original.shown.receipts or relatives or handoff.fork):
+            has_session = handoff.calls is not None and handoff.calls.has_lasting_session
+            has_history = any(each.kept for each in copies) or original.shown.receipts or has_session
+            if not (has_history or relatives or handoff.fork):
                 return None
             await self._check(handoff, original, has_files=has_files)
             self._check_retry(handoff, original.shown.receipts, relatives)

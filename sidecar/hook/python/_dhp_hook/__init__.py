@@ -58,6 +58,15 @@ DATABASES = {
 }
 """These are for the own processes of an agent that the sidecar has started."""
 MAIL = {"email.utils": "smtplib.patch_ids", "smtplib": "smtplib.patch"}
+SESSIONS = {
+    "agents.memory.session": "openai_agents.patch_sessions",
+    "agents.run": "openai_agents.patch_runner",
+    "google.adk.sessions.base_session_service": "google_adk.patch",
+    "langgraph.checkpoint.base": "langgraph_checkpoint.patch",
+    "langgraph.pregel._loop": "langgraph_checkpoint.patch_loop",
+    "strands.session.session_repository": "strands.patch_repositories",
+    "strands.session.snapshot_session_manager": "strands.patch_snapshots",
+}
 SIGNALS = {"os": "os.patch_signals", "uvloop": "uvloop.patch_signals"}
 SOCKETS = {
     "asyncio.selector_events": "socket.patch_transports",
@@ -65,7 +74,7 @@ SOCKETS = {
     "ssl": "socket.patch_tls",
     "uvloop": "socket.patch_uvloop",
 }
-"""These, ``MAIL`` and ``SIGNALS`` are for the agent's own processes. A command is observed from outside."""
+"""These, ``MAIL``, ``SESSIONS`` and ``SIGNALS`` are for the agent's own processes, not for its commands."""
 VALUES = {
     "bson.objectid": "bson.patch",
     "cuid2.generator": "cuid2.patch",
@@ -106,5 +115,6 @@ def install() -> None:
     runs.at_first_message.append(lambda: patching.on_import(*later))
     patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))
     if not runs.IS_COMMAND:
+        patching.on_import(SESSIONS)
         patching.on_import(MAIL, SIGNALS, SOCKETS)
         patching.on_import(DATABASES if variables.HOOK["DHP_PROXY_HOSTS"] == "*" else {})

@@ -46,6 +46,7 @@ class Run:
         is_command: the process was started for this run, so its arguments tell it from its siblings.
         drawn: its ``draws.Draws``, once it has any.
         databases: its ``databases.RunDatabases``, once it has used one.
+        sessions: the stored sessions that it has used; see ``sessions``.
         given: those that this run has got again.
         ids: the run's ids by key, oldest first.
         unnamed: newer ids that have no keys yet, each with its caller and its working directory.
@@ -73,6 +74,7 @@ class Run:
         self.is_command = False
         self.drawn: Any = None
         self.databases: Any = None
+        self.sessions: Any = None
 
     def draws(self) -> "Any":
         """Returns the run's ``draws.Draws``, or None within a recorded function, which is replayed whole."""

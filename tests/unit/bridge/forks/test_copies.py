@@ -9,6 +9,7 @@ from bridge.calls.ledger import FORMAT_ENTRY, STORES_FORMAT, CallLedger
 from bridge.calls.log import CallLog
 from bridge.calls.requests import RequestWriter, StoredRequest, StoredRequests
 from bridge.forks.copies import GAP_MAX, Copy, Original, possible_forks
+from bridge.forks.retries import RetryCopy
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
@@ -288,3 +289,14 @@ def test_a_fork_needs_a_reader_that_knows_its_originals_mail():
     task.made(call())
     task.add(**FORMAT_ENTRY | {"format": STORES_FORMAT})
     assert task.fork().bodies()[-1]["format"] == STORES_FORMAT
+
+
+def test_a_retry_may_undo_its_originals_writes_to_a_session_and_a_fork_may_not():
+    task = Task()
+    task.add(**FORMAT_ENTRY | {"format": STORES_FORMAT})
+    mark = {"phase": "mark", "call": 0, "run": 1, "turn": 0, "sealed": "notes"}
+    task.drafts.append((Kind.CALL, write(mark)))
+
+    assert task.fork().bodies()[-1] == mark | {"run": 0, "forked": True}
+    assert json.loads(RetryCopy(task.original).drafts(FIRST, IDS, {})[-1].body) == mark | {"run": 0}
+    assert task.fork(calls_only=True).bodies()[-1]["format"] == STORES_FORMAT
