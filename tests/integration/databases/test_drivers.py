@@ -1,9 +1,14 @@
 """Each driver gives a task the same results alone, recorded and replayed, and its rows are written once."""
 
+import ast
+import importlib.util
+import subprocess
+import sys
+
 import pytest
 
 from sidecar.testing.postgres import query
-from tests.integration.databases.conftest import Database, alone
+from tests.integration.databases.conftest import Database, alone, head
 from tests.matrix import matrix
 
 PROGRAMS = [
@@ -33,3 +38,48 @@ async def test_a_program_sees_the_same_alone_live_and_replayed(tasks, request, m
     assert (tasks.noted("seen"), database.rows) == ([expected] * 2, rows)
     calls = (await tasks.handoff(seen)).calls
     assert (calls.replayed, calls.unrecorded, calls.missed) == (calls.sent, set(), 0)
+
+
+@pytest.mark.parametrize("kind", matrix(["file", "server"]))
+async def test_the_times_and_ids_that_libraries_put_into_rows_are_made_again(tasks, request, kind):
+    database = request.getfixturevalue(kind)
+    await tasks.start()
+    seen = tasks.run(database, "import with_defaults", """
+        note("seen", value=repr(result := with_defaults.main(ADDRESS)))
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+
+    assert [await tasks.result(seen)] * 2 == tasks.noted("seen")
+    assert database.query("SELECT count(*) FROM events") == [(4 if database.is_file else 6,)]
+
+
+async def test_the_agents_id_of_its_task_may_differ_only_in_replayed_statements(tasks, file):
+    await tasks.start()
+    program = """
+        from a2a.server.id_generator import UUIDGenerator
+        task = UUIDGenerator().generate(None)
+        with connect() as db:
+            db.execute("INSERT INTO orders (item) VALUES (?)", [task])
+        hold()
+    """
+    inserts = tasks.run(file, program)
+    updates = tasks.run(file, program, "db.execute('UPDATE orders SET amount = 1 WHERE item = ?', [task])")
+    await tasks.kill_agent(inserts, updates)
+
+    await tasks.result(inserts)
+    assert "id of this task" in (await tasks.review(updates))["use"]
+    assert len(file.items) == 2
+
+
+@pytest.mark.parametrize("name", matrix(["test.test_sqlite3", "aiosqlite.tests.smoke"], ci=[]))
+async def test_a_drivers_own_suite_has_the_same_results_inside_a_task(tasks, file, tmp_path, name):
+    if importlib.util.find_spec(name.partition(".")[0]) is None or importlib.util.find_spec(name) is None:
+        pytest.skip("this Python comes without its test suite")
+    source = f"{head(file)}; import suite; result = suite.run({str(tmp_path)!r}, {name!r})"
+    printed = subprocess.check_output([sys.executable, "-c", f"{source}; print('\\n', result)"], text=True)
+    await tasks.start()
+
+    inside = ast.literal_eval(await tasks.result(tasks.send(source)))
+    assert inside == ast.literal_eval(printed.splitlines()[-1].strip())
+    assert inside["ran"] > 20

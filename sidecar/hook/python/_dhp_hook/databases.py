@@ -96,7 +96,7 @@ class Channel:
     def tell(self, request: dict[str, Any]) -> None:
         """Sends a request."""
         with suppress(OSError):  # the next read finds the connection closed
-            self._socket.sendall(json.dumps(request, separators=(",", ":")).encode() + b"\n")
+            self._socket.sendall(json.dumps(request, ensure_ascii=False).encode(errors="replace") + b"\n")
 
     async def answer(self) -> dict[str, Any]:
         """Returns the next answer, or raises the sidecar's refusal."""

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from typing import Any
 
 SHOWN_MAX = 2000
+_VALUES = json.JSONDecoder(parse_int="#{}".format, parse_float="#{}".format, parse_constant="#{}".format)
+"""The sidecar's JSON has no room for every number."""
 
 
 class Entry:
@@ -79,7 +81,7 @@ class Part:
         text = "\n".join(each.text for each in entries)
         return self.request(
             "commit", mode=mode, xid=xid, rows=self.rows() if mode == "live" else None, statements=shown,
-            values=[json.loads(each.text) if len(each.text) <= SHOWN_MAX else each.key for each in entries],
+            values=[_VALUES.decode(each.text) if len(each.text) <= SHOWN_MAX else each.key for each in entries],
             tables=sorted({name for each in entries for name in each.statement.tables}),
             summary=first.statement.shown, fresh=fresh.header(self.run, "", text.encode()),
         )  # fmt: skip

@@ -52,12 +52,16 @@ class Link:
         target: the database's.
         identity: a server's database has one that the server gave; a file has the sidecar find its own.
         opened_by: the run that has made the file, if one has.
+
+    Attributes:
+        impure: the agent's own functions. A query that calls one is not recorded.
     """
 
     def __init__(self, target: str, identity: str = "", opened_by: runs.Run | None = None) -> None:
         self._target, self._identity, self._is_postgres = target, identity, not target.startswith("sql:/")
         self._maker = opened_by.token if opened_by else ""
         self._key = target, identity or (runs.ORIGINALS[0](8).hex() if opened_by else "")
+        self.impure: set[str] = set()
         self._parts: dict[str, Part] = {}
         self._passed: list[tuple[runs.Run, sql.Statement]] = []  # not recorded, and not yet in their parts
         self._settings: dict[str, Any] = {}
@@ -119,6 +123,7 @@ class Link:
         if run is None or database is None:
             return await self._run(operation)
         is_open = is_open or operation.begins
+        kind = sql.STREAM if kind == sql.READ and not self.impure.isdisjoint(statement.words) else kind
         if kind in (sql.STREAM, sql.STREAM_IN) or (kind == sql.SCRIPT and is_open and "begin" in statement.words):
             self.note_unrecorded(statement.shown, writes=kind != sql.STREAM, is_open=is_open)
             return await self._run(operation)

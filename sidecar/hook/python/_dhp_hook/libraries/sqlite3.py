@@ -7,6 +7,7 @@ import sys
 from collections import deque
 from contextlib import closing, suppress
 from itertools import islice
+from weakref import proxy
 
 from .. import drivers, runs, sql, transactions, values
 from ..databases import finish
@@ -35,7 +36,11 @@ class _Driver(drivers.Driver):
             return False
 
     async def query(self, text: str) -> list[Any]:
-        return [*_Cursor(self.connection).execute(text)]
+        self.connection._dhp_is_own = True
+        try:
+            return [*_Cursor(self.connection).execute(text)]
+        finally:
+            self.connection._dhp_is_own = False
 
 
 class _Result:
@@ -135,7 +140,9 @@ class Cursor(_Cursor):  # type: ignore[misc, valid-type]
         return _execute(self, _Cursor.execute, text, *given)
 
     def executemany(self, text: Any, given: Any, /) -> Any:
-        is_recorded = drivers.current_run() is not None and hasattr(given, "__iter__")
+        is_recorded = (
+            drivers.current_run() and getattr(self.connection, "_dhp", None) and hasattr(given, "__iter__")
+        )
         return _execute(self, _Cursor.executemany, text, [*given] if is_recorded else given)
 
     def executescript(self, text: Any, /) -> Any:
@@ -210,6 +217,7 @@ class Connection(_Connection):  # type: ignore[misc, valid-type]
     """Has a ``Link`` if its database is a file."""
 
     _dhp: Any = None
+    _dhp_is_own = False
     isolation_level = _setting("isolation_level", None)
     if hasattr(_Connection, "autocommit"):
         autocommit = _setting("autocommit", True)
@@ -250,6 +258,17 @@ class Connection(_Connection):  # type: ignore[misc, valid-type]
 
     def close(self) -> None:
         _end(self, _Connection.close, commits=False)
+
+    def create_function(self, *args: Any, **kwargs: Any) -> None:
+        _Connection.create_function(self, *args, **kwargs)
+        if self._dhp is not None and not kwargs.get("deterministic"):  # rows must not be read ahead through it
+            self._dhp.impure.add((args[0] if args else kwargs["name"]).lower())
+
+    def set_trace_callback(self, *args: Any, **kwargs: Any) -> None:
+        if self._dhp is not None and len(args) == 1 and callable(trace := args[0]):
+            itself = proxy(self)
+            args = (lambda text: None if itself._dhp_is_own else trace(text),)
+        _Connection.set_trace_callback(self, *args, **kwargs)
 
     def backup(self, target: Any, **kwargs: Any) -> None:
         _note_unrecorded(target, "BACKUP")
