@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from hashlib import sha256
 
 from . import fresh, runs, sql
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 SHOWN_MAX = 2000
+_TIME = re.compile(r"(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d\.\d{6})")
 _VALUES = json.JSONDecoder(parse_int="#{}".format, parse_float="#{}".format, parse_constant="#{}".format)
 """The sidecar's JSON has no room for every number."""
 
@@ -79,6 +81,9 @@ class Part:
         shown = [each.statement.shown[:SHOWN_MAX] for each in entries]
         first = next((each for each in entries if each.statement.kind != sql.READ), entries[0])
         text = "\n".join(each.text for each in entries)
+        # SQLAlchemy writes a time field by field, without its zone. The hook knows a reading by its ISO form.
+        times = (f"{day}T{time}".removesuffix(".000000") for day, time in {*_TIME.findall(text)})
+        text += "".join(f"\n{each} {each}+00:00" for each in times)
         return self.request(
             "commit", mode=mode, xid=xid, rows=self.rows() if mode == "live" else None, statements=shown,
             values=[_VALUES.decode(each.text) if len(each.text) <= SHOWN_MAX else each.key for each in entries],
