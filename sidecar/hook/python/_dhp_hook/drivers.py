@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from contextlib import suppress
 
 from . import runs, values
 from .patching import log_once
@@ -30,6 +31,15 @@ class Driver:
     async def query(self, text: str) -> list[Any]:
         """Runs the hook's own statement, without an implicit BEGIN, and returns its rows."""
         raise NotImplementedError
+
+    def is_cancelling(self) -> bool:
+        """Whether the server has yet to confirm that the last statement is cancelled."""
+        return False
+
+    async def roll_back(self) -> None:
+        """Ends a transaction that the hook has begun."""
+        with suppress(Exception):
+            await own_query(self, "ROLLBACK")
 
     def written(self, error: Exception) -> Any:
         """Returns an error as JSON.

@@ -90,6 +90,11 @@ class Link:
         with self._lock:
             return finish(coroutine)
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether ``exclusive`` would wait."""
+        return self._async_lock is not None and self._async_lock.locked()
+
     async def exclusive(self, coroutine: Any) -> Any:
         """Runs one for an asynchronous driver. No other statement may get between the hook's own."""
         import asyncio
@@ -261,18 +266,19 @@ class Link:
             finally:
                 part.note_read(commits=True)
                 part.run.databases.flush(only_if_full=True)
-        await own_query(operation, "BEGIN")
         self._parts[part.run.token] = part
         try:
+            await own_query(operation, "BEGIN")
             # SQLite keeps the rows before one that fails, so an error is followed by a COMMIT too.
             value, failure = await attempt(lambda: self._live(part, entry, operation))
-            if operation.in_transaction():
+            if operation.is_cancelling():
+                part.note_read(commits=True)
+            elif operation.in_transaction():
                 await self.end(operation, lambda: operation.query("COMMIT"), commits=True)
         finally:
             self._parts.clear()
-            with suppress(Exception):
-                if operation.in_transaction():
-                    await own_query(operation, "ROLLBACK")
+            if operation.in_transaction() or operation.is_cancelling():
+                await operation.roll_back()
         if failure is not None:
             raise failure
         return value

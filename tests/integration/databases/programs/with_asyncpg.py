@@ -34,6 +34,10 @@ async def transactions(db):
         yield await db.executemany(INSERT, ((f"many {each}", each) for each in range(2)))
     yield await attempt(db.execute(INSERT, "tea", 3)), await db.execute(INSERT, "by itself", 1)
     yield await db.execute("UPDATE accounts SET balance = balance - 1; UPDATE accounts SET balance = balance * 2")
+    try:
+        await db.execute("INSERT INTO orders (item) SELECT 'late' FROM pg_sleep(600)", timeout=0.05)
+    except TimeoutError:
+        yield await db.fetchval("SELECT count(*) FROM orders WHERE item = 'late'")
     prepared = await db.prepare(INSERT)
     yield await prepared.fetchval("prepared", 1), prepared.get_statusmsg()
     await db.set_type_codec("jsonb", encoder=json.dumps, decoder=json.loads, schema="pg_catalog")

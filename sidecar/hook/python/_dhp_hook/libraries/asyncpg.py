@@ -14,12 +14,15 @@ if TYPE_CHECKING:
 
     from ..patching import Function
 
+_DAY_S = 86_400
 _METHODS = ("execute", "executemany", "fetch", "fetchmany", "fetchrow", "fetchval")
 _links: WeakKeyDictionary[Any, transactions.Link] = WeakKeyDictionary()
+_rollbacks: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
 
 
 class _Driver(drivers.Driver):
     is_async = True
+    timeout: float | None = None
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
@@ -31,11 +34,38 @@ class _Driver(drivers.Driver):
         """It leaves no prepared statement behind, which a pooler would not know."""
         connection = self.connection
         if not text.startswith("SELECT"):
-            await connection._protocol.query(text, None)
+            await connection._protocol.query(text, self.timeout)
             return []
-        prepared = await connection._protocol.prepare("", text, None, record_class=_protocol().Record)
+        prepared = await connection._protocol.prepare("", text, self.timeout, record_class=_protocol().Record)
         prepared._init_codecs()
-        return [tuple(each) for each in await connection._protocol.bind_execute(prepared, (), "", 0, False, None)]
+        return [
+            tuple(each)
+            for each in await connection._protocol.bind_execute(prepared, (), "", 0, False, self.timeout)
+        ]
+
+    def is_cancelling(self) -> bool:
+        return not self.connection.is_closed() and bool(self.connection._protocol._is_cancelling())
+
+    async def roll_back(self) -> None:
+        """A timeout must not wait for the server, so the connection's next use waits instead."""
+        import asyncio
+
+        if not self.is_cancelling():
+            return await super().roll_back()
+        self.timeout, connection = _DAY_S, self.connection  # the cancellation has its own limit
+        _rollbacks[connection] = task = asyncio.ensure_future(super().roll_back())
+        task.add_done_callback(lambda _: _rollbacks.pop(connection, None))
+        return None
+
+
+async def _settle(connection: Any, timeout_s: float | None) -> None:
+    """Waits for the hook's ROLLBACK as the driver waits for a cancellation: it gives the connection up in time."""
+    if (task := _rollbacks.get(connection)) is not None and not task.done():
+        import asyncio
+
+        if not (await asyncio.wait([task], timeout=timeout_s))[0]:
+            connection.terminate()
+            raise asyncio.TimeoutError
 
 
 def _protocol() -> Any:
@@ -47,6 +77,7 @@ class _Operation(_Driver, drivers.Operation):
         self.owner, self.method, self.args, self.kwargs = owner, method, args, kwargs
         self._is_prepared = hasattr(owner, "get_statusmsg")
         super().__init__(owner._connection if self._is_prepared else owner)
+        self.timeout = kwargs.get("timeout")
         self.text = owner._query if self._is_prepared else args[0]
 
     def parameters(self) -> Any:
@@ -99,11 +130,20 @@ async def _execute(original: Function, owner: Any, /, *args: Any, **kwargs: Any)
         return await original(owner, *args, **kwargs)
     if original.__name__.endswith("many") and args and hasattr(args[-1], "__next__") and drivers.current_run():
         args = (*args[:-1], [*args[-1]])
+    await _settle(connection, kwargs.get("timeout"))
+    if link.is_busy:
+        raise sys.modules["asyncpg"].InterfaceError("cannot perform operation: another operation is in progress")
     return await link.exclusive(link.execute(_Operation(owner, original, args, kwargs)))
+
+
+def _execute_prepared(original: Function, prepared: Any, /, *args: Any, **kwargs: Any) -> Any:
+    prepared._check_conn_validity(original.__name__)  # it raises before anything is awaited
+    return _execute(original, prepared, *args, **kwargs)
 
 
 async def _unrecorded(original: Function, owner: Any, /, *args: Any, **kwargs: Any) -> Any:
     connection, name = getattr(owner, "_connection", owner), original.__name__
+    await _settle(connection, kwargs.get("timeout"))
     if (link := _links.get(connection)) is not None:
         writes = name.startswith("copy") and "_to_" in name
         writes |= hasattr(owner, "_query") and sql.parse(owner._query, True).kind == sql.WRITE
@@ -115,6 +155,11 @@ async def _unrecorded(original: Function, owner: Any, /, *args: Any, **kwargs: A
 async def _inside_store(original: Function, /, *args: Any, **kwargs: Any) -> Any:
     with runs.inside_store():
         return await original(*args, **kwargs)
+
+
+async def _when_settled(original: Function, connection: Any, /, *args: Any, **kwargs: Any) -> Any:
+    await _settle(connection, args[1] if original.__name__ == "_get_statement" else None)
+    return await _inside_store(original, connection, *args, **kwargs)
 
 
 async def _close(original: Function, connection: Any, /, **kwargs: Any) -> Any:
@@ -144,12 +189,13 @@ def patch(module: Any) -> None:
     values.register(identifier, "asyncpg.UUID", str, identifier)
     for owner in (module.Connection, module.prepared_stmt.PreparedStatement):
         for name in filter(vars(owner).__contains__, _METHODS):
-            wrap(owner, name)(_execute)
+            wrap(owner, name)(_execute if owner is module.Connection else _execute_prepared)
     for name in ("copy_from_table", "copy_from_query", "copy_to_table", "copy_records_to_table"):
         wrap(module.Connection, name)(_unrecorded)
     for name in ("_bind", "_bind_exec"):
         wrap(module.cursor.BaseCursor, name)(_unrecorded)
-    for name in ("_get_statement", "_introspect_type", "_cancel"):
-        wrap(module.Connection, name)(_inside_store)
+    for name in filter(vars(module.Connection).__contains__, ("_get_statement", "_introspect_type", "_reset")):
+        wrap(module.Connection, name)(_when_settled)
+    wrap(module.Connection, "_cancel")(_inside_store)
     wrap(module.Connection, "close")(_close)
     wrap(module, "connect")(_connect)
