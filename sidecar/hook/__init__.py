@@ -14,7 +14,10 @@ import os
 import shutil
 import sys
 from collections.abc import Mapping
+from functools import cache
+from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
+from typing import Any
 
 _HERE = Path(__file__).absolute().parent
 STAND_IN = _HERE / "commands" / "__main__.py"
@@ -45,6 +48,23 @@ def hash_seed(env: Mapping[str, str], key: bytes) -> dict[str, str]:
         return {}
     seed = 1 + int.from_bytes(hmac.digest(key, b"hash seed", "sha256")) % (2**32 - 1)  # 0 means no seed
     return {"PYTHONHASHSEED": str(seed), "DHP_HOOK_SEED": "1"}
+
+
+def parse_sql(text: str) -> dict[str, Any]:
+    """Returns what a text for Postgres does, for the Node hook. So both hooks read SQL by the same rules."""
+    found = _sql().parse(text, True)
+    derived = {"words": sorted(found.words), "makes_temporary": found.makes_temporary, "empties": found.empties}
+    return {**found._asdict(), **derived}
+
+
+@cache
+def _sql() -> Any:
+    """Loads that module without its package, which belongs in the agent's process."""
+    spec = spec_from_file_location("_dhp_sql", _HERE / "python" / "_dhp_hook" / "sql.py")
+    assert spec is not None
+    assert spec.loader is not None
+    spec.loader.exec_module(module := module_from_spec(spec))
+    return module
 
 
 def install(directory: Path, variables: Mapping[str, str]) -> dict[str, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import json
 import logging
 import re
 import socket
@@ -54,7 +55,7 @@ from sidecar.proxy.messages import (
 from sidecar.proxy.processes import PART, RUN, AgentProcesses, ServerOwner
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Refusal, Routes, refuse_web_pages, split_target
 from sidecar.proxy.stdio import StdioServers
-from sidecar.proxy.transactions import DatabaseSession
+from sidecar.proxy.transactions import DatabaseSession, take_reads
 from sidecar.proxy.trust import Trust
 from sidecar.proxy.tunnels import Tunnels, UnprotectedWarnings
 from sidecar.proxy.uploads import read_body
@@ -82,6 +83,7 @@ _ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected
 """Refusals that clients answer by themselves."""
 NOTE_CHARACTERS_MAX = 500
 ADDRESS_CHARACTERS_MAX = 300
+READS_BYTES_MAX = 16 << 20
 REDIAL_S = 0.1
 _UNRECORDED = (ServerOwner.AGENT, ServerOwner.SAME_COMMAND)
 
@@ -296,6 +298,11 @@ class _Session:
                 return
             if method == "POST" and path in ("/.dhp/values", "/.dhp/session") and self._client.admitted:
                 await self._exchange(path, envelope)
+                return
+            if (method, path) == ("POST", "/.dhp/database") and self._client.admitted:
+                body = await read_body(self._connection.body(), envelope, READS_BYTES_MAX, None)
+                await take_reads(self._proxy.config, self._recorder, json.loads(body))
+                await self._connection.finish(200, [_JSON], b"{}")
                 return
             is_missing = path == "/ca.pem" and not self._proxy.credentials.certificate
             if method == "GET" and path.partition("?")[0] in _DOCUMENTS and not is_missing:

@@ -12,10 +12,12 @@ JSON. A request has an ``op``, the run's ``token``, the database's ``target`` an
 | ``next`` | ``key``, ``at``, ``words``, ``writes``, ``held``, ``is_live`` | ``result`` and ``held``; ``replays`` |
 | ``end`` | ``held``, ``at``, ``commits`` | ``is``: ``read``, ``write`` or null |
 | ``hold`` | ``reason``, ``summary`` | nothing, if an operator has allowed it |
+| ``parse`` | a ``text`` for Postgres, without a run or a target | the hook's ``sql.Statement``, for Node |
 | ``commit`` | see ``_Commit`` | the recorded ``outcome``, or ``go`` |
 
 After ``go`` the hook commits, and sends ``{outcome, failed}``, or ``{unsent}`` if it has not. The last answer
 says that this is durable. ``next`` and ``end`` are only for a run that ``replays``.
+Node cannot block on that connection, so it sends ``reads`` as the body of a ``POST`` to the same path.
 """
 
 from __future__ import annotations
@@ -44,6 +46,7 @@ from bridge.steps.kinds.transaction import Transaction, Transactions
 from bridge.steps.machine import EFFECT_WAIT_MS
 from bridge.steps.model import Step
 from bridge.steps.records import Recording
+from sidecar import hook
 from sidecar.config import Config
 from sidecar.errors import StoreError
 from sidecar.proxy.envelope import Streams
@@ -243,6 +246,8 @@ class DatabaseSession:
 
     async def _answer(self, request: Json) -> Json:
         operation, token = request["op"], request["token"]
+        if operation == "parse":
+            return await asyncio.to_thread(hook.parse_sql, request["text"])
         if operation == "open":
             return await self._open(request)
         if operation == "commit" and not token.endswith("?"):
@@ -284,6 +289,13 @@ class DatabaseSession:
         run = await RunTransactions.of(config, self._recorder, token)
         found = {} if run is None else run.open(target, database, is_new=request["is_new"])
         return {"database": database, **found}
+
+
+async def take_reads(config: Config, recorder: Recorder, request: Json) -> None:
+    """Takes a ``reads`` request that has come by itself. Reads that are not journalled run again."""
+    with suppress(CallRefused, StoreError):
+        if (run := await RunTransactions.of(config, recorder, request["token"])) is not None:
+            await run.note_reads(request)
 
 
 def _identity(config: Config, path: Path) -> str:

@@ -52,7 +52,7 @@ async def test_a_deploy_repeats_no_effect_and_needs_no_review(framework, model, 
                 edit([code, tmp_path / "run"], prompt, prompt := f"You write reports in style {step}.")
                 launched.kill(whole=False)
                 released.set()
-                result = (await turn).result
+                result = (await turn).stored
 
                 assert state(result) == "completed"
                 [invoice] = model.invoices

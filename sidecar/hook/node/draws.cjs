@@ -273,6 +273,7 @@ function generateWhole(original, args) {
 function beforeOutput(run, data) {
   if (!(typeof data === 'string' || data instanceof Uint8Array) || !data.length) return;
   guarded('an output', () => {
+    for (const each of run ? [run] : runs.all()) each.databases?.flush();
     const output = new occurrences.Output(data);
     whole(() => (run ? [run] : runs.all()).forEach((each) => each.draws?.beforeOutput(output)));
   });

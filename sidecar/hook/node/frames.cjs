@@ -26,9 +26,14 @@ class Frames {
     this.socket.write(`${kind}${JSON.stringify(value)}\n`);
   }
 
+  /** Returns the next line, or undefined if the sidecar is gone. */
+  async line() {
+    return (await this.#lines.next().catch(() => ({}))).value;
+  }
+
   /** Returns the next frame as its letter and its value, or [] if the sidecar is gone. */
   async next() {
-    const { value: line } = await this.#lines.next().catch(() => ({}));
+    const line = await this.line();
     return line ? [line[0], JSON.parse(line.slice(1))] : [];
   }
 

@@ -85,6 +85,7 @@ function readingsIn(text, run) {
 
 /** Returns the header's value for a call or a child's arguments, or '' if they have no fresh value. */
 function header(run, url, body, headers = '', isCall = true) {
+  run.databases?.flush(); // the call may depend on its reads
   const text = decoded(url, body);
   const isOld = ([key]) => Number(!key.startsWith(BY_SITE)); // the keys of older hooks are sent if there is room
   const ids = idsIn(text, run).sort((one, other) => isOld(one) - isOld(other));

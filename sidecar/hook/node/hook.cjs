@@ -45,7 +45,8 @@ function install() {
   ]);
   // A tool works for one run, which has reported the tool's start. It needs these only if it is sent messages.
   const forAgents = load(['libraries/array', 'libraries/bson', 'libraries/cuid2', 'libraries/fs']);
-  const forSteps = load(process.env.DHP_HOOK_COMMAND ? [] : ['libraries/nodemailer']); // a command is observed from outside
+  // A command is observed from outside.
+  const forSteps = load(process.env.DHP_HOOK_COMMAND ? [] : ['libraries/nodemailer', 'libraries/pg']);
   installAll([...always, ...(isTool ? [] : forAgents), ...forSteps]);
   if (isTool) runs.beforeFirstMessage(() => installAll(forAgents));
 }

@@ -25,6 +25,8 @@ class Run {
   ownIds = new Map();
   /** Its `Draws`, once it has any. */
   draws;
+  /** Its `RunDatabases`, once it has used one. */
+  databases;
   /** The run's ids by key, oldest first. */
   ids = new Map();
   /** Renderings of the clock and ids that are not replayed, each with its longest run of digits. */

@@ -1,0 +1,244 @@
+// Covers pg. A statement's outcome is the server's messages, which pg parses for the agent in a replay as it does live.
+'use strict';
+
+const { AsyncResource } = require('node:async_hooks');
+const background = require('../background.cjs');
+const { report } = require('../databases.cjs');
+const frames = require('../frames.cjs');
+const { guarded, onImport, onLoad, wrap } = require('../patching.cjs');
+const runs = require('../runs.cjs');
+const { Link } = require('../transactions.cjs');
+
+const { nextTick } = process; // fake timers may replace it
+const HANDLERS = { T: 'handleRowDescription', D: 'handleDataRow', C: 'handleCommandComplete' };
+const NO_CONNECTION = { sync() {} };
+
+let prepareValue;
+let DatabaseError;
+/** By client. */
+const connections = new WeakMap();
+
+function targetOf({ host, port, database }) {
+  const server = /^[/@]/.test(host) ? 'localhost' : host.includes(':') ? `[${host}]` : host.toLowerCase();
+  return `sql:${server}:${port}/${database}`;
+}
+
+/** pg calls back from a socket's events, which belong to no run or to another one. */
+function bound(callback) {
+  if (typeof callback !== 'function') return callback;
+  const context = new AsyncResource('pg'); // its own `bind` is slow
+  return function inContext(...args) {
+    return context.runInAsyncScope(callback, this, ...args);
+  };
+}
+
+/** One client, whose statements take turns: none may get between the hook's own. */
+class Connection {
+  /** How many of the agent's calls have not finished. */
+  waiting = 0;
+  isOpen = false;
+  #queue = Promise.resolve();
+  #hasEnded = false;
+  #wake;
+  /** The texts of the named statements. A replayed one is not prepared. */
+  named = new Map();
+  /** The live errors by their recorded forms, so that the agent gets the originals. */
+  originals = new WeakMap();
+
+  constructor(client) {
+    Object.assign(this, { client, link: new Link(targetOf(client), this) });
+    client.connection.on('readyForQuery', ({ status }) => {
+      this.isOpen = status !== 'I';
+      this.#wake?.();
+    });
+    client.connection.on('end', () => {
+      [this.isOpen, this.#hasEnded] = [false, true];
+      this.#wake?.();
+    });
+  }
+
+  async #idle() {
+    const { client } = this;
+    while (!client.readyForQuery && !this.#hasEnded && client._queryable && !client._connectionError && !client._ending) {
+      await new Promise((resolve) => (this.#wake = resolve));
+    }
+  }
+
+  /** Calls `action` once the earlier calls have finished. */
+  inTurn(action) {
+    this.waiting += 1;
+    this.#queue = this.#queue.then(() => this.#idle()).then(action).finally(() => {
+      if (!(this.waiting -= 1) && this.client.readyForQuery && this.client.listenerCount('drain')) nextTick(() => this.client.emit('drain'));
+    });
+  }
+
+  /** Sends a query, and returns its outcome. */
+  send(config) {
+    return new Promise((resolve) => {
+      const [query, result] = [new this.Query(config), []];
+      let size = 0;
+      query.query_timeout = config.query_timeout;
+      query.handleRowDescription = ({ fields }) => result.push(['T', fields]);
+      query.handleDataRow = ({ fields, length }) => result.push(['D', fields]) && (size += length);
+      query.handleCommandComplete = ({ text }, connection) => result.push(['C', text]) && query.rows && connection.sync();
+      query.callback = (error) => {
+        if (!error) return resolve({ result, size });
+        const raised = { ...frames.written(error), ...(DatabaseError && error instanceof DatabaseError && { is_servers: true }) };
+        this.originals.set(raised, error);
+        // The state of the transaction follows the server's error.
+        return resolve(raised.is_servers ? this.#idle().then(() => ({ raised })) : { raised, is_cut: true });
+      };
+      runs.using(null, () => this.submit(query));
+    });
+  }
+
+  /** Runs one of the hook's own statements, and returns its rows as texts. */
+  async query(text) {
+    const { result, raised } = await this.send(text);
+    if (raised) throw this.errorOf(raised);
+    return result.filter(([kind]) => kind === 'D').map(([, fields]) => fields);
+  }
+
+  errorOf(raised) {
+    if (this.originals.has(raised)) return this.originals.get(raised);
+    const { is_servers: isServers, ...members } = raised;
+    const error = frames.read(members);
+    return isServers ? Object.assign(new DatabaseError(error.message, error.length, error.name), error) : error;
+  }
+
+  /** Gives the agent's query an outcome. An operator's stand-in has no messages. */
+  deliver(query, { result = [], raised }) {
+    if (raised) return query.handleError(this.errorOf(raised), NO_CONNECTION);
+    try {
+      for (const [kind, value] of result) query[HANDLERS[kind]](kind === 'C' ? { text: value } : { fields: value }, NO_CONNECTION);
+    } catch (error) { // from a type parser, in older versions
+      return query.handleError(error, NO_CONNECTION);
+    }
+    return query.handleReadyForQuery(NO_CONNECTION);
+  }
+
+  /** Runs or replays one of the agent's queries. */
+  execute(query, timeout) {
+    const { name, rows, types, queryMode, binary, portal } = query;
+    if (name && query.text) this.named.set(name, query.text);
+    const text = query.text ?? this.named.get(name) ?? this.client.connection.parsedStatements[name];
+    let values;
+    try { // now, because the agent may change them afterwards
+      values = query.values?.map((each) => prepareValue(each));
+    } catch {
+      return false; // pg fails in the same way, and sends nothing
+    }
+    if (typeof text !== 'string') return false;
+    const run = runs.current();
+    const token = run && background.tokenWhenKnown(run);
+    const send = () => this.send({ text, name, values, rows, types, queryMode, binary, portal, query_timeout: timeout });
+    const described = values?.map((each) => (Buffer.isBuffer(each) ? { bytes: each.toString('base64') } : each));
+    query._result._types ??= this.client._types;
+    this.inTurn(async () => {
+      try {
+        const outcome = await this.link.execute({ text, values: described, run, token: await token, send });
+        nextTick(() => this.deliver(query, outcome)); // the agent's callback may throw
+      } catch (error) {
+        nextTick(() => query.handleError(error, NO_CONNECTION));
+      }
+    });
+    return true;
+  }
+
+  /** Sends a cursor, a COPY or another object that speaks to the server itself. */
+  pass(args, original) {
+    const run = runs.current();
+    const token = run && background.tokenOf(run);
+    const send = () => {
+      if (run) this.link.noteUnrecorded({ run, token }, 'a cursor or a stream', !/^\s*select\b/i.test(args[0].text ?? args[0].cursor?.text));
+      return runs.using(null, () => original.apply(this.client, args));
+    };
+    if (!this.waiting) return send();
+    this.inTurn(() => guarded('a cursor', send));
+    return args[0];
+  }
+}
+
+function coverClient(Client) {
+  const { prototype, Query } = Client;
+  const { query: plainQuery } = prototype;
+  const connectionOf = (client) => {
+    if (!connections.has(client)) {
+      const submit = (query) => plainQuery.call(client, query);
+      connections.set(client, client.pipeline ? null : guarded('pg', () => Object.assign(new Connection(client), { Query, submit })));
+    }
+    return connections.get(client);
+  };
+  wrap(prototype, 'connect', function (original, [callback]) {
+    connectionOf(this);
+    const done = bound(callback);
+    return runs.using(null, () => original.call(this, done));
+  });
+  wrap(prototype, 'end', function (original, args) {
+    const given = args.map(bound);
+    return runs.using(null, () => original.apply(this, given));
+  });
+  wrap(prototype, 'emit', function (original, args) {
+    return args[0] === 'drain' && connections.get(this)?.waiting ? false : original.apply(this, args);
+  });
+  wrap(prototype, 'query', function (original, args) {
+    const [connection, config, run] = [connectionOf(this), args[0], runs.current()];
+    if (!connection && run) report(run, targetOf(this));
+    if (!connection || !config) return original.apply(this, args);
+    if (typeof config.submit === 'function') return connection.pass(args, original);
+    if (!run && !connection.waiting && !connection.link.concerns(`${config.text ?? config}`)) return original.apply(this, args.map(bound));
+    const query = new Query(...args);
+    const execute = () => connection.execute(query, config.query_timeout) || runs.using(null, () => original.call(this, query));
+    if (query.callback) return typeof query.callback === 'function' ? void execute() : original.apply(this, args);
+    return background.withCurrentDoubt(() => new this._Promise((resolve, reject) => {
+      query.callback = (error, result) => (error ? reject(error) : resolve(result));
+      execute();
+    }).catch((error) => {
+      Error.captureStackTrace(error); // as pg does, so that it leads to the caller
+      throw error;
+    }));
+  });
+}
+
+function coverPool({ prototype }) {
+  wrap(prototype, 'connect', function (original, [callback]) {
+    return original.call(this, bound(callback));
+  });
+  wrap(prototype, 'query', function (original, args) {
+    const hasCallback = args.some((each) => typeof each === 'function');
+    return hasCallback ? original.apply(this, args) : background.withCurrentDoubt(() => original.apply(this, args));
+  });
+}
+
+/** Its sockets are libpq's, and so are not seen. */
+function coverNative({ prototype }) {
+  wrap(prototype, 'query', function (original, args) {
+    guarded('pg-native', () => report(runs.current(), targetOf(this)));
+    return original.apply(this, args);
+  });
+}
+
+/** Leaves the A2A SDK's own tables alone. A re-run is a new task there, so nothing in them is repeated. */
+function coverStores(stores) {
+  for (const { prototype } of [stores.DatabaseTaskStore, stores.DatabasePushNotificationStore]) {
+    for (const name of Object.getOwnPropertyNames(prototype).filter((each) => each !== 'constructor')) {
+      wrap(prototype, name, function (original, args) {
+        return runs.using(null, () => original.apply(this, args));
+      });
+    }
+  }
+}
+
+function install() {
+  if (process.env.DHP_PROXY_HOSTS !== '*') return; // only under `run --`
+  onLoad('pg/lib', 'utils.js', (exports) => ({ prepareValue } = exports));
+  onLoad('pg-protocol/dist', 'messages.js', (exports) => ({ DatabaseError } = exports));
+  onLoad('pg/lib', 'client.js', coverClient);
+  onLoad('pg/lib/native', 'client.js', coverNative);
+  onLoad('pg-pool', 'index.js', coverPool);
+  onLoad('@a2a-js/sdk/dist/server/database', 'index.cjs', coverStores);
+  onImport(/\/@a2a-js\/sdk\/dist\/server\/database\/index\.js$/, (stores) => guarded('the A2A stores', () => coverStores(stores)), (source, cover) =>
+    (/^var DatabaseTaskStore = /m.test(source) ? `${source}\n;${cover}({ DatabaseTaskStore, DatabasePushNotificationStore });` : source));
+}
+
+module.exports = { install };

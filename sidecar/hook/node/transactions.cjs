@@ -1,0 +1,353 @@
+// Records and replays the transactions of one connection to Postgres. It follows `_dhp_hook/transactions.py`.
+//
+// A live statement runs as it does alone, and its outcome is kept until its transaction ends. A replayed one is not
+// sent. But BEGIN, COMMIT, savepoints, settings and session locks always are, so the next transaction can be a live one.
+//
+// An outcome is JSON: a `result`, or what was `raised`. One that `is_cut` is not the server's last word. An operation
+// has the agent's `text` and `values`, its `run` and `token`, and `send()`, which returns the live outcome.
+'use strict';
+
+const { setTimeout: sleep } = require('node:timers/promises');
+const { Channel, Part, ROWS_BYTES_MAX, databasesOf, entryOf, parse, report } = require('./databases.cjs');
+const frames = require('./frames.cjs');
+const runs = require('./runs.cjs');
+
+/** How long a re-run waits for the server to end the transaction of a process that has died. */
+const [CHECKS_MAX, CHECK_PAUSE_MS] = [100, 100];
+const UUID = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/g;
+const ALWAYS_SENT = ['begin', 'savepoint', 'release', 'set'];
+const LAST_IDS = ['lastval', 'currval'];
+const OTHER_PATH = 'a transaction began like a recorded one, and then went on differently';
+const STARTED = 'extract(epoch FROM pg_postmaster_start_time())::text';
+const PROCESS = `${process.pid} ${process.hrtime.bigint()}`;
+
+/** By target, the tables that this process has emptied before its first run. They lack the recorded writes. */
+const emptied = new Map();
+
+const stored = (outcome) => (outcome.is_cut || outcome.size > ROWS_BYTES_MAX ? '' : JSON.stringify({ ...outcome, size: undefined }));
+const hasAny = (words, names) => names.some((each) => words.includes(each));
+const ignore = () => {};
+
+/**
+ * The transactions of one connection. Its `driver` has `isOpen`, which says whether it is in one, `send(text)`, which
+ * returns an outcome, and `query(text)`, which returns rows or throws.
+ */
+class Link {
+  #parts = new Map();
+  /** Statements that are not recorded, and not yet in their parts. */
+  #passed = [];
+  #settings = {};
+  #localSettings = {};
+  #temporary = new Set();
+  /** The names of connection state that a replay has not brought back. */
+  #lost = new Set();
+  /** Tells the database from another at its address. It is '' if the server cannot name its transactions. */
+  #identity;
+
+  constructor(target, driver) {
+    Object.assign(this, { target, driver });
+  }
+
+  /** Whether a statement that no run has asked for must be seen all the same. */
+  concerns(text) {
+    const empties = !runs.hasServed() && /\b(drop|truncate|delete)\b/i.test(text);
+    return empties || this.#parts.size + this.#passed.length > 0 || /(^|;|\*\/)\s*((re)?set|discard)\b|set_config|\btemp/i.test(text);
+  }
+
+  /** Runs or replays a statement, and returns its outcome. */
+  async execute(operation) {
+    const [statement, { isOpen }, { run }] = [await parse(operation.text), this.driver, operation];
+    const { kind, tables, words } = statement;
+    const ends = kind === 'commit' || kind === 'rollback';
+    if (!isOpen) await this.#noteIdle();
+    else if (!ends) await this.#addPassed();
+    if (ends) return this.#end(operation.send, kind === 'commit');
+    if (statement.setting) this.#noteSetting(statement, operation);
+    if (statement.makes_temporary) for (const each of tables) this.#temporary.add(each);
+    if (!run && statement.empties && !runs.hasServed()) emptied.set(this.target, [...(emptied.get(this.target) ?? []), ...tables]);
+    const database = run && !ALWAYS_SENT.includes(kind) && (await this.#open(operation));
+    if (!database) return operation.send();
+    if (kind.startsWith('stream') || (kind === 'script' && isOpen && words.includes('begin'))) {
+      this.noteUnrecorded(operation, statement.shown, kind !== 'stream');
+      return operation.send();
+    }
+    const part = isOpen ? this.#part(operation, database) : new Part(run, operation.token, database);
+    const entry = this.#entry(statement, operation);
+    if ((database.replays || part.held) && (await this.#find(part, entry))) return this.#replay(part, entry, isOpen);
+    await this.#checkState(part, entry);
+    return isOpen ? this.#live(part, entry) : this.#liveAlone(part, entry);
+  }
+
+  /**
+   * Notes a use of the connection that cannot be recorded, such as a cursor, before it happens. Its transaction is
+   * still a step if it commits, so that a re-run asks for a review and repeats nothing.
+   */
+  noteUnrecorded(operation, shown, writes) {
+    report(operation.run, this.target);
+    if (this.driver.isOpen) this.#passed.push([operation, { kind: writes ? 'stream in' : 'stream', shown, tables: [] }]);
+  }
+
+  async #addPassed() {
+    for (const [operation, statement] of this.#passed.splice(0)) {
+      const database = await this.#open(operation);
+      const part = database && this.#part(operation, database);
+      if (part?.held) await this.#catchUp(part);
+      part?.add(entryOf(statement, JSON.stringify(statement.shown)));
+    }
+  }
+
+  async #noteIdle() {
+    [this.#localSettings, this.#passed] = [{}, []];
+    // These have ended in a way that was not seen.
+    for (const part of this.#parts.values()) if (part.writes || part.mayWrite) report(part.run, this.target);
+    this.#parts.clear();
+    for (const system of ['(SELECT system_identifier::text FROM pg_control_system())', "''"]) {
+      if (this.#identity !== undefined) return;
+      const [[cluster, number, user] = []] = await this.driver.query(
+        `SELECT ${system}, oid::text, current_user || ' ' || current_setting('search_path'), txid_current_if_assigned() ` +
+        'FROM pg_database WHERE datname = current_database()',
+      ).catch(() => []);
+      if (number) [this.#identity, this.#settings.connection] = [`${cluster}/${number}`, user];
+    }
+    this.#identity ??= '';
+  }
+
+  #noteSetting({ setting, shown, is_local: isLocal }, { text, values }) {
+    const isCall = setting.includes('set_config');
+    const key = isCall ? `${setting} ${/'([^']*)'/.exec(text)?.[1] ?? values?.[0]}` : setting;
+    if (setting === 'all') this.#settings = { connection: this.#settings.connection };
+    else if (/^reset/i.test(shown)) delete this.#settings[setting];
+    else (isLocal || (isCall && values?.at(-1) === 'true') ? this.#localSettings : this.#settings)[key] = [text, values];
+  }
+
+  #part({ run, token }, database) {
+    return this.#parts.get(run) ?? this.#parts.set(run, new Part(run, token, database)).get(run);
+  }
+
+  /** The A2A server gives a re-run's task another id, so that id does not count. */
+  #entry(statement, operation) {
+    // Libraries number their savepoints by process.
+    if (statement.kind === 'rollback to') return entryOf({ ...statement, shown: 'ROLLBACK TO a_savepoint' }, '"undo"', [], operation);
+    const settings = Object.entries({ ...this.#settings, ...this.#localSettings }).sort();
+    const emptiedBy = hasAny(statement.words, emptied.get(this.target) ?? []) ? PROCESS : undefined;
+    const text = JSON.stringify({ text: operation.text, parameters: operation.values, settings, emptiedBy });
+    const ids = (text.match(UUID) ?? []).filter((each) => operation.run.texts.has(each));
+    return entryOf(statement, ids.reduce((all, each) => all.replaceAll(each, '?'), text), ids, operation);
+  }
+
+  async #open({ run, token }) {
+    const [{ opened }, key] = [databasesOf(run), `${this.target} ${this.#identity}`];
+    if (!this.#identity) return report(run, this.target);
+    if (opened.has(key)) return opened.get(key);
+    const database = { target: this.target, identity: this.#identity };
+    const part = new Part(run, token, database);
+    let answer = await part.ask('open', { is_new: false });
+    if (answer.xids?.length) answer = await part.ask('checked', { statuses: await this.#statuses(answer.xids) });
+    if (!opened.has(key)) opened.set(key, answer.passes ? null : Object.assign(database, { replays: answer.replays }));
+    return opened.get(key);
+  }
+
+  /** Asks the server about transactions. After its own crash it may have given a doubtful id to another one. */
+  async #statuses(xids) {
+    const text = 'SELECT x::text, CASE WHEN x < txid_snapshot_xmax(txid_current_snapshot()) ' +
+      `THEN coalesce(txid_status(x), 'forgotten') ELSE 'in progress' END, ${STARTED} ` +
+      `FROM unnest('{${xids.map(([xid]) => BigInt(xid.split('@')[0]))}}'::bigint[]) x`;
+    for (let checks = 1; ; checks += 1) {
+      const rows = await this.driver.query(text).catch(() => []);
+      const found = Object.fromEntries(xids.map(([xid, isDoubtful]) => {
+        const [number, started] = xid.split('@');
+        const [, status = 'unknown', start] = rows.find(([each]) => each === number) ?? [];
+        return [xid, isDoubtful && started !== start && status !== 'aborted' ? 'unknown' : status];
+      }));
+      if (checks === CHECKS_MAX || !xids.some(([xid, isDoubtful]) => isDoubtful && found[xid] === 'in progress')) return found;
+      await runs.using(null, () => sleep(CHECK_PAUSE_MS));
+    }
+  }
+
+  // --- live statements ---------------------------------------------------------------------------------------------
+
+  async #live(part, entry) {
+    const outcome = await entry.operation.send();
+    entry.operation = undefined;
+    if (entry.statement.tables.length) for (const each of LAST_IDS) this.#lost.delete(each);
+    entry.result = part.isWhole ? stored(outcome) : '';
+    part.add(entry);
+    return outcome;
+  }
+
+  /** Runs a statement that commits by itself. A write gets a transaction, so its rows precede its commit. */
+  async #liveAlone(part, entry) {
+    const { kind } = entry.statement;
+    if (kind === 'script') return this.#script(part, entry);
+    if (kind !== 'write' && kind !== 'may write') return this.#live(part, entry).finally(() => part.noteRead(true));
+    await this.driver.query('BEGIN');
+    this.#parts.set(part.run, part);
+    const outcome = await this.#live(part, entry);
+    if (outcome.is_cut) { // the agent has stopped waiting, so the ROLLBACK is only queued
+      this.#parts.clear();
+      this.driver.send('ROLLBACK');
+      return outcome;
+    }
+    try {
+      const committed = await this.#end(() => this.driver.send('COMMIT'), true);
+      return committed.raised ? committed : outcome;
+    } finally {
+      if (this.driver.isOpen) await this.driver.send('ROLLBACK');
+    }
+  }
+
+  async #script(part, entry) {
+    part.add(entry);
+    const channel = await Channel.take();
+    const answer = await channel.ask(part.commitRequest('direct', ''));
+    const outcome = answer.go ? await entry.operation.send() : JSON.parse(answer.outcome || '{}');
+    if (answer.go) await reportOutcome(channel, outcome);
+    channel.release();
+    if (!answer.go) await this.#bringBack(part, entry);
+    databasesOf(part.run).writes += 1;
+    return outcome;
+  }
+
+  /** Asks for a review before a live statement that needs what a replay has not brought back. */
+  async #checkState(part, { statement, ids }) {
+    if (statement.makes_temporary) for (const each of statement.tables) this.#lost.delete(each);
+    const lost = statement.words.find((each) => this.#lost.has(each));
+    const isReplaced = ids.some((each) => databasesOf(part.run).replacedIds.has(each));
+    const reason = lost ? `a statement needs ${lost}, which ended with the connection of an earlier run`
+      : isReplaced && "a statement has the agent's id of this task, and the rows have that of an earlier run";
+    if (reason) await part.ask('hold', { reason, summary: statement.shown });
+  }
+
+  // --- replayed statements -----------------------------------------------------------------------------------------
+
+  /** Gives an entry its recorded outcome, if it has one. */
+  async #find(part, entry) {
+    const { tables, words, shown } = entry.statement;
+    const answer = await part.ask('next', {
+      key: entry.key, is_live: part.entries.length > 0 && !part.held, words: tables.length ? [] : words,
+      writes: databasesOf(part.run).writes, summary: shown,
+    });
+    if ('result' in answer) {
+      [part.held, entry.result] = [answer.held, answer.result];
+      return true;
+    }
+    part.database.replays = answer.replays;
+    if (part.held) await this.#catchUp(part);
+    return false;
+  }
+
+  /** Goes on live in a transaction that began as a replay, if its reads still give the same rows. */
+  async #catchUp(part) {
+    part.held = 0;
+    for (const { operation, statement, result } of part.entries) {
+      const isQuery = operation && statement.kind === 'read' && result.startsWith('{"result"');
+      if (!isQuery || stored(await operation.send()) !== result) await giveUp(part, OTHER_PATH);
+    }
+  }
+
+  async #replay(part, entry, isOpen) {
+    const { kind } = entry.statement;
+    let outcome = JSON.parse(entry.result);
+    part.add(entry);
+    if (kind === 'rollback to' || kind === 'try lock') {
+      outcome = await entry.operation.send();
+      const isOther = kind === 'try lock' && stored(outcome) !== entry.result;
+      if (isOther) await giveUp(part, 'a lock that an earlier run tried has another owner now');
+    } else if (!outcome.raised) await this.#bringBack(part, entry);
+    else if (isOpen) await this.driver.send('SELECT 1/0'); // the server must refuse what follows, as it did
+    if (isOpen) return outcome;
+    this.#parts.set(part.run, part);
+    const committed = await this.#end(async () => ({}), true);
+    return committed.raised ? committed : outcome;
+  }
+
+  /** Does to the connection what a replayed statement did, or notes what it lacks. */
+  async #bringBack(part, { statement, ids, operation }) {
+    const { kind, words, tables, local } = statement;
+    for (const text of statement.settings) await this.driver.query(text);
+    for (const each of kind === 'read' ? [] : LAST_IDS) this.#lost.add(each);
+    for (const each of kind === 'read' ? [] : ids) databasesOf(part.run).replacedIds.add(each);
+    const temporary = tables.filter((each) => this.#temporary.has(each));
+    const listing = 'SELECT lower(relname) FROM pg_class WHERE relnamespace = pg_my_temp_schema()';
+    if (!temporary.length || !(statement.makes_temporary || hasAny((await this.driver.query(listing)).flat(), temporary))) return;
+    const readsOthers = hasAny(words, ['select', 'using', 'join']) || (words.includes('update') && words.includes('from'));
+    const isBack = !readsOthers && local && !this.#lost.has(local) && !(await operation.send()).raised;
+    for (const each of isBack ? [] : temporary) this.#lost.add(each);
+  }
+
+  // --- the end of a transaction ------------------------------------------------------------------------------------
+
+  /** Ends the open transaction. `act` is the agent's own way. After a refusal, the transaction is rolled back. */
+  async #end(act, commits) {
+    const channels = [];
+    try {
+      await this.#addPassed();
+      const parts = [...this.#parts.values()];
+      this.#parts.clear();
+      const [writers, xid] = await this.#writers(parts, commits);
+      return await this.#commit(act, writers, xid, channels);
+    } catch (error) {
+      for (const each of channels) each.frames.send('', { unsent: true }), each.frames.close();
+      this.#parts.clear();
+      if (this.driver.isOpen) await this.driver.send('ROLLBACK');
+      throw error;
+    }
+  }
+
+  /** Notes the parts that have only read. Returns the others, and the server's id of the transaction. */
+  async #writers(parts, commits) {
+    const live = parts.filter((each) => !each.held && commits && (each.writes || each.mayWrite));
+    const xid = live.length ? await this.#transactionId(live.some((each) => each.writes)) : '';
+    const writers = xid ? live : [];
+    for (const part of parts) {
+      if (part.held) {
+        const { is } = await part.ask('end', { commits });
+        if (is === 'write') writers.push(part);
+        if (!is && commits && (part.writes || part.mayWrite)) await giveUp(part, OTHER_PATH);
+      } else if (!writers.includes(part) && part.entries.length) part.noteRead(commits);
+    }
+    return [writers, xid];
+  }
+
+  /** Returns the open transaction's id and the server's start; '' if it has not written, or has failed. */
+  async #transactionId(isDue) {
+    const text = `SELECT CASE WHEN NOT pg_is_in_recovery() THEN txid_current${isDue ? '' : '_if_assigned'}()::text END, ${STARTED}`;
+    const [[xid, started]] = await this.driver.query(text).catch((error) => (error.code === '25P02' ? [[]] : Promise.reject(error)));
+    return xid ? `${xid}@${started}` : '';
+  }
+
+  /** Commits after the intent of each live part is durable, and returns after their outcomes are. */
+  async #commit(act, parts, xid, going) {
+    let [isDone, failure] = [false, undefined];
+    for (const part of parts) {
+      const channel = await Channel.take();
+      const answer = await channel.ask(part.held ? part.commitRequest('replayed', '') : part.commitRequest('live', xid));
+      if (answer.go) going.push(channel);
+      else {
+        channel.release();
+        isDone ||= !part.held;
+        failure ??= JSON.parse(answer.outcome || '{}').raised;
+      }
+    }
+    if (going.length && (isDone || failure)) {
+      throw frames.refused({ code: 'diverged', message: 'tasks share a transaction, of which only a part has happened' });
+    }
+    // This undoes the live statements, and leaves the agent an empty transaction to end.
+    if ((isDone || failure) && this.driver.isOpen) await this.driver.query('ROLLBACK; BEGIN');
+    const outcome = await act();
+    for (const channel of going.splice(0)) await reportOutcome(channel, outcome.raised ? outcome : {}).then(() => channel.release());
+    for (const part of parts) databasesOf(part.run).writes += 1;
+    return failure ? { raised: failure } : outcome;
+  }
+}
+
+async function giveUp(part, reason) {
+  await part.ask('hold', { reason, summary: part.entries.at(-1).statement.shown, cannot_go_on: true });
+  throw frames.refused({ code: 'diverged', message: reason });
+}
+
+/** If the sidecar is gone, it has happened all the same, and a re-run finds that out. */
+const reportOutcome = (channel, outcome) =>
+  channel.ask({ outcome: JSON.stringify({ ...outcome, size: undefined }), failed: 'raised' in outcome }).catch(ignore);
+
+module.exports = { Link };

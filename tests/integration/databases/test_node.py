@@ -1,0 +1,181 @@
+"""Node's ``pg`` in a real agent that is killed, with a real server."""
+
+import json
+import shutil
+import subprocess
+
+import psycopg
+import pytest
+
+from sidecar.testing.processes import wait_for
+from tests.frameworks.environments import node_modules
+from tests.integration.databases.conftest import HERE
+from tests.integration.databases.test_kills import SLOW_COMMIT, WAITING
+from tests.integration.local.conftest import Local
+from tests.integration.support import commands
+
+LOCAL = HERE.with_name("local")
+HEAD = """
+    const pg = require('pg');
+    const db = new pg.Client({ connectionString: ADDRESS });
+    await db.connect();
+    const one = async (text, values, on = db) => Object.values((await on.query(text, values)).rows[0] ?? {})[0];
+    const order = (item, on) => one('INSERT INTO orders (item) VALUES ($1) RETURNING id', [item], on);
+    const balance = () => one("SELECT balance FROM accounts WHERE name = 'ann'");
+"""
+
+
+@pytest.fixture
+async def run(tasks, server):
+    """Starts the agent, and returns a function that sends it a program."""
+    directory = tasks.stage.directory
+    (directory / "node_modules").symlink_to(node_modules(LOCAL / "node_drivers"))
+    shutil.copy(HERE / "programs" / "with_pg.cjs", directory)
+    await Local.start(tasks, ["node", "--no-deprecation", shutil.copy(LOCAL / "agent.cjs", directory)])
+    return lambda *code: tasks.send(f"const ADDRESS = {server.address!r};", *code)
+
+
+async def test_a_program_sees_the_same_alone_live_and_replayed(tasks, server, run):
+    script = f"require('./with_pg.cjs')({server.address!r}).then((found) => console.log(JSON.stringify(found)))"
+    command = ["node", "--no-deprecation", "-e", script]
+    alone = json.loads(subprocess.check_output(command, cwd=tasks.stage.directory))
+    rows = server.rows
+    server.query("DROP TABLE orders, accounts, once")
+    server.create()
+
+    seen = run("note('seen', await require('./with_pg.cjs')(ADDRESS)); await hold();")
+    await tasks.holding(seen)
+    assert (tasks.noted("seen"), server.rows) == ([alone], rows)
+    tasks.kill()
+    assert await tasks.result(seen) == "None"
+    assert (tasks.noted("seen"), server.rows) == ([alone, alone], rows)
+
+
+@pytest.mark.matrix
+async def test_a_committed_transaction_is_replayed_and_an_open_one_runs_again(tasks, server, run):
+    seen = run(HEAD, """
+        const result = [await balance(), await order('tea')];
+        await db.query('BEGIN');
+        result.push(await balance(), await order('cake'));
+        await hold();
+        await db.query('COMMIT');
+        return result;
+    """)  # fmt: skip
+    await tasks.holding(seen)
+    server.query("UPDATE accounts SET balance = 7")
+    tasks.kill()
+    assert (await tasks.result(seen), server.items) == ("[100,1,7,3]", ["tea", "cake"])
+    assert (await tasks.handoff(seen)).calls.unrecorded == set()
+
+
+@pytest.mark.matrix
+async def test_tasks_that_wait_for_one_pool_each_get_their_own_rows(tasks, server, run):
+    program = """
+        const pool = (globalThis.pool ??= new (require('pg').Pool)({ connectionString: ADDRESS, max: 1 }));
+        const insert = 'INSERT INTO orders (item) VALUES ($1) RETURNING id';
+        const ids = [];
+        for (const at of [1, 2, 3]) ids.push((await pool.query(insert, [NAME + at])).rows[0].id);
+        note(NAME, ids);
+        await hold();
+    """
+    started = [run(f"const NAME = {name!r};", program) for name in "abcd"]
+    await tasks.kill_agent(*started)
+    assert [await tasks.result(each) for each in started] == ["None"] * 4
+    assert (len(server.items), [tasks.noted(name)[0] == tasks.noted(name)[1] for name in "abcd"]) == (
+        12,
+        [True] * 4,
+    )
+    assert [(await tasks.handoff(each)).calls.replayed for each in started] == [3] * 4
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("has_happened", [True, False])
+async def test_postgres_says_whether_an_unanswered_commit_has_happened(tasks, server, run, has_happened):
+    server.query(SLOW_COMMIT)
+    with psycopg.connect(server.address, autocommit=True) as locker:
+        locker.execute("SELECT pg_advisory_lock(1)")
+        seen = run(HEAD, "return [await order('tea'), await order('cake')];")
+        [(backend,)] = await wait_for(lambda: server.query(WAITING))
+        tasks.kill()
+        await tasks.sidecar.noted("start", 2)
+        if not has_happened:
+            server.query(f"SELECT pg_terminate_backend({backend}, 60000)")
+    assert (await tasks.result(seen), server.items) == ("[1,2]" if has_happened else "[2,3]", ["tea", "cake"])
+
+
+@pytest.mark.matrix
+async def test_state_is_brought_back_and_whatever_is_unsure_needs_a_review(tasks, server, run):
+    state = run(HEAD, """
+        await db.query("SET app.tenant = 'ann'; SELECT pg_advisory_lock(7)");
+        await db.query('CREATE TEMP TABLE cart (item text)');
+        await db.query("INSERT INTO cart VALUES ('tea')");
+        await hold();
+        const locks = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()";
+        return [await one('SELECT item FROM cart'), await one('SHOW app.tenant'), await one(locks)];
+    """)  # fmt: skip
+    other = run(HEAD, "await order(`other ${IS_RESTARTED}`); await hold();")
+    cold = run(
+        HEAD, "if (IS_RESTARTED) await one('SELECT count(*) FROM orders'); await order('cold'); await hold();"
+    )
+    last = run(HEAD, "await order('last'); await hold(); await one('SELECT lastval()');")
+    cursor = HEAD, "const cursor = db.query(new (require('pg-cursor'))('SELECT name FROM accounts ORDER BY 1'));"
+    reading = run(*cursor, "const rows = await cursor.read(1); await cursor.close(); await hold(); return rows;")
+    writing = run(HEAD, """
+        await db.query('BEGIN');
+        const insert = 'INSERT INTO orders (item) VALUES (random()) RETURNING id';
+        await db.query(new (require('pg-cursor'))(insert)).read(9);
+        await db.query('COMMIT');
+        await hold();
+    """)  # fmt: skip
+    await tasks.kill_agent(state, other, cold, last, reading, writing)
+
+    assert (await tasks.result(state), await tasks.result(reading)) == ('["tea","ann","1"]', '[{"name":"ann"}]')
+    assert [each for each in (await tasks.handoff(reading)).calls.unrecorded if each.startswith("sql:")]
+    for each in (other, cold, last, writing):
+        await tasks.review(each)
+    assert len(server.items) == 4
+
+
+@pytest.mark.matrix
+async def test_a_timeout_reaches_the_agent_while_its_statement_waits(tasks, server, run):
+    with psycopg.connect(server.address) as locker:
+        locker.execute("LOCK TABLE orders")
+        seen = run(HEAD, """
+            const text = "INSERT INTO orders (item) VALUES ('late')";
+            note('error', await db.query({ text, query_timeout: 50 }).catch((error) => error.message));
+            return order('tea');
+        """)  # fmt: skip
+        assert (await tasks.sidecar.noted("error"))["value"] == "Query read timeout"
+    assert (await tasks.result(seen), server.items) == ("2", ["tea"])
+
+
+@pytest.mark.matrix
+async def test_the_a2a_sdks_own_tables_are_no_steps(tasks, server, run):
+    sdk = tasks.stage.directory / "node_modules/.bin/a2a-db"
+    subprocess.run([sdk, "upgrade", "--url", server.address], check=True)
+    seen = run("""
+        const { DatabaseTaskStore } = await import('@a2a-js/sdk/server/database');
+        const { Kysely, PostgresDialect } = await import('kysely');
+        const pool = new (require('pg').Pool)({ connectionString: ADDRESS });
+        const db = new Kysely({ dialect: new PostgresDialect({ pool }) });
+        const task = { id: `${process.pid}`, contextId: 'c', status: { state: 2 }, artifacts: [], history: [] };
+        await new DatabaseTaskStore(db).save(task, {});
+        await db.transaction().execute((own) => own.insertInto('orders').values({ item: 'tea' }).execute());
+        await hold();
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), server.items) == ("None", ["tea"])
+    calls = (await tasks.handoff(seen)).calls
+    assert (calls.sent, calls.unrecorded) == (1, set())
+
+
+@pytest.mark.matrix
+async def test_a_test_writes_nothing(tasks, server, run, monkeypatch):
+    seen = run(HEAD, "return [await balance(), await order('tea'), await balance()];")
+    await tasks.result(seen)
+    directory = tasks.stage.directory
+    (file := directory / "task.jsonl").write_text(await tasks.command("export", seen.task_id))
+    server.query("UPDATE accounts SET balance = 7")
+    monkeypatch.setattr(commands, "ROOT", directory)  # the directory that the test copies
+    done = await commands.command("test", file, "--", "node", directory / "agent.cjs", directory)
+    assert ("1 call, the same result" in done.out, server.items) == (True, ["tea"]), done
