@@ -63,8 +63,8 @@ def alone(database, module):
 
 
 class Tasks(Local):
-    async def start(self, *options):
-        await super().start(AGENT, *options)
+    async def start(self, *options, agent=AGENT):
+        await super().start(agent, *options)
 
     def run(self, database, *code):
         """The code may use ``connect()`` of the standard interface."""

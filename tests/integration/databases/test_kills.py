@@ -114,17 +114,11 @@ async def test_an_unanswered_commit_of_sqlite_needs_a_review(tasks, file, decisi
 
 
 @pytest.mark.parametrize("change", matrix(["replaced", "emptied"]))
-async def test_another_file_gets_no_replay(tasks, file, change):
-    await tasks.start()
-    seen = tasks.run(file, ORDER, """
-        if IS_RESTARTED and CHANGE == "emptied":  # as an agent does when it starts
-            import _dhp_hook.runs as runs, contextvars
-            known, runs._known = runs._known, None
-            contextvars.Context().run(lambda: connect().executescript("DELETE FROM orders"))
-            runs._known = known
-        result = order("tea")
-        hold()
-    """.replace("CHANGE", repr(change)))  # fmt: skip
+async def test_a_file_that_lacks_the_rows_gets_no_replay(tasks, file, change):
+    empties = f"import sqlite3; sqlite3.connect({file.address!r}).executescript('DELETE FROM orders')"
+    starts = f"import runpy; runpy.run_path({str(AGENT[1])!r})"
+    await tasks.start(agent=[AGENT[0], "-c", f"{empties}; {starts}"] if change == "emptied" else AGENT)
+    seen = tasks.run(file, ORDER, "result = order('tea'); hold()")
     await tasks.holding(seen)
     if change == "replaced":
         shutil.move(Database(tasks.stage.directory / "new.db").address, file.address)

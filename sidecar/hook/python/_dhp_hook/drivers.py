@@ -59,9 +59,10 @@ class Operation(Driver):
 
     Attributes:
         begins: the driver begins a transaction before it, unless one is open.
+        is_atomic: outside a transaction, the driver undoes all its sets of parameters if one of them fails.
     """
 
-    text, begins = "", False
+    text, begins, is_atomic = "", False, False
 
     def parameters(self) -> Any:
         """Returns everything besides ``text`` that tells it from others."""
@@ -112,6 +113,25 @@ def plain_rows(rows: Any) -> list[Any]:
         if (size := size if is_plain else size + len(repr(found[-1]))) > ROWS_BYTES_MAX:
             raise values.Unsupported("its rows are too large")
     return found
+
+
+class _Failing:
+    def __init__(self, items: list[Any], error: Exception) -> None:
+        self._items, self._error = items, error
+
+    def __iter__(self) -> Any:
+        yield from self._items
+        raise self._error
+
+
+def listed(given: Any) -> Any:
+    """Returns sets of parameters that can be read twice. An iterator's error is raised again in its place."""
+    items: list[Any] = []
+    try:
+        items.extend(given)
+    except Exception as error:
+        return _Failing(items, error)
+    return items
 
 
 def current_run() -> runs.Run | None:

@@ -285,4 +285,6 @@ def of_message(token: "str | None", rerun: "str | None") -> "Run | None":
                 prepare()
     if rerun == "1":
         run.rerun = True
+    if run.databases is not None:  # the sidecar forgets between turns what their servers have told
+        run.databases.opened = {}
     return run

@@ -269,9 +269,8 @@ class Link:
         self._parts[part.run.token] = part
         try:
             await own_query(operation, "BEGIN")
-            # SQLite keeps the rows before one that fails, so an error is followed by a COMMIT too.
             value, failure = await attempt(lambda: self._live(part, entry, operation))
-            if operation.is_cancelling():
+            if operation.is_cancelling() or (failure is not None and operation.is_atomic):
                 part.note_read(commits=True)
             elif operation.in_transaction():
                 await self.end(operation, lambda: operation.query("COMMIT"), commits=True)

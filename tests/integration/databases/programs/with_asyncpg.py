@@ -38,6 +38,10 @@ async def transactions(db):
         await db.execute("INSERT INTO orders (item) SELECT 'late' FROM pg_sleep(600)", timeout=0.05)
     except TimeoutError:
         yield await db.fetchval("SELECT count(*) FROM orders WHERE item = 'late'")
+    try:
+        await db.executemany(INSERT, ((f"{each}" * 40_000, 1 // each) for each in range(9, -1, -1)))
+    except ZeroDivisionError:
+        yield await db.fetchval("SELECT count(*) FROM orders")
     prepared = await db.prepare(INSERT)
     yield await prepared.fetchval("prepared", 1), prepared.get_statusmsg()
     await db.set_type_codec("jsonb", encoder=json.dumps, decoder=json.loads, schema="pg_catalog")

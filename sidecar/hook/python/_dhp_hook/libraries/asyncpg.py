@@ -28,7 +28,7 @@ class _Driver(drivers.Driver):
         self.connection = connection
 
     def in_transaction(self) -> bool:
-        return not self.connection.is_closed() and bool(self.connection.is_in_transaction())
+        return not self.connection.is_closed() and bool(self.connection._protocol.is_in_transaction())
 
     async def query(self, text: str) -> list[Any]:
         """It leaves no prepared statement behind, which a pooler would not know."""
@@ -73,6 +73,8 @@ def _protocol() -> Any:
 
 
 class _Operation(_Driver, drivers.Operation):
+    is_atomic = True
+
     def __init__(self, owner: Any, method: Function, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         self.owner, self.method, self.args, self.kwargs = owner, method, args, kwargs
         self._is_prepared = hasattr(owner, "get_statusmsg")
@@ -129,7 +131,7 @@ async def _execute(original: Function, owner: Any, /, *args: Any, **kwargs: Any)
     if (link := _links.get(connection)) is None or not (is_prepared or (args and type(args[0]) is str)):
         return await original(owner, *args, **kwargs)
     if original.__name__.endswith("many") and args and hasattr(args[-1], "__next__") and drivers.current_run():
-        args = (*args[:-1], [*args[-1]])
+        args = (*args[:-1], drivers.listed(args[-1]))
     await _settle(connection, kwargs.get("timeout"))
     if link.is_busy:
         raise sys.modules["asyncpg"].InterfaceError("cannot perform operation: another operation is in progress")
@@ -160,6 +162,19 @@ async def _inside_store(original: Function, /, *args: Any, **kwargs: Any) -> Any
 async def _when_settled(original: Function, connection: Any, /, *args: Any, **kwargs: Any) -> Any:
     await _settle(connection, args[1] if original.__name__ == "_get_statement" else None)
     return await _inside_store(original, connection, *args, **kwargs)
+
+
+def _start(original: Function, transaction: Any) -> Any:
+    async def start() -> Any:
+        await _settle(transaction._connection, None)
+        return await original(transaction)
+
+    transaction._check_conn_validity("start")
+    return start()
+
+
+def _is_in_transaction(original: Function, connection: Any) -> bool:
+    return original(connection) and connection not in _rollbacks
 
 
 async def _close(original: Function, connection: Any, /, **kwargs: Any) -> Any:
@@ -197,5 +212,7 @@ def patch(module: Any) -> None:
     for name in filter(vars(module.Connection).__contains__, ("_get_statement", "_introspect_type", "_reset")):
         wrap(module.Connection, name)(_when_settled)
     wrap(module.Connection, "_cancel")(_inside_store)
+    wrap(module.transaction.Transaction, "start")(_start)
+    wrap(module.Connection, "is_in_transaction")(_is_in_transaction)
     wrap(module.Connection, "close")(_close)
     wrap(module, "connect")(_connect)

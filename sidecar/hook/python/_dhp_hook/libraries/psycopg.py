@@ -156,7 +156,7 @@ async def _execute(original: Function, cursor: Any, query: Any, *args: Any, **op
     link, name, operation = _link_of(cursor._conn), "params_seq" if is_many else "params", None
     if link is not None and len(args) + (name in options) in ((1,) if is_many else (0, 1)):
         args = (args[0] if args else options.pop(name, None),)
-        args = ([*args[0]],) if is_many and drivers.current_run() else args
+        args = (drivers.listed(args[0]),) if is_many and drivers.current_run() else args
         try:  # noqa: SIM105
             operation = _Operation(cursor, original, query, args[0], options)
         except Exception:  # noqa: S110 - the driver refuses it too

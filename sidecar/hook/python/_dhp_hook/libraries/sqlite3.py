@@ -143,7 +143,7 @@ class Cursor(_Cursor):  # type: ignore[misc, valid-type]
         is_recorded = (
             drivers.current_run() and getattr(self.connection, "_dhp", None) and hasattr(given, "__iter__")
         )
-        return _execute(self, _Cursor.executemany, text, [*given] if is_recorded else given)
+        return _execute(self, _Cursor.executemany, text, drivers.listed(given) if is_recorded else given)
 
     def executescript(self, text: Any, /) -> Any:
         if getattr(self.connection, "autocommit", _LEGACY) == _LEGACY and type(text) is str:
