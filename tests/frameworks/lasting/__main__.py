@@ -47,9 +47,9 @@ def verdict(conversation, found, clean, *, is_deploy, database):
     if repeated := [each for each in EFFECTS if found[each] > clean[each]]:
         return f"too many: {repeated}"
     if conversation.review:
-        call = conversation.review.lower()
-        in_flight = is_deploy or "mail" in call or "smtp" in call or (database == "sqlite" and "shop.db" in call)
-        return "review" if call.startswith("unknown_effect") and in_flight else f"review {conversation.review}"
+        in_flight = ("SMTP ", *["SQL "] * (database == "sqlite"), *["POST "] * is_deploy)
+        reason, _, call = conversation.review.partition(": ")
+        return "review" if reason == "unknown_effect" and call.startswith(in_flight) else "another review"
     # After a deploy, the calls since the last effect are made again with the new prompt.
     names = [each for each in clean if found[each] != clean[each] and not (is_deploy and each == "model")]
     return "; ".join(f"{each}: {found[each]}\n  instead of {clean[each]}" for each in names) or "equal"
