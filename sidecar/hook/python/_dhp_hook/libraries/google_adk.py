@@ -35,7 +35,7 @@ def _new_id() -> str:
 
 
 def _address(call: Call) -> dict[str, Any]:
-    if (session := call.argument(0, "session")) is not None:
+    if hasattr(session := call.argument(0, "session"), "app_name"):
         return dict(zip(_NAMES, (session.app_name, session.user_id, session.id)))
     return {name: call.kwargs.get(name) for name in _NAMES}
 
