@@ -88,6 +88,11 @@ async def command(stage, shop, *words):
 async def test_a_no_never_pays_and_another_tasks_turn_is_never_undone(tmp_path):
     async with langgraph_shop(tmp_path) as (shop, world, stage):
         refusing, overtaken = await asked(shop, "no"), await asked(shop, "yes")
+        bodies = [each.body or b"" for each in await stage.journal(refusing.last["id"])]
+        question = next(at for at, each in enumerate(bodies) if b"INPUT_REQUIRED" in each)
+        assert not any(b'"mark"' in each for each in bodies[question:]), (
+            "the question went out before it was saved"
+        )
         other = refusal_in_new_task(overtaken)
         assert await shop.say(other)
 

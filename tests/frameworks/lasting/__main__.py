@@ -85,6 +85,7 @@ async def trial(name, database, options, directory, postgres):
                     held.append((kind, point, await converse(shop, conversation, point, strike)))
                     if len(conversation.replies) < MESSAGES or point[0] == MESSAGES - 1:  # the agent is still cold
                         await converse(shop, Conversation("no"))
+                assert world.prompts[-1].startswith(shop.prompt), "the last deploy has not taken effect"
                 outcomes = shop.outcomes([each[2] for each in held])
             await stage.verify()
         assert not world.outside, "a framework tried to reach the network"

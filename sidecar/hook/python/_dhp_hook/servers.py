@@ -51,6 +51,8 @@ async def serve_asgi(app: Function, scope: Any, receive: Any, send: Any, *rest: 
 
     async def send_after_draws(message: Any) -> Any:
         if type(message) is dict:
+            if run is not None and run.sessions is not None:
+                await run.sessions.before_output(message.get("body"))
             before_output(run, message.get("body"))
         return await send(message)
 

@@ -14,15 +14,15 @@ import inspect
 import json
 import threading
 import time
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from hashlib import sha256
 
 from . import proxy, runs
-from .patching import Harmless, like, without_own_frames
+from .patching import Harmless, like, load, without_own_frames
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    from collections.abc import AsyncIterator, Iterator, Mapping
     from typing import Any, TypeVar
 
     from .patching import Function
@@ -37,7 +37,10 @@ MISSING = "lacks what it held when this task began"
 NOTE_BYTES_MAX = 1 << 20
 RECONNECT_S = 30.0
 PAUSE_S = 0.1
+SAVE_S, SAVE_POLL_S = 30.0, 0.002
 
+_IDLE_TURNS = 8
+"""A write that waits for the previous one begins within this many turns of the event loop."""
 _PATH = "/.dhp/session"
 _WRITES = ("put", "aput", "append_event", "add_items", "write")
 _IN_MEMORY = ("InMemorySaver", "MemorySaver", "InMemorySessionService", "InMemoryStorage")
@@ -129,12 +132,24 @@ def cover_subclasses(base: Any, prepare: Function) -> None:
     base.__init_subclass__ = classmethod(on_subclass)
 
 
+@contextmanager
+def _counted() -> Iterator[None]:
+    """Keeps a block in its run's ``open_calls``."""
+    state, call = getattr(runs.current(), "sessions", None), object()
+    calls = set() if state is None else state.open_calls
+    calls.add(call)
+    try:
+        yield
+    finally:
+        calls.discard(call)
+
+
 def _covered(original: Function, handler: Function) -> Function:
     def call(*args: Any, **kwargs: Any) -> Any:
         try:
             if runs.in_store.get():
                 return original(*args, **kwargs)
-            with runs.inside_store():
+            with runs.inside_store(), _counted():
                 return finish(handler(Call(original, args, kwargs, is_async=False)))
         except BaseException as error:
             without_own_frames(error)
@@ -144,7 +159,7 @@ def _covered(original: Function, handler: Function) -> Function:
         try:
             if runs.in_store.get():
                 return await original(*args, **kwargs)
-            with runs.inside_store():
+            with runs.inside_store(), _counted():
                 return await handler(Call(original, args, kwargs, is_async=True))
         except BaseException as error:
             without_own_frames(error)
@@ -358,6 +373,18 @@ class _RunState:
         self._sessions: dict[str, dict[str, Any]] = {}
         self._notes: list[Note] | None = None
         self.reported: set[str] = set()
+        self.open_calls: set[object] = set()
+
+    async def before_output(self, data: object) -> None:
+        """Holds a question back while the framework is still saving it, which the notes have slowed down.
+
+        Otherwise a quick answer, or one after a kill, would find a session that has not asked.
+        """
+        if self._sessions and isinstance(data, bytes) and load("occurrences").Output(data).is_question:
+            deadline, idle = time.monotonic() + SAVE_S, 0
+            while idle < _IDLE_TURNS and time.monotonic() < deadline:
+                idle = 0 if self.open_calls else idle + 1
+                await asyncio.sleep(0 if idle else SAVE_POLL_S)
 
     def session(self, kind: type[S], name: object, place: str) -> S:
         """Stores with a session of the same name count in the order of their use, since a deploy may move them."""
