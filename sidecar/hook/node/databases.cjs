@@ -13,6 +13,7 @@ const PATH = '/.dhp/database';
 const ROWS_BYTES_MAX = 4 << 20;
 const BATCH_BYTES_MAX = 1 << 20;
 const [IDLE_MAX, SHOWN_MAX, PARSED_MAX, PARSED_BYTES_MAX] = [4, 2000, 2048, 4096];
+const TIME = /\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d\.\d{3} ?[+-]\d\d:\d\d/g;
 const WRITES = ['write', 'script', 'stream in'];
 
 const idle = [];
@@ -147,7 +148,9 @@ class Part {
 
   commitRequest(mode, xid) {
     const { entries } = this;
-    const text = Buffer.from(entries.map((each) => each.text).join('\n'));
+    const texts = entries.map((each) => each.text).join('\n');
+    // pg writes a time field by field. The hook knows a reading by its milliseconds.
+    const text = Buffer.from([texts, ...(texts.match(TIME) ?? []).map((each) => Date.parse(each.replace(' ', 'T').replace(' ', '')))].join('\n'));
     return this.request('commit', {
       mode, xid, rows: mode === 'live' ? this.#rows : null, statements: this.#shown,
       values: entries.map((each) => (each.text.length <= SHOWN_MAX ? JSON.parse(each.text) : each.key)),

@@ -137,6 +137,15 @@ async def test_state_is_brought_back_and_whatever_is_unsure_needs_a_review(tasks
 
 
 @pytest.mark.matrix
+async def test_a_rerun_gets_the_time_that_a_library_has_written(tasks, server, run):
+    (library := tasks.stage.directory / "lib/node_modules/orm.js").parent.mkdir(parents=True)
+    library.write_text("exports.save = (db) => db.query('INSERT INTO orders (item) VALUES ($1)', [new Date()]);")
+    seen = run(HEAD, "await require('./lib/node_modules/orm.js').save(db); await hold();")
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), len(server.items)) == ("None", 1)
+
+
+@pytest.mark.matrix
 async def test_a_timeout_reaches_the_agent_while_its_statement_waits(tasks, server, run):
     with psycopg.connect(server.address) as locker:
         locker.execute("LOCK TABLE orders")

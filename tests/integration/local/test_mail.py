@@ -157,6 +157,29 @@ async def test_declarations_apply_and_raw_commands_count_as_unrecorded(local, se
 
 
 @pytest.mark.matrix
+async def test_a_mail_in_a_recorded_function_or_on_an_older_connection_is_sent_once(local, server):
+    await local.start()
+    head = f"PORTS = {server.ports}", HEAD
+    inside = local.send(*head, """
+        from sidecar.worker import recorded
+        result = recorded(lambda: send(message("inside")))()
+        hold()
+    """)  # fmt: skip
+    await local.holding(inside)
+    kept = """
+        if not hasattr(smtplib, "kept"):
+            smtplib.kept = smtplib.SMTP("127.0.0.1", PORTS["plain"])
+        result = smtplib.kept.send_message(message({!r}))
+    """
+    await local.result(local.send(*head, kept.format("first")))
+    second = local.send(*head, kept.format("second"), "hold()")
+    await wait_for(lambda: len(local.noted("hold")) == 2, SLOW_S, "both tasks hold")
+    await local.kill_agent(inside, second)
+    assert [await local.result(each) for each in (inside, second)] == ["{}", "{}"]
+    assert server.subjects == ["inside", "first", "second"]
+
+
+@pytest.mark.matrix
 async def test_a_fork_sends_nothing_and_a_test_does_not_connect(local, server, monkeypatch):
     await local.start()
     seen = local.send(f"PORTS = {server.ports}", HEAD, """

@@ -23,6 +23,9 @@ function targetOf({ host, port, database }) {
   return `sql:${server}:${port}/${database}`;
 }
 
+/** Returns a text without halves of characters, as the server gets it. */
+const asSent = (text) => (/[\ud800-\udfff]/.test(text) ? Buffer.from(text).toString() : text);
+
 /** pg calls back from a socket's events, which belong to no run or to another one. */
 function bound(callback) {
   if (typeof callback !== 'function') return callback;
@@ -132,11 +135,11 @@ class Connection {
     const run = runs.current();
     const token = run && background.tokenWhenKnown(run);
     const send = () => this.send({ text, name, values, rows, types, queryMode, binary, portal, query_timeout: timeout });
-    const described = values?.map((each) => (Buffer.isBuffer(each) ? { bytes: each.toString('base64') } : each));
+    const described = values?.map((each) => (Buffer.isBuffer(each) ? { bytes: each.toString('base64') } : each && asSent(each)));
     query._result._types ??= this.client._types;
     this.inTurn(async () => {
       try {
-        const outcome = await this.link.execute({ text, values: described, run, token: await token, send });
+        const outcome = await this.link.execute({ text: asSent(text), values: described, run, token: await token, send });
         nextTick(() => this.deliver(query, outcome)); // the agent's callback may throw
       } catch (error) {
         nextTick(() => query.handleError(error, NO_CONNECTION));

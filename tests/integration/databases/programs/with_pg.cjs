@@ -28,6 +28,8 @@ module.exports = async (connectionString) => {
   await note(client.query('SELEC 1'));
   await note(client.query('SELECT $1::text', [{ toPostgres() { throw new TypeError('no'); } }]));
 
+  await note(client.query(`${insert} -- \ud83d`, ['half \ud83d', 0]));
+  await note(client.query(insert, ['nul \0', 0]));
   await note(client.query({ name: 'order', text: insert, values: ['tea', 1] }));
   await note(client.query({ name: 'order', values: ['cake', 2] }));
   await note(pool.query(insert, ['tea', 3]));
