@@ -26,6 +26,9 @@ may hold a secret are encrypted together in ``sealed``.
 - ``child``: the id or a new state of the task that the call, an A2A message, has begun or continued.
 - ``local``: a run wrote a file or started a program, and no workspace is saved. It is about no call.
 - ``unrecorded``: the agent is about to use a connection to an ``address`` that is not recorded. About no call.
+- ``outside``: the agent is about to make another ``use`` of something that is neither recorded nor saved, as a
+  verb and its object. With ``may_store``, it may keep state there. About no call.
+- ``question``: a re-run waits for an operator, because the agent may still hold a question. About no call.
 - ``session``: a coding agent is about to use a session that it saves by itself. About no call.
 - ``mark``: a framework is about to use a session in a store that outlives its process; see ``sessions``. A
   ``doubt`` that is ``of`` such a session asks for its review. Both are about no call.
@@ -56,6 +59,8 @@ DIVERGED: Final = "diverged"
 SESSION_LOST: Final = "session_lost"
 UNKNOWN_ORIGIN: Final = "unknown_origin"
 NOT_RECORDED_HERE: Final = "not_recorded_here"
+OPEN_QUESTION: Final = "open_question"
+"""The reason of a review of a question that the agent may still hold, and its only step."""
 WORKSPACE: Final = "workspace"
 """The reason of a review of a task's files, and its only step."""
 SECRET_REUSED: Final = "secret_reused"  # noqa: S105
@@ -132,6 +137,12 @@ _DETAILS: Final = {
         "task began. The agent might take a message for an answer. With --not-done stored_session, the next run "
         "tries again. With --done stored_session, it begins with the session as it is then."
     ),
+    OPEN_QUESTION: (
+        "The agent has asked a question, and may keep it in a place that is not recorded. A re-run would send the "
+        "task's first message again, and the agent could take that for an answer. If the agent still waits for "
+        "the client's last message, give --done open_question, and it gets only that. If it is as it was before "
+        "the task, give --not-done open_question."
+    ),
     SECRET_REUSED: (
         "A re-run was given a secret that an earlier run had drawn, and used it with other content. It may be a "
         "key or a nonce, so that was not sent. With --not-done secret_reused, the next run draws a new one."
@@ -165,6 +176,8 @@ class CallPhase(StrEnum):
     CHILD = "child"
     LOCAL = "local"
     UNRECORDED = "unrecorded"
+    OUTSIDE = "outside"
+    QUESTION = "question"
     SESSION = "session"
     MARK = "mark"
     MEMORY = "memory"
@@ -219,6 +232,7 @@ class CallLedger:
         child_targets: the targets of those.
         local_change: the first file that the task wrote or program that it started without a workspace, or "".
         unrecorded: the addresses to which the agent has had connections that are not recorded.
+        outside: its other uses of that kind, by verb and object, each with whether it may have stored state.
         has_written: the agent itself has written such a file.
         has_lasting_session: its framework has used a session store that outlives the agent's process.
         has_volatile_session: its framework has used a session store that is known to be in memory.
@@ -244,6 +258,7 @@ class CallLedger:
     local_change: str = ""
     has_written: bool = False
     unrecorded: set[str] = field(default_factory=set)
+    outside: dict[tuple[str, str], bool] = field(default_factory=dict)
     has_lasting_session: bool = False
     has_volatile_session: bool = False
     has_calls: bool = False
@@ -257,7 +272,7 @@ class CallLedger:
         """The task's spend."""
         return self.input_tokens + self.output_tokens
 
-    def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901, PLR0915
+    def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901
         """Applies the body of a ``call`` entry. An erased one has no phase and changes nothing.
 
         Raises:
@@ -287,11 +302,10 @@ class CallLedger:
             self.unsettled[step] = self._explained(step, body) | (
                 {"happened": True} if body["reason"] == DIVERGED else {}
             )
-        elif phase == CallPhase.LOCAL:
-            self.local_change = self.local_change or body["change"]
-            self.has_written |= body["change"].startswith("wrote")
-        elif phase == CallPhase.UNRECORDED:
-            self.unrecorded.add(body["address"])
+        elif phase in (CallPhase.LOCAL, CallPhase.UNRECORDED, CallPhase.OUTSIDE):
+            self._note_use(body)
+        elif phase == CallPhase.QUESTION:
+            self.unsettled[OPEN_QUESTION] = _mark(OPEN_QUESTION, {"label": body["label"], "reason": OPEN_QUESTION})
         elif phase in (CallPhase.MARK, CallPhase.MEMORY):
             self.has_lasting_session |= phase == CallPhase.MARK
             self.has_volatile_session |= phase == CallPhase.MEMORY
@@ -323,6 +337,15 @@ class CallLedger:
         words = filter(None, (self._drift[1], body.get("miss", {}).get("words")))
         because = [*dict.fromkeys(words)] if body.get("reason") == DIVERGED else []
         return _mark(step, body) | ({"because": because} if because else {})
+
+    def _note_use(self, body: Mapping[str, Any]) -> None:
+        if body["phase"] == CallPhase.LOCAL:
+            self.local_change = self.local_change or body["change"]
+            self.has_written |= body["change"].startswith("wrote")
+        elif body["phase"] == CallPhase.UNRECORDED:
+            self.unrecorded.add(body["address"])
+        else:
+            self.outside[body["use"][0], body["use"][1]] = "may_store" in body
 
     def _end(self, step: str, body: Mapping[str, Any]) -> None:
         phase, (used_in, used_out) = body["phase"], body.get("usage") or (0, 0)

@@ -72,15 +72,12 @@ def nothing_is_stored(unread: ResultUnread, run: Run, facts: Facts) -> bool:
 def may_remake_result(unread: ResultUnread, run: Run, facts: Facts) -> bool:
     """Returns whether a task that its agent has completed may run again, for want of the stored Task.
 
-    It may if that repeats no effect. After the agent's exit it also may if the client would otherwise have
-    nothing, if the agent saves checkpoints and so expects the work after the last one to be repeated, or if the
-    agent is being stopped with its sidecar, which makes all its other open tasks run again too.
+    It may only if that repeats no effect. The hook can show that. An agent that saves checkpoints guards the work
+    after the last one itself, and expects to repeat it after its exit.
     """
     has_exited = ReadError.UNAVAILABLE in run.read_errors | {unread.error}
-    is_empty = not (facts.has_output or unread.has_result)
-    is_planned = facts.draining and run.pause_ms < POLL_MAX_MS  # after a longer wait, the exit was a crash
-    is_expected = is_empty or facts.has_checkpoint or is_planned
-    return facts.may_rerun and (facts.has_recorded_calls or (has_exited and is_expected))
+    is_guarded = facts.is_hooked or (has_exited and facts.has_checkpoint)
+    return facts.may_rerun and is_guarded and not facts.has_unrecorded_uses
 
 
 def read_is_futile(unread: ResultUnread, run: Run, facts: Facts) -> bool:

@@ -252,8 +252,12 @@ class Facts(Protocol):
         """Returns whether a new run, or else the same run going on, could repeat a recorded effect."""
 
     @property
-    def has_recorded_calls(self) -> bool:
-        """Whether the run's calls go through the recording proxy, so that a new run would not repeat them."""
+    def is_hooked(self) -> bool:
+        """Whether the hook has watched the run, so that its calls are recorded and its other effects known."""
+
+    @property
+    def has_unrecorded_uses(self) -> bool:
+        """Whether the journal shows something that a new run would repeat, such as a write to a file."""
 
     @property
     def has_checkpoint(self) -> bool:
@@ -262,10 +266,6 @@ class Facts(Protocol):
     @property
     def begun(self) -> bool:
         """Whether clients have been shown a Task."""
-
-    @property
-    def has_output(self) -> bool:
-        """Whether clients have been shown an artifact or a status message."""
 
     @property
     def needs_credentials(self) -> bool:

@@ -254,10 +254,11 @@ class QueueOptions:
 class ConversationOptions:
     """Options for restoring a conversation at an agent process that has not seen its earlier turns."""
 
-    restore: Literal["none", "transcript", "replay"] = option(
-        "none",
-        "none only marks the loss; transcript puts the earlier turns before the message as text; replay first "
-        "runs them again against their recorded calls, and so runs local tools again",
+    restore: Literal["auto", "none", "transcript", "replay"] = option(
+        "auto",
+        "auto, under run --, sends the earlier turns again against their recordings if that repeats nothing, and "
+        "otherwise only marks the loss, as none does; transcript puts them before the message as text; replay "
+        "falls back to transcript",
         flag="--conversation-restore"
     )
     transcript_bytes_max: int = option(
@@ -265,8 +266,8 @@ class ConversationOptions:
         less="the agent remembers less", more="longer prompts, which may exceed the model's context"
     )
     replay_timeout_s: float = option(
-        60, "how long one earlier task may take to run again before replay falls back to transcript", unit="s",
-        at_least=0.1, less="tasks with slow local tools are restored as text",
+        60, "how long one earlier task may take to run again before its replay fails", unit="s",
+        at_least=0.1, less="tasks with slow local tools are not replayed",
         more="a stuck agent keeps the client waiting longer"
     )
 
@@ -557,9 +558,15 @@ class Config:
         return 0 if self.gateway else self.queue.running_max
 
     @property
+    def restore_mode(self) -> str:
+        """``conversation.restore`` as it applies. Only the start of a launched agent is certain to be seen."""
+        mode, is_watched = self.conversation.restore, self.command and self.recording and not self.offline
+        return "none" if self.observes or (mode == "auto" and not is_watched) else mode
+
+    @property
     def restores(self) -> bool:
         """Whether an agent that has lost a conversation is given its earlier turns again."""
-        return self.conversation.restore != "none" and not self.observes
+        return self.restore_mode != "none"
 
     @property
     def shares_key(self) -> bool:

@@ -29,6 +29,7 @@ class LaunchedLink(HttpAgentLink):
         self._name = super().endpoint if config.agent.url else f"command:{config.name}/{config.program}"
         self.reason, self.is_hung, self.code = _STARTING, False, ""
         self._http.suspended = True
+        self.refused_at = time.time_ns() // 1_000_000  # no earlier process of the agent has outlived its sidecar
 
     @property
     def endpoint(self) -> str:

@@ -378,6 +378,8 @@ def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everythin
         )
     for address in sorted(calls.unrecorded) if calls else ():
         screen.line(visible(f"not recorded: {address}", 300))
+    for verb, name in calls.outside if calls else ():
+        screen.line(visible(f"not recorded: the agent {verb} {name}", 300))
     if isinstance(parent, dict):
         screen.line(f"parent: {_id(parent['task'])} ({step_of(parent['call'])})")
     if handoff.fork:

@@ -21,6 +21,7 @@ import orjson
 
 from bridge.calls.ledger import (
     DIVERGED,
+    OPEN_QUESTION,
     SECRET_REUSED,
     SECRET_SHARED,
     SESSION_LOST,
@@ -307,6 +308,8 @@ def _questions(details: Json, widest: int = _WIDEST) -> Iterator[str]:
                 yield f"{step} was not sent:{call}{key}"
             elif effect.get("reason") == STORED_SESSION:
                 yield f"may the task go on with its session as it is? ({step}){call}"
+            elif effect.get("reason") == OPEN_QUESTION:
+                yield f"{step}: does the agent still wait for the client's last message?{call}"
             elif effect.get("reason") == UNKNOWN_ORIGIN:
                 yield f"did this task make {step}?{call}{key}"
             else:

@@ -127,7 +127,8 @@ def _notices_in(entry: Entry) -> Iterator[tuple[Json, str]]:
         if notice := body.get("restored"):
             yield notice, describe_restored(notice)
         elif notice := body.get("forgotten"):
-            yield notice, f"conversation forgotten ({notice['reason']}): {notice['message']}"
+            why = f" They were not replayed: {notice['obstacle']}" if "obstacle" in notice else ""
+            yield notice, f"conversation forgotten ({notice['reason']}): {notice['message']}{why}"
     elif entry.kind is Kind.EVENT and entry.body and ASKED_AGAIN.encode() in entry.body:
         notice = dialect.body_of(parse_stored(entry.body)["event"])["metadata"][ASKED_AGAIN]
         yield notice, f"question asked again: {notice['message']}"
@@ -280,6 +281,8 @@ _ABOUT_FILES: dict[str, Callable[[Json], str]] = {
         f"files: git-ignored and too large to save: {listed([*map(unescaped, body['paths'])])}"
     ),
     "unprotected": lambda body: f"files: not protected from here on: {body['reason']}",
+    "outside": lambda body: f"not recorded: the agent {' '.join(body['use'])}",
+    "question": lambda body: f"a question may still be open: {body['label']}",
     "doubt": lambda body: f"{body.get('of', 'files')}: in doubt: {body['reason']}",
     "mark": lambda _: "session: noted before the framework changes it",
     "memory": lambda _: "session: in the agent's memory",

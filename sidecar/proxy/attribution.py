@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from http import HTTPStatus
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, state_of
 from bridge.calls.attribution import Sign, is_run_token, sign_of_work, token_in, traces_of
@@ -23,7 +23,7 @@ from bridge.lifecycle.states import State
 from bridge.steps import attribution as rules
 from bridge.steps.attribution import Doubt, Suspect
 from sidecar.errors import AgentError, StoreError
-from sidecar.ports import WorkScan
+from sidecar.ports import KeyValue, WorkScan
 from sidecar.recording.journal import CallRefused, fenced
 from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment
@@ -58,11 +58,15 @@ class Origin(NamedTuple):
     likely: Run | None = None
 
 
+class AttributionStore(WorkScan, KeyValue, Protocol):
+    """The store operations that ``Attribution`` uses."""
+
+
 class Attribution:
     """Attributes calls to runs."""
 
     def __init__(  # noqa: PLR0913, PLR0917
-        self, env: Environment, lease: OwnLease, agent: LocalAgent, store: WorkScan,
+        self, env: Environment, lease: OwnLease, agent: LocalAgent, store: AttributionStore,
         credentials: ClientCredentials, runs: Runs, traces: TraceReservations,
     ) -> None:  # fmt: skip
         self._env, self._lease, self._agent, self._store = env, lease, agent, store
@@ -210,6 +214,18 @@ class Attribution:
     def waiting(self, token: str) -> Run | None:
         """Returns the run with a token if it has ended a turn, and its task waits for the client."""
         return self._runs.waiting.get(token)
+
+    def note_hook(self, token: str) -> None:
+        """Notes that the hook watches the process that has received an active run's message."""
+        self._agent.process.is_hooked |= token in self._runs.active
+
+    async def note_late_use(self, token: str) -> None:
+        """Stores that a run does something unrecorded although its journal has ended, if that is the case."""
+        run = self._runs.active.get(token)
+        is_late = self._runs.ended.get(token) or token in self._runs.closed or (run and run.has_finished)
+        if is_late and self._env.config.restores:
+            with suppress(StoreError):
+                await self._store.put_value(self._agent.late_use_key, str(self._env.clock.wall_ms()))
 
     def note_refusal(self, token: str) -> None:
         """Notes that a run's call is refused because its task is not owned here."""

@@ -199,13 +199,25 @@ class Recorder(Protocol):
     async def is_open(self, task: str) -> bool:
         """Whether a task may still run."""
 
-    async def note_local_change(self, token: str, change: Mapping[str, str]) -> None:
-        """Commits that a run ``wrote`` a file or ``started`` a program, unless its task has such a note."""
+    def note_hook(self, token: str) -> None:
+        """Notes that the hook watches the process that has received this run's message."""
+
+    def watched_files(self, token: str) -> Sequence[str]:
+        """Returns the files of which the hook must report this run's reads."""
+
+    async def note_local_change(self, token: str, change: Mapping[str, str]) -> Json:
+        """Commits a run's use of a file, a program or a driver. ``proxy.unrecorded`` describes the answer."""
+
+    async def note_started(self, token: str, program: str) -> Json:
+        """Like ``note_unrecorded``, for a program whose stand-in has found that it is no step."""
+
+    async def note_own_server(self, token: str, address: str, *, may_store: bool) -> Json:
+        """Like ``note_unrecorded``, for a server that is one of the agent's processes."""
 
     async def note_unrecorded_program(self, token: str, name: str) -> None:
         """Commits that a run starts a program without the stand-in. It may be a command that the model ordered."""
 
-    async def note_unrecorded(self, token: str, address: str) -> None:
+    async def note_unrecorded(self, token: str, address: str) -> Json:
         """Commits that the run with this token is about to use a connection that is not recorded."""
 
     async def exchange_values(self, token: str, request: Json) -> Json:

@@ -48,9 +48,10 @@ from sidecar.proxy.secret_reuse import checked_send, unattributed_send, unshared
 from sidecar.proxy.sessions import StoredSessions
 from sidecar.proxy.steps import StepCall
 from sidecar.proxy.unknown_origin import OwnedJournalOf, UnattributedEffects
+from sidecar.proxy.unrecorded import UnrecordedUses
 from sidecar.recording import connections
 from sidecar.recording.driver import StepDrivers
-from sidecar.recording.journal import CallJournal, CallRefused, fenced, journal_unavailable
+from sidecar.recording.journal import CallRefused, fenced, journal_unavailable
 from sidecar.recording.values import ValueJournal
 from sidecar.records import Json
 from sidecar.runtime.environment import Environment
@@ -85,7 +86,7 @@ class JournalRecorder:
         self.steps, self._unattributed = steps, UnattributedEffects(env, self._shared, store, steps, journal_of)
         self._sessions = StoredSessions(env, store, attribution, steps, self._unattributed.journal)
         self.functions: dict[str, str] = {}
-        self._has_suggested_workspace = False
+        self._uses = UnrecordedUses(env, attribution, steps, self._unattributed.journal)
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
         self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
         self._listed_live = BoundedDict[str, set[str]](REMEMBERED_MAX)
@@ -159,35 +160,32 @@ class JournalRecorder:
         """See ``StoredSessions.exchange``."""
         return await self._sessions.exchange(token, request)
 
-    async def note_local_change(self, token: str, change: Mapping[str, str]) -> None:
+    def watched_files(self, token: str) -> Sequence[str]:
+        """See ``Recorder.watched_files``."""
+        return run.watched_files if (run := self._run_of(token)) is not None else ()
+
+    def note_hook(self, token: str) -> None:
+        """See ``Recorder.note_hook``."""
+        self._attribution.note_hook(token)
+
+    async def note_local_change(self, token: str, change: Mapping[str, str]) -> Json:
         """Commits that a run changes the local machine; see ``Recorder.note_local_change``."""
-        if self._env.config.saves_files:
-            return
-        with suppress(CallRefused):
-            run = await self._attribution.with_token(self.functions.get(token, token).removesuffix("?"))
-            if run is not None and run.journal is None:
-                log.warning(
-                    "task %s: files not protected: its replay for a later turn writes files or starts programs "
-                    "again; see --workspace", run.task, extra={"task": run.task, "fence": 0},
-                )  # fmt: skip
-            elif run is not None:
-                await CallJournal(run, self._store, self._sealer).note_local_change(change)
-                self._suggest_workspace(run, change)
+        run_token = self.functions.get(token, token).removesuffix("?")
+        return await self._uses.note_local(run_token, change, is_in_step=token in self.functions)
 
-    def _suggest_workspace(self, run: Run, change: Mapping[str, str]) -> None:
-        if not self._has_suggested_workspace:
-            self._has_suggested_workspace = True
-            log.warning(
-                "task %s %s, and a re-run after a crash would find its files half changed; start the sidecar with "
-                "--workspace DIR to have them restored", run.task,
-                "writes files" if "wrote" in change else "starts programs", extra={"task": run.task, "fence": 0},
-            )  # fmt: skip
-
-    async def note_unrecorded(self, token: str, address: str) -> None:
+    async def note_unrecorded(self, token: str, address: str) -> Json:
         """Commits a use of a connection that is not recorded; see ``Recorder.note_unrecorded``."""
-        with suppress(CallRefused):
-            if (run := self._run_of(token.removesuffix("?"))) is not None:
-                await self.steps.journal(run).note_unrecorded(address)
+        return await self._uses.note_connection(token.removesuffix("?"), address)
+
+    async def note_started(self, token: str, program: str) -> Json:
+        """See ``Recorder.note_started``."""
+        return await self._uses.note(token, "started", program)
+
+    async def note_own_server(self, token: str, address: str, *, may_store: bool) -> Json:
+        """See ``Recorder.note_own_server``."""
+        return await self._uses.note(
+            token.removesuffix("?"), "used its own server at", address, may_store=may_store
+        )
 
     async def note_unrecorded_program(self, token: str, name: str) -> None:
         """See ``Recorder.note_unrecorded_program``."""
@@ -300,6 +298,8 @@ class JournalRecorder:
             call = replace(call, parent=0)  # that step is in another journal
         with self._attribution.at_work(origin, call, headers, request.hung_up):
             if not origin.is_certain:
+                if call.effect.guarded:
+                    await self._attribution.note_late_use(token_in(headers)[0])
                 send = unattributed_send(
                     self.steps.secrets, origin.runs, token_in(headers)[0], call, request, send
                 )

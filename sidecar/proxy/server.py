@@ -61,13 +61,14 @@ from sidecar.proxy.tunnels import Tunnels, UnprotectedWarnings
 from sidecar.proxy.uploads import read_body
 from sidecar.proxy.upstream import UpstreamClient
 from sidecar.recording.values import REPORT_BYTES_MAX
+from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.util.background import cancel_and_wait, finishes_before, spawn
 
 log = logging.getLogger(__name__)
 
 _JSON = ("content-type", "application/json")
-_REPORTS = ("/.dhp/ended", "/.dhp/local", "/.dhp/note", "/.dhp/unrecorded")
+_REPORTS = ("/.dhp/ended", "/.dhp/hook", "/.dhp/local", "/.dhp/note", "/.dhp/unrecorded")
 _DOCUMENTS = (
     "/",
     "/ca.pem",
@@ -165,17 +166,20 @@ class ProxyServer:
     async def _is_agents_server(self, origin: Origin) -> bool:
         return is_loopback(origin.host) and await self.processes.listener(origin) is not ServerOwner.FOREIGN
 
-    async def is_own(self, address: str) -> bool:
-        """Returns whether ``HOST:PORT`` or a socket's path is the sidecar's, the agent's, or for name lookups."""
+    def is_harmless(self, address: str) -> bool:
+        """Returns whether ``HOST:PORT`` or a socket's path is the sidecar's, or for name lookups."""
         host, _, port = address.rpartition(":")
         if address.startswith(("/", "@")) or not port.isdecimal():
-            return bool(re.fullmatch(UNNOTICED, address)) or await self.processes.serves_path(address)
-        if not is_loopback(host := host.strip("[]")):
-            return False
-        origin = Origin("http", host, int(port))
-        return (
-            origin.port == self.config.control_port or await self.processes.listener(origin) is ServerOwner.AGENT
-        )
+            return bool(re.fullmatch(UNNOTICED, address))
+        return is_loopback(host.strip("[]")) and int(port) == self.config.control_port
+
+    async def is_own(self, address: str) -> bool:
+        """Returns whether ``HOST:PORT`` or a socket's path is that of one of the agent's processes."""
+        host, _, port = address.rpartition(":")
+        if address.startswith(("/", "@")) or not port.isdecimal():
+            return await self.processes.serves_path(address)
+        origin = Origin("http", host.strip("[]"), int(port))
+        return is_loopback(origin.host) and await self.processes.listener(origin) is ServerOwner.AGENT
 
     async def run_forever(self, recorder: Recorder) -> None:
         """Serves until it is cancelled. ``recorder`` answers the calls."""
@@ -375,11 +379,13 @@ class _Session:
         elif not self._client.admitted:
             raise Refusal(403, "proxy_secret_required", "send the proxy's secret in Proxy-Authorization")
         elif path == "/.dhp/ids":
-            ids = await self._recorder.recorded_ids(headers.get("dhp-run", "").strip().lower())
-            await self._connection.finish(200, [_JSON], write({"ids": ids}))
+            token = headers.get("dhp-run", "").strip().lower()
+            answer: Json = {"ids": await self._recorder.recorded_ids(token)}
+            answer |= {"watched": watched} if (watched := self._recorder.watched_files(token)) else {}
+            await self._connection.finish(200, [_JSON], write(answer))
         elif path in _REPORTS:
-            await self._take_report(path, headers.get("dhp-run", ""), dict(parse_qsl(query)))
-            await self._connection.finish(200, [_JSON], b"{}")
+            answer = await self._take_report(path, headers.get("dhp-run", ""), dict(parse_qsl(query)))
+            await self._connection.finish(200, [_JSON], write(answer))
         elif path == "/.dhp/next":
             target = dict(parse_qsl(query)).get("target", "")
             label = await self._recorder.next_on(headers.get("dhp-run", ""), target)
@@ -396,9 +402,11 @@ class _Session:
             parent, streams = await self._parent(), await self._connection.hand_over()
             await self._stdio.serve(headers.get(SESSION_HEADER, ""), streams, parent)
 
-    async def _take_report(self, path: str, token: str, report: Mapping[str, str]) -> None:
+    async def _take_report(self, path: str, token: str, report: Mapping[str, str]) -> Json:
         if path == "/.dhp/local":
-            await self._recorder.note_local_change(token, report)
+            return await self._recorder.note_local_change(token, report)
+        if path == "/.dhp/hook":
+            self._recorder.note_hook(token)
         elif path == "/.dhp/note":
             text = report.get("text", "")[:NOTE_CHARACTERS_MAX]
             self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))
@@ -406,14 +414,17 @@ class _Session:
             await self._recorder.note_unrecorded_program(token, report["program"][:ADDRESS_CHARACTERS_MAX])
         elif path == "/.dhp/unrecorded":
             address = report.get("address", "")[:ADDRESS_CHARACTERS_MAX]
-            if address.isprintable() and address and not await self._proxy.is_own(address):
-                await self._recorder.note_unrecorded(token, address)
+            if address.isprintable() and address and not self._proxy.is_harmless(address):
+                if await self._proxy.is_own(address):
+                    return await self._recorder.note_own_server(token, address, may_store=True)
+                return await self._recorder.note_unrecorded(token, address)
         elif self._proxy.commands is not None:
             try:
                 pid, status = int(report["pid"]), int(report["status"])
             except (KeyError, ValueError):
                 raise Refusal(400, "proxy_bad_request", "the report of an end needs a pid and a status") from None
             await self._proxy.commands.parts.note_ended(pid, status)
+        return {}
 
     async def _exchange(self, path: str, envelope: Envelope) -> None:
         try:
@@ -575,8 +586,19 @@ class _Session:
             env = {} if "dhp-run" in headers else (await self._client.program()).env
             token = headers.get("dhp-run") or env.get(PART) or env.get(RUN, "").partition(".")[0]
             is_sidecar = is_loopback(server.host) and server.port == self._proxy.config.control_port
-            if token and not is_sidecar and await self._client.listener(server) not in _UNRECORDED:
-                await self._recorder.note_unrecorded(token, authority(server.host, server.port))
+            if not token or is_sidecar:
+                return
+            listener, address, answer = (
+                await self._client.listener(server),
+                authority(server.host, server.port),
+                {},
+            )
+            if listener is ServerOwner.AGENT:
+                answer = await self._recorder.note_own_server(token, address, may_store=False)
+            elif listener not in _UNRECORDED:
+                answer = await self._recorder.note_unrecorded(token, address)
+            if answer:
+                raise Refusal(409, "call_refused", answer["refused"])
 
     async def _with_origin(self, request: Request, server: Origin, listener: ServerOwner | None) -> Request:
         """Adds the run and the step of the command that makes a call, or the run that has started its program."""

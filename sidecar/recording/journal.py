@@ -161,6 +161,17 @@ class CallJournal:
                 async with asyncio.timeout(NOTE_COMMIT_S):
                     await self.committed(position)
 
+    async def note_outside(self, verb: str, name: str, may_store: bool) -> None:
+        """Commits a task's first use of a file, a program or a driver that is neither recorded nor saved.
+
+        Raises:
+            CallRefused: the run may no longer write.
+        """
+        known, use = self.ledger.outside if self.ledger else {}, (verb, name)
+        if use not in known or may_store > known[use]:
+            body = {"phase": CallPhase.OUTSIDE, "call": 0, "use": use}
+            await self.committed(self.append(body | ({"may_store": True} if may_store else {})))
+
     def append(self, body: Json, private: Json | None = None, *, may_wait: bool = False) -> int:
         """Appends an entry, with ``private`` and the ``PRIVATE`` members encrypted, and returns its position.
 

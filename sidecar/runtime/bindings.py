@@ -28,6 +28,7 @@ class Binding(NamedTuple):
         context: the agent's context id, "" while unknown.
         at: a time at which that agent had the task, in milliseconds since 1970 UTC.
         forgotten: why that agent had not seen the earlier turns of the context; "" if it had.
+        process: the launched process that had its last message, or "".
     """
 
     endpoint: str = ""
@@ -35,6 +36,7 @@ class Binding(NamedTuple):
     context: str = ""
     at: int = 0
     forgotten: str = ""
+    process: str = ""
 
 
 class BindingCache:
@@ -85,4 +87,5 @@ async def was_bound(store: EntryReader, task: str, agent_task: str) -> bool:
 
 def _binding(bound: Json, at: int = 0) -> Binding:
     forgotten = bound.get("forgotten", {}).get("reason", "")
-    return Binding(bound.get("endpoint", ""), bound.get("task", ""), bound.get("context", ""), at, forgotten)
+    endpoint, task, context, process = (bound.get(each, "") for each in ("endpoint", "task", "context", "process"))
+    return Binding(endpoint, task, context, at, forgotten, process)

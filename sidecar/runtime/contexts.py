@@ -7,6 +7,8 @@ own at the agent, under an id that clients never see.
 
 from __future__ import annotations
 
+from zlib import crc32
+
 from bridge.lifecycle.envelope import MessageKey, key_hash, task_id
 from sidecar.ports import TaskCatalog
 from sidecar.records import Caller, KeyRow
@@ -32,6 +34,19 @@ async def usable_context(store: TaskCatalog, caller: Caller, context: str) -> st
 def private_id(caller: Caller, name: str) -> str:
     """Returns the caller's own substitute for a context or task id."""
     return task_id(MessageKey(caller.tenant, caller.principal, name, ""), 0)
+
+
+def reply_row(caller: Caller, context: str, task: str, at_ms: int) -> KeyRow:
+    """Returns the row that ties a turn to its context if it ends in a Message, and so is in no list.
+
+    A context's rows are in the order of their times. The task's hash keeps those of one moment apart.
+    """
+    return KeyRow(reply_key(caller, context), at_ms << 10 | crc32(task.encode()) & 1023, task, "", True)
+
+
+def reply_key(caller: Caller, context: str) -> str:
+    """Returns the key of a context's ``reply_row``. No caller has its principal."""
+    return key_hash(MessageKey(caller.tenant, f"files of {caller.principal}", None, context))
 
 
 def _key(caller: Caller, context: str) -> str:

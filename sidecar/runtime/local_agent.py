@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
+from dataclasses import dataclass, field
 from urllib.parse import urlsplit
+from weakref import WeakValueDictionary
 
 from sidecar.config.options import is_loopback
 from sidecar.ports import AgentLink
@@ -13,6 +16,26 @@ from sidecar.util.caches import BoundedDict
 from sidecar.util.host import network_id
 
 REFUSED_RUNS_MAX = 10_000
+REMEMBERED_MAX = 100_000
+
+
+@dataclass(eq=False, slots=True)
+class AgentProcess:
+    """What the sidecar knows of the agent since its address last refused a connection.
+
+    Attributes:
+        since: the link's ``refused_at``.
+        id: names it in journals, if the sidecar has started it and so is certain of its end. Otherwise "".
+        is_hooked: the hook has said that it watches this process.
+        rehearsed: by public id, the agent's task and context ids of the earlier tasks that it has been sent again.
+        failures: by public context id, why a rehearsal has failed, and the agent's context id after that.
+    """
+
+    since: int
+    id: str
+    is_hooked: bool = False
+    rehearsed: dict[str, tuple[str, str]] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
+    failures: dict[str, tuple[str, str]] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
 
 
 class LocalAgent:
@@ -23,6 +46,8 @@ class LocalAgent:
         keeps_tasks: it knew its last task when that ended; None until it has been asked.
         stores_results: see ``bridge.run.state.Facts``.
         listener_search: lets one task at a time search the host's processes for the proof that it stores none.
+        restoring: by public context id, the lock that lets one task at a time restore a conversation.
+        interrupted: by public context id, how many rehearsals in a row the agent has not survived.
         protected_until: the monotonic time until which it counts as refusing anonymous callers.
         refused_runs: the tokens of its runs that the proxy has refused a call for want of an owner. Such a run may
             fail for that reason alone, so it is run again instead of being reattached to.
@@ -36,6 +61,23 @@ class LocalAgent:
         self.listener_search = asyncio.Lock()
         self.protected_until = 0.0
         self.refused_runs = BoundedDict[str, None](REFUSED_RUNS_MAX)
+        self.restoring = WeakValueDictionary[str, asyncio.Lock]()
+        self.interrupted = BoundedDict[str, int](REFUSED_RUNS_MAX)
+        self._process: AgentProcess | None = None
+
+    @property
+    def process(self) -> AgentProcess:
+        """The process that serves the agent's address now, or will next."""
+        if self._process is None or self._process.since != self.link.refused_at:
+            self._process = AgentProcess(
+                self.link.refused_at, secrets.token_hex(8) if self._env.config.command else ""
+            )
+        return self._process
+
+    @property
+    def late_use_key(self) -> str:
+        """Names the stored time at which the agent last did something unrecorded for a task that had ended."""
+        return f"late-use/{self._env.config.program}"
 
     @property
     def endpoint(self) -> str:

@@ -18,12 +18,13 @@ from bridge.jsontext import write
 from bridge.lifecycle.envelope import MessageKey, digest_of_message, key_hash
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import setting
+from bridge.lifecycle.states import State
 from bridge.principals import is_authenticated
 from sidecar.errors import StoreError
 from sidecar.ports import EntryReader, Inbox, TaskCatalog
 from sidecar.records import Caller, Json, KeyRow, ListQuery, TaskView
-from sidecar.runtime.bindings import BindingCache
-from sidecar.runtime.contexts import private_id, usable_context
+from sidecar.runtime.bindings import Binding, BindingCache
+from sidecar.runtime.contexts import private_id, reply_key, usable_context
 from sidecar.runtime.credentials import HEADERS
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.local_agent import LocalAgent
@@ -71,17 +72,18 @@ class ContextLookup:
         is_private = is_authenticated(caller.principal)
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                page_size = RESTORED_TASKS_MAX if self._env.config.restores else BINDING_LOOKUPS_MAX
-                views, _, _ = await self._store.list_tasks(ListQuery(named, page_size=page_size), caller, 0)
-                views = await self._related(views, handoff)
+                views = await self._newest(
+                    named, handoff, caller, BINDING_LOOKUPS_MAX, int(self._env.config.restores)
+                )
                 name, tasks, known = "", dict[str, str](), dict[str, str]()
-                for view in views[:BINDING_LOOKUPS_MAX]:
-                    ended = view.task_state in TERMINAL_STATES
+                for view in views:
+                    ended = has_ended(view)
                     if view.task_id == handoff.task_id or (ended and name):
                         continue
                     bound = await self.bindings.of(view.task_id, ended=ended)
-                    if bound.task and bound.endpoint == self._agent.endpoint:
-                        name, known[view.task_id] = name or bound.context, bound.task
+                    if bound.endpoint == self._agent.endpoint and (bound.task or not view.listed):
+                        name = name or bound.context
+                        known |= await self._local_binding(view, bound)
                         if not ended:
                             tasks[bound.task] = view.task_id
                 if not name and (own := await usable_context(self._store, caller, named)) != named:
@@ -91,20 +93,27 @@ class ContextLookup:
             return AgentContext(private_id(caller, named) if is_private else "", views=None)
 
     async def tasks_in(self, context: str, handoff: Handoff, caller: Caller) -> Sequence[TaskView]:
-        """Returns the caller's newest tasks in a context, and its replies that have files. Raises store errors."""
-        if not context:
-            return ()
-        views, _, _ = await self._store.list_tasks(ListQuery(context, page_size=RESTORED_TASKS_MAX), caller, 0)
-        replies = [
-            await self._store.view(row.task_id) for row in await self._store.keys(_reply_key(caller, context))
-        ]
-        found = [*views, *(each for each in replies if each is not None and not each.listed)]
-        return await self._related(sorted(found, key=lambda each: -each.status_at), handoff)
+        """Returns the caller's newest tasks and replies in a context, newest first. Raises the store's errors."""
+        return (
+            await self._newest(context, handoff, caller, RESTORED_TASKS_MAX, RESTORED_TASKS_MAX) if context else ()
+        )
 
-    async def reply_row(self, context: str, task: str, caller: Caller) -> KeyRow:
-        """Returns the row by which ``tasks_in`` finds a turn that ends in a Message, and so is in no list."""
-        rows = await self._store.keys(key := _reply_key(caller, context))
-        return KeyRow(key, max((each.generation + 1 for each in rows), default=0), task, "", True)
+    async def _newest(
+        self, context: str, handoff: Handoff, caller: Caller, tasks_max: int, replies_max: int
+    ) -> list[TaskView]:
+        views, _, _ = await self._store.list_tasks(ListQuery(context, page_size=tasks_max), caller, 0)
+        rows = await self._store.keys(reply_key(caller, context)) if replies_max else []
+        replies: list[TaskView] = []
+        for task in dict.fromkeys(row.task_id for row in sorted(rows, key=lambda row: -row.generation)):
+            if len(replies) < replies_max and (view := await self._store.view(task)) and view.state == State.REPLY:
+                replies.append(view)
+        found = sorted([*views, *replies], key=lambda each: -each.status_at) if replies else views
+        return await self._related(found, handoff)
+
+    async def own_view(self, task: str, handoff: Handoff, caller: Caller) -> TaskView | None:
+        """Returns a task's row if the task is the caller's own. Raises the store's errors."""
+        view = await self._store.view(task)
+        return view if view is not None and await self._is_callers(view, handoff, caller) else None
 
     async def stable_context(self, handoff: Handoff, context: str, caller: Caller) -> str:
         """Returns an id for a public context that every agent can be given. Raises the store's errors."""
@@ -118,16 +127,13 @@ class ContextLookup:
         cannot separate authenticated callers, and it knows an adopted task by its public id. For them, every id
         that may be another caller's becomes one that the agent does not know.
         """
-        inputs = (each for each in reversed(handoff.inputs) if not handoff.was_refused(each))
-        bodies = (*inputs, handoff.dispatched["intent"]["inputs"])
-        reference_lists = [(body.get("message") or {}).get("referenceTaskIds") or () for body in bodies]
-        named = dict.fromkeys(task for each in reference_lists for task in each if task != handoff.task_id)
+        named = references_of(handoff)
         if not named:
             return {}
         known = {task: private_id(caller, task) for task in named if is_authenticated(caller.principal)}
         with suppress(TimeoutError):
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                for task in [*named][:BINDING_LOOKUPS_MAX]:
+                for task in named[:BINDING_LOOKUPS_MAX]:
                     with suppress(StoreError):
                         view = await self._store.view(task)
                         if view is None or await self._is_callers(view, handoff, caller):
@@ -147,15 +153,26 @@ class ContextLookup:
     async def _is_callers(self, view: TaskView, handoff: Handoff, caller: Caller) -> bool:
         return Caller(view.tenant, view.principal) == caller and bool(await self._related([view], handoff))
 
-    async def _local_binding(self, view: TaskView) -> Mapping[str, str]:
-        bound = await self.bindings.of(view.task_id, ended=view.task_state in TERMINAL_STATES)
-        return {view.task_id: bound.task} if bound.task and bound.endpoint == self._agent.endpoint else {}
+    async def _local_binding(self, view: TaskView, bound: Binding | None = None) -> Mapping[str, str]:
+        bound = bound or await self.bindings.of(view.task_id, ended=has_ended(view))
+        task = bound.task if bound.endpoint == self._agent.endpoint else ""
+        process = self._agent.process
+        if view.task_id in process.rehearsed and not (process.id and bound.process == process.id):
+            task, _ = process.rehearsed[view.task_id]
+        return {view.task_id: task} if task else {}
 
 
-def _reply_key(caller: Caller, context: str) -> str:
-    return key_hash(
-        MessageKey(caller.tenant, f"files of {caller.principal}", None, context)
-    )  # no caller's principal
+def references_of(handoff: Handoff) -> list[str]:
+    """Returns the other tasks that a task's messages name, the newest message's first."""
+    inputs = (each for each in reversed(handoff.inputs) if not handoff.was_refused(each))
+    bodies = (*inputs, handoff.dispatched["intent"]["inputs"])
+    reference_lists = [(body.get("message") or {}).get("referenceTaskIds") or () for body in bodies]
+    return [*dict.fromkeys(task for each in reference_lists for task in each if task != handoff.task_id)]
+
+
+def has_ended(view: TaskView) -> bool:
+    """Returns whether a task has ended, or was answered with a Message."""
+    return view.task_state in TERMINAL_STATES or view.state == State.REPLY
 
 
 class InboxStore(EntryReader, Inbox, Protocol):

@@ -201,11 +201,14 @@ class Run:
         child_waits: the open requests in which it waits for a child that is at work.
         waited_at: the monotonic time at which the last of those ended, or another call showed progress.
         unrecorded: the addresses of its connections that are journalled as not recorded.
+        files_reported: how many files its hook has reported.
+        watched_files: the files that an earlier run has appended to, if reading one could bring a question back.
         halting: the run is about to be given up, so no further call may be sent.
         token_is_shared: a call of another run has carried its token, which is therefore no evidence.
         has_diverged: it has made another call in the place of a recorded one.
         detached: set when it is no longer active.
         recorded_only: a call without a recording is refused, because the run is repeating an earlier turn.
+        is_played: a rehearsal has ended well, and what it has started in the background may go on.
         missed, miss: such a call was made, and its description.
     """
 
@@ -234,11 +237,14 @@ class Run:
     child_waits: set[object] = field(default_factory=set)
     waited_at: float = float("-inf")
     unrecorded: set[str] = field(default_factory=set)
+    files_reported: int = 0
+    watched_files: Sequence[str] = ()
     halting: bool = False
     token_is_shared: bool = False
     has_diverged: bool = False
     detached: asyncio.Event = field(default_factory=asyncio.Event)
     recorded_only: bool = False
+    is_played: bool = False
     missed: asyncio.Event = field(default_factory=asyncio.Event)
     miss: str = ""
 
@@ -246,7 +252,7 @@ class Run:
     def has_finished(self) -> bool:
         """Whether the agent has ended the run or its turn, as opposed to the run being lost or given up."""
         if self.journal is None or self.halting:
-            return False
+            return self.is_played
         handoff = self.journal.handoff
         return handoff.cancel is None and (handoff.terminal is not None or handoff.state is State.SUSPENDED)
 

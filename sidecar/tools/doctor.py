@@ -276,7 +276,7 @@ class _Doctor:
         return (
             "the running turn: it starts again from its message, so model calls and side effects repeat; "
             "earlier turns that the agent held only in memory are forgotten "
-            "(--record and --conversation-restore prevent both)"
+            "(run -- COMMAND prevents both, as do --record and --conversation-restore)"
         )
 
     def _check_labels(self, chosen: Endpoint, survey: Survey | None) -> None:

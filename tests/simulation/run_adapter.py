@@ -54,7 +54,7 @@ class Facts:
 
     has_agent, needs_credentials, absent_timeout_ms = True, False, ABSENT_MS
     may_await_restart = False
-    has_recorded_calls = has_checkpoint = omits_terminal_status = False
+    is_hooked = has_unrecorded_uses = has_checkpoint = omits_terminal_status = False
 
     def __init__(self, hand: Hand, relay: Relay) -> None:
         self._handoff, self._car, self._relay = hand.handoff, hand.car, relay
@@ -88,11 +88,6 @@ class Facts:
     @property
     def was_queued(self) -> bool:
         return self._handoff.place is not None and not (self._handoff.accepted or self._relay.shown.statuses)
-
-    @property
-    def has_output(self) -> bool:
-        shown = self._relay.shown
-        return bool(shown.artifacts) or any("message" in each for each in shown.statuses)
 
     def has_unsettled_calls(self, *, rerun: bool) -> bool:
         return bool(self._relay.doubts() or (rerun and self._relay.unknown_effects()))

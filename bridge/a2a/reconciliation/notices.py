@@ -24,7 +24,7 @@ from bridge.jsontext import Json
 
 OTHER_AGENT, AGENT_RESTARTED = "other_agent", "agent_restarted"
 FORGOTTEN_TEXT = "This turn ran at an agent process that has not seen all earlier turns of its context."
-TRANSCRIPT, REPLAY = "transcript", "replay"
+TRANSCRIPT, REPLAY, AUTO = "transcript", "replay", "auto"
 RESTORED_TEXT = {
     TRANSCRIPT: "The agent had lost the earlier turns, and was given them as text.",
     REPLAY: "The agent had lost the earlier turns, and ran them again against their recordings.",
@@ -72,9 +72,16 @@ class Notices:
         """The ``/forgotten`` notice of the current run, if it has one."""
         return self.of_run.get("forgotten")
 
-    def forget(self, reason: str, attempt: int) -> None:
-        """Notes that the current run's agent has not seen the earlier turns of its context."""
-        self._set_notice("forgotten", {"reason": reason, "attempt": attempt, "message": FORGOTTEN_TEXT})
+    def begin_run(self, *, was_accepted: bool) -> None:
+        """Forgets the last run's notices. If no agent has accepted its message, they never applied."""
+        for name in () if was_accepted else self.of_run:
+            del self._all[BOUND_NOTICES[name]]
+        self.of_run = {}
+
+    def forget(self, reason: str, attempt: int, obstacle: str = "") -> None:
+        """Notes that the current run's agent has not seen the earlier turns, and why they were not replayed."""
+        notice = {"reason": reason, "attempt": attempt, "message": FORGOTTEN_TEXT}
+        self._set_notice("forgotten", notice | ({"obstacle": obstacle} if obstacle else {}))
 
     def restore(self, how: Json, attempt: int) -> None:
         """Notes that the current run's agent was given the earlier turns. ``how`` has at least ``mode``."""

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from bridge.a2a.protocol.dialect import AUTH_REQUIRED, INPUT_REQUIRED, status_of
+from bridge.a2a.protocol.dialect import AUTH_REQUIRED, COMPLETED, INPUT_REQUIRED, status_of
 from bridge.a2a.task.content import text_of
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import FOLDED, advance
@@ -50,29 +50,31 @@ class TaskTurns:
     Attributes:
         turns: oldest first, without messages that the agent refused or that only brought credentials.
         questions: the statuses in which the agent asked for input.
-        recorded: the journal has recorded calls.
     """
 
     def __init__(self, task_id: str) -> None:
         self.task_id = task_id
         self.turns: list[Turn] = []
         self.questions: list[Json] = []
-        self.recorded = False
+        self._replies: list[str] = []
+        self._has_replied = False
         self._fold = TaskFold()
         self._awaits_input = False
         self._artifacts: dict[str, str] = {}
 
     @property
     def state(self) -> str:
-        """The task's state after the entries so far."""
-        return self._fold.state
+        """The task's state after the entries so far. A turn that ends in a Message has completed."""
+        return COMPLETED if self._has_replied else self._fold.state
 
     def apply(self, entry: Entry) -> None:
         """Applies the journal's next entry."""
-        self.recorded = self.recorded or (entry.kind is Kind.CALL and b'"call":0,' not in (entry.body or b"")[:40])
-        if entry.body is None or entry.kind not in FOLDED:
+        if entry.body is None or not (entry.kind in FOLDED or entry.kind is Kind.REPLY):
             return
         body = parse_stored(entry.body)
+        self._has_replied |= entry.kind is Kind.REPLY
+        if (reply := (body.get("event") or {}).get("message")) is not None:
+            self._replies.append(_text(reply))
         if entry.kind is Kind.DISPATCHED:
             self.turns.append(Turn(body["intent"]["inputs"]))
         elif entry.kind is Kind.INPUT and self.state != AUTH_REQUIRED:
@@ -89,6 +91,9 @@ class TaskTurns:
 
     def end_turn(self) -> None:
         """Sets the newest turn's reply: its new artifacts and last status, or else its last progress message."""
+        if self._has_replied:
+            self.turns[-1].reply = "\n".join(self._replies)
+            return
         task = self._fold.task()
         before = self._artifacts
         self._artifacts = {each.get("artifactId", ""): _text(each) for each in task.get("artifacts", ())}

@@ -103,6 +103,15 @@ function askNow(...args) {
   return undefined;
 }
 
+/** Like `askNow`, for something that a run is about to do. Returns the answer, with an `error` if the run must not. */
+function report(path, members, token) {
+  const text = askNow(`/.dhp/${path}?${new URLSearchParams(members)}`, token);
+  const answer = text === undefined ? undefined : JSON.parse(text || '{}');
+  if (!answer?.refused) return answer;
+  const message = `dhp-sidecar refused the use of ${Object.values(members)}: ${answer.refused}`;
+  return { error: Object.assign(new Error(message), { code: 'EPERM' }) };
+}
+
 const noted = new Set();
 
 /** Has the sidecar log a line. The program's own output may be a tool's result, so the hook never writes there. */
@@ -172,6 +181,7 @@ module.exports = {
   headOn,
   ask,
   askNow,
+  report,
   note,
   open,
 };

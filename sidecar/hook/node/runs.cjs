@@ -35,6 +35,8 @@ class Run {
   milliseconds = new Map();
   /** The keys and texts that have occurred in a call. They are never forgotten. */
   sent = new Set();
+  /** The files that it must not read without the sidecar's word. */
+  watched = [];
 
   /** `scope` tells this process's keys from those of the run's other processes. */
   constructor(token, scope = '', rerun = false) {
@@ -49,7 +51,9 @@ class Run {
 
   /** An edit may move another call to a line, so a line counts only for an id that has no other key. */
   setRecorded(answer) {
-    const entries = Object.entries(JSON.parse(answer).ids ?? {});
+    const { ids = {}, watched = [] } = JSON.parse(answer);
+    const entries = Object.entries(ids);
+    this.watched = watched;
     const named = new Set(entries.filter(([key]) => key.startsWith(BY_SITE)).map(([, id]) => id));
     this.recorded = Object.fromEntries(entries.filter(([key, id]) => key.startsWith(BY_SITE) || !named.has(id)));
   }

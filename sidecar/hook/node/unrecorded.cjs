@@ -11,16 +11,17 @@ const reported = new WeakMap();
 
 /**
  * Reports that a run is about to write to a server, which has a `path`, or a `host` and a `port`. A command's
- * connections are observed from outside.
+ * connections are observed from outside. Returns an error if the run must not do that.
  */
 function beforeUse(server, run) {
-  if (!run || !server || proxy.COMMAND || proxy.isAt(server)) return;
+  if (!run || !server || proxy.COMMAND || proxy.isAt(server)) return undefined;
   const address = server.path ?? proxy.authorityOf(server);
   const known = reported.get(run) ?? reported.set(run, new Set()).get(run);
-  if (known.has(address) || known.size >= ADDRESSES_MAX) return;
-  known.add(address);
-  const query = new URLSearchParams({ address: address.replace('\0', '@') });
-  guarded('a connection that is not recorded', () => proxy.askNow(`/.dhp/unrecorded?${query}`, run.token));
+  if (known.has(address) || known.size >= ADDRESSES_MAX) return undefined;
+  const report = () => proxy.report('unrecorded', { address: address.replace('\0', '@') }, run.token);
+  const error = guarded('a connection that is not recorded', report)?.error;
+  if (!error) known.add(address);
+  return error;
 }
 
 module.exports = { beforeUse };

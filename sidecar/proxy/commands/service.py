@@ -156,6 +156,7 @@ class Commands:
             self.has_parts = True
             for run in runs:
                 steps.commands(run).may_be_bypassed = True
+                await _note_unrecorded(recorder, run, start)
             if PART not in env:  # a part's own children end with it, or it with them
                 starter = next((each for each in runs if each.token == hint), None)
                 self.parts.watch(start, hint or "0", starter)
@@ -173,6 +174,7 @@ class Commands:
         known = next((each for each in (*runs, *orders) if each.token == token.removesuffix("?")), None)
         self.parts.note_work(env, known)
         if known is not None and not await self._records(recorder, known):
+            await _note_unrecorded(recorder, known, start)
             return shells.plain(env)
         order = orders[orderer] if orderer is not None else next(iter(orders.values()), "")
         named = wrapper_paths(script_of(start.arguments), order) if order else []
@@ -185,6 +187,16 @@ class Commands:
         driver = await recorder.steps.of(recorder.steps.journal(run))
         can_replay = self.observes or self._config.saves_files
         return COMMANDS in driver.history.targets or (driver.facts.policy.sends and can_replay)
+
+
+async def _note_unrecorded(recorder: Recorder, run: Run, start: Start) -> None:
+    """Commits that a run starts a program that is no step.
+
+    Raises:
+        CallRefused: the run is a rehearsal.
+    """
+    if answer := await recorder.note_started(run.token, Path(start.arguments[0]).name):
+        raise CallRefused("not_recorded", answer["refused"])
 
 
 def _may_observe(config: Config) -> bool:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED
 from bridge.a2a.reconciliation.shown import ShownOutput
+from bridge.a2a.turns.repeats import unrecorded_uses
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.run.state import Request, RequestKind
@@ -71,9 +72,13 @@ class LiveFacts:
         return calls is not None and calls.review(rerun=rerun, records=self._env.config.records) is not None
 
     @property
-    def has_recorded_calls(self) -> bool:
-        calls = self._handoff.calls
-        return calls is not None and calls.has_calls and self._env.config.recording
+    def is_hooked(self) -> bool:
+        return "hooked" in (self._handoff.bound or ()) and self._env.config.recording
+
+    @property
+    def has_unrecorded_uses(self) -> bool:
+        repeatable = self._env.config.record.rules().repeatable
+        return bool(unrecorded_uses(self._handoff.calls, repeatable, is_hooked=self.is_hooked))
 
     @property
     def has_checkpoint(self) -> bool:
@@ -82,10 +87,6 @@ class LiveFacts:
     @property
     def begun(self) -> bool:
         return self._shown.begun
-
-    @property
-    def has_output(self) -> bool:
-        return bool(self._shown.artifacts) or any("message" in each for each in self._shown.statuses)
 
     @property
     def needs_credentials(self) -> bool:

@@ -12,15 +12,15 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 
-from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, FAILED, TERMINAL_STATES, context_id_of, state_of
-from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY
+from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, FAILED, TERMINAL_STATES, state_of
+from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY, TRANSCRIPT
 from bridge.a2a.reconciliation.shown import history_contains
 from bridge.a2a.turns.overlap import OverlapFilter
 from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run.rules import CANCEL_GRACE_MS, LAG_MS
 from bridge.run.state import Close, Request, RequestKind, StreamEnd
-from sidecar.errors import AgentError, AgentLacksOperation, ConfigError
+from sidecar.errors import AgentError, AgentLacksOperation, AgentUnavailable, ConfigError
 from sidecar.failpoints import reach
 from sidecar.ports import AgentRun, Probe
 from sidecar.records import Json
@@ -34,7 +34,7 @@ from sidecar.runtime.execution.restore import ConversationRestorer, EarlierTasks
 from sidecar.runtime.execution.stream import TurnStream, read_error
 from sidecar.runtime.execution.turns import ConversationCheck
 from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.lookups import ContextLookup
 from sidecar.runtime.runs import Turn
 from sidecar.runtime.sessions import PeerDirectory
@@ -77,6 +77,7 @@ class AgentOperations:
         self._follow_ups = FollowUps(client, journal, background, output)
         self._conversation: ConversationCheck | None = None
         self._earlier = EarlierTasks()
+        self._process: AgentProcess | None = None  # the one whose memory was checked for the newest run
         self._overlap: OverlapFilter | None = None
         self._stream: TurnStream | None = None
         self._listeners: frozenset[object] = frozenset()
@@ -116,12 +117,14 @@ class AgentOperations:
         self._note_progress()
         is_bound_already = self._requests.is_bound_already(request.kind)
         if request.kind is RequestKind.FOLLOW:
+            self._adopt_rehearsal()
             relay.ids.rebind()
         bound = relay.begin_request(fresh=request.starts_run)
         if not is_bound_already:
             journal.write([bound], self._viewer.row)
         if request.starts_run:
             relay.note_local_changes()
+            self._process = self._agent.process
             self._earlier = await self._open_context(request)
         elif request.kind is RequestKind.REATTACH:
             await self._look_up_references()
@@ -135,22 +138,31 @@ class AgentOperations:
 
     async def _open_context(self, request: Request) -> EarlierTasks:
         """Looks up the agent's state for the first message's context, if the message names one."""
-        handoff, restores = self._journal.handoff, self._env.config.restores
-        if not handoff.dispatched.get("context") and not restores:
+        handoff, config, caller = self._journal.handoff, self._env.config, self._viewer.caller
+        if not handoff.dispatched.get("context") and config.restore_mode not in (TRANSCRIPT, REPLAY):
             return EarlierTasks()
-        context = await self._lookup.context_of(handoff, self._viewer.caller)
+        context = await self._lookup.context_of(handoff, caller)
         if "began" in handoff.fork and context.views:
             # The agent may remember the original in its context. A new one holds only the turns before that.
-            earlier = await self._lookup.begun_before(context.views, handoff.fork["began"])
-            if len(earlier) + 1 < len(context.views) and (restores or not earlier):
+            restores, views = config.restore_mode in (TRANSCRIPT, REPLAY), context.views
+            views = await self._lookup.tasks_in(handoff.context, handoff, caller) if restores else views
+            earlier = await self._lookup.begun_before(views, handoff.fork["began"])
+            if len(earlier) + 1 < len(views) and (restores or not earlier):
                 self.relay.set_context(handoff.task_id, {}, {})
-                return EarlierTasks(earlier, OTHER_AGENT if earlier else "")
+                return EarlierTasks(OTHER_AGENT if earlier else "", before_ms=handoff.fork["began"])
         self.relay.set_context(context.name, context.tasks, context.known)
-        self._conversation = ConversationCheck(
+        self._conversation = check = ConversationCheck(
             self._env, self._agent, self._lookup, self.relay, request.headers or self.client.headers()
         )
-        reason = await self._conversation.before_run(context.views, rerun=request.kind is RequestKind.RESUME)
-        return EarlierTasks(context.views or (), reason)
+        reason = await check.before_run(context.views, rerun=request.kind is RequestKind.RESUME)
+        return EarlierTasks(reason, check.is_inherited)
+
+    def _adopt_rehearsal(self) -> None:
+        """Continues a waiting task where the agent has run it again for a later one."""
+        process, ids = self._agent.process, self.relay.ids
+        rehearsed = process.rehearsed.get(self._journal.task_id)
+        if rehearsed and process.id and (self._journal.handoff.bound or {}).get("process") != process.id:
+            ids.agent_task, ids.agent_context = rehearsed
 
     async def _look_up_references(self) -> None:
         """Looks up the agent's ids for the tasks that the messages refer to."""
@@ -161,16 +173,21 @@ class AgentOperations:
     async def restore(self, request: Request) -> on.Input:
         """Carries out ``Restore``."""
         earlier, self._earlier = self._earlier, EarlierTasks()
+        restorer, rehearses = self.restorer, self.restorer.may_rehearse(earlier)
+        if await restorer.doubts_question(self.relay):
+            return on.InDoubt(do.Restore(request))
         try:
-            await self._prepare_files()
-            self.restorer.obstacle = self._workspace.obstacle_to_rehearsal if self._workspace else ""
+            await self._prepare_files(may_rehearse=rehearses)
+            restorer.obstacle = self._workspace.obstacle_to_rehearsal if self._workspace else ""
             async with self.output.loaded(self.relay.run):
                 memory.current().release()
-                with self._run_lives() if self._env.config.conversation.restore == REPLAY else nullcontext():
-                    await self.restorer.restore(
+                with self._run_lives() if rehearses else nullcontext():
+                    was_rehearsed = await restorer.restore(
                         self.relay, earlier, lambda: request.headers or self.client.headers()
                     )
-            await self._restore_files(earlier)
+            await self._restore_files(was_rehearsed=was_rehearsed)
+        except AgentUnavailable:
+            self._process = None
         except ConfigError as error:
             return on.Abort(FAILED, f"The task cannot have a workspace: {error.message}; {error.hint}.")
         if not await self._journal.may_act():
@@ -185,7 +202,7 @@ class AgentOperations:
         self.client.attach_run(halt)
         if (run := self.client.recorded_run) is not None:
             run.turn, run.files = self._turn, None if self._workspace is None else self._workspace.calls
-            run.context = lambda: self._viewer.context_id
+            run.context, run.watched_files = lambda: self._viewer.context_id, self.restorer.watched_files
             if not self._journal.handoff.fork:
                 run.on_deploy = lambda: self.relay.note_redeployed()  # noqa: PLW0108 - it changes
 
@@ -201,18 +218,17 @@ class AgentOperations:
         """Returns the context of a wait that would end if the agent died."""
         return self._workspace.heartbeat if self._workspace is not None else nullcontext()
 
-    async def _prepare_files(self) -> None:
+    async def _prepare_files(self, *, may_rehearse: bool) -> None:
         if self._workspace is not None:
             questions = self.relay.run.shown.questions
             answer = questions[-1].answer if questions else None
-            await self._workspace.prepare(answer["id"] if answer else "")
+            await self._workspace.prepare(answer["id"] if answer else "", may_rehearse=may_rehearse)
 
-    async def _restore_files(self, earlier: EarlierTasks) -> None:
+    async def _restore_files(self, *, was_rehearsed: bool) -> None:
         if (workspace := self._workspace) is None:
             return
-        shown, config = self.relay.run.shown, self._env.config
+        shown = self.relay.run.shown
         answer = shown.questions[-1].answer if shown.from_turn else None
-        was_rehearsed = bool(earlier.lost) and config.conversation.restore == REPLAY
         await workspace.start(
             answer["id"] if answer else "", checkpoint=self._journal.handoff.cut,
             was_rehearsed=was_rehearsed,
@@ -224,12 +240,8 @@ class AgentOperations:
         if not await self.client.may_end_turn(is_question=(state_of(last) or COMPLETED) not in TERMINAL_STATES):
             return False
         if self._workspace is not None:
-            run, context = self.client.recorded_run, ""
-            if "message" in last and not self.relay.run.shown.begun:
-                context = self._viewer.context_id or context_id_of(last) or self._workspace.context
-            await self._workspace.end_turn(
-                run.history.expects if run and run.history else lambda _: False, context
-            )
+            run = self.client.recorded_run
+            await self._workspace.end_turn(run.history.expects if run and run.history else lambda _: False)
         return True
 
     async def may_suspend_at_question(self) -> bool:
@@ -265,6 +277,10 @@ class AgentOperations:
         message = await self._message(request)
         if self._close_requested:
             return on.StreamEnded(StreamEnd(Close.FAILED))
+        process = self._agent.process
+        if request.starts_run and process.id and process is not self._process:  # the new one lacks earlier turns
+            return on.StreamEnded(StreamEnd(Close.UNREACHABLE))
+        self.relay.note_recipient(process)
         if self.client.recorded_run is not None:
             self.client.recorded_run.recorded_only = self.restorer.replays(self.relay, request)
         handoff, shown = self._journal.handoff, self.relay.run.shown

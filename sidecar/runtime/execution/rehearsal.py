@@ -27,7 +27,7 @@ from bridge.a2a.turns.conversation import TaskTurns
 from bridge.a2a.turns.resume import Attempt, followup_message
 from bridge.a2a.turns.turn_end import TurnEnd
 from bridge.calls.attribution import tagged
-from sidecar.errors import AgentError
+from sidecar.errors import AgentError, AgentUnavailable
 from sidecar.ports import AgentLink, EndKind
 from sidecar.records import Json
 from sidecar.runtime.environment import Environment
@@ -46,29 +46,35 @@ class Rehearsal:
     """Plays earlier tasks to the agent of a new run.
 
     Args:
-        relay: the new run's relay. It is given the agent's ids for the context and the hidden tasks.
+        relay: the new run's relay.
         headers: the request headers of the new run's client.
 
     Attributes:
         missed: the last task made a call that has no recording.
+        has_played: the agent has been sent a task.
     """
 
     def __init__(
-        self, env: Environment, link: AgentLink, runs: Runs, relay: Relay, headers: Mapping[str, str],
-    ) -> None:  # fmt: skip
+        self, env: Environment, link: AgentLink, runs: Runs, relay: Relay, headers: Mapping[str, str]
+    ) -> None:
         self._env, self._link, self._runs = env, link, runs
-        self._ids, self._headers = relay.ids, headers
-        self._tenant = relay.viewer.caller.tenant
+        self._headers, self._tenant = headers, relay.viewer.caller.tenant
         self._on_deploy = None if relay.journal.handoff.fork else relay.note_redeployed
-        self.missed = False
+        self.missed = self.has_played = False
 
-    async def play(self, task: TaskTurns) -> str:
-        """Plays all turns of a task. Returns why the agent's memory may now differ from the original's, or ""."""
+    async def play(self, task: TaskTurns, context: IdMap) -> str:
+        """Plays all turns of a task. Returns why the agent's memory may now differ from the original's, or "".
+
+        ``context`` is given the agent's ids for the context and for the hidden task.
+
+        Raises:
+            AgentUnavailable: a launched agent has ended. Its next process has had none of this.
+        """
         self.missed = False
         if any(turn.unasked for turn in task.turns):
             return "a message was sent while the agent worked, at a point that cannot be repeated"
-        ids = IdMap(task.task_id, self._ids.public_context, "", self._ids.agent_context)
-        ids.others = self._ids.others
+        ids = IdMap(task.task_id, context.public_context, "", context.agent_context)
+        ids.others, self.has_played = context.others, True
         async with self._runs.rehearsal(task.task_id, [turn.params["message"] for turn in task.turns]) as run:
             run.on_deploy = self._on_deploy
             playing = asyncio.ensure_future(self._send_turns(task, ids, run))
@@ -77,13 +83,15 @@ class Rehearsal:
                 limit = self._env.config.conversation.replay_timeout_s
                 await asyncio.wait([playing, missed], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
                 failure = playing.result() if playing.done() else f"it did not end within {limit:g} s"
+                # Only under the hook does the journal show that its background work had no effect.
+                run.is_played = not (failure or run.miss) and bool(self._env.config.command)
             finally:  # also if the new run is no longer wanted
                 missed.cancel()
                 if playing.cancel():
                     await self._cancel(run, ids.agent_task)
-        self._ids.agent_context = ids.agent_context
+        context.agent_context = ids.agent_context
         if ids.agent_task:
-            self._ids.others[task.task_id] = ids.agent_task
+            context.others[task.task_id] = ids.agent_task
         self.missed = run.missed.is_set()
         # The recordings of a task that failed or was cancelled end early, and so did the original's memory of it.
         return run.miss or failure if task.state in _FULLY_RECORDED_STATES else ""
@@ -99,6 +107,8 @@ class Rehearsal:
                     part_ids.to_agent(params), ids, tagged(self._headers, run.token, rerun=True)
                 )
             except AgentError as error:
+                if isinstance(error, AgentUnavailable) and self._env.config.command and not ids.agent_task:
+                    raise
                 return f"the agent did not run it: {error}"
             part_ids.to_public({"statusUpdate": {"status": status}})
             state, wanted = status.get("state"), task.state if turn is task.turns[-1] else INPUT_REQUIRED
@@ -113,7 +123,7 @@ class Rehearsal:
             AgentError: the agent refused the message, or lost its task.
         """
         link, turn, status, named = self._link, TurnEnd(has_task=bool(ids.agent_task)), Json(), False
-        agent_run = await link.start(params, headers)
+        agent_run, has_replied = await link.start(params, headers), False
         reader = TurnReader(agent_run, turn)
         try:
             while not reader.done:
@@ -122,7 +132,8 @@ class Rehearsal:
                         continue
                     break
                 for event in batch:
-                    if not named:
+                    has_replied |= "message" in event
+                    if not (named or "message" in event):
                         ids.agent_task = task_id_of(event) or ids.agent_task
                         ids.agent_context, named = context_id_of(event) or ids.agent_context, True
                     if status.get("state") not in TERMINAL_STATES:
@@ -130,8 +141,12 @@ class Rehearsal:
                 turn.feed(batch)
         finally:
             await reader.close()
+        if has_replied and not named:
+            return {"state": COMPLETED}
         while status.get("state") not in (*ENDS_STREAM, AUTH_REQUIRED):
             end = agent_run.end
+            if end is not None and end.kind is EndKind.REFUSED:
+                raise AgentUnavailable("it cannot be reached")
             if end is not None and end.kind is EndKind.CLEAN and turn.looks_complete:
                 return {"state": COMPLETED}
             stored = (

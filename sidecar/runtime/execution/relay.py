@@ -25,8 +25,12 @@ from bridge.a2a.protocol.dialect import (
 from bridge.a2a.protocol.shapes import normalise_task
 from bridge.a2a.reconciliation.aliases import PartIds
 from bridge.a2a.reconciliation.notices import (
+    AGENT_RESTARTED,
     ASKED_AGAIN_TEXT,
+    AUTO,
     REDEPLOYED_TEXT,
+    REPLAY,
+    TRANSCRIPT,
     UNPROTECTED_FILES_TEXT,
     Notices,
     describe_restored,
@@ -53,14 +57,18 @@ from bridge.jsontext import write
 from bridge.lifecycle.states import GIVEN_UP, TRANSITIONS, State
 from bridge.review import open_question
 from bridge.run import inputs as on
-from sidecar.records import Json
+from sidecar.records import Json, KeyRow
+from sidecar.runtime.contexts import reply_row
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.local_agent import AgentProcess
 from sidecar.runtime.views import ViewBuilder
 
 log = logging.getLogger(__name__)
 
 _ENDS_TURN = (Finish, Reply, Suspend, Replay)
+_OBSERVED = ("process", "hooked")
+"""The members of a ``bound`` entry that say which process has the run, and that the hook has watched all of it."""
 
 
 class Relay:
@@ -85,7 +93,9 @@ class Relay:
     ) -> None:  # fmt: skip
         self.journal, self.run, self.ids, self.viewer = journal, run, ids, viewer
         self._endpoint, self._observer = endpoint, env.observer
-        self._restores = env.config.restores or "restored" in (journal.handoff.bound or ())
+        self._restores = env.config.restore_mode in (TRANSCRIPT, REPLAY) or "restored" in (
+            journal.handoff.bound or ()
+        )
         masks = () if run.fresh else env.config.record.rules().masks
         self.part_ids = PartIds(run.shown.statuses, masks) if masks else None
         self.check_output: Callable[[Json], None] = lambda _: None
@@ -100,6 +110,13 @@ class Relay:
         self._unnamed = UnnamedArtifacts(run.shown.own.values())
         self._notices = Notices(viewer.fold.metadata, journal.handoff.bound or {})
         self._notice_unrecorded = False
+        self._clock, self._mode = env.clock, env.config.restore_mode
+        self._lists_replies = env.config.restores or env.config.saves_files
+        self._observed = {
+            name: value for name, value in (journal.handoff.bound or {}).items() if name in _OBSERVED
+        }
+        self._recipient: AgentProcess | None = None
+        self._keys: Sequence[KeyRow] = ()
 
     @property
     def is_terminal(self) -> bool:
@@ -129,8 +146,10 @@ class Relay:
             self._continuation = None
         self._awaits_first_event = True
         self._bound_ids = self.ids.bound()
+        self._recipient = None
         if fresh:
-            self._notices.of_run = {}
+            self._notices.begin_run(was_accepted=not self._notice_unrecorded)
+            self._observed, self._notice_unrecorded = {}, False
         return self._bound(fresh=fresh)
 
     def set_context(self, name: str, tasks: Mapping[str, str], known: Mapping[str, str]) -> None:
@@ -138,9 +157,13 @@ class Relay:
         self.ids.agent_context, self._context_tasks = name, tasks
         self.ids.others.update(known)
 
-    def note_forgotten(self, reason: str) -> None:
+    def note_recipient(self, process: AgentProcess) -> None:
+        """Notes the process to which the request's message is about to be sent."""
+        self._recipient = process
+
+    def note_forgotten(self, reason: str, obstacle: str = "") -> None:
         """Notes that the agent lacks the context's earlier turns. This is reported once it accepts the message."""
-        self._notices.forget(reason, self.journal.handoff.attempts)
+        self._notices.forget(reason, self.journal.handoff.attempts, obstacle)
         self._notice_unrecorded = True
 
     def note_local_changes(self) -> None:
@@ -309,6 +332,8 @@ class Relay:
             log.warning(template, self.journal.task_id, problem, extra=self.journal.log_extra())
         if self._awaits_first_event:
             self._adopt_context(context_id_of(event))
+            if "message" in event and not self._bound_ids[0]:
+                self._record_reply(binding)
         elif self.ids.agent_context:
             self._ignore_new_context(event)
         self.ids.to_public(event)
@@ -382,16 +407,37 @@ class Relay:
     def _record_binding(self, binding: list[Draft]) -> None:
         # A request's first event names the agent's task. Record it, so that a later owner can reattach.
         self._awaits_first_event = False
-        if self.ids.bound() != self._bound_ids:
-            self._bound_ids = self.ids.bound()
+        self._bind(self.ids.bound(), binding)
+
+    def _record_reply(self, binding: list[Draft]) -> None:
+        # A Message may name any context. The agent remembers the turn under the one that it was sent.
+        if self._lists_replies and self._recipient is not None:
+            self._bind(("", self.ids.agent_context), binding)
+            if context := self.ids.public_context:
+                self._keys = [reply_row(self.viewer.caller, context, self.journal.task_id, self._clock.wall_ms())]
+
+    def _bind(self, ids: tuple[str, str], binding: list[Draft]) -> None:
+        observed, process, self._recipient = self._observed, self._recipient, None
+        if process is not None:
+            is_hooked = process.is_hooked and ("hooked" in observed or not self._bound_ids[0])
+            observed = ({"process": process.id} if process.id else {}) | ({"hooked": True} if is_hooked else {})
+            if self._bound_ids[0] and self._has_moved_without_memory(process):
+                self.note_forgotten(AGENT_RESTARTED, "the agent has continued the task from its own store")
+        if (ids, observed) != (self._bound_ids, self._observed):
+            self._bound_ids, self._observed = ids, observed
             binding.append(self._bound(fresh=False))
+
+    def _has_moved_without_memory(self, process: AgentProcess) -> bool:
+        calls = self.journal.handoff.calls
+        remembers = self.journal.task_id in process.rehearsed or (calls is not None and calls.has_lasting_session)
+        return self._mode == AUTO and self._observed.get("process") != process.id and not remembers
 
     def _bound(self, *, fresh: bool) -> Draft:
         task, context = self._bound_ids
         body = {"endpoint": self._endpoint, "task": task, "context": context, "fresh": fresh}
         if self.run.shown.from_turn:
             body["from_turn"] = True
-        return Draft(Kind.BOUND, write(body | self._notices.of_run))
+        return Draft(Kind.BOUND, write(body | self._observed | self._notices.of_run))
 
     def _journal(self, binding: list[Draft], outcomes: list[Outcome], stored: Json | None = None) -> None:
         fold = self.viewer.fold
@@ -428,7 +474,8 @@ class Relay:
         if notice := self._notices.forgotten:
             text = "task %s: conversation forgotten (%s). %s "
             text += "Its answer may be wrong unless agents share their sessions."
-            log.warning(text, task, notice["reason"], notice["message"], extra=extra)
+            why = f" They were not replayed: {notice['obstacle']}" if "obstacle" in notice else ""
+            log.warning(f"{text}%s", task, notice["reason"], notice["message"], why, extra=extra)  # noqa: G004
             self._observer.count("conversations_forgotten", reason=notice["reason"])
         if notice := self._notices.of_run.get("restored"):
             fell_back = "fallback" in notice
@@ -466,7 +513,8 @@ class Relay:
             self._observer.count("events_dropped", len(written), reason="given_up")
             return
         self.entry_count += len(written)
-        self.journal.write(written, view_of=self.viewer.row, may_wait=may_wait)
+        keys, self._keys = self._keys, ()
+        self.journal.write(written, self.viewer.row, keys, may_wait=may_wait)
 
     def _drop(self, error: BridgeError) -> None:
         log.warning(

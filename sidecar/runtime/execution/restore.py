@@ -2,43 +2,87 @@
 
 Earlier turns are those of the caller's earlier tasks in the context, and the task's own up to its last answer. A
 transcript puts all of them before the message. A replay rehearses each earlier task (see ``rehearsal``); the
-task's own turns are repeated by the ordinary re-run, which may then use only recorded calls.
+task's own turns are repeated by the ordinary re-run. ``bridge.a2a.turns.repeats`` decides what may be sent again.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple, Protocol
 from uuid import uuid4
 
-from bridge.a2a.protocol.dialect import ENDS_STREAM
-from bridge.a2a.reconciliation.notices import REPLAY, TRANSCRIPT
+from bridge.a2a.protocol.dialect import ENDS_STREAM, INPUT_REQUIRED
+from bridge.a2a.reconciliation.notices import AGENT_RESTARTED, AUTO, OTHER_AGENT, REPLAY, TRANSCRIPT
+from bridge.a2a.task.ids import IdMap
+from bridge.a2a.turns import repeats
 from bridge.a2a.turns.conversation import TaskTurns, Transcript, with_transcript
+from bridge.a2a.turns.repeats import TaskRecord
+from bridge.journal import Draft, Kind
+from bridge.jsontext import write
+from bridge.review import DONE
 from bridge.run.state import Request
-from sidecar.errors import StoreError
-from sidecar.ports import AgentLink, EntryReader
-from sidecar.records import Json, TaskView
+from sidecar.errors import AgentUnavailable, StoreError
+from sidecar.ports import EntryReader, KeyValue
+from sidecar.records import Caller, Json, TaskView
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.rehearsal import Rehearsal
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.journal import OwnedJournal, entries_of
-from sidecar.runtime.lookups import RESTORED_TASKS_MAX, ContextLookup
+from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.lookups import (
+    BINDING_LOOKUPS_MAX,
+    RESTORED_TASKS_MAX,
+    ContextLookup,
+    has_ended,
+    references_of,
+)
 from sidecar.runtime.runs import Runs
 
 log = logging.getLogger(__name__)
 
+TRIES_MAX = 3
+"""How many processes in a row are sent a conversation. Its replay may be what ends them."""
+
 
 class EarlierTasks(NamedTuple):
-    """The other tasks of a context.
+    """The loss of a context's other tasks.
 
     Attributes:
-        views: the newest ones that belong to this task's creator.
         lost: why the agent lacks them, for the ``/forgotten`` notice; "" if it has them.
+        is_inherited: see ``ConversationCheck``.
+        before_ms: a fork, which has a context of its own, gets only the tasks that began before this time.
     """
 
-    views: Sequence[TaskView] = ()
     lost: str = ""
+    is_inherited: bool = False
+    before_ms: int = 0
+
+
+class _Conversation(NamedTuple):
+    """The tasks of a context that are not at work, oldest first, before and after a point in time."""
+
+    tasks: Sequence[TaskRecord] = ()
+    later: Sequence[TaskRecord] = ()
+    is_complete: bool = True
+
+    @property
+    def lasts(self) -> bool:
+        """Whether the agent's framework keeps it in a store that outlives the process."""
+        return any(each.calls.has_lasting_session for each in (*self.tasks, *self.later))
+
+
+class _Replayed(NamedTuple):
+    """How many turns were replayed, or why they were not. With ``failed``, some were sent."""
+
+    turns: int = 0
+    obstacle: str = ""
+    failed: bool = False
+
+
+class RestoreStore(EntryReader, KeyValue, Protocol):
+    """The store operations that ``ConversationRestorer`` uses."""
 
 
 class ConversationRestorer:
@@ -48,40 +92,105 @@ class ConversationRestorer:
         journal: the task's journal, owned by this session.
 
     Attributes:
-        obstacle: why the next run must get a transcript and no replay, or "".
+        obstacle: why the next run must get no replay, or "".
+        watched_files: see ``Run``.
     """
 
-    def __init__(
-        self, env: Environment, link: AgentLink, runs: Runs, store: EntryReader, lookup: ContextLookup,
-        journal: OwnedJournal,
+    def __init__(  # noqa: PLR0913, PLR0917
+        self, env: Environment, agent: LocalAgent, runs: Runs, store: RestoreStore, lookup: ContextLookup,
+        journal: OwnedJournal, caller: Caller,
     ) -> None:  # fmt: skip
-        self._env, self._link, self._runs = env, link, runs
-        self._store, self._lookup = store, lookup
-        self._journal, self._options = journal, env.config.conversation
-        self._transcript = self.obstacle = ""
+        self._env, self._agent, self._runs = env, agent, runs
+        self._store, self._lookup, self._caller = store, lookup, caller
+        self._journal, self._options, self._mode = journal, env.config.conversation, env.config.restore_mode
+        self._transcript = self.obstacle = self._decision = ""
         self._failure = ""  # why a replay has failed after the agent was sent some of its turns
+        self._own_obstacle = ""  # why the task's own earlier turns must not be replayed
+        self.watched_files: Sequence[str] = ()
 
-    async def restore(self, relay: Relay, earlier: EarlierTasks, headers: Callable[[], Mapping[str, str]]) -> None:
-        """Restores what a new run's agent lacks, or else marks the loss.
+    @property
+    def _repeatable(self) -> Sequence[str]:
+        return self._env.config.record.rules().repeatable
+
+    # --- Questions that the agent may still hold. ----------------------------------------------------------------
+
+    async def doubts_question(self, relay: Relay) -> bool:
+        """Returns whether the agent may take a new run's first message for an answer. The journal then says so.
+
+        Raises:
+            StoreError: the journals cannot be read.
+        """
+        handoff, calls, process = self._journal.handoff, self._journal.handoff.calls, self._agent.process
+        self.watched_files, self._decision, self._own_obstacle = (), "", ""
+        has_uses = calls is not None and bool(calls.unrecorded or calls.outside or calls.has_written)
+        begins_at_answer = self._mode == TRANSCRIPT and self._last_answer(relay) is not None
+        if self._agent.link.durable or begins_at_answer or not (has_uses or relay.run.shown.questions):
+            return False
+        await self._journal.written()
+        own = await self._record(handoff.task_id, relay.ids.public_context)
+        if own.decision:
+            self._decision = own.decision
+            return False
+        uses = repeats.question_uses(own, await self._asker(own) if has_uses else None, self._repeatable)
+        holds = process.id in own.processes or handoff.task_id in process.rehearsed
+        if doubt := repeats.question_doubt(own, uses, is_same_process=holds and not handoff.fork):
+            self._journal.write([Draft(Kind.CALL, write(doubt))])
+        self.watched_files = [name for verb, name in uses if verb == repeats.APPENDED]
+        self._own_obstacle = repeats.own_obstacle(own, self._repeatable)
+        return doubt is not None
+
+    async def _asker(self, own: TaskRecord) -> TaskRecord | None:
+        """Returns the task before this one if it has ended its turn with a question."""
+        handoff = self._journal.handoff
+        views = await self._lookup.tasks_in(handoff.dispatched.get("context") or "", handoff, self._caller)
+        if all(each.task_state != INPUT_REQUIRED or each.task_id == own.task_id for each in views):
+            return None
+        earlier = [(at, view) for at, view in await self._in_order(views) if at <= own.began_ms]
+        return await self._record(earlier[-1][1].task_id, own.context) if earlier else None
+
+    # --- Restoring. ----------------------------------------------------------------------------------------------
+
+    def may_rehearse(self, earlier: EarlierTasks) -> bool:
+        """Returns whether ``restore`` may have the agent run the context's earlier tasks."""
+        is_new_loss = bool(earlier.lost) and not (earlier.is_inherited or self._journal.handoff.fork)
+        return self._mode == REPLAY or (self._mode == AUTO and is_new_loss)
+
+    async def restore(self, relay: Relay, earlier: EarlierTasks, headers: Callable[[], Mapping[str, str]]) -> bool:
+        """Restores what a new run's agent lacks, or else marks the loss. Returns whether it has run any task.
 
         Args:
             relay: the relay of the run, whose first message has not been sent yet.
             earlier: the context's other tasks.
             headers: returns the client's headers, with which the agent is called.
+
+        Raises:
+            AgentUnavailable: see ``Rehearsal.play``.
         """
-        self._transcript, restoration = "", None
-        if self._env.config.restores and (earlier.lost or self._last_answer(relay)):
-            try:
-                restoration = await self._restore(
-                    relay, earlier, Rehearsal(self._env, self._link, self._runs, relay, headers())
-                )
-            except StoreError as error:
-                template = "task %s: cannot read its earlier turns: %s"
-                log.warning(template, self._journal.task_id, error, extra=self._journal.log_extra())
-        if restoration is not None:
-            relay.note_restored(restoration)
-        elif earlier.lost:
-            relay.note_forgotten(earlier.lost)
+        self._transcript, references = "", references_of(self._journal.handoff)
+        if self._decision == DONE and relay.run.shown.last_answer is not None:
+            relay.run.begin_at_turn()
+        is_needed = self.may_rehearse(earlier) if self._mode == AUTO else earlier.lost or self._last_answer(relay)
+        if not (self._env.config.restores and (is_needed or references)):
+            if earlier.lost:
+                relay.note_forgotten(earlier.lost)
+            return False
+        rehearsal = Rehearsal(self._env, self._agent.link, self._runs, relay, headers())
+        try:
+            referenced = await self._replay_referenced(references, relay.ids, rehearsal)
+            if is_needed:
+                await self._restore(relay, earlier, rehearsal, referenced.turns)
+            elif earlier.lost:
+                relay.note_forgotten(earlier.lost)
+            elif referenced.turns:
+                relay.note_restored({"mode": REPLAY, "turns": referenced.turns})
+            if referenced.obstacle:
+                relay.note_forgotten(earlier.lost or AGENT_RESTARTED, referenced.obstacle)
+        except StoreError as error:
+            template = "task %s: cannot read its earlier turns: %s"
+            log.warning(template, self._journal.task_id, error, extra=self._journal.log_extra())
+            if earlier.lost:
+                relay.note_forgotten(earlier.lost)
+        return rehearsal.has_played
 
     def first_message_params(self, params: Json) -> Json:
         """Returns the run's first message, with the transcript if it needs one."""
@@ -89,7 +198,7 @@ class ConversationRestorer:
 
     def replays(self, relay: Relay, request: Request) -> bool:
         """Returns whether a request repeats one of the task's earlier turns, and so must make no live call."""
-        if self._options.restore != REPLAY or request.position or self._last_answer(relay) is None:
+        if self._mode != REPLAY or request.position or self._last_answer(relay) is None:
             return False
         return relay.run.recalls
 
@@ -97,52 +206,149 @@ class ConversationRestorer:
         """Makes the next run use a transcript, because a repeated turn has failed."""
         self._failure = failure
 
-    async def _restore(self, relay: Relay, earlier: EarlierTasks, rehearsal: Rehearsal) -> Json | None:
-        tasks = await self._oldest_first(earlier.views)
-        lost, complete = tasks if earlier.lost else [], len(earlier.views) < RESTORED_TASKS_MAX
-        fallback = self._failure
-        if self._options.restore == REPLAY and not fallback:
-            fallback = self.obstacle or await self._replay_obstacle(lost, complete=complete or not lost)
-            if not fallback:
-                turns = await self._replay(relay, lost, rehearsal) + relay.run.unused_answers
-                if not (fallback := self._failure):
-                    return {"mode": REPLAY, "turns": turns} if turns else None
-        if self._failure:
-            # The agent's context ends in half a turn, on which some frameworks fail from then on.
-            relay.ids.agent_context, lost = str(uuid4()), tasks
-        restoration = await self._write_transcript(relay, lost, complete=complete or not lost)
-        return restoration | {"fallback": fallback} if restoration and fallback else restoration
+    async def _restore(self, relay: Relay, earlier: EarlierTasks, rehearsal: Rehearsal, turns: int) -> None:
+        handoff, mode = self._journal.handoff, self._mode
+        began_ms = earlier.before_ms or await self._lookup.accepted_at(handoff.task_id) + 1
+        conversation = await self._conversation(handoff.dispatched.get("context") or "", began_ms)
+        if conversation.lasts and not earlier.before_ms and (mode, earlier.lost) != (TRANSCRIPT, OTHER_AGENT):
+            if earlier.lost == OTHER_AGENT:  # its store may be another
+                relay.note_forgotten(OTHER_AGENT)
+            return
+        lost, replayed = conversation if earlier.lost else _Conversation(), _Replayed(0, self._failure)
+        if mode != TRANSCRIPT and not self._failure:
+            replayed = _Replayed(0, self._own_obstacle if self._last_answer(relay) else "")
+            replayed = replayed if replayed.obstacle else await self._replay(lost, relay.ids, rehearsal)
+            turns += replayed.turns + (relay.run.unused_answers if mode == REPLAY else 0)
+            if turns and not replayed.obstacle:
+                relay.note_restored({"mode": REPLAY, "turns": turns})
+        if mode == AUTO:
+            later = next((each.task_id for each in lost.later if not self._holds(each)), "")
+            if replayed.obstacle or later or not (turns or self._were_rehearsed(lost.tasks)):
+                relay.note_forgotten(earlier.lost, replayed.obstacle or (later and f"task {later} began after it"))
+        elif mode == TRANSCRIPT or replayed.obstacle:
+            if replayed.failed or self._failure:
+                # The agent's context ends in half a turn, on which some frameworks fail from then on.
+                relay.ids.agent_context, lost, self._failure = str(uuid4()), conversation, replayed.obstacle
+            tasks = [each.task_id for each in lost.tasks]
+            if restoration := await self._write_transcript(relay, tasks, complete=lost.is_complete or not tasks):
+                relay.note_restored(restoration | ({"fallback": replayed.obstacle} if replayed.obstacle else {}))
+            elif earlier.lost:
+                relay.note_forgotten(earlier.lost)
 
-    async def _replay_obstacle(self, tasks: Sequence[str], *, complete: bool) -> str:
+    def _holds(self, task: TaskRecord) -> bool:
+        """Returns whether the agent's process is known to have had a task."""
+        process = self._agent.process
+        return bool(process.id) and (task.bound.get("process") == process.id or task.task_id in process.rehearsed)
+
+    def _were_rehearsed(self, tasks: Sequence[TaskRecord]) -> bool:
+        return bool(tasks and self._agent.process.id) and tasks[-1].task_id in self._agent.process.rehearsed
+
+    async def _replay_referenced(self, tasks: Iterable[str], ids: IdMap, rehearsal: Rehearsal) -> _Replayed:
+        """Replays the lost tasks of other contexts that are referred to, each with the tasks before it."""
+        handoff, process, turns = self._journal.handoff, self._agent.process, 0
+        if self._mode == TRANSCRIPT or not process.id or self._env.config.saves_files or handoff.fork:
+            return _Replayed()
+        for task in [*tasks][:BINDING_LOOKUPS_MAX]:
+            view = await self._lookup.own_view(task, handoff, self._caller)
+            if view is None or view.context_id in ("", ids.public_context) or task in process.rehearsed:
+                continue
+            bound = await self._lookup.bindings.of(task, ended=has_ended(view))
+            began_ms = await self._lookup.accepted_at(task)
+            if bound.process == process.id or began_ms > await self._lookup.accepted_at(ids.public_task):
+                continue
+            conversation = await self._conversation(view.context_id, began_ms + 1)
+            if not conversation.lasts:
+                other = IdMap(task, view.context_id, "", bound.context)
+                other.others = ids.others
+                if (replayed := await self._replay(conversation, other, rehearsal)).obstacle:
+                    return replayed
+                turns += replayed.turns
+        return _Replayed(turns)
+
+    async def _replay(self, conversation: _Conversation, ids: IdMap, rehearsal: Rehearsal) -> _Replayed:
+        """Rehearses the tasks that the agent lacks, unless something stands in the way."""
+        if obstacle := await self._replay_obstacle(conversation):
+            return _Replayed(0, obstacle)
+        named = {task: None for each in self._lacking(conversation.tasks) for task in each.references}
+        referenced = await self._replay_referenced(named, ids, rehearsal)
+        if referenced.obstacle:
+            return _Replayed(0, referenced.obstacle)
+        context, process, tries = ids.public_context, self._agent.process, self._agent.interrupted
+        async with self._agent.restoring.setdefault(context, asyncio.Lock()):
+            if context in process.failures:
+                failure, ids.agent_context = process.failures[context]
+                return _Replayed(0, failure, failed=True)
+            if not (tasks := self._lacking(conversation.tasks)):
+                return referenced
+            if process.id and tries.get(context, 0) >= TRIES_MAX:
+                return _Replayed(0, f"their replay has failed {TRIES_MAX} times")
+            # Half a turn may be left in the agent's context. A new one would hide what is stored under its id.
+            is_shared = any(each.may_share_context for each in conversation.tasks)
+            next_context = ids.agent_context if is_shared else str(uuid4())
+            tries[context], turns, failure = tries.get(context, 0) + 1, 0, "their replay was interrupted"
+            try:
+                turns, failure = await self._rehearse_or_retry(conversation.tasks, tasks, ids, rehearsal)
+            except AgentUnavailable:
+                tries[context], failure = tries[context] - 1, ""
+                raise
+            finally:
+                if failure and process.id:
+                    process.failures[context] = failure, next_context
+            if failure:
+                ids.agent_context = next_context
+                return _Replayed(0, failure, failed=True)
+            tries.pop(context, None)
+            return _Replayed(turns + referenced.turns)
+
+    def _lacking(self, tasks: Sequence[TaskRecord]) -> Sequence[TaskRecord]:
+        """Returns the tasks after the newest one that the agent has had. It was given all before that one."""
+        lacking = tasks[max((at + 1 for at, each in enumerate(tasks) if self._holds(each)), default=0) :]
+        is_doubted = self._mode == REPLAY and not (lacking or self._were_rehearsed(tasks))
+        return tasks if is_doubted or self._journal.handoff.fork else lacking
+
+    async def _replay_obstacle(self, conversation: _Conversation) -> str:
         """Returns why a replay cannot even be tried, or ""."""
-        if not self._env.config.recording:
-            return "the recording proxy is off"
-        if not complete:
+        config, calls = self._env.config, self._journal.handoff.calls
+        if self.obstacle or not config.recording:
+            return self.obstacle or "the recording proxy is off"
+        if conversation.tasks and not conversation.is_complete:
             return f"the context has {RESTORED_TASKS_MAX} tasks or more"
-        # An agent that bypasses the proxy would make all its calls again, and nothing could stop it.
-        if (calls := self._journal.handoff.calls) is not None and calls.sent:
-            return ""
-        for task in tasks:
-            if (await self._turns(task)).recorded:
-                return ""
-        return "the earlier turns have no recorded calls"
+        tasks, late_ms = self._lacking(conversation.tasks), await self._store.get_value(self._agent.late_use_key)
+        # Without the hook, only a recorded call shows that the agent does not bypass the proxy.
+        has_calls = any(each.sent for each in (calls, *(task.calls for task in tasks)) if each is not None)
+        if not (config.command or has_calls):
+            return "the earlier turns have no recorded calls"
+        obstacle = repeats.replay_obstacle(
+            tasks, self._repeatable, int(late_ms or 0), needs_hook=bool(config.command)
+        )
+        return obstacle or (repeats.memory_obstacle(conversation.tasks) if self._mode == AUTO else "")
 
-    async def _replay(self, relay: Relay, tasks: Sequence[str], rehearsal: Rehearsal) -> int:
-        """Rehearses the tasks, and returns the number of their turns. Sets ``_failure`` if one fails."""
-        agent_has_turns = bool(relay.ids.others)
-        turns, self._failure = await self._rehearse(tasks, rehearsal)
-        if self._failure and rehearsal.missed and (agent_has_turns or not turns):
+    async def _rehearse_or_retry(
+        self, tasks: Sequence[TaskRecord], lacking: Sequence[TaskRecord], ids: IdMap, rehearsal: Rehearsal
+    ) -> tuple[int, str]:
+        agent_has_turns = bool(ids.others)
+        turns, failure = await self._rehearse(lacking, ids, rehearsal)
+        if failure and self._mode == REPLAY and rehearsal.missed and (agent_has_turns or not turns):
             # The agent may already have turns in this context: from before a takeover, or in a shared store.
-            relay.ids.agent_context = str(uuid4())
-            turns, self._failure = await self._rehearse(tasks, rehearsal)
-        return turns
+            needs_hook = bool(self._env.config.command)
+            if not repeats.replay_obstacle(tasks, self._repeatable, 0, needs_hook=needs_hook):
+                ids.agent_context = str(uuid4())
+                return await self._rehearse(tasks, ids, rehearsal)
+        return turns, failure
 
-    async def _rehearse(self, tasks: Sequence[str], rehearsal: Rehearsal) -> tuple[int, str]:
-        played = 0
+    async def _rehearse(self, tasks: Sequence[TaskRecord], ids: IdMap, rehearsal: Rehearsal) -> tuple[int, str]:
+        played, process = 0, self._agent.process
         for task in tasks:
-            turns = await self._turns(task)
-            if failure := await rehearsal.play(turns):
-                return played, f"task {task}: {failure}"
+            turns = await self._turns(task.task_id)
+            ids.others |= {
+                each: process.rehearsed[each][0] for each in task.references if each in process.rehearsed
+            }
+            if process.id and process is not self._agent.process:
+                raise AgentUnavailable("it has been restarted")
+            if failure := await rehearsal.play(turns, ids):
+                return played, f"task {task.task_id}: {failure}"
+            if process.id and not self._journal.handoff.fork:
+                process.rehearsed[task.task_id] = ids.others.get(task.task_id, ""), ids.agent_context
             played += len(turns.turns)
         return played, ""
 
@@ -166,16 +372,34 @@ class ConversationRestorer:
     def _last_answer(self, relay: Relay) -> Json | None:
         """Returns the answer with which the task's current turn began, unless the agent resumes by itself."""
         # A fork repeats its own turns as any run does: they may go live, and a transcript matches no recording.
-        is_plain = self._link.durable or not self._env.config.restores or self._journal.handoff.fork
-        return None if is_plain else relay.run.shown.last_answer
+        handoff = self._journal.handoff
+        lasts = handoff.calls is not None and handoff.calls.has_lasting_session
+        is_plain = self._agent.link.durable or handoff.fork or lasts or self._decision
+        return None if is_plain or self._mode not in (TRANSCRIPT, REPLAY) else relay.run.shown.last_answer
 
-    async def _oldest_first(self, views: Sequence[TaskView]) -> list[str]:
-        """Returns the tasks that began before this one, except those that still run beside it."""
-        own = self._journal.task_id
-        done = [view.task_id for view in views if view.task_id != own and view.task_state in ENDS_STREAM]
-        starts = {task: await self._lookup.accepted_at(task) for task in (*reversed(done), own)}
-        ordered = sorted(starts, key=starts.__getitem__)
-        return ordered[: ordered.index(own)]
+    # --- Reading the journals. -----------------------------------------------------------------------------------
+
+    async def _conversation(self, context: str, before_ms: int) -> _Conversation:
+        views = await self._lookup.tasks_in(context, self._journal.handoff, self._caller)
+        tasks, later = list[TaskRecord](), list[TaskRecord]()
+        for began_ms, view in await self._in_order(views):
+            record = await self._record(view.task_id, context)
+            if record.was_sent:
+                (tasks if began_ms < before_ms else later).append(record)
+        return _Conversation(tasks, later, len(views) < RESTORED_TASKS_MAX)
+
+    async def _in_order(self, views: Sequence[TaskView]) -> list[tuple[int, TaskView]]:
+        """Returns the other tasks that are not at work, each with the time of its start."""
+        idle = (each for each in reversed(views) if each.task_state in ENDS_STREAM or has_ended(each))
+        others = (each for each in idle if each.task_id != self._journal.task_id)
+        found = [(await self._lookup.accepted_at(each.task_id), each) for each in others]
+        return sorted(found, key=lambda each: each[0])
+
+    async def _record(self, task: str, context: str) -> TaskRecord:
+        record = TaskRecord(task, context)
+        async for entry in entries_of(self._store, task):
+            record.apply(entry)
+        return record
 
     async def _turns(self, task: str) -> TaskTurns:
         turns = TaskTurns(task)

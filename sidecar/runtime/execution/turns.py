@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from enum import Enum, auto
 from time import monotonic
 
-from bridge.a2a.protocol.dialect import COMPLETED, TERMINAL_STATES, state_of
-from bridge.a2a.reconciliation.notices import AGENT_RESTARTED, OTHER_AGENT
+from bridge.a2a.protocol.dialect import COMPLETED, state_of
+from bridge.a2a.reconciliation.notices import AGENT_RESTARTED, AUTO, OTHER_AGENT, REPLAY, TRANSCRIPT
 from bridge.a2a.task.ids import IdMap
 from bridge.a2a.turns.turn_end import TurnEnd
 from sidecar.errors import AgentError, StoreError
@@ -20,7 +20,7 @@ from sidecar.runtime.bindings import Binding
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.local_agent import LocalAgent
-from sidecar.runtime.lookups import LOOKUP_TIMEOUT_S, ContextLookup
+from sidecar.runtime.lookups import LOOKUP_TIMEOUT_S, ContextLookup, has_ended
 
 log = logging.getLogger(__name__)
 
@@ -116,6 +116,11 @@ AGENT_QUERY_TIMEOUT_S = 2.0
 """How long a turn waits for the agent to say whether it knows a task."""
 
 
+def was_accepted(view: TaskView, bound: Binding) -> bool:
+    """Returns whether an agent is known to have had a task's message."""
+    return bool(bound.task) or view.task_state == COMPLETED or not view.listed
+
+
 class _DeferredCheck(Enum):
     """A part of the conversation check that is deferred until the turn ends."""
 
@@ -128,6 +133,9 @@ class ConversationCheck:
 
     Args:
         headers: the headers for requests to the agent.
+
+    Attributes:
+        is_inherited: the loss that ``before_run`` has found is only that of an earlier turn at this process.
     """
 
     def __init__(
@@ -136,6 +144,8 @@ class ConversationCheck:
         self._env, self._agent, self._lookup = env, agent, lookup
         self._relay, self._headers = relay, headers
         self._deferred: _DeferredCheck | None = None
+        self._acts_on_doubt = env.config.restore_mode in (TRANSCRIPT, REPLAY)
+        self.is_inherited = False
 
     async def before_run(self, tasks: Sequence[TaskView] | None, *, rerun: bool) -> str:
         """Checks for lost turns before the message is sent: afterwards, the agent may have reused a task id.
@@ -156,7 +166,7 @@ class ConversationCheck:
         if not await self._lacks_previous(turns):
             return ""
         # In a rerun two tasks are lost, not one. And turns cannot be restored once the message has been sent.
-        if rerun or (self._env.config.restores and self._agent.keeps_tasks is not False):
+        if rerun or (self._acts_on_doubt and self._agent.keeps_tasks is not False):
             return AGENT_RESTARTED
         self._deferred = _DeferredCheck.KEEPS_TASKS
         return ""
@@ -177,8 +187,7 @@ class ConversationCheck:
             elif await self._lacks_previous(turns):
                 deferred = _DeferredCheck.KEEPS_TASKS
         if agent_task and (
-            deferred is _DeferredCheck.KEEPS_TASKS
-            or (self._env.config.restores and self._agent.keeps_tasks is None)
+            deferred is _DeferredCheck.KEEPS_TASKS or (self._acts_on_doubt and self._agent.keeps_tasks is None)
         ):
             self._agent.keeps_tasks = not await self._agent_lacks_task(agent_task)
         if deferred is _DeferredCheck.KEEPS_TASKS and (self._agent.keeps_tasks or not agent_task):
@@ -190,9 +199,15 @@ class ConversationCheck:
             turns = sorted(turns, key=lambda turn: turn.at)[-1:]
         if any(turn.endpoint != self._agent.endpoint for turn in turns):
             return OTHER_AGENT
-        if any(turn.at < self._agent.link.refused_at for turn in turns):
+        process = self._agent.process
+        if any(
+            turn.process != process.id if turn.process and process.id else turn.at < process.since
+            for turn in turns
+        ):
             return AGENT_RESTARTED
-        return next((turn.forgotten for turn in turns if turn.forgotten), "")
+        reason = next((turn.forgotten for turn in turns if turn.forgotten), "")
+        self.is_inherited = bool(reason)
+        return reason
 
     async def _lacks_previous(self, turns: Sequence[Binding]) -> bool:
         previous = max(turns, key=lambda turn: turn.at, default=Binding())
@@ -209,13 +224,15 @@ class ConversationCheck:
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
                 for view in tasks:
-                    ended = view.task_state in TERMINAL_STATES
+                    ended = has_ended(view)
                     if view.task_id == own or (ended and has_finished):
                         continue
-                    if started_since and await accepted_at(view.task_id) > await accepted_at(own):
+                    # The turn after this one will take this one's word for a later task that the agent has lost.
+                    counts = ended and self._env.config.restore_mode == AUTO
+                    if started_since and not counts and await accepted_at(view.task_id) > await accepted_at(own):
                         continue
                     bound = await self._lookup.bindings.of(view.task_id, ended=ended)
-                    if bound.task or view.task_state == COMPLETED:  # otherwise no agent is known to have had it
+                    if was_accepted(view, bound):
                         turns.append(bound)
                         has_finished = has_finished or ended
         except (StoreError, TimeoutError):

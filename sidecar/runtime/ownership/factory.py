@@ -11,7 +11,7 @@ from typing import Protocol
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.journal import Entry
 from bridge.lifecycle.handoff import Handoff
-from sidecar.ports import EntryReader, Inbox, JournalStore, ReplicaCache
+from sidecar.ports import EntryReader, Inbox, JournalStore, KeyValue, ReplicaCache
 from sidecar.runtime.backlog import Backlog
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.credentials import ClientCredentials
@@ -36,7 +36,7 @@ from sidecar.runtime.views import ViewBuilder
 from sidecar.runtime.workspace.turns import TaskWorkspace
 
 
-class OwnerStore(EntryReader, Inbox, JournalStore, ReplicaCache, Protocol):
+class OwnerStore(EntryReader, Inbox, JournalStore, KeyValue, ReplicaCache, Protocol):
     """The store operations that the objects of an owned handoff use."""
 
 
@@ -85,7 +85,7 @@ class OwnerFactory:
             env, peers, agent, lookup, journal=journal, viewer=viewer, background=background, client=client,
             requests=RequestBuilder(env, agent, journal, shown),
             output=TaskOutput(env, store, self._hub, self._scheduler.reruns, journal, viewer),
-            restorer=ConversationRestorer(env, agent.link, self._runs, store, lookup, journal),
+            restorer=ConversationRestorer(env, agent, self._runs, store, lookup, journal, viewer.caller),
             workspace=TaskWorkspace(env, agent.link, self._runs, store, lookup, journal, viewer)
             if env.config.saves_files else None,
         )  # fmt: skip

@@ -34,7 +34,7 @@ from sidecar.config.workspace import WorkspaceOptions
 from sidecar.errors import FilesInDoubt, StoreError, WorkspaceError, WorkspaceTooLarge
 from sidecar.failpoints import reach
 from sidecar.ports import EntryReader
-from sidecar.records import Json, KeyRow
+from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.journal import OwnedJournal, entries_of
 from sidecar.workspace import room, writers
@@ -151,7 +151,6 @@ class FileJournal(FileSource):
         super().__init__(journal.task_id, store)
         self._on_ignored = on_ignored
         self.owned, self._on_unprotected, self.is_closed = journal, on_unprotected, False
-        self.keys: Sequence[KeyRow] = ()
 
     @property
     def is_writable(self) -> bool:
@@ -183,8 +182,7 @@ class FileJournal(FileSource):
     def append(self, bodies: Sequence[bytes]) -> int:
         """See ``FileSource.append``."""
         self.require_format(FILES_FORMAT)
-        keys, self.keys = self.keys, ()
-        last = self.owned.write([Draft(Kind.CALL, each) for each in bodies], keys=keys)
+        last = self.owned.write([Draft(Kind.CALL, each) for each in bodies])
         for position, body in enumerate(bodies, last - len(bodies) + 1):
             self.history.apply(position, Kind.CALL, body, int(time.time() * 1000))
         return last

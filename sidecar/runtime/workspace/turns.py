@@ -10,7 +10,6 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES, state_of
-from bridge.a2a.reconciliation.notices import REPLAY
 from bridge.a2a.task.journal_fold import message_of
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.states import State
@@ -94,11 +93,12 @@ class TaskWorkspace:
 
     # --- a new run --------------------------------------------------------------------------------------------
 
-    async def prepare(self, answer: str) -> None:
+    async def prepare(self, answer: str, *, may_rehearse: bool) -> None:
         """Opens the directory for a new run, and saves the files of a turn that has no snapshot yet.
 
         Args:
             answer: the id of the client's answer to the task's last question, or "".
+            may_rehearse: the agent may run earlier tasks again before the new run.
 
         Raises:
             ConfigError: the task's context cannot have a directory.
@@ -124,7 +124,7 @@ class TaskWorkspace:
                 await self._begin_turn(files, answer)
             elif files.marker.state == "restored" and files.marker.task == history.task:
                 await self._keep_changes(files)
-            elif self._config.conversation.restore == REPLAY and (user := await self._last_user(files)):
+            elif may_rehearse and (user := await self._last_user(files)):
                 # The tools of a rehearsal would hide who has changed the files.
                 await self._restorer(files).check(user, history.tree(history.starts(FIRST_TURN)[-1].position))
                 files.pulse.begin()
@@ -258,8 +258,8 @@ class TaskWorkspace:
         async with self.calls.held() as (files, _):
             files.pulse.beat()
 
-    async def end_turn(self, unused: Unused, reply_context: str = "") -> None:
-        """Saves the files with which the agent has ended a turn. ``reply_context`` is that of a Message."""
+    async def end_turn(self, unused: Unused) -> None:
+        """Saves the files with which the agent has ended a turn."""
         if self._files is None:  # an earlier owner began the turn, and may have ended it too
             async with self._failing_to_review():
                 await self._journal.load()
@@ -268,10 +268,6 @@ class TaskWorkspace:
                 return
         async with self.calls.held() as (files, replay):
             history = self._journal.history
-            if reply_context:
-                self._journal.keys = [
-                    await self._lookup.reply_row(reply_context, history.task, self._viewer.caller)
-                ]
             if any(each.ends == history.turn for each in history.boundaries()) and files.marker.state != "idle":
                 base, current = history.tree(replay.at), await files.scan()
                 target = await files.run(

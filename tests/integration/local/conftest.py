@@ -21,10 +21,10 @@ class Local:
     def __init__(self, stage):
         self.stage = stage
 
-    async def start(self, agent=AGENT, *options):
+    async def start(self, agent=AGENT, *options, arguments=()):
         stage = self.stage
         options = ["--store", stage.store_url, *options]
-        self.sidecar = Launched(stage.directory, "launched", [*agent, stage.directory], options)
+        self.sidecar = Launched(stage.directory, "launched", [*agent, stage.directory, *arguments], options)
         stage.processes.append(self.sidecar)
         stage.ready_s = SLOW_S
         await stage.ready()

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from bridge.lifecycle.handoff import Handoff
 from tests.integration.support.off_spec import all_text, call, card_for, find, request
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import (
@@ -80,7 +81,7 @@ async def test_a_result_that_is_stored_after_the_end_was_announced_is_waited_for
         assert (seen.state, seen.text) == (COMPLETED, "the result")
 
 
-async def test_a_result_lost_with_its_agent_is_recreated_by_the_standby(stage):
+async def test_a_result_lost_with_its_agent_is_not_made_again_without_the_hook(stage):
     async def completes_and_dies(exchange):
         first._server.close()
         await exchange.head(Connection="close")
@@ -91,10 +92,14 @@ async def test_a_result_lost_with_its_agent_is_recreated_by_the_standby(stage):
 
     standby = Play(SendStreamingMessage=stream(task(WORKING), status(COMPLETED)), GetTask=stored(artifacts=RESULT))
     async with RawAgent(completes_and_dies) as first, RawAgent(standby) as second:
-        sidecar = stage.sidecar(first.url)
+        sidecar = stage.sidecar(first.url, agent__progress_limit_s=1)
         await started(stage, second)
         seen = await streamed(stage, sidecar)
-        assert (seen.state, seen.text) == (COMPLETED, "the result")
+
+        async def review():
+            return Handoff.fold(seen.task_id, await stage.journal(seen.task_id)).review
+
+        assert ((await wait_for(review))["reason"], standby.sent) == ("unread_result", [])
     await stage.verify()
 
 

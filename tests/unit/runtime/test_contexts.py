@@ -10,6 +10,7 @@ from bridge.lifecycle.handoff import Handoff
 from sidecar.errors import StoreUnavailable
 from sidecar.records import Caller, TaskView
 from sidecar.runtime.bindings import CACHE_SIZE, Binding, BindingCache
+from sidecar.runtime.local_agent import AgentProcess
 from sidecar.runtime.lookups import ContextLookup
 
 HERE, ME = "http://agent:1", Caller()
@@ -44,7 +45,9 @@ def lookup(shelf: FakeStore) -> ContextLookup:
     async def related(views: list[TaskView], _: Handoff) -> list[TaskView]:
         return [view for view in views if view.task_id != "hidden"]
 
-    return ContextLookup(None, SimpleNamespace(endpoint=HERE), shelf, BindingCache(shelf), related)
+    return ContextLookup(
+        None, SimpleNamespace(endpoint=HERE, process=AgentProcess(0, "")), shelf, BindingCache(shelf), related
+    )
 
 
 def handoff(first: list[str], *later: list[str]) -> Handoff:

@@ -1,4 +1,4 @@
-// Tells the sidecar when a run first starts a program, and first writes a file, because a re-run will do that again.
+// Tells the sidecar when a run first starts a program, and when it writes a file, because a re-run will do that again.
 'use strict';
 
 const fs = require('node:fs');
@@ -7,32 +7,34 @@ const { guarded, wrap } = require('../patching.cjs');
 const proxy = require('../proxy.cjs');
 const runs = require('../runs.cjs');
 
-/** By function, the position of the argument that names the changed file. Streams call open(). */
-const WRITERS = {
+/** By function, the position of the argument that names the file. Streams call open(). */
+const FUNCTIONS = {
   open: 0, writeFile: 0, appendFile: 0, truncate: 0, unlink: 0, rm: 0, rmdir: 0, mkdir: 0, chmod: 0,
-  rename: 1, copyFile: 1, cp: 1, link: 1, symlink: 1,
+  readFile: 0, rename: 1, copyFile: 1, cp: 1, link: 1, symlink: 1,
 };
-const { O_WRONLY, O_RDWR, O_CREAT, O_TRUNC } = fs.constants;
+const { O_WRONLY, O_RDWR, O_CREAT, O_TRUNC, O_APPEND } = fs.constants;
 const TEMPORARY_MAX = 4096;
 const { existsSync } = fs;
 
-/** By action, and for each run that has been reported, whether the sidecar has answered. */
-const reports = { started: new WeakMap(), wrote: new WeakMap() };
+/** For each run that has reported a program, whether the sidecar has answered. */
+const programs = new WeakMap();
+/** By run: its `reported` files, whether the sidecar needs `more`, and the directory `within` which it does not. */
+const files = new WeakMap();
 /** The directories from mkdtemp(), which a re-run does not find. */
 const temporary = new Set();
 
 /**
- * Reports the current run's first program, or its first write. The agent does not wait for that, unless it is about to block its event
- * loop for as long as a program runs: then another thread sends the report first. A child process has nothing to
+ * Reports the current run's first program. Its arguments may be secret, and are left out. The agent does not wait for
+ * that, unless it is about to block its event loop for as long as the program runs. A child process has nothing to
  * add, since its start has been reported.
  */
-function report(action, name, blocks = false) {
-  const [run, reported] = [runs.current(), reports[action]];
-  if (!run || run.isInherited || reports.wrote.get(run) || reported.get(run) || (reported.has(run) && !blocks)) return;
-  const target = `/.dhp/local?${new URLSearchParams({ [action]: name.slice(-200) })}`;
-  reported.set(run, blocks);
-  if (!blocks) proxy.ask(target, run.token).then(() => reported.set(run, true), () => reported.delete(run));
-  else if (proxy.askNow(target, run.token) === undefined) reported.delete(run);
+function noteProgram(command, blocks) {
+  const run = runs.current();
+  if (!run || run.isInherited || programs.get(run) || (programs.has(run) && !blocks)) return;
+  const target = `/.dhp/local?${new URLSearchParams({ started: path.basename(String(command)).slice(-200) })}`;
+  programs.set(run, blocks);
+  if (!blocks) proxy.ask(target, run.token).then(() => programs.set(run, true), () => programs.delete(run));
+  else if (proxy.askNow(target, run.token) === undefined) programs.delete(run);
 }
 
 function isIgnored(file) {
@@ -41,13 +43,32 @@ function isIgnored(file) {
   return false;
 }
 
-function inspect(name, args) {
-  const [given, flags] = [args[WRITERS[name]], args[1]];
-  if (!(typeof given === 'string' || given instanceof URL || Buffer.isBuffer(given))) return; // it is open already
-  const writes = typeof flags === 'string' ? /[wa+]/.test(flags) : typeof flags === 'number' && flags & (O_WRONLY | O_RDWR | O_CREAT | O_TRUNC);
-  if (name === 'open' && !writes) return;
+/** Returns what a call does to its file, in the sidecar's words. */
+function actionOf(name, [, second, third]) {
+  const flags = name === 'open' ? second : name.endsWith('File') ? (name === 'readFile' ? second : third)?.flag : undefined;
+  if (typeof flags === 'string') return /[w+]/.test(flags) ? 'wrote' : flags.includes('a') ? 'appended' : 'read';
+  if (typeof flags === 'number') {
+    if ((flags & (O_APPEND | O_RDWR | O_TRUNC)) === O_APPEND) return 'appended';
+    return flags & (O_WRONLY | O_RDWR | O_CREAT | O_TRUNC) ? 'wrote' : 'read';
+  }
+  return { open: 'read', readFile: 'read', appendFile: 'appended', mkdir: 'created' }[name] ?? 'wrote';
+}
+
+/** Reports a call if the sidecar must know of it. Returns an error if the run must not make it. */
+function inspect(run, name, args) {
+  const [given, action] = [args[FUNCTIONS[name]], actionOf(name, args)];
+  if (!(typeof given === 'string' || given instanceof URL || Buffer.isBuffer(given))) return undefined; // it is open already
+  if (action === 'read' && !run.watched.length) return undefined;
   const file = path.resolve(given instanceof URL ? require('node:url').fileURLToPath(given) : String(given));
-  if (!isIgnored(file) && !(name === 'mkdir' && existsSync(file))) report('wrote', file);
+  const state = files.get(run) ?? files.set(run, { reported: new Set(), more: true }).get(run);
+  const isNeeded = action === 'read' ? run.watched.includes(file) : state.more && !file.startsWith(`${state.within}/`);
+  if (!isNeeded || state.reported.has(action + file) || isIgnored(file) || (name === 'mkdir' && existsSync(file))) return undefined;
+  const answer = proxy.report('local', { [action]: file.slice(-1000) }, run.token);
+  if (answer && !answer.error) {
+    state.reported.add(action + file);
+    if (action !== 'read') Object.assign(state, { more: false }, answer);
+  }
+  return answer?.error;
 }
 
 function noteTemporary(directory) {
@@ -57,12 +78,15 @@ function noteTemporary(directory) {
 }
 
 function install() {
-  for (const name of Object.keys(WRITERS)) {
+  for (const name of Object.keys(FUNCTIONS)) {
     for (const [owner, member] of [[fs, name], [fs, `${name}Sync`], [fs.promises, name]]) {
       wrap(owner, member, function (original, args) {
         const run = runs.current();
-        if (run && !reports.wrote.has(run)) guarded('a change to a file', () => inspect(name, args));
-        return original.apply(this, args);
+        const error = run && !run.isInherited && guarded('a change to a file', () => inspect(run, name, args));
+        if (!error) return original.apply(this, args);
+        if (owner === fs.promises) return Promise.reject(error);
+        if (member === name && typeof args.at(-1) === 'function') return process.nextTick(args.at(-1), error);
+        throw error;
       });
     }
   }
@@ -72,8 +96,5 @@ function install() {
     original(...args.map((each) => (typeof each === 'function' ? (error, made) => (error ? each(error) : each(error, noteTemporary(made))) : each))),
   );
 }
-
-/** Reports that the current run starts a program. Its arguments may be secret, and are left out. */
-const noteProgram = (command, blocks) => report('started', path.basename(String(command)), blocks);
 
 module.exports = { install, noteProgram };

@@ -4,7 +4,8 @@
 
 const net = require('node:net');
 const { beforeOutput, drawsOf } = require('../draws.cjs');
-const { replace, wrap } = require('../patching.cjs');
+const { guarded, replace, wrap } = require('../patching.cjs');
+const presence = require('../presence.cjs');
 const proxy = require('../proxy.cjs');
 const runs = require('../runs.cjs');
 
@@ -53,12 +54,15 @@ function install() {
       if (typeof response[name] !== 'function') continue;
       wrap(response, name, function (original, rest) {
         beforeOutput(run, rest[0]);
+        guarded('a driver', () => presence.noteDrivers(run));
         return original.apply(this, rest);
       });
     }
     // In http2, a request is emitted from within its stream's event, after the ids have been fetched.
-    if (!run || headers['dhp-rerun'] !== '1' || (isRequest && args[0].stream)) return runs.using(run, deliver);
-    Promise.all([run.fetchIds(), drawsOf(run)?.fetch()]).then(() => process.nextTick(runs.using, run, deliver));
+    if (!run || (isRequest && args[0].stream)) return runs.using(run, deliver);
+    const waits = [presence.onMessage(run), ...(headers['dhp-rerun'] === '1' ? [run.fetchIds(), drawsOf(run)?.fetch()] : [])];
+    if (!waits.some(Boolean)) return runs.using(run, deliver);
+    Promise.all(waits).then(() => process.nextTick(runs.using, run, deliver));
     return true;
   }
 }

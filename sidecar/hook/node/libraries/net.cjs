@@ -52,10 +52,12 @@ function watchForHttp2(socket, server) {
     const session = hiddenIn(socket, 'boundSession') ?? hiddenIn(socket, 'session');
     if (socket.alpnProtocol !== 'h2' && !session?.request) return;
     leaveAlone(socket, server, 'they use HTTP/2');
-    beforeUse(server, runs.current());
+    const refused = beforeUse(server, runs.current());
+    if (refused) socket.destroy(refused);
     if (!session?.request) return;
     wrap(session, 'request', function (original, args) {
-      beforeUse(server, runs.current());
+      const error = beforeUse(server, runs.current());
+      if (error) throw error;
       return original.apply(this, args);
     });
   });
@@ -135,10 +137,11 @@ function bytesForLink(socket, [isSeveral, data, encoding]) {
 /** Reports a write that no link carries. Node repeats an early one in the context of the code that has connected. */
 function noteDirectWrite(socket, [, data]) {
   const server = servers.get(socket) ?? servers.get(socket._parent);
-  if (!server || !data?.length) return;
-  if (socket.connecting) earlyWriters.set(socket, runs.current());
-  else beforeUse(links.get(socket)?.route ?? server, earlyWriters.get(socket) ?? runs.current());
-  if (!socket.connecting) earlyWriters.delete(socket);
+  if (!server || !data?.length) return undefined;
+  if (socket.connecting) return void earlyWriters.set(socket, runs.current());
+  const run = earlyWriters.get(socket) ?? runs.current();
+  earlyWriters.delete(socket);
+  return beforeUse(links.get(socket)?.route ?? server, run);
 }
 
 function install() {
@@ -149,8 +152,8 @@ function install() {
     // While a socket connects, Node keeps the write and makes it again.
     const bytes = !this.connecting && guarded('a write', () => bytesForLink(this, args));
     if (!bytes) {
-      guarded('a write', () => noteDirectWrite(this, args));
-      return original.apply(this, args);
+      const refused = guarded('a write', () => noteDirectWrite(this, args));
+      return refused ? nextTick(args[3], refused) : original.apply(this, args);
     }
     [this._pendingData, this._pendingEncoding] = [null, ''];
     const done = (error) => (error ? nextTick(args[3], error) : nextTick(args[3]));

@@ -75,6 +75,13 @@ SOCKETS = {
     "uvloop": "socket.patch_uvloop",
 }
 """These, ``MAIL``, ``SESSIONS`` and ``SIGNALS`` are for the agent's own processes, not for its commands."""
+NATIVE = dict.fromkeys(
+    (
+        "MySQLdb", "_dbm", "_gdbm", "_mysql_connector", "apsw", "confluent_kafka", "cx_Oracle", "duckdb", "glide",
+        "libsql", "lmdb", "mariadb", "plyvel", "pycurl", "pylibmc", "pymssql", "pyodbc", "pysqlite3", "rocksdict",
+    ),
+    "native.patch",
+) | dict.fromkeys(("grpc._channel", "grpc.aio._channel"), "native.patch_grpc")  # fmt: skip
 VALUES = {
     "bson.objectid": "bson.patch",
     "cuid2.generator": "cuid2.patch",
@@ -116,5 +123,5 @@ def install() -> None:
     patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))
     if not runs.IS_COMMAND:
         patching.on_import(SESSIONS)
-        patching.on_import(MAIL, SIGNALS, SOCKETS)
+        patching.on_import(MAIL, SIGNALS, SOCKETS, NATIVE)
         patching.on_import(DATABASES if variables.HOOK["DHP_PROXY_HOSTS"] == "*" else {})

@@ -1,4 +1,4 @@
-"""Tells the sidecar of a run's first program and its first write to a file, which a re-run may repeat.
+"""Tells the sidecar of a run's first program and of its writes to files, which a re-run may repeat.
 
 Python's audit events show both, whichever library is used. The report is committed before the action happens.
 """
@@ -9,7 +9,7 @@ import os
 import sys
 
 from . import proxy, runs
-from .patching import PACKAGES, load, log_once
+from .patching import PACKAGES, Refused, load, log_once
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,11 +33,14 @@ _HARMLESS_CALLERS = (
 )  # fmt: skip
 """They ask about the system, keep a log, make temporary or compiled files, or follow another event."""
 _FRAMES_MAX = 6
+_NAME_MAX = 1000
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
 _watching: list[bool] = []
 _reported: dict[str, None] = {}
 _temporary: dict[str, None] = {}
+_saved: dict[str, str] = {}
+"""By run, the directory whose files the sidecar needs to hear no more of."""
 
 
 def watch() -> None:
@@ -50,7 +53,9 @@ def watch() -> None:
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
     if event in _EVENTS and (run := runs.current()) is not None and f"wrote {run.token}" not in _reported:
         try:
-            _inspect(event, arguments)
+            _inspect(run, event, arguments)
+        except Refused:
+            raise
         except Exception as error:  # it would fail the agent's own operation
             log_once(f"a change to files cannot be inspected: {type(error).__name__}")
     elif event in _SOCKETS and runs.current() is not None and not runs.IS_COMMAND:
@@ -58,17 +63,23 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
             unrecorded.on_audit(event, *arguments)
 
 
-def _inspect(event: str, arguments: tuple[Any, ...]) -> None:
+def _inspect(run: runs.Run, event: str, arguments: tuple[Any, ...]) -> None:
     if event in _TEMPORARY:
         _remember(_temporary, os.fsdecode(arguments[0]))
     elif event in _PROGRAMS:
         if not has_harmless_caller():
             note_program("sh" if event == "os.system" else arguments[_PROGRAMS[event]])
-    elif not isinstance(name := arguments[_FILES[event]], int) and (event != "open" or arguments[2] & _WRITES):
+    elif isinstance(name := arguments[_FILES[event]], int):
+        pass
+    elif event != "open" or arguments[2] & _WRITES:
         path = os.path.abspath(os.fsdecode(name))
         changes_nothing = event == "os.mkdir" and os.path.isdir(path)
-        if not (changes_nothing or is_ignored(path) or has_harmless_caller()):
-            _report("wrote", path)
+        appends = event == "open" and arguments[2] & (os.O_APPEND | os.O_RDWR | os.O_TRUNC) == os.O_APPEND
+        is_saved = run.token in _saved and path.startswith(_saved[run.token])
+        if not (changes_nothing or is_saved or is_ignored(path) or has_harmless_caller()):
+            _report("appended" if appends else "created" if event == "os.mkdir" else "wrote", path)
+    elif run.watched and (path := os.path.abspath(os.fsdecode(name))) in run.watched:
+        _report("read", path)
 
 
 def is_ignored(path: str) -> bool:
@@ -101,23 +112,25 @@ def note_program(program: Any) -> None:
     _report("started", os.path.basename(os.fsdecode(program)) if not isinstance(program, int) else "a program")
 
 
-def _remember(table: dict[str, None], key: str) -> None:
-    table[key] = None
+def _remember(table: dict[str, Any], key: str, value: str | None = None) -> None:
+    table[key] = value
     for old in [*table][:-REMEMBERED_MAX] if len(table) > 2 * REMEMBERED_MAX else ():
         table.pop(old, None)
 
 
 def _report(action: str, name: str) -> None:
     run = runs.current()
-    if (
-        run is None
-        or runs.in_store.get()
-        or not _watching
-        or not _reported.keys().isdisjoint((key := f"{action} {run.token}", f"wrote {run.token}"))
-    ):
+    if run is None or runs.in_store.get() or not _watching:
         return
-    _remember(_reported, key)
+    key, last = f"{action} {run.token} {'' if action == 'started' else name}", f"wrote {run.token}"
+    if key in _reported or last in _reported:
+        return
     try:
-        proxy.notify("local", action, name[-200:], run.token)
-    except OSError:
-        _reported.pop(key, None)  # the sidecar may be back for the next change
+        answer = proxy.report("local", action, name[-_NAME_MAX:], run.token)
+    except Refused:
+        raise
+    except OSError:  # the sidecar may be back for the next change
+        return
+    _remember(_reported, key if "more" in answer or action in ("started", "read") else last)
+    if "within" in answer:
+        _remember(_saved, run.token, answer["within"] + os.sep)

@@ -49,6 +49,10 @@ def log_once(text: str) -> None:
             pass
 
 
+class Refused(PermissionError):
+    """The sidecar does not let a run do something. Unlike the hook's errors, this must reach the program."""
+
+
 class Harmless:
     """Logs an error in the hook's own work, which must not reach the program.
 
@@ -63,7 +67,7 @@ class Harmless:
         pass
 
     def __exit__(self, kind: "type[BaseException] | None", *_: object) -> bool:
-        if kind is None or not issubclass(kind, Exception):
+        if kind is None or kind is Refused or not issubclass(kind, Exception):
             return False
         log_once(f"{self._consequence}, because the hook raised {kind.__name__}")
         return True

@@ -6,6 +6,7 @@ import _socket
 from binascii import b2a_base64
 
 from . import variables
+from .patching import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -109,11 +110,24 @@ def fetch(path: str, token: str = "", body: bytes = b"") -> bytes:
     return answer.partition(b"\r\n\r\n")[2]
 
 
-def notify(path: str, name: str, text: str, token: str = "") -> None:
-    """Sends a text to one of the proxy's own paths. It blocks.
+def notify(path: str, name: str, text: str, token: str = "") -> bytes:
+    """Sends a text to one of the proxy's own paths, and returns the answer. It blocks.
 
     Raises:
         OSError: the proxy has not answered.
     """
     quoted = "".join(f"%{each:02x}" for each in text.encode(errors="replace"))
-    fetch(f"/.dhp/{path}?{name}={quoted}", token)
+    return fetch(f"/.dhp/{path}?{name}={quoted}", token)
+
+
+def report(path: str, name: str, text: str, token: str) -> dict[str, Any]:
+    """Like ``notify``, for something that a run is about to do.
+
+    Raises:
+        OSError: the proxy has not answered. It is ``Refused`` if the run must not do that.
+    """
+    body = notify(path, name, text, token)
+    answer: dict[str, Any] = variables.parse(body.decode()) if body.startswith(b"{") else {}
+    if "refused" in answer:
+        raise Refused(f"dhp-sidecar refused the use of {text}: {answer['refused']}")
+    return answer

@@ -54,6 +54,7 @@ class Run:
             None until that is needed.
         sent: the ids and texts that have occurred in a call. They are never forgotten.
         addresses: those of its connections past the proxy that the sidecar has been told of.
+        watched: the files that it must not read without the sidecar's word.
         dates: the objects that hold a clock reading, by ``id``.
         seconds: the readings of ``time.time()``, each with whether a library took it.
     """
@@ -68,6 +69,7 @@ class Run:
         self.texts: dict[str, str | None] = {}
         self.sent: set[str] = set()
         self.addresses: set[object] = set()
+        self.watched: list[str] = []
         self.dates: dict[int, object] = {}
         self.seconds: dict[float, bool] = {}
         self.own_ids: dict[str, None] = {}
@@ -101,7 +103,8 @@ class Run:
         try:
             if (draws := self.draws()) is not None:
                 draws.fetch()
-            ids = dict(load("variables").parse(load("proxy").fetch("/.dhp/ids", self.token).decode())["ids"])
+            answer = load("variables").parse(load("proxy").fetch("/.dhp/ids", self.token).decode())
+            ids, self.watched = dict(answer["ids"]), answer.get("watched", [])
             # An edit may move another call to a line, so a line counts only for an id that has no other key.
             named = {each for key, each in ids.items() if key.startswith(BY_SITE)}
             self.recorded = {
@@ -287,4 +290,7 @@ def of_message(token: "str | None", rerun: "str | None") -> "Run | None":
         run.rerun = True
     if run.databases is not None:  # the sidecar forgets between turns what their servers have told
         run.databases.opened = {}
+    if not IS_COMMAND:
+        with Harmless("earlier turns may not be restored"):
+            load("presence").on_message(run)
     return run

@@ -6,7 +6,7 @@ import os
 from _socket import SOCK_STREAM
 
 from . import proxy, runs
-from .patching import Harmless
+from .patching import Harmless, Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,6 +32,8 @@ def before_write(connection: Any) -> None:
         peer = connection.getpeername()
         if _is_new(peer) and connection.getsockname() not in _served:
             before_use(peer)
+    except Refused:
+        raise
     except OSError:  # it is not connected, so the write fails
         pass
 
@@ -56,8 +58,10 @@ def before_use(address: Any) -> None:
         text = f"[{host}]:{address[1]}" if ":" in host else f"{host}:{address[1]}"
     else:  # the kernel itself, as with netlink
         return
-    try:  # noqa: SIM105
-        proxy.notify("unrecorded", "address", text, run.token)
+    try:
+        proxy.report("unrecorded", "address", text, run.token)
+    except Refused:
+        raise
     except OSError:  # the connection must work without the sidecar
         pass
     run.addresses.add(address)  # only now, so that another thread's bytes wait too

@@ -55,6 +55,15 @@ def test_each_turn_has_its_own_artifacts_and_its_last_status():
     assert turns(story) == [("first", False, "draft\nsend it?"), ("yes", False, "sent")]
 
 
+def test_a_turn_that_ends_in_messages_has_completed():
+    story, folded = started_story(), TaskTurns("T")
+    for kind, text in ((Kind.EVENT, "Hello"), (Kind.REPLY, "Ada")):
+        story.drafts.append(Draft(kind, write({"event": {"message": message(text)}})))
+    for entry in entries(story):
+        folded.apply(entry)
+    assert (folded.state, turns(story)) == ("TASK_STATE_COMPLETED", [("first", False, "Hello\nAda")])
+
+
 @pytest.mark.parametrize(("events", "reply"), [([status("WORKING", "42")], "42"), ([], "")])
 def test_without_a_result_the_reply_is_the_last_progress_message(events, reply):
     story = started_story()

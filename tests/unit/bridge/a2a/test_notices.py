@@ -38,6 +38,14 @@ def test_a_notice_rides_on_the_first_status_and_on_the_end():
     assert "metadata" not in working["statusUpdate"]
 
 
+def test_a_notice_for_a_run_that_no_agent_has_accepted_is_withdrawn():
+    for was_accepted in (False, True):
+        notices, outcomes = forgotten(), [Show({"task": task()})]
+        notices.begin_run(was_accepted=was_accepted)
+        notices.attach(outcomes)
+        assert (keys(outcomes[0]), notices.forgotten) == ([FORGOTTEN] * was_accepted, None)
+
+
 def test_a_task_and_a_reply_carry_it():
     outcomes = [Show({"task": task()}), Reply({"message": message("hi")})]
     forgotten().attach(outcomes)

@@ -35,11 +35,11 @@ class Known:
     fence: int = 3
     may_rerun: bool = True
     unsettled: bool = False
-    has_recorded_calls: bool = False
+    is_hooked: bool = False
+    has_unrecorded_uses: bool = False
     has_checkpoint: bool = False
     omits_terminal_status: bool = False
     begun: bool = False
-    has_output: bool = False
     needs_credentials: bool = False
     named: bool = False
     replaying: bool = False
@@ -402,10 +402,10 @@ TRANSCRIPTS = {
         *reads_again(unread("OTHER"), 4),
         (unread("MISSING", same_process=True), "finishing", do.FinishTurn(True, 320)),
     ],
-    "a task whose agent is stopped with its sidecar runs again, like the agent's other tasks": [
+    "a task whose agent is stopped with its sidecar runs again if that repeats nothing": [
         *FINISHING,
         *reads_again(unread("UNAVAILABLE"), 1),
-        {"draining": True},
+        {"draining": True, "is_hooked": True},
         (unread("UNAVAILABLE"), "holding", WARNS, *HOLD),
         orphans("drain", detach=ZOMBIE),
     ],
@@ -417,7 +417,7 @@ TRANSCRIPTS = {
     ],
     "a stop with the agent does not repeat a task that may not run again": [
         *FINISHING,
-        {"draining": True, "may_rerun": False},
+        {"draining": True, "may_rerun": False, "is_hooked": True},
         (unread("UNAVAILABLE"), "holding", *KEEPS, *HOLD),
     ],
     "a question or a failure waits for one more read": [
@@ -430,9 +430,9 @@ TRANSCRIPTS = {
         *FINISHING,
         (unread("REFUSED"), "suspended", do.AskForCredentials(), DETACH),
     ],
-    "a task with output runs again after its agent's exit if its calls are recorded": [
+    "a task with output runs again after its agent's exit if the hook has seen no other effect": [
         *FINISHING,
-        {"has_recorded_calls": True},
+        {"is_hooked": True},
         (unread("UNAVAILABLE"), "holding", WARNS, *HOLD),
     ],
     "a task with output resumes from its checkpoint after its agent's exit": [
@@ -441,13 +441,22 @@ TRANSCRIPTS = {
         (unread("UNAVAILABLE"), "holding", WARNS, *HOLD),
         orphans("agent_gone", detach=ZOMBIE),
     ],
-    "a result that died with its agent is made again": [
-        *FINISHING,
-        (on.ResultUnread(ReadError.UNAVAILABLE), "holding", WARNS, *HOLD),
-        orphans("agent_gone", detach=ZOMBIE),
-    ],
+    **{
+        f"a result that died with its agent is not made again {why}": [
+            *FINISHING,
+            facts,
+            *reads_again(on.ResultUnread(ReadError.UNAVAILABLE), 1),
+            (on.ResultUnread(ReadError.MISSING), "holding", *KEEPS, *HOLD),
+            REVIEWS_UNREAD,
+        ]
+        for why, facts in {
+            "without the hook": {},
+            "after an unrecorded effect": {"is_hooked": True, "has_checkpoint": True, "has_unrecorded_uses": True},
+        }.items()
+    },
     "a result that is lost during a handover is made again by the next owner": [
         *HANDING_OVER,
+        {"is_hooked": True},
         (on.TurnEnding(False), "holding", do.FinishTurn(True)),
         (on.ResultUnread(ReadError.UNAVAILABLE), "holding", WARNS, do.Deliver(ends(Close.BROKEN))),
     ],
@@ -475,7 +484,7 @@ TRANSCRIPTS = {
     ],
     "an oversized stored Task after a streamed result goes to review": [
         *FINISHING,
-        {"has_recorded_calls": True},
+        {"is_hooked": True},
         (unread("TOO_LARGE"), "holding", *KEEPS, *HOLD),
     ],
     "a message that follows an answer before the agent's response is a second answer": [

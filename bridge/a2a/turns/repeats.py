@@ -1,0 +1,237 @@
+"""Decides when an agent may be sent a message that it has had before.
+
+A recorded step is never repeated. Everything else is, so the journal must show that there was nothing else: the
+hook has watched the run, and has reported no use of anything that is not recorded.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+from itertools import pairwise
+from typing import Final
+
+from bridge.a2a.protocol.dialect import INPUT_REQUIRED, state_of
+from bridge.a2a.task.journal_fold import message_of
+from bridge.calls.ledger import OPEN_QUESTION, STORES_FORMAT, CallLedger, CallPhase
+from bridge.errors import FormatNewer
+from bridge.journal import TERMINAL, Entry, Kind
+from bridge.jsontext import Json, parse_stored
+
+APPENDED: Final = "appended to"
+UNRECORDED: Final = "has used a connection, a file or a program that is not recorded"
+"""Clients read this, so it names no address and no path."""
+_PROGRAM: Final = "the program "
+_READ: Final = TERMINAL | {Kind.DISPATCHED, Kind.INPUT, Kind.BOUND, Kind.CALL, Kind.SUSPENDED, Kind.RESOLVED}
+
+Uses = Mapping[tuple[str, str], bool]
+"""By verb and object, what a task has done past the recording, and whether it may have stored state there."""
+
+
+def is_declared(name: str, repeatable: Sequence[str]) -> bool:
+    """Returns whether ``record.repeatable`` lists an address, its host, a path or a directory above it."""
+    names = (name.lower(), name.rpartition(":")[0].lower())
+    globs = (glob.lower() for each in repeatable for glob in (each, f"{each}/*"))
+    return any(fnmatchcase(each, glob) for glob in globs for each in names if each)
+
+
+def _names(text: str, id_: str) -> bool:
+    """Returns whether an id occurs in a text, and not just as a part of a word."""
+    return bool(id_ and id_ in text and re.search(rf"(?:(?<![^\W_])|(?<=\\[nt])){re.escape(id_)}(?![^\W_])", text))
+
+
+def unrecorded_uses(calls: CallLedger | None, repeatable: Sequence[str], *, is_hooked: bool) -> Uses:
+    """Returns what another run of a task would do again, apart from what is declared harmless."""
+    if calls is None:
+        return {}
+    uses = {("used", each): not each.startswith(_PROGRAM) for each in sorted(calls.unrecorded)} | calls.outside
+    if calls.has_written and not (is_hooked or calls.outside):  # an older release has noted only this much
+        uses["wrote", "a file"] = True
+    return {use: may_store for use, may_store in uses.items() if not is_declared(use[1], repeatable)}
+
+
+@dataclass(slots=True)
+class TaskRecord:
+    """Folds the facts about one task that decide whether its messages may be sent again.
+
+    Attributes:
+        context: the id by which the agent knows its conversation.
+        began_ms, last_message_ms: when its first and its last message were journalled.
+        bound: body of its last ``bound`` entry that is not the start of a run.
+        processes: the launched processes that have had one of its messages.
+        references: the tasks that its messages name.
+        was_sent: a run has begun. A task may be canceled in the queue.
+        is_asking: its agent's last word is a question.
+        was_stopped: a client or the sidecar has ended it while its agent was at work.
+        names_context: one of its recorded calls has the context's id.
+        answered: ``calls`` as far as they are not recorded, at the client's last answer; None without one.
+        decision: an operator's word on ``OPEN_QUESTION`` for the run that is about to begin, or "".
+    """
+
+    task_id: str
+    context: str = ""
+    began_ms: int = 0
+    last_message_ms: int = 0
+    calls: CallLedger = field(default_factory=CallLedger)
+    bound: Json = field(default_factory=dict)
+    processes: set[str] = field(default_factory=set)
+    references: list[str] = field(default_factory=list)
+    is_fork: bool = False
+    is_readable: bool = True
+    was_sent: bool = False
+    is_asking: bool = False
+    was_stopped: bool = False
+    names_context: bool = False
+    answered: CallLedger | None = None
+    decision: str = ""
+
+    @property
+    def is_hooked(self) -> bool:
+        """Whether the hook has watched its last run."""
+        return "hooked" in self.bound
+
+    @property
+    def may_share_context(self) -> bool:
+        """Whether a database or a service may hold something under the context's id."""
+        has_stored = self.calls.format >= STORES_FORMAT or (self.names_context and bool(self.calls.affected))
+        return has_stored and not self.calls.has_volatile_session
+
+    def apply(self, entry: Entry) -> None:
+        """Applies the journal's next entry."""
+        kind, data = entry.kind, entry.body
+        if kind is Kind.CANCEL:
+            self.was_stopped |= not self.is_asking
+        elif data is not None and kind is Kind.EVENT and self.is_asking:
+            self.is_asking = state_of(parse_stored(data)["event"]) == INPUT_REQUIRED
+        elif data is not None and kind is Kind.CALL:
+            self._call(data)
+        elif data is not None and kind in _READ:
+            self._apply(kind, parse_stored(data), entry.at)
+
+    def _call(self, data: bytes) -> None:
+        self.names_context |= _names(data.decode(errors="replace"), self.context)
+        try:
+            self.calls.apply(parse_stored(data))
+        except FormatNewer:
+            self.is_readable = False
+
+    def _apply(self, kind: Kind, body: Json, at_ms: int) -> None:
+        if kind is Kind.DISPATCHED:
+            self.began_ms, self.is_fork = at_ms, "fork" in body
+            self._message(message_of(body) or {}, at_ms)
+        elif kind is Kind.INPUT:
+            self._message(body["message"], at_ms)
+            if self.is_asking:
+                calls = self.calls
+                self.answered = CallLedger(
+                    unrecorded={*calls.unrecorded}, outside={**calls.outside}, has_written=calls.has_written
+                )
+        elif kind is Kind.BOUND:
+            self._bound(body)
+        elif kind is Kind.SUSPENDED:
+            self.is_asking = body.get("state") == INPUT_REQUIRED
+        elif kind is Kind.RESOLVED:
+            phases = (each["phase"] for each in body.get("effects") or () if each["step"] == OPEN_QUESTION)
+            self.decision = next(phases, self.decision)
+        else:
+            self.was_stopped |= "reason" in body and not self.is_asking
+            self.is_asking &= "reason" in body or kind is Kind.CANCELED
+
+    def _message(self, message: Json, at_ms: int) -> None:
+        self.last_message_ms = at_ms
+        self.references += message.get("referenceTaskIds") or ()
+
+    def _bound(self, body: Json) -> None:
+        self.was_sent = True
+        if not body.get("fresh"):
+            self.bound, self.context = body, body.get("context") or self.context
+            self.decision = ""
+        self.processes.update([body["process"]] if "process" in body else ())
+
+
+def replay_obstacle(
+    tasks: Sequence[TaskRecord], repeatable: Sequence[str], late_ms: int, *, needs_hook: bool
+) -> str:
+    """Returns why an agent must not run some earlier tasks again, or "".
+
+    Args:
+        tasks: oldest first.
+        repeatable: the items of ``record.repeatable``.
+        late_ms: when the agent last did something unrecorded for a task that had ended. No journal has that.
+        needs_hook: a task that the hook has not watched is an obstacle.
+    """
+    for task in tasks:
+        if obstacle := _obstacle(task, repeatable, late_ms, needs_hook=needs_hook):
+            return f"task {task.task_id} {obstacle}"
+    return ""
+
+
+def own_obstacle(task: TaskRecord, repeatable: Sequence[str]) -> str:
+    """Returns why the task's own turns before the client's last answer must not be replayed, or ""."""
+    uses = unrecorded_uses(task.answered, repeatable, is_hooked=task.is_hooked)
+    return f"an earlier turn {UNRECORDED}" if uses else ""
+
+
+def _obstacle(task: TaskRecord, repeatable: Sequence[str], late_ms: int, *, needs_hook: bool) -> str:
+    if not task.is_readable:
+        return "was stored by a newer release"
+    if unrecorded_uses(task.calls, repeatable, is_hooked=task.is_hooked):
+        return UNRECORDED
+    if needs_hook and not task.is_hooked:
+        return "was not watched by the hook, so it may have had effects that are not recorded"
+    if needs_hook and task.was_stopped:
+        return "was stopped at work, and would now go on"
+    return "may have had an effect after it ended" if task.began_ms <= late_ms else ""
+
+
+def memory_obstacle(tasks: Sequence[TaskRecord]) -> str:
+    """Returns why a conversation's tasks, run in order, would not give the memory that they gave before, or ""."""
+    for task in tasks:
+        if task.is_fork:
+            return f"task {task.task_id} is a fork"
+        if "forgotten" in task.bound or task.bound.get("restored", {}).get("mode") == "transcript":
+            return f"task {task.task_id} ran without the turns before it"
+    for task, later in pairwise(tasks):
+        if task.last_message_ms > later.began_ms:
+            return f"the turns of tasks {task.task_id} and {later.task_id} alternate"
+    return ""
+
+
+def question_uses(task: TaskRecord, previous: TaskRecord | None, repeatable: Sequence[str]) -> Uses:
+    """Returns the uses in which a question may outlive the agent, if a re-run's first message could meet one.
+
+    The task may have asked it itself. Or the task before it has, so that the first message is the answer, and the
+    lost run may have used that question up. A framework's session is rewound, or has died with its process.
+    """
+    if task.calls.has_lasting_session or task.calls.has_volatile_session:
+        return {}
+    uses = {**unrecorded_uses(task.answered, repeatable, is_hooked=task.is_hooked)}
+    if previous is not None and previous.is_asking:
+        asked = unrecorded_uses(previous.calls, repeatable, is_hooked=previous.is_hooked)
+        own = unrecorded_uses(task.calls, repeatable, is_hooked=task.is_hooked)
+        uses |= own if any(asked.values()) or asked.keys() & own.keys() else {}
+    # A file that is only appended to is a log, unless it belongs to the conversation or is read again.
+    return {use: may_store or _names(use[1], task.context) for use, may_store in uses.items()}
+
+
+def question_doubt(task: TaskRecord, uses: Uses, *, is_same_process: bool) -> Json | None:
+    """Returns the entry that asks for a review, if the agent may take a re-run's first message for an answer.
+
+    Args:
+        task: the task that is about to run again.
+        uses: from ``question_uses``.
+        is_same_process: the agent's process has had the task before.
+    """
+    for (verb, name), may_store in uses.items():
+        if may_store:
+            return question_entry(f"it {verb} {name}")
+    if is_same_process and task.is_asking and not task.calls.has_lasting_session:
+        return question_entry("it has lost the task, but its process has lived on")
+    return None
+
+
+def question_entry(evidence: str) -> Json:
+    """Returns the body of the ``call`` entry that asks for a review of ``OPEN_QUESTION``."""
+    return {"phase": CallPhase.QUESTION, "call": 0, "label": evidence}

@@ -1,0 +1,50 @@
+// Tells the sidecar that the hook watches this process, and which of its drivers the hook cannot see into.
+'use strict';
+
+const path = require('node:path');
+const { guarded, wrap } = require('./patching.cjs');
+const proxy = require('./proxy.cjs');
+const runs = require('./runs.cjs');
+
+/** The addons that reach their files or servers from native code. */
+const DRIVER = /sqlite|libsql|duckdb|lmdb|level|rocksdb|kafka|oracledb|odbc|query_engine|zeromq|libpq|glide/i;
+
+const drivers = new Set();
+/** How many of Node's own modules have been looked at. */
+let listed = 0;
+/** By run, the drivers that have been reported. */
+const reported = new WeakMap();
+let announcement;
+
+/** Reports the drivers that a run may use. `node:sqlite` shows only in Node's own list. */
+function noteDrivers(run) {
+  if (!run || proxy.COMMAND) return;
+  const known = reported.get(run) ?? reported.set(run, new Set()).get(run);
+  for (; listed < process.moduleLoadList.length; listed++) {
+    if (process.moduleLoadList[listed] === 'NativeModule sqlite') drivers.add('node:sqlite');
+  }
+  for (const name of [...drivers].filter((each) => !known.has(each))) {
+    known.add(name);
+    proxy.askNow(`/.dhp/local?${new URLSearchParams({ used: `the driver ${name}` })}`, run.token);
+  }
+}
+
+/** Makes the reports that must precede a run's work. Returns a promise if that has to wait. */
+function onMessage(run) {
+  if (proxy.COMMAND) return undefined;
+  guarded('a driver', () => noteDrivers(run));
+  announcement ??= proxy.ask('/.dhp/hook', run.token).then(() => (announcement = false), () => (announcement = undefined));
+  return announcement || undefined;
+}
+
+function install() {
+  wrap(process, 'dlopen', function (original, args) {
+    const result = original.apply(this, args);
+    const file = String(args[1]).split('node_modules').at(-1);
+    if (DRIVER.test(file)) drivers.add(path.basename(file));
+    guarded('a driver', () => noteDrivers(runs.current()));
+    return result;
+  });
+}
+
+module.exports = { install, noteDrivers, onMessage };

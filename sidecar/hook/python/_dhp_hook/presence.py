@@ -1,0 +1,42 @@
+"""Tells the sidecar that the hook watches this process, and which of its drivers the hook cannot see into."""
+
+from __future__ import annotations
+
+from . import proxy, runs
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_announced: list[bool] = []
+_drivers: list[str] = []
+
+
+def on_message(run: runs.Run) -> None:
+    """Makes the reports that must precede a run's work. A driver cannot be kept from it, as a socket can."""
+    try:
+        if not _announced:
+            proxy.fetch("/.dhp/hook", run.token)
+            _announced.append(True)
+        for name in _drivers:
+            note_use(run, name)
+    except OSError:  # the sidecar takes the run for one that was not watched, or gives it up
+        pass
+
+
+def note_driver(module: Any) -> None:
+    """Notes a library that reaches its files or servers from native code. Any run may use it from now on."""
+    _drivers.append(f"the driver {module.__name__}")
+    if (run := runs.current()) is not None:
+        on_message(run)
+
+
+def note_use(run: runs.Run, name: str) -> None:
+    """Reports once that a run uses something that is not recorded.
+
+    Raises:
+        OSError: the sidecar has refused that, or has not answered.
+    """
+    if name not in run.addresses:
+        proxy.report("local", "used", name, run.token)
+        run.addresses.add(name)

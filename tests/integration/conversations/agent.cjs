@@ -1,0 +1,74 @@
+// Like agent.py, with the words that concern the hook, and the stores `memory`, `file`, `log` and `journal`.
+const fs = require('node:fs');
+const http = require('node:http');
+const net = require('node:net');
+
+const [DIRECTORY, STORE = 'memory'] = process.argv.slice(2);
+const LOG = fs.openSync(`${DIRECTORY}/agent.jsonl`, 'a');
+const IS_RESTARTED = fs.fstatSync(LOG).size > 0;
+const note = (what, details) => fs.writeSync(LOG, `${JSON.stringify({ what, pid: process.pid, ...details })}\n`);
+const [histories, tasks, asking] = [{}, {}, {}];
+const [QUESTION, EVENTS] = [`${DIRECTORY}/question`, `${DIRECTORY}/events`];
+
+function isAsking(context) {
+  if (STORE === 'journal') return fs.existsSync(EVENTS) && fs.readFileSync(EVENTS, 'utf8').endsWith('true\n');
+  return STORE === 'file' ? fs.existsSync(QUESTION) : asking[context];
+}
+
+function setAsking(context, value) {
+  asking[context] = value;
+  if (STORE === 'file') value ? fs.writeFileSync(QUESTION, '') : fs.unlinkSync(QUESTION);
+  else if (STORE !== 'memory') fs.appendFileSync(EVENTS, `${value}\n`);
+}
+
+async function act(word) {
+  const [verb, argument] = word.split(':');
+  if (verb === 'write' || (verb === 'rewrite' && IS_RESTARTED)) await fs.promises.appendFile(`${DIRECTORY}/${argument}`, 'line\n');
+  if (verb === 'import') require(`node:${argument}`);
+  if (verb === 'mail' || (verb === 'remail' && IS_RESTARTED)) {
+    await new Promise((resolve, reject) => net.connect(argument, '127.0.0.1').on('data', resolve).on('error', reject).write('mail\n'));
+  }
+}
+
+const server = http.createServer(async (request, response) => {
+  const url = `http://127.0.0.1:${server.address().port}/rpc`;
+  response.setHeader('Content-Type', 'application/json');
+  if (request.method === 'GET') {
+    return response.end(JSON.stringify({
+      name: 'talker', description: '', version: '1', capabilities: { streaming: true }, skills: [],
+      supportedInterfaces: [{ url, protocolBinding: 'JSONRPC', protocolVersion: '1.0' }],
+      defaultInputModes: ['text/plain'], defaultOutputModes: ['text/plain'],
+    }));
+  }
+  const { id, params: { message, id: asked } } = await require('node:stream/consumers').json(request);
+  const named = message ? message.taskId : asked;
+  if (!message || (named && !tasks[named])) {
+    const answer = tasks[named] ? { result: tasks[named] } : { error: { code: -32001, message: 'no such task' } };
+    return response.end(JSON.stringify({ jsonrpc: '2.0', id, ...answer }));
+  }
+  response.setHeader('Content-Type', 'text/event-stream');
+  const send = (result) => response.write(`data: ${JSON.stringify({ jsonrpc: '2.0', id, result })}\n\n`);
+  const [words, { contextId }, taskId] = [message.parts[0].text.split('\n').at(-1).split(' '), message, named ?? `t${process.hrtime.bigint()}`];
+  note('message', { text: words.join(' '), context: contextId });
+  (histories[contextId] ??= []).push(words[0]);
+  let [text, state] = [histories[contextId].join(' '), 'COMPLETED'];
+  send({ task: (tasks[taskId] = { id: taskId, contextId, status: { state: 'TASK_STATE_WORKING' } }) });
+  try {
+    if (isAsking(contextId)) {
+      setAsking(contextId, false);
+      text += words[0] === 'no' ? ' (kept)' : ' (paid)';
+      note(words[0] === 'no' ? 'kept' : 'paid');
+    } else if (words.includes('ask')) {
+      setAsking(contextId, true);
+      state = 'INPUT_REQUIRED';
+    }
+    for (const word of words) await act(word);
+  } catch (error) {
+    [text, state] = [error.message, 'FAILED'];
+  }
+  const said = { messageId: `m${process.hrtime.bigint()}`, role: 'ROLE_AGENT', parts: [{ text }] };
+  send({ statusUpdate: { taskId, contextId, status: (tasks[taskId].status = { state: `TASK_STATE_${state}`, message: said }) } });
+  return response.end();
+});
+note('start');
+server.listen(0, '127.0.0.1');

@@ -1,0 +1,168 @@
+"""An A2A agent that keeps its conversations in memory: ``agent.py DIRECTORY [STORE]``. It uses only the stdlib.
+
+A task's answer lists its conversation's messages, and then the answers of the tasks that it refers to. A message's
+words steer it. ``ask`` asks whether to pay. The context's next message answers that, and all but ``no`` pays.
+That question is kept in STORE, which is ``memory``, ``file``, ``log``, ``journal`` or the port of a server.
+"""
+
+import json
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+import urllib.request
+from collections import defaultdict
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+DIRECTORY, STORE = Path(sys.argv[1]), sys.argv[2] if sys.argv[2:] else "memory"
+LOG = os.open(DIRECTORY / "agent.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+IS_RESTARTED = os.fstat(LOG).st_size > 0
+histories, tasks, asking = defaultdict(list), {}, set()
+
+
+def note(what, **details):
+    """Writes to a file that is open already, which the hook does not see."""
+    os.write(LOG, json.dumps({"what": what, "pid": os.getpid(), **details}).encode() + b"\n")
+
+
+def append(name, line):
+    with (DIRECTORY / name).open("a") as file:
+        print(line, file=file)
+
+
+def tell(port, line):
+    with socket.create_connection(("127.0.0.1", int(port))) as server:
+        server.sendall(f"{line}\n".encode())
+        return server.recv(100).decode()
+
+
+def is_asking(context):
+    if STORE == "file":
+        return (DIRECTORY / "question").exists()
+    if STORE == "journal":
+        journal = DIRECTORY / "events"
+        return journal.exists() and journal.read_text().endswith("True\n")
+    return tell(STORE, f"get {context}") == "True" if STORE.isdigit() else context in asking
+
+
+def set_asking(context, value):
+    (asking.add if value else asking.discard)(context)
+    if STORE == "file":
+        (DIRECTORY / "question").touch() if value else (DIRECTORY / "question").unlink()
+    elif STORE in ("log", "journal"):
+        append("events", value)
+    elif STORE.isdigit():
+        tell(STORE, f"set {context} {value}")
+
+
+def after_go(action):
+    while not (DIRECTORY / "go").exists():
+        time.sleep(0.01)
+    action()
+    note("late")
+
+
+def act(word, context, history):
+    verb, _, argument = word.partition(":")
+    if verb in ("http", "clock", "session"):
+        prompt = [*history, time.perf_counter()] if verb == "clock" else history
+        body = json.dumps({"model": "m", "messages": prompt} | ({"user": context} if verb == "session" else {}))
+        url = word if verb == "http" else argument
+        urllib.request.urlopen(
+            urllib.request.Request(url, body.encode(), {"Content-Type": "application/json"})
+        ).read()
+    elif verb == "write" or (verb == "rewrite" and IS_RESTARTED):
+        append(argument, "line")
+    elif verb == "mail" or (verb == "remail" and IS_RESTARTED):
+        tell(argument, "mail")
+    elif verb == "late":
+        threading.Thread(target=after_go, args=[lambda: tell(argument, "mail")]).start()
+    elif verb == "run":
+        subprocess.run(["sh", "-c", f"echo line >> {argument}"], cwd=DIRECTORY, check=True)
+    elif verb == "import":
+        sys.path.append(str(DIRECTORY))
+        __import__(argument)
+    elif verb == "poison" and IS_RESTARTED:
+        os._exit(70)
+    elif verb == "hold" and not IS_RESTARTED:
+        note("hold")
+        time.sleep(600)
+
+
+def work(message):
+    text, context = message["parts"][0]["text"].splitlines()[-1], message.get("contextId") or os.urandom(8).hex()
+    note("message", text=text, context=context)
+    words, history, id_ = text.split(), histories[context], message.get("taskId") or f"t{time.monotonic_ns()}"
+    history.append(words[0])
+    referred = [tasks.get(each, {}).get("said", "unknown") for each in message.get("referenceTaskIds", ())]
+    said, state = " | ".join([" ".join(history), *referred]), "COMPLETED"
+    task = {"id": id_, "contextId": context, "status": {"state": "TASK_STATE_WORKING"}, "said": said}
+    if "reply" not in words:
+        tasks[id_] = task
+        yield {"task": task}
+    if is_asking(context):
+        set_asking(context, value=False)
+        said += " (kept)" if words[0] == "no" else " (paid)"
+        note("kept" if words[0] == "no" else "paid")
+    elif "ask" in words:
+        set_asking(context, value=True)
+        state = "INPUT_REQUIRED"
+    try:
+        for word in words:
+            act(word, context, history)
+    except OSError as error:
+        said, state = str(error), "FAILED"
+    answer = {"messageId": f"m{time.monotonic_ns()}", "role": "ROLE_AGENT", "parts": [{"text": said}]}
+    if "reply" in words:
+        yield {"message": answer | {"contextId": context}}
+        return
+    task["status"] = {"state": f"TASK_STATE_{state}", "message": answer}
+    if "die" in words and not IS_RESTARTED:
+        tasks[id_] = {"dies": True}
+    yield {"statusUpdate": {"taskId": id_, "contextId": context, "status": task["status"]}}
+
+
+class Agent(BaseHTTPRequestHandler):
+    def log_message(self, *_):
+        pass
+
+    def do_GET(self):
+        url = f"http://127.0.0.1:{self.server.server_port}/rpc"
+        self.answer({
+            "name": "talker", "description": "", "version": "1", "capabilities": {"streaming": True}, "skills": [],
+            "supportedInterfaces": [{"url": url, "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}],
+            "defaultInputModes": ["text/plain"], "defaultOutputModes": ["text/plain"],
+        })  # fmt: skip
+
+    def do_POST(self):
+        call = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        envelope, message = {"jsonrpc": "2.0", "id": call["id"]}, call["params"].get("message")
+        named = message.get("taskId") if message else call["params"].get("id")
+        if (named or not message) and named not in tasks:
+            self.answer({**envelope, "error": {"code": -32001, "message": "no such task"}})
+        elif not message:
+            if "dies" in tasks[named]:
+                os._exit(70)
+            self.answer({**envelope, "result": tasks[named]})
+        else:
+            self.begin("text/event-stream")
+            for event in work(message):
+                self.wfile.write(f"data: {json.dumps({**envelope, 'result': event})}\n\n".encode())
+
+    def answer(self, value):
+        self.begin("application/json")
+        self.wfile.write(json.dumps(value).encode())
+
+    def begin(self, content_type):
+        self.send_response(200)
+        self.send_header("Content-Type", content_type)
+        self.end_headers()
+
+
+note("start")
+while (DIRECTORY / "importing").exists():
+    time.sleep(0.01)
+ThreadingHTTPServer(("127.0.0.1", 0), Agent).serve_forever()

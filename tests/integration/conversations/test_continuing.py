@@ -1,0 +1,162 @@
+"""Under ``run --``, a restarted agent is sent the earlier turns again if, and only if, that repeats nothing."""
+
+import asyncio
+import os
+
+import pytest
+
+from tests.integration.conversations.conftest import notices, said
+from tests.matrix import matrix
+
+
+async def test_conversations_continue_and_no_call_is_repeated(talk):
+    await talk.begin()
+    calls = f"{talk.url}/v1/chat/completions {talk.url}/pay"
+    first = await talk.say(f"one {calls}")
+    await talk.say(f"two reply {calls}")
+    opened = (await talk.say("hello reply", context=""))["contextId"]
+    elsewhere = await talk.say("far", context="other")
+    await talk.kill()
+
+    third = await talk.say(f"three {calls}", referenceTaskIds=[first["id"], elsewhere["id"]])
+    restored, forgotten = notices(third)
+    assert (said(third), len(talk.calls)) == ("one two three | one | far", 6)
+    assert (restored["mode"], restored["turns"], forgotten) == ("replay", 3, None)
+    fourth = await talk.say("four", referenceTaskIds=[first["id"]])
+    assert (said(fourth), notices(fourth)) == ("one two three four | one", (None, None))
+    assert said(await talk.say("near", context="other")) == "far near"
+    await asyncio.gather(*(talk.say("again reply", context=opened) for _ in range(3)))
+    assert talk.heard() == ["far", "one", "two", "three", "four", "near", "hello", "again", "again", "again"]
+
+    talk.sidecar.kill()
+    await talk.stage.restart(talk.sidecar)
+    assert (said(await talk.say("five")), len(talk.calls)) == ("one two three four five", 6)
+    await talk.stage.verify()
+
+
+async def test_a_turn_that_is_killed_goes_on_with_its_conversation(talk):
+    await talk.begin()
+    await talk.say("one")
+    seen = talk.stage.send(talk.sidecar, f"two {talk.url}/v1/chat/completions hold", contextId="c")
+    await talk.kill_agent(seen)
+    await talk.result(seen)
+    assert (seen.said, len(talk.calls)) == (["one two"], 1)
+
+
+@pytest.mark.parametrize("mode", matrix(["auto", "replay"], ci=["auto", "replay"]))
+@pytest.mark.parametrize("agent", matrix(["python", "node"]))
+async def test_a_turn_with_an_unrecorded_effect_is_not_sent_again(talk, tmp_path, agent, mode):
+    await talk.begin("--conversation-restore", mode, agent=agent)
+    words = ["write:a", f"mail:{talk.port}", "rewrite:b", f"remail:{talk.port}"]
+    for word in (*words, "clean"):
+        await talk.say(f"one {word}", context=word)
+    await talk.kill()
+    why = "that is not recorded"
+    for word in words:
+        answer = await talk.say("two", context=word)
+        restored, forgotten = notices(answer)
+        if mode == "auto":
+            assert (said(answer), restored, why in forgotten["obstacle"]) == ("two", None, True)
+        else:
+            assert (restored["mode"], why in restored["fallback"], forgotten) == ("transcript", True, None)
+    assert said(await talk.say("two", context="clean")) == "one two"
+    assert (talk.mails, (tmp_path / "a").read_text(), (tmp_path / "b").exists()) == (1, "line\n", False)
+    if mode == "auto":
+        assert notices(await talk.say("three", context="write:a"))[1]
+        assert "They were not replayed: task" in await talk.command("show", answer["id"])
+
+
+@pytest.mark.parametrize(
+    ("agent", "word", "options", "why"),
+    matrix(
+        [
+            ("no hook", "", (), "not watched by the hook"),
+            ("python", "import:lmdb", (), "the driver lmdb"),
+            ("node", "import:sqlite", (), "the driver node:sqlite"),
+            ("python", "run:a", ("--record-commands", "off"), "started sh"),
+            ("python", "write:a", ("--workspace", "work"), "appended to"),
+            ("python", "write:work/a.log", ("--workspace", "work", "--workspace-exclude", "*.log"), "appended to"),
+        ]
+    ),
+)
+async def test_what_the_hook_cannot_vouch_for_is_not_sent_again(talk, tmp_path, agent, word, options, why):
+    if agent == "node" and os.system("node -e \"require('node:sqlite')\" 2>/dev/null"):
+        pytest.skip("this Node.js has no node:sqlite")
+    (tmp_path / "lmdb.py").touch()
+    await talk.begin(*[tmp_path / each if each == "work" else each for each in options], agent=agent)
+    first = await talk.say(f"one {word}")
+    await talk.kill()
+    obstacle = notices(await talk.say("two"))[1]["obstacle"]
+    assert (talk.heard(), str(tmp_path) in obstacle) == (["two"], False)
+    assert why in obstacle + await talk.command("show", first["id"])
+
+
+@pytest.mark.matrix
+async def test_saved_files_recorded_commands_and_declared_places_are_no_obstacle(talk, tmp_path):
+    declared = f"127.0.0.1:{talk.port},{tmp_path}/logs"
+    (tmp_path / "logs").mkdir()
+    await talk.begin("--workspace", tmp_path / "work", "--record-repeatable", declared)
+    many = " ".join(f"write:work/{n}" for n in range(40))
+    await talk.say(f"one {many} run:outside write:logs/a mail:{talk.port}")
+    await talk.kill()
+    assert said(await talk.say("two")) == "one two"
+    assert {(tmp_path / each).read_text() for each in ("work/0", "work/39", "outside")} == {"line\n"}
+
+
+async def test_an_effect_after_the_end_of_its_task_is_not_repeated(talk, tmp_path):
+    await talk.begin()
+    await talk.say(f"one late:{talk.port}")
+    (tmp_path / "go").touch()
+    await talk.sidecar.noted("late")
+    await talk.kill()
+    assert "after it ended" in notices(await talk.say("two"))[1]["obstacle"]
+    assert (talk.heard(), talk.mails) == (["two"], 1)
+
+
+async def test_a_failed_replay_leaves_no_half_turn_and_hides_no_stored_session(talk):
+    await talk.begin()
+    model = f"{talk.url}/v1/chat/completions"
+    await talk.say(f"one clock:{model}", context="in-memory")
+    await talk.say(f"one session:{talk.url}/sessions clock:{model}", context="in-a-service")
+    await talk.kill()
+    for context in ("in-memory", "in-a-service"):
+        assert "differs" in notices(await talk.say("two", context=context))[1]["obstacle"]
+    assert (said(await talk.say("three", context="in-memory")), len(talk.calls)) == ("two three", 3)
+    assert talk.sidecar.notes("message")[-2]["context"] == "in-a-service"
+
+
+@pytest.mark.matrix
+async def test_a_replay_that_ends_the_agent_is_given_up(talk):
+    await talk.begin()
+    await talk.say("one poison")
+    await talk.kill()
+    seen = talk.stage.send(talk.sidecar, "two", contextId="c")
+    await talk.result(seen)
+    assert (seen.said, talk.heard()) == (["two"], ["two"])
+
+
+@pytest.mark.matrix
+async def test_a_canceled_task_does_not_go_on_in_a_replay(talk):
+    await talk.begin()
+    seen = talk.stage.send(talk.sidecar, f"one hold mail:{talk.port}", contextId="c")
+    await talk.holding(seen)
+    await talk.stage.rpc(talk.sidecar, "CancelTask", {"id": seen.task_id})
+    await talk.kill()
+    assert ("was stopped" in notices(await talk.say("two"))[1]["obstacle"], talk.mails) == (True, 0)
+
+
+@pytest.mark.parametrize(
+    ("agent", "effect"), matrix([("python", "mail"), ("python", ""), ("no hook", "")], ci=["python"])
+)
+async def test_a_task_whose_agent_dies_after_completing_it_runs_again_only_if_that_repeats_nothing(
+    talk, agent, effect
+):
+    await talk.begin(agent=agent)
+    seen = talk.stage.send(talk.sidecar, f"one die {talk.url}/pay {effect}:{talk.port}")
+    if agent == "python" and not effect:
+        await talk.result(seen)
+        assert (seen.said, talk.heard()) == (["one"], ["one"])
+    else:
+        await talk.sidecar.noted("start", 2)
+        assert ((await talk.in_review(seen.task_id))["reason"], talk.heard()) == ("unread_result", [])
+    assert (len(talk.calls), talk.mails) == (1, bool(effect))

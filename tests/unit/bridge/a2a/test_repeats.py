@@ -1,0 +1,151 @@
+"""A message is sent again only if the journal shows that this repeats nothing, and that it is no answer."""
+
+import pytest
+
+from bridge.a2a.protocol.dialect import AUTH_REQUIRED, INPUT_REQUIRED
+from bridge.a2a.turns.repeats import (
+    APPENDED,
+    UNRECORDED,
+    TaskRecord,
+    memory_obstacle,
+    own_obstacle,
+    question_doubt,
+    question_entry,
+    question_uses,
+    replay_obstacle,
+    unrecorded_uses,
+)
+from bridge.calls.ledger import OPEN_QUESTION, STORES_FORMAT, CallLedger
+from bridge.journal import Draft, Fence, Kind, chain, genesis
+from bridge.jsontext import write
+from tests.unit.bridge.a2a.support.reconcile_events import status
+
+FRESH = Kind.BOUND, {"fresh": True}
+HOOKED = Kind.BOUND, {"task": "t", "hooked": True, "process": "p"}
+UNHOOKED = Kind.BOUND, {"task": "t"}
+ASKS, ANSWER = (Kind.SUSPENDED, {"state": INPUT_REQUIRED}), (Kind.INPUT, {"message": {}})
+WORKS, DONE = (Kind.EVENT, {"event": status("WORKING")}), (Kind.COMPLETED, {})
+CANCEL = Kind.CANCEL, {}
+
+
+def call(phase, **members):
+    return Kind.CALL, {"phase": phase, "call": 0, **members}
+
+
+REDIS, PROGRAM = (call("unrecorded", address=each) for each in ("cache:6379", "the program 'x'"))
+WROTE, OLD_WRITE = call("outside", use=["wrote", "/a/b"], may_store=True), call("local", change="wrote /a")
+LOGGED = call("outside", use=[APPENDED, "/a/log"])
+
+
+def record(*entries, at=10, later=10, **dispatched):
+    first = {"intent": {"inputs": {"message": {"referenceTaskIds": ["R"]}}}, **dispatched}
+    made = TaskRecord(f"T{at}", "ctx")
+    for (kind, body), moment in zip([(Kind.DISPATCHED, first), *entries], [at, *[later] * 99], strict=False):
+        made.apply(chain(genesis("T"), Fence(1, "s"), moment, [Draft(kind, write(body))])[0])
+    return made
+
+
+def doubt(task, previous=None, *, is_same_process=False):
+    entry = question_doubt(task, question_uses(task, previous, ()), is_same_process=is_same_process)
+    return entry and entry["label"]
+
+
+@pytest.mark.parametrize(
+    ("entries", "why"),
+    [
+        ([HOOKED, DONE], ""),
+        ([HOOKED, OLD_WRITE, DONE], ""),  # inside a recorded function
+        ([HOOKED, ASKS, CANCEL, (Kind.CANCELED, {"reason": "asked for"})], ""),
+        ([HOOKED, (Kind.FAILED, {})], ""),
+        ([HOOKED, REDIS], UNRECORDED),
+        ([HOOKED, LOGGED], UNRECORDED),
+        ([UNHOOKED, OLD_WRITE], UNRECORDED),
+        ([UNHOOKED, DONE], "not watched"),
+        ([HOOKED, FRESH, UNHOOKED], "not watched"),
+        ([HOOKED, ASKS, ANSWER, WORKS, CANCEL], "was stopped"),
+        ([HOOKED, (Kind.FAILED, {"reason": "given up"})], "was stopped"),
+        ([HOOKED, call("format", format=99)], "newer release"),
+    ],
+)
+def test_obstacles_to_a_replay(entries, why):
+    found = replay_obstacle([record(HOOKED, DONE), record(FRESH, *entries)], (), 0, needs_hook=True)
+    assert why in found if why else not found
+
+
+def test_without_a_launched_agent_only_what_the_journal_shows_is_an_obstacle():
+    assert not replay_obstacle([record(UNHOOKED, CANCEL)], (), 0, needs_hook=False)
+    assert replay_obstacle([record(UNHOOKED, REDIS)], (), 0, needs_hook=False)
+
+
+def test_a_late_effect_may_be_that_of_any_task_before_it():
+    assert [bool(replay_obstacle([record(HOOKED)], (), at, needs_hook=True)) for at in (9, 10)] == [False, True]
+
+
+@pytest.mark.parametrize(("declared", "left"), [([], 3), (["cache"], 2), (["*:6379", "/a"], 0), (["/a/l*"], 2)])
+def test_declared_places_do_not_count(declared, left):
+    assert len(unrecorded_uses(record(REDIS, WROTE, LOGGED).calls, declared, is_hooked=True)) == left
+    assert unrecorded_uses(None, declared, is_hooked=True) == {}
+
+
+def test_a_replay_gives_the_same_memory_only_for_one_turn_after_another():
+    first, second = record(HOOKED, ASKS, ANSWER, later=15), record(HOOKED, at=20)
+    assert (memory_obstacle([first, second]), first.references, first.processes) == ("", ["R"], {"p"})
+    assert "alternate" in memory_obstacle([record(HOOKED, ASKS, ANSWER, later=25), second])
+    assert "fork" in memory_obstacle([record(fork={})])
+    for notice in ({"forgotten": {}}, {"restored": {"mode": "transcript"}}):
+        assert "ran without" in memory_obstacle([record((Kind.BOUND, notice))])
+
+
+def test_a_context_is_shared_if_an_effect_or_a_database_may_have_its_id():
+    def effect(text):
+        return call("intent", label="POST", effect="once", target="shop", request=text)
+
+    shared = [effect("/sessions/ctx"), effect("a\nctx"), call("format", format=STORES_FORMAT)]
+    assert [record(each).may_share_context for each in shared] == [True] * 3
+    assert not record(effect("ctxs"), (Kind.CLAIMED, {})).may_share_context
+    assert not record(*shared, call("memory")).may_share_context
+
+
+@pytest.mark.parametrize(
+    ("entries", "why"),
+    [
+        ([REDIS, ASKS, ANSWER], "it used cache:6379"),
+        ([ASKS, WROTE, ANSWER, WORKS], "it wrote /a/b"),
+        ([call("outside", use=[APPENDED, "/a/ctx.jsonl"]), ASKS, ANSWER], "it appended to /a/ctx.jsonl"),
+        ([ASKS, ANSWER, WORKS, REDIS, ASKS, ANSWER], "it used cache:6379"),
+        ([ASKS, ANSWER, REDIS], None),
+        ([LOGGED, PROGRAM, ASKS, ANSWER], None),
+        ([REDIS, (Kind.SUSPENDED, {"state": AUTH_REQUIRED}), ANSWER], None),
+        ([REDIS, call("mark"), ASKS, ANSWER], None),
+        ([REDIS, call("memory"), ASKS, ANSWER], None),
+    ],
+)
+def test_a_question_may_outlive_the_agent_in_what_it_has_used_before_the_answer(entries, why):
+    assert doubt(record(HOOKED, *entries)) == why
+
+
+def test_a_first_message_may_be_the_answer_to_an_earlier_tasks_question():
+    asker, answering = record(HOOKED, REDIS, ASKS), record(HOOKED, REDIS)
+    assert doubt(answering, asker) == "it used cache:6379"
+    assert not doubt(record(HOOKED), asker)
+    assert not doubt(answering, record(HOOKED, ASKS))
+    assert not doubt(answering, record(HOOKED, REDIS, ASKS, ANSWER, WORKS, DONE))
+
+
+def test_a_process_that_has_lived_on_may_hold_an_unanswered_question():
+    assert "lived on" in doubt(record(HOOKED, ASKS, ANSWER), is_same_process=True)
+    assert not doubt(record(HOOKED, ASKS, ANSWER, WORKS), is_same_process=True)
+
+
+def test_an_operators_word_holds_for_one_run():
+    calls = CallLedger()
+    calls.apply(question_entry("it wrote /a"))
+    review = calls.review()
+    assert (review["reason"], review["effects"][0]["call"]) == (OPEN_QUESTION, "it wrote /a")
+    resolved = Kind.RESOLVED, {"effects": [{"step": OPEN_QUESTION, "phase": "done"}]}
+    assert [record(resolved, FRESH, *more).decision for more in ([], [HOOKED])] == ["done", ""]
+
+
+def test_a_tasks_own_earlier_turns_are_an_obstacle_only_by_their_own_effects():
+    assert UNRECORDED in own_obstacle(record(HOOKED, REDIS, ASKS, ANSWER), ())
+    assert not own_obstacle(record(HOOKED, ASKS, ANSWER, REDIS), ())
