@@ -162,13 +162,18 @@ class Link {
       this.#hasSwitched = /websocket|spdy|tcp/i.test(request.headers.upgrade);
     }
     if (!rest.length) return;
-    if (!this.#transport.carrier) beforeUse(this.route, runs.current());
+    this.#beforeDirectWrite(runs.current());
     await this.#transport.write(rest);
+  }
+
+  #beforeDirectWrite(run) {
+    const refused = !this.#transport.carrier && beforeUse(this.route, run);
+    if (refused) throw refused;
   }
 
   async #flush() {
     const { run, token } = this.#isRecorded ? this.#origin : {};
-    if (!this.#transport.carrier) beforeUse(this.route, this.#origin?.run);
+    this.#beforeDirectWrite(this.#origin?.run);
     await this.#transport.write(this.#request.take(run, await token));
   }
 

@@ -14,7 +14,7 @@ from _thread import RLock
 from contextlib import suppress
 
 from . import proxy, runs
-from .patching import load
+from .patching import Refused, load
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -45,8 +45,12 @@ async def pause(seconds: float, *, is_async: bool) -> None:
 def report(run: runs.Run, target: str) -> None:
     """Has the sidecar journal that a run uses a database in a way that is not recorded."""
     if target not in run.addresses:
-        with suppress(OSError):
-            proxy.notify("unrecorded", "address", target, run.token)
+        try:
+            proxy.report("unrecorded", "address", target, run.token)
+        except Refused:
+            raise
+        except OSError:  # the database must work without the sidecar
+            pass
         run.addresses.add(target)
 
 
