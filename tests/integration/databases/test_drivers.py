@@ -83,3 +83,15 @@ async def test_a_drivers_own_suite_has_the_same_results_inside_a_task(tasks, fil
     inside = ast.literal_eval(await tasks.result(tasks.send(source)))
     assert inside == ast.literal_eval(printed.splitlines()[-1].strip())
     assert inside["ran"] > 20
+
+
+@pytest.mark.matrix
+async def test_a_live_error_keeps_its_native_result(tasks, server):
+    await tasks.start()
+    seen = tasks.run(server, """
+        try:
+            connect().execute("SELECT missing")
+        except driver.Error as error:
+            result = error.pgresult is not None
+    """)  # fmt: skip
+    assert await tasks.result(seen) == "True"

@@ -47,7 +47,11 @@ class Driver:
         Raises:
             values.Unsupported: it would not come back as it is.
         """
-        return values.written(error)
+        members = dict(vars(error))
+        try:
+            return values.written(error)
+        finally:
+            vars(error).update(members)  # psycopg drops its result when it is taken apart
 
     def rebuilt(self, error: Any) -> Any:
         """Returns the error for JSON from ``written``."""
