@@ -207,7 +207,11 @@ class RunReconciler:
         for event in artifact_differences(task, self._artifact_state):
             outcomes += self._artifact(event)
         status = task.get("status") or {}
-        if not is_bare(status) and not self._is_answered(task) and not self._statuses.overtake(status):
+        if self._is_answered(task):
+            is_new = self._statuses.is_next_question(status)
+        else:
+            is_new = not (is_bare(status) or self._statuses.overtake(status))
+        if is_new:
             event = self._status_event(status)
             if is_interim and status.get("state") == INPUT_REQUIRED:  # a Task has no flag: its stream will tell
                 event["statusUpdate"][FINAL] = False

@@ -199,6 +199,12 @@ class StatusReconciler:
             return True
         return False
 
+    def is_next_question(self, status: Json) -> bool:
+        """Whether an input-required without a message is the next question. Only its time can show that."""
+        last = self._last or (self._shown.status if self._fresh or self._shown.run_showed_status else None) or {}
+        times = {last.get("timestamp"), status.get("timestamp")}
+        return same_status(last, status) and len(times - {None}) == 2
+
     def position(self) -> Json:
         """Returns the status and question members of a step's position (see ``cut``)."""
         position: Json = (
