@@ -91,6 +91,9 @@ class Notes:
     async def recorded_ids(self, token):
         return {"asked": token}
 
+    def watched_files(self, token):
+        return ()
+
 
 @contextmanager
 def serving(env, **flags):

@@ -331,7 +331,7 @@ async def test_an_agent_that_exits_after_its_last_event_is_waited_for(stage, has
 
 
 @pytest.mark.parametrize("agent_stops", [False, True], ids=["its store lags", "it stops too"])
-async def test_a_stop_between_the_last_event_and_the_read_needs_no_review(stage, agent_stops):
+async def test_a_stop_between_the_last_event_and_the_read_repeats_nothing(stage, agent_stops):
     asked, draining = asyncio.Event(), asyncio.Event()
 
     async def held(exchange):
@@ -355,7 +355,10 @@ async def test_a_stop_between_the_last_event_and_the_read_needs_no_review(stage,
         await wait_for(lambda: stage.reasons(owner))
         draining.set()
         await seen.ended()
+        if agent_stops:  # without the hook, nothing shows that another run would be harmless
+            await owner.exited()
+            assert (await order(stage, standby, "review", "accept", seen.task_id))[0] == 0
         done = await stage.task(standby, seen.task_id)
-        assert (done["status"]["state"], all_text(done["artifacts"])) == (COMPLETED, "ab")
-        assert (len(play.sent), len(other.sent)) == (1, agent_stops)
+        assert (done["status"]["state"], all_text(done["artifacts"])) == (COMPLETED, "a" if agent_stops else "ab")
+        assert (len(play.sent), other.sent) == (1, [])
     await stage.verify()
