@@ -64,6 +64,12 @@ async function parse(text) {
 /** Has the sidecar journal that a run uses a database in a way that is not recorded. */
 const report = (run, target) => beforeUse({ path: target }, run);
 
+/** The same before that use. It throws if the run must not make it, as in the replay of an earlier turn. */
+function announce(run, target) {
+  const error = report(run, target);
+  if (error) throw error;
+}
+
 /** The databases of one run in this process. */
 class RunDatabases {
   /** By target and identity: whether earlier runs have left transactions on it, or null if it is not recorded. */
@@ -171,4 +177,4 @@ class Part {
   }
 }
 
-module.exports = { ROWS_BYTES_MAX, Channel, Part, parse, report, databasesOf, entryOf };
+module.exports = { ROWS_BYTES_MAX, Channel, Part, parse, report, announce, databasesOf, entryOf };

@@ -8,7 +8,7 @@
 'use strict';
 
 const { setTimeout: sleep } = require('node:timers/promises');
-const { Channel, Part, ROWS_BYTES_MAX, databasesOf, entryOf, parse, report } = require('./databases.cjs');
+const { Channel, Part, ROWS_BYTES_MAX, announce, databasesOf, entryOf, parse, report } = require('./databases.cjs');
 const frames = require('./frames.cjs');
 const runs = require('./runs.cjs');
 
@@ -83,7 +83,7 @@ class Link {
    * still a step if it commits, so that a re-run asks for a review and repeats nothing.
    */
   noteUnrecorded(operation, shown, writes) {
-    report(operation.run, this.target);
+    announce(operation.run, this.target);
     if (this.driver.isOpen) this.#passed.push([operation, { kind: writes ? 'stream in' : 'stream', shown, tables: [] }]);
   }
 
@@ -137,7 +137,7 @@ class Link {
 
   async #open({ run, token }) {
     const [{ opened }, key] = [databasesOf(run), `${this.target} ${this.#identity}`];
-    if (!this.#identity) return report(run, this.target);
+    if (!this.#identity) return announce(run, this.target);
     if (opened.has(key)) return opened.get(key);
     const database = { target: this.target, identity: this.#identity };
     const part = new Part(run, token, database);

@@ -11,7 +11,7 @@ from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import node_modules
 from tests.integration.databases.conftest import HERE
 from tests.integration.databases.test_kills import SLOW_COMMIT, WAITING
-from tests.integration.local.conftest import Local
+from tests.integration.local.conftest import SLOW_S, Local
 from tests.integration.support import commands
 
 LOCAL = HERE.with_name("local")
@@ -143,6 +143,20 @@ async def test_a_rerun_gets_the_time_that_a_library_has_written(tasks, server, r
     seen = run(HEAD, "await require('./lib/node_modules/orm.js').save(db); await hold();")
     await tasks.kill_agent(seen)
     assert (await tasks.result(seen), len(server.items)) == ("None", 1)
+
+
+@pytest.mark.matrix
+async def test_the_replay_of_an_earlier_turn_sends_nothing_that_cannot_be_recorded(tasks, server, run):
+    program = f"const ADDRESS = {server.address!r};" + HEAD + """
+        await order('tea');
+        const copy = "COPY orders (item) FROM PROGRAM 'echo cake'";
+        if (IS_RESTARTED) note('copy', await db.query(copy).then(() => 'sent', () => 'refused'));
+    """  # fmt: skip
+    await tasks.result(tasks.stage.send(tasks.sidecar, program, contextId="c"))
+    tasks.kill()
+    await wait_for(lambda: len(tasks.sidecar.logged("the agent answers")) == 2)
+    await tasks.stage.send(tasks.sidecar, "return 1;", contextId="c").ended(SLOW_S)
+    assert ({*tasks.noted("copy")}, server.items) == ({"refused"}, ["tea"])
 
 
 @pytest.mark.matrix

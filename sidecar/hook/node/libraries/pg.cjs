@@ -3,7 +3,7 @@
 
 const { AsyncResource } = require('node:async_hooks');
 const background = require('../background.cjs');
-const { report } = require('../databases.cjs');
+const { announce } = require('../databases.cjs');
 const frames = require('../frames.cjs');
 const { guarded, onImport, onLoad, wrap } = require('../patching.cjs');
 const runs = require('../runs.cjs');
@@ -152,6 +152,7 @@ class Connection {
   pass(args, original) {
     const run = runs.current();
     const token = run && background.tokenOf(run);
+    announce(run, this.link.target);
     const send = () => {
       if (run) this.link.noteUnrecorded({ run, token }, 'a cursor or a stream', !/^\s*select\b/i.test(args[0].text ?? args[0].cursor?.text));
       return runs.using(null, () => original.apply(this.client, args));
@@ -186,7 +187,7 @@ function coverClient(Client) {
   });
   wrap(prototype, 'query', function (original, args) {
     const [connection, config, run] = [connectionOf(this), args[0], runs.current()];
-    if (!connection && run) report(run, targetOf(this));
+    if (!connection && run) announce(run, guarded('pg', () => targetOf(this)) ?? 'pg');
     if (!connection || !config) return original.apply(this, args);
     if (typeof config.submit === 'function') return connection.pass(args, original);
     if (!run && !connection.waiting && !connection.link.concerns(`${config.text ?? config}`)) return original.apply(this, args.map(bound));
@@ -216,7 +217,7 @@ function coverPool({ prototype }) {
 /** Its sockets are libpq's, and so are not seen. */
 function coverNative({ prototype }) {
   wrap(prototype, 'query', function (original, args) {
-    guarded('pg-native', () => report(runs.current(), targetOf(this)));
+    announce(runs.current(), guarded('pg-native', () => targetOf(this)) ?? 'pg-native');
     return original.apply(this, args);
   });
 }
