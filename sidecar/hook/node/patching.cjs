@@ -93,6 +93,12 @@ function onLoad(directory, file, patch) {
   });
 }
 
+/** Whether Node's loader has called a function. Other patches of the hook's may lie in between. */
+function isCalledByLoader(above) {
+  const files = allFrames(12, above).map((each) => each.getFileName() ?? '');
+  return files.filter((each) => !each.startsWith(__dirname)).slice(0, 2).some((each) => each.startsWith('node:internal/modules/'));
+}
+
 const imports = [];
 const COVERS = 'dhp-sidecar.covers';
 
@@ -108,7 +114,7 @@ function onImport(path, cover, edit) {
     function readSource(original, args) {
       const content = apply(original, this, args);
       const index = args[0] instanceof URL ? imports.findIndex((each) => each.path.test(args[0].pathname)) : -1;
-      if (index < 0 || !allFrames(3, readSource).some((each) => /^node:internal\/modules\//.test(each.getFileName()))) return content;
+      if (index < 0 || !isCalledByLoader(readSource)) return content;
       const expression = `(globalThis.process?.[Symbol.for('${COVERS}')]?.(${index}) ?? ((same) => same))`;
       return then(content, (source) => guarded(`${args[0]}`, () => Buffer.from(imports[index].edit(`${source}`, expression))) ?? source);
     };

@@ -31,7 +31,7 @@ class MailServer:
 
     def __init__(self):
         self.mails, self.stalled, self.connections, self.ports, self.listeners = [], [], 0, {}, []
-        self.loop = asyncio.new_event_loop()
+        self.loop, self.sessions = asyncio.new_event_loop(), []
 
     @property
     def subjects(self):
@@ -67,7 +67,9 @@ class MailServer:
 
         def session(kind, **options):
             self.connections += 1
-            return kind(self, hostname="mail.test", authenticator=authenticate, auth_require_tls=False, **options)
+            made = kind(self, hostname="mail.test", authenticator=authenticate, auth_require_tls=False, **options)
+            self.sessions.append(made)
+            return made
 
         for name, make, context in (
             ("plain", lambda: session(SMTP, tls_context=tls), None),
@@ -89,6 +91,10 @@ class MailServer:
         for each in sessions:
             each.cancel()
         await asyncio.gather(*sessions, return_exceptions=True)
+        for each in self.sessions:  # a TLS connection would wait for its dead client's goodbye
+            for transport in filter(None, (each._original_transport, each.transport)):
+                transport.abort()
+        await asyncio.sleep(0)
 
 
 @contextmanager
