@@ -8,12 +8,14 @@ That question is kept in STORE, which is ``memory``, ``file``, ``log``, ``journa
 import json
 import os
 import socket
+import sqlite3
 import subprocess
 import sys
 import threading
 import time
 import urllib.request
 from collections import defaultdict
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -82,6 +84,13 @@ def act(word, context, history):
         threading.Thread(target=after_go, args=[lambda: tell(argument, "mail")]).start()
     elif verb == "run":
         subprocess.run(["sh", "-c", f"echo line >> {argument}"], cwd=DIRECTORY, check=True)
+    elif verb == "insert":
+        with closing(sqlite3.connect(DIRECTORY / "orders.db")) as database, database:
+            database.execute("INSERT INTO orders VALUES (?)", [context])
+    elif verb == "lasting":  # as the hook does for a framework's session service
+        from _dhp_hook import proxy, runs
+
+        proxy.fetch("/.dhp/session", runs.current().token, b'{"place": "recorded"}')
     elif verb == "import":
         sys.path.append(str(DIRECTORY))
         __import__(argument)

@@ -2,6 +2,8 @@
 
 import asyncio
 import os
+import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -32,6 +34,19 @@ async def test_conversations_continue_and_no_call_is_repeated(talk):
     await talk.stage.restart(talk.sidecar)
     assert (said(await talk.say("five")), len(talk.calls)) == ("one two three four five", 6)
     await talk.stage.verify()
+
+
+@pytest.mark.parametrize("mode", matrix(["auto", "replay"]))
+async def test_no_row_is_inserted_again_and_a_lasting_session_gets_no_turn_twice(talk, tmp_path, mode):
+    with closing(sqlite3.connect(tmp_path / "orders.db", isolation_level=None)) as database:
+        database.execute("CREATE TABLE orders (context)")
+        await talk.begin("--conversation-restore", mode)
+        await talk.say("one insert")
+        await talk.say("first lasting", context="stored")
+        await talk.kill()
+        assert notices(await talk.say("second", context="stored")) == (None, None)
+        assert (said(await talk.say("two")), talk.heard()) == ("one two", ["second", "one", "two"])
+        assert database.execute("SELECT * FROM orders").fetchall() == [("c",)]
 
 
 async def test_a_turn_that_is_killed_goes_on_with_its_conversation(talk):
