@@ -282,7 +282,8 @@ class DatabaseSession:
         if config.records(target) and not config.observes:
             database = database or await asyncio.to_thread(_identity, config, Path(path))
         if not (database and config.records(target)):
-            await self._recorder.note_unrecorded(token, target)
+            if refused := (await self._recorder.note_unrecorded(token, target)).get("refused"):
+                raise CallRefused("not_recorded", refused)
             return {"passes": True}
         if not token.endswith("?"):
             await self._recorder.is_over(token)
