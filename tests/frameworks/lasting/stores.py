@@ -134,10 +134,12 @@ async def langgraph(kind="plain"):
 @asynccontextmanager
 async def adk(kind="plain"):
     from google.adk.events import Event, EventActions, get_active_events
-    from google.adk.sessions import DatabaseSessionService, InMemorySessionService
+    from google.adk.sessions import InMemorySessionService
     from google.adk.sessions.sqlite_session_service import SqliteSessionService
 
     if POSTGRES:
+        from google.adk.sessions import DatabaseSessionService
+
         store = DatabaseSessionService(POSTGRES.replace("postgresql", "postgresql+asyncpg", 1))
     else:
         store = InMemorySessionService() if kind == "memory" else SqliteSessionService(f"{DIRECTORY}/sessions.db")
