@@ -57,9 +57,8 @@ async def compare(tasks: Tasks, database: Database, rounds: int) -> bool:
     holds = True
     for at, (name, budget) in enumerate(BUDGETS.items()):
         before, after = (1000 * median(each[at] for each in runs) for runs in (alone, inside))
-        print(
-            f"{driver}, {name}: {after:.2f} ms, alone {before:.2f} ms, ratio {after / before:.1f} (budget {budget})"
-        )
+        times = f"{after:.2f} ms, alone {before:.2f} ms"
+        print(f"{driver}, {name}: {times}, ratio {after / before:.1f} (budget {budget})")
         holds &= after <= budget * before
     return holds
 
