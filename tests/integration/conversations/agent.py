@@ -88,8 +88,7 @@ def act(word, context, history):
         with closing(sqlite3.connect(DIRECTORY / "orders.db")) as database, database:
             database.execute("INSERT INTO orders VALUES (?)", [context])
     elif verb == "lasting":  # as the hook does for a framework's session service
-        from _dhp_hook import proxy, runs
-
+        proxy, runs = (sys.modules[f"_dhp_hook.{each}"] for each in ("proxy", "runs"))
         proxy.fetch("/.dhp/session", runs.current().token, b'{"place": "recorded"}')
     elif verb == "import":
         sys.path.append(str(DIRECTORY))
