@@ -54,22 +54,26 @@ async def test_the_times_and_ids_that_libraries_put_into_rows_are_made_again(tas
     assert database.query("SELECT count(*) FROM events") == [(4 if database.is_file else 6,)]
 
 
-async def test_the_agents_id_of_its_task_may_differ_only_in_replayed_statements(tasks, file):
+@pytest.mark.parametrize("kind", matrix(["file", "server"]))
+async def test_the_rows_have_one_id_of_a_task_and_each_run_sees_its_own(tasks, request, kind):
+    database = request.getfixturevalue(kind)
     await tasks.start()
-    program = """
+    seen = tasks.run(database, f"""
         from a2a.server.id_generator import UUIDGenerator
-        task = UUIDGenerator().generate(None)
-        with connect() as db:
-            db.execute("INSERT INTO orders (item) VALUES (?)", [task])
+        task, db, mark = UUIDGenerator().generate(None), connect(), {"?" if database.is_file else "%s"!r}
+        note("task", value=task)
+        result = db.execute(f"INSERT INTO orders (item) VALUES ({{mark}}) RETURNING item", [task]).fetchall()
+        db.commit()
         hold()
-    """
-    inserts = tasks.run(file, program)
-    updates = tasks.run(file, program, "db.execute('UPDATE orders SET amount = 1 WHERE item = ?', [task])")
-    await tasks.kill_agent(inserts, updates)
+        db.execute(f"INSERT INTO orders (item) VALUES ('again {{task}}')")
+        result += db.execute(f"UPDATE orders SET amount = 1 WHERE item = {{mark}} RETURNING item", [task])
+        db.commit()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
 
-    await tasks.result(inserts)
-    assert "id of this task" in (await tasks.review(updates))["use"]
-    assert len(file.items) == 2
+    result, (first, second) = await tasks.result(seen), tasks.noted("task")
+    assert (result, first != second) == (repr([(second,)] * 2), True)
+    assert database.rows[0] == [(1, first, 1), (2, f"again {first}", None)]
 
 
 @pytest.mark.parametrize("name", matrix(["test.test_sqlite3", "aiosqlite.tests.smoke"], ci=[]))

@@ -151,14 +151,15 @@ class RunDatabases:
     Attributes:
         opened: by their targets and the hook's own identities. One that is not recorded has None.
         writes: how many transactions the run has committed, or replayed as committed.
-        replaced_ids: its ids for which a replayed write has left an earlier run's in the database.
+        aliases: by an id that a re-run cannot make again, such as its task's, the one that the rows have for it.
+            It is "" where that is not known.
     """
 
     def __init__(self, token: str) -> None:
         self._token, self._lock = token, RLock()
         self.opened: dict[tuple[str, str], Database | None] = {}
         self.writes = self._size = 0
-        self.replaced_ids: set[str] = set()
+        self.aliases: dict[str, str] = {}
         self._reads: list[tuple[dict[str, Any], list[str]]] = []
 
     @classmethod
@@ -167,6 +168,12 @@ class RunDatabases:
         with runs.lock:
             found = run.databases = run.databases or cls(run.token)
         return found
+
+    def as_seen(self, result: str) -> str:
+        """Returns a stored result with the run's own ids in place of their aliases."""
+        for own, alias in self.aliases.copy().items():
+            result = result.replace(alias, own) if alias else result
+        return result
 
     def note_read(self, read: dict[str, Any], statements: list[str], size: int) -> None:
         """Keeps a transaction that wrote nothing for the next ``flush``."""

@@ -72,6 +72,9 @@ class Operation(Driver):
         """Returns everything besides ``text`` that tells it from others."""
         return None
 
+    def swap(self, own: str, alias: str) -> None:
+        """Replaces an id in its text and its parameters, as far as ``swapped`` can."""
+
     async def run(self) -> Any:
         """Runs it, and returns what the agent gets."""
         raise NotImplementedError
@@ -117,6 +120,18 @@ def plain_rows(rows: Any) -> list[Any]:
         if (size := size if is_plain else size + len(repr(found[-1]))) > ROWS_BYTES_MAX:
             raise values.Unsupported("its rows are too large")
     return found
+
+
+def swapped(value: Any, own: str, alias: str) -> Any:
+    """Returns plain data with one id in place of another."""
+    kind = type(value)
+    if kind in (list, tuple):
+        return kind(swapped(each, own, alias) for each in value)
+    if kind is dict:
+        return {name: swapped(each, own, alias) for name, each in value.items()}
+    if kind.__name__ == "UUID" and str(value) == own:
+        return kind(alias)
+    return value.replace(own, alias) if kind is str else value
 
 
 class _Failing:

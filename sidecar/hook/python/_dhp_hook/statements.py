@@ -72,8 +72,13 @@ class Part:
             self.entries.append(entry)
 
     def rows(self) -> list[list[str]] | None:
-        """Returns the key and the result of each statement, if all are kept."""
-        return [[each.key, each.result] for each in self.entries] if self.is_whole else None
+        """Returns the key and the result of each statement, if all are kept. Its ids follow on further lines."""
+        aliases = self.run.databases.aliases
+        rows = (
+            [each.key, "\n".join((each.result, *(aliases.get(id_) or id_ for id_ in each.ids)))]
+            for each in self.entries
+        )
+        return [*rows] if self.is_whole else None
 
     def commit_request(self, mode: str, xid: str) -> dict[str, Any]:
         """Returns the request to commit it."""

@@ -134,10 +134,12 @@ class Link:
             return await self._run(operation)
         part = self._part(run, database) if is_open else Part(run, database)
         entry = self._entry(run, statement, operation)
-        if (database.replays or part.held) and await self._find(part, entry, operation):
+        is_recorded = (database.replays or part.held) and await self._find(part, entry, operation)
+        for own in entry.ids:
+            operation.swap(own, run.databases.aliases.get(own) or own)
+        if is_recorded:
             return await self._replay(part, entry, operation, is_open=is_open)
-        if self._lost or run.databases.replaced_ids:
-            await self._check_state(part, entry, operation)
+        await self._check_state(part, entry, operation)
         if is_open:
             return await self._live(part, entry, operation)
         return await self._live_alone(part, entry, operation)
@@ -200,7 +202,7 @@ class Link:
         return part
 
     def _entry(self, run: runs.Run, statement: sql.Statement, operation: Operation) -> Entry:
-        """The A2A server gives a re-run's task another id, so that id does not count."""
+        """The A2A server gives a re-run's task another id, so that id does not count; see ``aliases``."""
         if statement.kind == sql.UNDO:  # drivers number their savepoints by process
             return Entry(statement._replace(shown=Undo.text), None, '"undo"', [])
         described = {"text": operation.text, "parameters": described_parameters(operation)}
@@ -245,7 +247,8 @@ class Link:
         if failure is None:
             entry.result = outcome_of(operation, value) if part.is_whole else ""
             part.add(entry)
-            return value
+            seen = part.run.databases.as_seen(entry.result)
+            return value if seen == entry.result else operation.restore(json.loads(seen)["result"])
         entry.result = stored(
             lambda: {"raised": operation.written(failure), "ends": not operation.in_transaction()}
         )
@@ -300,11 +303,15 @@ class Link:
 
     async def _check_state(self, part: Part, entry: Entry, operation: Operation) -> None:
         """Asks for a review before a live statement that needs what a replay has not brought back."""
-        statement = entry.statement
+        if not (self._lost or entry.ids):
+            return
+        statement, aliases = entry.statement, part.run.databases.aliases
         self._lost.difference_update(statement.tables if statement.makes_temporary else ())
         if lost := sorted(self._lost & statement.words):
             reason = f"a statement needs {lost[0]}, which ended with the connection of an earlier run"
-        elif part.run.databases.replaced_ids.intersection(entry.ids):
+        elif aliases and any(
+            aliases.get(each, each) != each for each in self._entry(part.run, statement, operation).ids
+        ):
             reason = "a statement has the agent's id of this task, and the rows have that of an earlier run"
         else:
             return
@@ -321,7 +328,8 @@ class Link:
             summary=statement.shown,
         )  # fmt: skip
         if "result" in answer:
-            part.held, entry.result = answer["held"], answer["result"]
+            part.held, (entry.result, *ids) = answer["held"], answer["result"].split("\n")
+            part.run.databases.aliases.update(zip(entry.ids, ids))
             return True
         part.database.replays = answer.get("replays", False)
         if part.held:
@@ -344,7 +352,7 @@ class Link:
         raise refusal(reason, "diverged")
 
     async def _replay(self, part: Part, entry: Entry, operation: Operation, *, is_open: bool) -> Any:
-        outcome, kind = json.loads(entry.result), entry.statement.kind
+        outcome, kind = json.loads(part.run.databases.as_seen(entry.result)), entry.statement.kind
         part.add(entry)
         if kind in (sql.UNDO, sql.TRY_LOCK):
             value, failure = await attempt(lambda: self._run(operation))
@@ -376,7 +384,8 @@ class Link:
             await own_query(operation, text)
         if statement.kind != sql.READ:
             self._lost |= _LAST_IDS
-            part.run.databases.replaced_ids.update(entry.ids)
+            for each in entry.ids:
+                part.run.databases.aliases.setdefault(each, "")
         temporary = self._temporary.intersection(statement.tables)
         if not temporary or not (statement.makes_temporary or await self._has_temporary(operation, temporary)):
             return

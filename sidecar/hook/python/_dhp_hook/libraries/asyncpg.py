@@ -86,6 +86,10 @@ class _Operation(_Driver, drivers.Operation):
         given = self.args if self._is_prepared else self.args[1:]
         return [self.method.__name__, self.kwargs.get("column", 0), *given]
 
+    def swap(self, own: str, alias: str) -> None:
+        self.args = drivers.swapped(self.args, own, alias)
+        self.text = self.text if self._is_prepared else self.args[0]
+
     async def run(self) -> Any:
         return await self.method(self.owner, *self.args, **self.kwargs)
 

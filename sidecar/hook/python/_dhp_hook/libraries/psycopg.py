@@ -92,6 +92,10 @@ class _Operation(_Driver, drivers.Operation):
         sets = map(self._converted, given if self._is_many else [given])
         return [[*map(_text, each.params or [each.query])] for each in sets]
 
+    def swap(self, own: str, alias: str) -> None:
+        self.call = drivers.swapped(self.call, own, alias)
+        self.text = self.call[0] if type(self.call[0]) is str else self.text
+
     async def run(self) -> Any:
         return await self.settled(self.method(self.cursor, *self.call, **self.options))
 

@@ -73,6 +73,9 @@ class _Operation(_Driver, drivers.Operation):
         self.cursor, self.sent, self.begins = cursor, query, self.is_implicit
         self.text = query.decode(_native.encodings.get(self.connection.encoding, "latin-1"), errors="replace")
 
+    def swap(self, own: str, alias: str) -> None:
+        self.text, self.sent = self.text.replace(own, alias), self.sent.replace(own.encode(), alias.encode())
+
     async def run(self) -> Any:
         return _Cursor.execute(self.cursor, self.sent)
 

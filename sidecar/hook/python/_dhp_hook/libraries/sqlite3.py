@@ -69,6 +69,9 @@ class _Operation(_Driver, drivers.Operation):
         given = self.given[0] if self.given else ()
         return [*map(_bound, given)] if self.method is _Cursor.executemany else _bound(given)
 
+    def swap(self, own: str, alias: str) -> None:
+        self.text, self.given = drivers.swapped((self.text, self.given), own, alias)
+
     async def run(self) -> Any:
         self.method(self.cursor, self.text, *self.given)
         return self.cursor
