@@ -50,12 +50,14 @@ class TaskTurns:
     Attributes:
         turns: oldest first, without messages that the agent refused or that only brought credentials.
         questions: the statuses in which the agent asked for input.
+        recorded: the journal has recorded calls.
     """
 
     def __init__(self, task_id: str) -> None:
         self.task_id = task_id
         self.turns: list[Turn] = []
         self.questions: list[Json] = []
+        self.recorded = False
         self._replies: list[str] = []
         self._has_replied = False
         self._fold = TaskFold()
@@ -69,6 +71,7 @@ class TaskTurns:
 
     def apply(self, entry: Entry) -> None:
         """Applies the journal's next entry."""
+        self.recorded = self.recorded or (entry.kind is Kind.CALL and b'"call":0,' not in (entry.body or b"")[:40])
         if entry.body is None or not (entry.kind in FOLDED or entry.kind is Kind.REPLY):
             return
         body = parse_stored(entry.body)
