@@ -18,6 +18,7 @@ from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from hashlib import sha256
 
 from . import proxy, runs
+from .databases import finish
 from .patching import Harmless, like, load, without_own_frames
 
 TYPE_CHECKING = False
@@ -92,15 +93,6 @@ class Call:
     async def result(self, value: Any) -> Any:
         """Returns the result of another of the store's methods, which is of the same kind."""
         return await value if self.is_async and inspect.isawaitable(value) else value
-
-
-def finish(coroutine: Any) -> Any:
-    """Runs a coroutine that never suspends."""
-    try:
-        coroutine.send(None)
-    except StopIteration as end:
-        return end.value
-    raise AssertionError("a blocking call has suspended")
 
 
 def cover(kind: type, handlers: Mapping[str, Function | None], base: type = object) -> None:

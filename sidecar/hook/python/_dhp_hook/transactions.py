@@ -42,6 +42,8 @@ _LAST_IDS = frozenset(("last_insert_rowid", "changes", "total_changes", "lastval
 _OTHER_PATH = "a transaction began like a recorded one, and then went on differently"
 _emptied: dict[str, set[str]] = {}
 """By target, the tables that this process has emptied before its first run. They lack the recorded writes."""
+_aliases: dict[str, str] = {}
+"""Those of all runs of this process, because a later task may remember an earlier one's id."""
 _PROCESS = runs.ORIGINALS[0](8).hex()
 
 
@@ -133,7 +135,7 @@ class Link:
             self.note_unrecorded(statement.shown, writes=kind != sql.STREAM, is_open=is_open)
             return await self._run(operation)
         part = self._part(run, database) if is_open else Part(run, database)
-        entry = self._entry(run, statement, operation)
+        entry = self._aliased_entry(run, statement, operation)
         is_recorded = (database.replays or part.held) and await self._find(part, entry, operation)
         for own in entry.ids:
             operation.swap(own, run.databases.aliases.get(own) or own)
@@ -200,6 +202,15 @@ class Link:
                 del self._parts[name]
             part = self._parts[run.token] = Part(run, database)
         return part
+
+    def _aliased_entry(self, run: runs.Run, statement: sql.Statement, operation: Operation) -> Entry:
+        """Like ``_entry``, after the ids of other tasks are swapped for those that the rows have."""
+        entry = self._entry(run, statement, operation)
+        if _aliases and (remembered := _aliases.keys() & _UUID.findall(entry.text)):
+            for own in remembered:
+                operation.swap(own, run.databases.aliases.setdefault(own, _aliases[own]))
+            entry = self._entry(run, statement, operation)
+        return entry
 
     def _entry(self, run: runs.Run, statement: sql.Statement, operation: Operation) -> Entry:
         """The A2A server gives a re-run's task another id, so that id does not count; see ``aliases``."""
@@ -312,7 +323,7 @@ class Link:
         elif aliases and any(
             aliases.get(each, each) != each for each in self._entry(part.run, statement, operation).ids
         ):
-            reason = "a statement has the agent's id of this task, and the rows have that of an earlier run"
+            reason = "a statement has this run's id of the task, and would miss the rows with an earlier run's"
         else:
             return
         await part.ask(operation, "hold", reason=reason, summary=statement.shown)
@@ -329,7 +340,8 @@ class Link:
         )  # fmt: skip
         if "result" in answer:
             part.held, (entry.result, *ids) = answer["held"], answer["result"].split("\n")
-            part.run.databases.aliases.update(zip(entry.ids, ids))
+            for own, alias in zip(entry.ids, ids):
+                part.run.databases.aliases[own] = _aliases[own] = alias
             return True
         part.database.replays = answer.get("replays", False)
         if part.held:
@@ -486,11 +498,10 @@ class Link:
         return value
 
     async def _discard(self, driver: Driver) -> None:
-        """Undoes the live statements, and leaves the driver an empty transaction to end."""
-        with suppress(Exception):
-            if driver.in_transaction():
-                for text in [f'ROLLBACK TO "{self._outermost}"'] if self._outermost else ["ROLLBACK", "BEGIN"]:
-                    await own_query(driver, text)
+        """Undoes the live statements, and leaves the driver an empty transaction to end, or raises."""
+        if driver.in_transaction():
+            await own_query(driver, "ROLLBACK")
+            await own_query(driver, f'SAVEPOINT "{self._outermost}"' if self._outermost else "BEGIN")
 
 
 async def _nothing() -> None:
