@@ -44,7 +44,8 @@ def _is_instruction(message: object) -> bool:
 def predecessor(old: Mapping[str, object], new: object) -> str | None:
     """Returns the name of the one old request whose instructions a new request's have been edited from.
 
-    That is so if the new ones have most of the words that only it has, and under half of those of each other.
+    Each old request has words that no other has. The new instructions must contain over half of those words for
+    one request, and under half for every other.
     """
     words = {name: _words(split(body)[1]) for name, body in old.items()}
     kept, found = _words(split(new)[1]), []

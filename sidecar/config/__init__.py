@@ -256,9 +256,9 @@ class ConversationOptions:
 
     restore: Literal["auto", "none", "transcript", "replay"] = option(
         "auto",
-        "auto, under run --, sends the earlier turns again against their recordings if that repeats nothing, and "
-        "otherwise only marks the loss, as none does; transcript puts them before the message as text; replay "
-        "falls back to transcript",
+        "how a restarted agent gets the earlier turns. none: it does not, and the task is flagged; auto: under "
+        "run --, by a replay if that repeats no effect; transcript: as text before the message; replay: by a "
+        "replay, or else a transcript",
         flag="--conversation-restore"
     )
     transcript_bytes_max: int = option(

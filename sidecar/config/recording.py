@@ -134,8 +134,8 @@ class RecordOptions:
         "each is NAME, HOST, NAME/PATH or NAME#TOOL", flag="--record-idempotent", shape="list", shown="none"
     )
     repeatable: str = option(
-        "", "targets whose calls are safe to repeat; written like record.idempotent", flag="--record-repeatable",
-        shape="list", shown="none"
+        "", "targets whose calls are safe to repeat, written like record.idempotent; also databases, files and "
+        "unrecorded addresses", flag="--record-repeatable", shape="list", shown="none"
     )
     effects: str = option(
         "", "targets whose calls all count as effects, also a GET; written like record.idempotent",

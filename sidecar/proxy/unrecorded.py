@@ -1,4 +1,4 @@
-"""Journals what a run does past the recording, as its hook reports it, and keeps a rehearsal from doing it.
+"""Journals the unrecorded files, programs and connections that the hook reports, and refuses a rehearsal's.
 
 The hook waits for each answer. With ``refused``, the operation fails. With ``more``, the hook also reports the
 run's further files, except those ``within`` a directory.

@@ -27,7 +27,7 @@ _PROGRAM: Final = "the program "
 _READ: Final = TERMINAL | {Kind.DISPATCHED, Kind.INPUT, Kind.BOUND, Kind.CALL, Kind.SUSPENDED, Kind.RESOLVED}
 
 Uses = Mapping[tuple[str, str], bool]
-"""By verb and object, what a task has done past the recording, and whether it may have stored state there."""
+"""Maps each unrecorded use, as a verb and an object, to whether the agent may have stored state there."""
 
 
 def is_declared(name: str, repeatable: Sequence[str]) -> bool:
@@ -182,7 +182,7 @@ def _obstacle(task: TaskRecord, repeatable: Sequence[str], late_ms: int, *, need
     if needs_hook and not task.is_hooked:
         return "was not watched by the hook, so it may have had effects that are not recorded"
     if needs_hook and task.was_stopped:
-        return "was stopped at work, and would now go on"
+        return "was stopped while it was working, and a replay would run past that point"
     return "may have had an effect after it ended" if task.began_ms <= late_ms else ""
 
 
@@ -228,7 +228,7 @@ def question_doubt(task: TaskRecord, uses: Uses, *, is_same_process: bool) -> Js
         if may_store:
             return question_entry(f"it {verb} {name}")
     if is_same_process and task.is_asking and not task.calls.has_lasting_session:
-        return question_entry("it has lost the task, but its process has lived on")
+        return question_entry("it no longer knows the task, but is the same process that asked the question")
     return None
 
 

@@ -33,7 +33,7 @@ COMMITTED, ABORTED, FORGOTTEN = "committed", "aborted", "forgotten"
 """What a server says of a transaction's id. Anything else means that it cannot tell."""
 FAILED_STATUS: Final = 422
 """The status of an answer that is the database's error."""
-OTHER_DATABASE: Final = "the database is not the one that an earlier run has changed, or has lost that change"
+OTHER_DATABASE: Final = "an earlier run's write is missing: the database was replaced, or has lost a commit"
 NO_ROWS: Final = "an earlier run has committed the same transaction, but its rows could not be recorded"
 OTHER_PATH: Final = "a transaction began like a recorded one, and then went on differently"
 OWN_WRITES: Final = "a new query would see what an earlier run wrote to {} only later"
@@ -50,7 +50,8 @@ describe, outcome, render = http.describe, http.outcome, http.render
 def names_of(target: str) -> list[str]:
     """Returns the names under which a database may be declared.
 
-    A file has its path and its name. A server's database has ``HOST:PORT/NAME``, and that without either end.
+    A file has its path and its name. A server's database has ``HOST:PORT/NAME``, ``HOST:PORT``, ``HOST/NAME``
+    and ``HOST``.
     """
     place = target.removeprefix(DATABASES)
     server, _, name = place.rpartition("/")

@@ -330,7 +330,7 @@ class Link {
       }
     }
     if (going.length && (isDone || failure)) {
-      throw frames.refused({ code: 'diverged', message: 'tasks share a transaction, of which only a part has happened' });
+      throw frames.refused({ code: 'diverged', message: 'tasks share this transaction, and a part is already committed' });
     }
     // This undoes the live statements, and leaves the agent an empty transaction to end.
     if ((isDone || failure) && this.driver.isOpen) await this.driver.query('ROLLBACK; BEGIN');

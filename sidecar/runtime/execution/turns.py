@@ -227,7 +227,7 @@ class ConversationCheck:
                     ended = has_ended(view)
                     if view.task_id == own or (ended and has_finished):
                         continue
-                    # The turn after this one will take this one's word for a later task that the agent has lost.
+                    # The next turn checks only this one, so this must cover later tasks that the agent has lost.
                     counts = ended and self._env.config.restore_mode == AUTO
                     if started_since and not counts and await accepted_at(view.task_id) > await accepted_at(own):
                         continue

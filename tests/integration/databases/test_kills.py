@@ -144,7 +144,7 @@ async def test_a_server_that_has_lost_a_commit_gets_no_replay(tasks, postgres_se
         standby.promote()
         tasks.kill()
 
-        assert "has lost that change" in (await tasks.review(seen))["use"]
+        assert "has lost a commit" in (await tasks.review(seen))["use"]
         assert database.items == []
 
 

@@ -13,7 +13,7 @@ _drivers: list[str] = []
 
 
 def on_message(run: runs.Run) -> None:
-    """Makes the reports that must precede a run's work. A driver cannot be kept from it, as a socket can."""
+    """Makes the reports that must precede a run's work. A native driver's calls cannot be intercepted."""
     try:
         if not _announced:
             proxy.fetch("/.dhp/hook", run.token)

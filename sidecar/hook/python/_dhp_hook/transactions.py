@@ -476,7 +476,7 @@ class Link:
                         outcome = json.loads(answer["outcome"] or "{}")
                         failure = failure or failure_in(driver, outcome)
                 if going and (is_done or failure):
-                    raise refusal("tasks share a transaction, of which only a part has happened", "diverged")
+                    raise refusal("tasks share this transaction, and a part is already committed", "diverged")
             except BaseException as error:
                 for channel in going:
                     channel.tell({"unsent": True})

@@ -133,7 +133,7 @@ def test_a_first_message_may_be_the_answer_to_an_earlier_tasks_question():
 
 
 def test_a_process_that_has_lived_on_may_hold_an_unanswered_question():
-    assert "lived on" in doubt(record(HOOKED, ASKS, ANSWER), is_same_process=True)
+    assert "same process" in doubt(record(HOOKED, ASKS, ANSWER), is_same_process=True)
     assert not doubt(record(HOOKED, ASKS, ANSWER, WORKS), is_same_process=True)
 
 
