@@ -22,6 +22,8 @@ from pathlib import Path
 ENTRIES_MAX = 5_000
 """A directory with more entries holds data. No more directories than this are listed either."""
 HEAD_BYTES = 1 << 20
+FOLLOWED_MAX = 200
+"""Files further from the command than this many still count, but name no others. Each start waits for them."""
 
 _CODE = re.compile(r"\.(py|[cm]?[jt]s|[jt]sx|sh)\Z")
 _SETTINGS = re.compile(r"\.(ya?ml|toml|ini|cfg|j2|jinja2?|tmpl|prompty?|env)\Z")
@@ -185,7 +187,7 @@ class _Files:
             else:
                 file.seek(0)
                 self.digests.add(file_digest(file, "sha256").hexdigest())
-                if for_words:
+                if for_words and len(self.digests) <= FOLLOWED_MAX:
                     self._follow(path, text)
 
     def _follow(self, path: Path, text: str) -> None:

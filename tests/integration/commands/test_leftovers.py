@@ -47,6 +47,7 @@ async def test_a_lost_file_of_an_effect_needs_a_review_unless_the_task_has_remov
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="needs git")
 @pytest.mark.parametrize("is_lost", [True, pytest.param(False, marks=pytest.mark.matrix)])
+@pytest.mark.matrix
 async def test_builds_whose_output_is_too_large_to_save_run_again_only_where_it_is_missing(bench, is_lost):
     subprocess.run("git init -q --template=; echo out > .gitignore", shell=True, cwd=bench.files, check=True)
     (options := bench.outside / "options.toml").write_text("[workspace]\nbytes_max = 1000000\n")

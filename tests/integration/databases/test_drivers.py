@@ -74,7 +74,9 @@ async def test_the_rows_have_one_id_of_a_task_and_each_run_sees_its_own(tasks, r
     result, (first, second) = await tasks.result(seen), tasks.noted("task")
     assert (result, first != second) == (repr([(second,)] * 2), True)
     assert database.rows[0] == [(1, first, 1), (2, f"again {first}", None)]
-    later = tasks.run(database, f"""result = [*connect().execute("SELECT item FROM orders WHERE item = '{second}'")]""")
+    later = tasks.run(
+        database, f"""result = [*connect().execute("SELECT item FROM orders WHERE item = '{second}'")]"""
+    )
     assert await tasks.result(later) == repr([(second,)])
 
 

@@ -105,6 +105,7 @@ async def world(request, tmp_path_factory):
         )
 
 
+@pytest.mark.matrix
 async def test_a_reference_from_the_clock_is_mailed_as_it_was_posted(world):
     (_, posted), (_, mailed) = await world.completes("invoice")
     assert posted == mailed

@@ -131,6 +131,7 @@ async def takes_a_message_and_a_cancel(stage: Stage, at: SidecarProcess, task_id
 
 
 @pytest.mark.parametrize("shape", matrix(["chunks", "one event", "statuses", "polled"]))
+@pytest.mark.matrix
 async def test_tasks_that_stay_open(stage: Stage, shape: str) -> None:
     script = OutputAgent(SIZE if shape == "one event" else MIB // 8, statuses=shape == "statuses")
     async with RawAgent(script, streaming=shape != "polled") as agent:

@@ -163,6 +163,7 @@ async def send_and_subscribe(world, run, route, text, events, binding):
 
 
 @pytest.mark.parametrize(("route", "binding"), [("sidecar", "JSONRPC"), ("new", "HTTP+JSON"), ("old", "JSONRPC")])
+@pytest.mark.matrix
 async def test_a_rerun_that_subscribes_to_an_ended_child_gets_its_result(world, route, binding):
     task, run = await world.begin()
     text, events = f"{HELD} {uuid.uuid4()}", []

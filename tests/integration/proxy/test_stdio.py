@@ -161,6 +161,7 @@ async def test_a_server_of_the_python_sdk_keeps_its_state(stage):
 
 
 @pytest.mark.sampled
+@pytest.mark.matrix
 async def test_under_exec_the_agent_may_start_first_and_its_server_outlives_the_sidecar(stage, program):
     port, directory = free_port(), stage.directory
     record = {"record": f"unused=http://127.0.0.1:{free_port()}", "record_port": free_port()}

@@ -35,6 +35,7 @@ curl() { for _ in $(seq 300); do command curl -sf "$@" && return; sleep 0.1; don
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="the recipes use curl")
 @pytest.mark.parametrize("mode", matrix([each for each in MODES if each != "agent"], ci=["token", "header"]))
+@pytest.mark.matrix
 async def test_a_recipe_lists_tasks(mode, tmp_path):
     (recipe,) = (each for each in BLOCKS if f"--auth-mode {mode} " in each)
     async with RawAgent(_finishes) as agent, serving_issuer() as issuer:

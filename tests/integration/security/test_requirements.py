@@ -4,6 +4,7 @@ import asyncio
 import sys
 
 import httpx
+import pytest
 
 from tests.hosts.support.release import last_release, run_from  # noqa: F401 - a fixture
 from tests.integration.security.test_agent_decides import ALICE, NOT_FOUND, Client, tokens
@@ -83,6 +84,7 @@ async def test_a_group_without_authentication_does_not_show_another_groups_tasks
         assert await anybody.outcome("CancelTask", {"id": alices["id"]}) == NOT_FOUND
 
 
+@pytest.mark.matrix
 async def test_an_owner_does_not_trust_an_older_gateway(stage, last_release, monkeypatch):  # noqa: F811
     run_from(last_release, "g", monkeypatch)
     users = Users(None)

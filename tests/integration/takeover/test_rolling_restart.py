@@ -1,4 +1,8 @@
-"""A rolling restart under load causes no errors or duplicate events at the gateway's clients."""
+"""A rolling restart under load causes no errors or duplicate events at the gateway's clients.
+
+An agent that is stopped at the same moment as its sidecar cannot show a task that it completes meanwhile. It has
+no hook, so another run might repeat an effect, and an operator accepts the streamed result.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,8 @@ import asyncio
 import signal
 from collections import Counter
 
+from bridge.lifecycle.handoff import Handoff
+from tests.integration.ops.test_admin_commands import order
 from tests.integration.support.recording import Recording
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
@@ -20,6 +26,7 @@ class Load:
 
     def __init__(self, stage: Stage, at: SidecarProcess) -> None:
         self.tasks: list[str] = []
+        self.stops_agents = False
         self._stage, self._at = stage, at
         self._over = asyncio.Event()
         self._clients = [asyncio.ensure_future(self._client(number)) for number in range(CLIENTS)]
@@ -38,6 +45,8 @@ class Load:
 
     async def _blocks(self) -> str:
         sent = await self._stage.rpc(self._at, "SendMessage", message(TEXT))
+        if self.stops_agents and sent["task"]["status"]["state"] == "TASK_STATE_WORKING":
+            sent["task"] = await self._accepted(sent["task"]["id"])
         task: dict[str, object] = sent["task"]
         assert await self._stage.task(self._at, str(task["id"])) == task
         assert sent["task"]["status"]["state"] == "TASK_STATE_COMPLETED"
@@ -46,8 +55,24 @@ class Load:
 
     async def _as_ever(self, seen: Recording) -> str:
         await seen.ended(30)
-        as_if_nothing_had_happened(seen, steps(STEPS), whole(STEPS))
+        if self.stops_agents and seen.state == "TASK_STATE_WORKING":
+            await self._accepted(seen.task_id)
+            assert (seen.said, seen.text, seen.replaced) == (steps(STEPS), whole(STEPS), 0)
+        else:
+            as_if_nothing_had_happened(seen, steps(STEPS), whole(STEPS))
         return seen.task_id
+
+    async def _accepted(self, task_id: str) -> dict[str, object]:
+        async def review() -> object:
+            return Handoff.fold(task_id, await self._stage.journal(task_id)).review
+
+        async def completed() -> object:
+            task = await self._stage.task(self._at, task_id)
+            return task["status"]["state"] == "TASK_STATE_COMPLETED" and task
+
+        assert (await wait_for(review))["reason"] == "unread_result"
+        assert (await order(self._stage, self._at, "review", "accept", task_id))[0] == 0
+        return await wait_for(completed)
 
     def failed(self) -> bool:
         """Whether a client has seen an error."""
@@ -73,6 +98,7 @@ async def test_tasks_survive_a_rolling_restart_under_load(stage: Stage) -> None:
     load = Load(stage, gateway)
     try:
         for both in (False, True):
+            load.stops_agents = both
             for agent, sidecar in zip(agents, sidecars, strict=True):
                 await load.more(CLIENTS)
                 sidecar.signal(signal.SIGTERM)

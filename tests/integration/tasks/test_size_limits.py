@@ -49,6 +49,7 @@ async def task_when(stage: Stage, at: SidecarProcess, task: str, state: str, siz
 
 
 @pytest.mark.parametrize("streaming", matrix([True, False]))
+@pytest.mark.matrix
 async def test_a_large_file_is_echoed_in_the_history_and_as_an_artifact(stage: Stage, streaming: bool) -> None:
     async with RawAgent(LargeAgent(), streaming=streaming) as agent:
         stage.sidecar(agent.url)

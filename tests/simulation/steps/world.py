@@ -174,6 +174,7 @@ class World:
         attribution = SimpleNamespace(
             origin_of=self.origin_of, at_work=lambda *_: nullcontext(), note_refusal=lambda _: None,
             old_session=lambda *_: "", runs_of=lambda _: [self.run], with_token=self.with_token,
+            note_late_use=lambda _: asyncio.sleep(0),
         )  # fmt: skip
         self.steps = StepDrivers(env, self.journal, self)
 

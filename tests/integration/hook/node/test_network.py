@@ -79,6 +79,7 @@ def test_a_server_is_trusted_no_more_than_alone(post, net):
     )
 
 
+@pytest.mark.matrix
 def test_a_server_is_trusted_no_less_than_alone(post, net):
     few = {"only": ["fetch", "request"]}
     assert post(net.https, few | {"before": "process.env.NODE_TLS_REJECT_UNAUTHORIZED = '0'"}) == (2, 0, 2)
@@ -87,6 +88,7 @@ def test_a_server_is_trusted_no_less_than_alone(post, net):
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.matrix
 def test_a_proxy_from_code_is_used(post, net, scheme):
     assert post(net.hidden[scheme], {"proxy": net.proxy}, NODE_EXTRA_CA_CERTS="ca.pem") == ALL
 
@@ -95,6 +97,7 @@ def test_a_proxy_that_refuses_fails_as_it_does_alone(post, net):
     assert post(net.hidden["https"], {"proxy": net.proxy.replace("secret", "wrong")}) == NONE
 
 
+@pytest.mark.matrix
 def test_a_proxy_from_a_file_of_variables_is_used(post, net, project):
     (project / ".env").write_text(f"HTTP_PROXY={net.proxy}\nHTTPS_PROXY={net.proxy}\n")
     follow = "; undici.setGlobalDispatcher(new undici.EnvHttpProxyAgent())"
@@ -108,6 +111,7 @@ def test_a_proxy_from_a_file_of_variables_is_used(post, net, project):
 
 
 @pytest.mark.parametrize("major", matrix([22, 24]))
+@pytest.mark.matrix
 def test_nodes_own_support_for_proxies_uses_the_users(post, net):
     env = {"NODE_USE_ENV_PROXY": "1", "NODE_EXTRA_CA_CERTS": "ca.pem"}
     few = {"only": ["fetch", "request", "node-fetch"]}
