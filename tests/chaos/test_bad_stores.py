@@ -41,6 +41,7 @@ async def own_task(exchange: Exchange) -> None:
 @pytest.mark.parametrize(
     "point", matrix(["store.before_read=fail:5", "store.before_commit=fail:3"], ci=["store.before_commit=fail:3"])
 )
+@pytest.mark.matrix
 async def test_a_store_that_fails_now_and_then_leaves_no_orphan(stage: Stage, point: str) -> None:
     """One in five reads, or in three commits, fails for good: recovery cannot wait for a better time."""
     async with RawAgent(Play(SendStreamingMessage=own_task)) as agent:

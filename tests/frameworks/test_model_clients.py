@@ -172,6 +172,7 @@ async def test_a_standby_gets_every_answer_of_the_model_and_http_clients_from_th
     assert (handoff.calls.replayed, handoff.calls.saved_tokens) == (14, 9 * TOKENS)
 
 
+@pytest.mark.matrix
 async def test_vertex_gets_its_project_location_and_token_and_a_refreshed_token_matches(trial):
     trial.assert_replayed(await trial.killed_at_gate("vertex"), 4)
     for path, headers in trial.traffic.requests:
@@ -185,6 +186,7 @@ async def test_an_answer_that_holds_the_api_key_by_chance_is_replayed_unchanged(
     assert all("anything" in each for each in trial.got(1))
 
 
+@pytest.mark.matrix
 async def test_a_second_choice_streams_on_and_a_stream_may_stay_open_after_its_end(trial):
     await trial.begin("two_choices")
     await trial.said("reading choice 1")

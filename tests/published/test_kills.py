@@ -19,7 +19,7 @@ def faults(directory, name, *options):
     return [each for each in rows if each["faults"]]
 
 
-@pytest.mark.parametrize("name", matrix(AGENTS, ci=["claude", "codex"]))
+@pytest.mark.parametrize("name", matrix(AGENTS, ci=["claude"]))
 def test_a_kill_after_the_push_costs_nothing(tmp_path, name):
     assert faults(tmp_path, name, "--at", "model:status") == []
 

@@ -107,6 +107,7 @@ def test_the_users_proxy_and_cas_are_used_and_the_calls_recorded(tools, net, ver
 
 
 @pytest.mark.parametrize("version", matrix(runtimes.PYTHON_VERSIONS, ci=runtimes.PYTHON_VERSIONS[-1:]))
+@pytest.mark.matrix
 def test_a_failure_is_the_clients_own(tools, net, version):
     closed, wrong = f"127.0.0.1:{free_port()}", net.proxy.replace("secret", "wrong")
     cases = {

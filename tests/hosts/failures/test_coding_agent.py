@@ -107,6 +107,7 @@ def check(directory: Path, model, clean_run: dict, *, paid_twice: int) -> None:
     assert len(STEPS) <= model.calls.total() <= len(STEPS) + paid_twice, model.calls
 
 
+@pytest.mark.matrix
 async def test_an_agent_that_is_killed_on_one_host_finishes_with_the_clean_runs_files(stage, model, clean_run):
     host = Host(stage, model, "a")
     for number in range(KILLS):

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Sequence
 from functools import partial
 
+import pytest
+
 from tests.hosts.failures.test_takeover import marked
 from tests.hosts.support.cluster import alive, completed, verify
 from tests.hosts.support.partitions import Walls
@@ -103,6 +105,7 @@ async def test_a_cut_that_is_shorter_than_a_lease_changes_nothing(stage: Stage) 
         await verify(stage, hosts)
 
 
+@pytest.mark.matrix
 async def test_the_cluster_recovers_from_a_full_partition(stage: Stage) -> None:
     """No host runs an orphan that it cannot claim; hosts declared dead are rediscovered."""
     agents = [stage.agent("long") for _ in range(3)]

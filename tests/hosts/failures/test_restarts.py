@@ -7,6 +7,8 @@ import signal
 from collections import Counter
 from functools import partial
 
+import pytest
+
 from tests.hosts.support.cluster import BRIEF, LEASE, alive, cluster, completed, verify
 from tests.integration.support.agents import free_port
 from tests.integration.support.processes import SidecarProcess
@@ -48,6 +50,7 @@ async def test_the_whole_cluster_is_restarted_and_the_run_that_lived_through_it_
     await verify(stage, hosts)
 
 
+@pytest.mark.matrix
 async def test_a_rolling_restart_of_the_hosts_is_not_noticed_at_the_third(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
     a, b, gate = hosts = cluster(stage, [*agents, None])
@@ -87,6 +90,7 @@ async def test_a_newer_host_of_the_same_name_can_start_while_the_older_one_drain
     assert b.alive
 
 
+@pytest.mark.matrix
 async def test_repeatedly_crashing_hosts_end_up_healthy(stage: Stage) -> None:
     """Two of three each time, also while they start."""
     hosts = cluster(stage, [stage.agent("long") for _ in range(3)])

@@ -119,6 +119,7 @@ ON_DEMAND = [three_hosts_with_gateways] if "DHP_UPGRADE_CLIENTS" in os.environ e
 @pytest.mark.parametrize(
     "release_fixture", matrix(["release", "last_release"], ci=["last_release"]), ids=["0.1.0", "0.2.0"]
 )
+@pytest.mark.sampled
 async def test_sidecars_are_replaced_one_by_one_without_a_client_error(
     stage, request, monkeypatch, deployment, release_fixture
 ):

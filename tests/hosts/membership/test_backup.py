@@ -113,6 +113,7 @@ def replace_by_copies(stage: Stage, hosts: Sequence[SidecarProcess]) -> None:
         Path(shutil.copy(file, f"{file}.copy")).replace(file)
 
 
+@pytest.mark.matrix
 async def test_copied_stores_name_the_command_that_restores_them(stage: Stage) -> None:
     agent = stage.agent("long")
     hosts = a, b, _ = cluster(stage, [agent, None, None])

@@ -29,6 +29,7 @@ async def _is_nearly_silent(stage: Stage, at: SidecarProcess) -> bool:
     return await _sent(stage, at) - before <= 3 * WATCHED_S
 
 
+@pytest.mark.matrix
 async def test_an_idle_standby_sends_almost_nothing_and_still_takes_over(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(2)]
     hosts = cluster(stage, [agents[0], None, None])

@@ -7,6 +7,8 @@ import signal
 import uuid
 from functools import partial
 
+import pytest
+
 from tests.hosts.support.cluster import BRIEF, completed, lose_disk, pair, verify
 from tests.integration.agent.test_unavailable import no_agent
 from tests.integration.ops.test_observability import logged
@@ -184,6 +186,7 @@ async def test_an_answer_that_comes_to_the_other_host_reaches_the_owner(stage: S
     await verify(stage, hosts)
 
 
+@pytest.mark.matrix
 async def test_a_host_that_restarts_goes_on_with_its_agents_run(stage: Stage) -> None:
     """What it goes on from is kept at the other host, and is more than one message carries."""
     chunk = 500_000
@@ -205,6 +208,7 @@ async def test_a_host_that_restarts_goes_on_with_its_agents_run(stage: Stage) ->
     await verify(stage, hosts)
 
 
+@pytest.mark.matrix
 async def test_a_host_restarted_alone_reports_unavailable_rather_than_not_found(
     stage: Stage,
 ) -> None:

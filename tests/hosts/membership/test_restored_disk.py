@@ -6,6 +6,8 @@ import shutil
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from tests.hosts.membership.test_cluster_show import gauges, report
 from tests.hosts.membership.test_logs import address, alarms
 from tests.hosts.rpc.test_misconfiguration import _reason, completed, done, refused
@@ -68,6 +70,7 @@ async def test_an_old_copy_of_the_disk_is_another_voter(stage: Stage) -> None:
     await verify(stage, [a, b])
 
 
+@pytest.mark.matrix
 async def test_an_old_copy_that_was_set_back_in_place_is_refused(stage: Stage) -> None:
     (a, b, c), copy, before = await _old_and_new(stage)
     for host in (a, b):  # they remember whom they have met

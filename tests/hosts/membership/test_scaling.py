@@ -8,6 +8,8 @@ from contextlib import closing
 from functools import partial
 from typing import Any
 
+import pytest
+
 from bridge.consensus.placement import MEMBERS, choose_voters
 from tests.hosts.membership.test_join import joined_gateway
 from tests.hosts.membership.test_logs import address
@@ -100,6 +102,7 @@ async def test_scaling_up_and_down_under_load_leaves_every_task_whole_on_three_v
     await verify(stage, staying)
 
 
+@pytest.mark.matrix
 async def test_a_host_that_stores_only_a_dispatch_serves_the_task_and_does_not_claim_it(stage: Stage) -> None:
     hosts, gateway = await _four(stage, **PATIENT)
     await _add(stage, hosts)

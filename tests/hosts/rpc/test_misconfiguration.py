@@ -70,6 +70,7 @@ def peered(stage: Stage, name: str, port: int, *peers: int) -> SidecarProcess:
     )
 
 
+@pytest.mark.matrix
 async def test_two_clusters_that_point_at_each_other(stage: Stage) -> None:
     ports = [free_port() for _ in range(5)]
     a, b = (peered(stage, name, port, *ports[:2]) for name, port in zip("ab", ports[:2], strict=True))

@@ -202,6 +202,7 @@ async def test_gossip_reaches_every_host(five: Five) -> None:
         assert "dhp_sidecar_gossip_suspect 0.0" in page
 
 
+@pytest.mark.matrix
 async def test_false_gossip_costs_only_time(five: Five) -> None:
     """A member with the secret gossips false deaths and false owners to all the others."""
     stage = five.stage
