@@ -87,8 +87,9 @@ class Parts:
             log.info(template, run.task, pid, number, extra={"task": run.task, "fence": 0})
             run.halting = True
             run.lose()
-        if runs:
-            await asyncio.to_thread(self._end_processes, part, {each.token for each in runs})
+        if runs:  # the loss cancels this call if it is one of those runs' own, perhaps before a thread is free
+            ending = partial(self._end_processes, part, {each.token for each in runs})
+            await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, ending))
 
     async def _check(self, run: Run, *, awaits_report: bool = False) -> None:
         """See ``Run.check_parts``."""
