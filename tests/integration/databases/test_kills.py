@@ -243,6 +243,24 @@ async def test_of_two_transactions_that_begin_alike_the_open_one_runs_again(task
     assert (server.items, server.rows[1][1]) == (["tea"], ("bob", 1))
 
 
+async def test_parallel_transactions_that_begin_alike_are_replayed_or_reviewed(tasks, server):
+    """Their first statements cannot tell which recording is whose, so a re-run in another order stops."""
+    await tasks.start()
+    seen = tasks.run(
+        server, "import with_psycopg", "result = await with_psycopg.in_pool(ADDRESS, begin_alike=True)", "hold()"
+    )
+    await tasks.kill_agent(seen)
+
+    async def ended():
+        return (handoff := await tasks.handoff(seen)).state in ("completed", "review") and handoff
+
+    if (handoff := await wait_for(ended)).review:
+        assert "began like a recorded one" in handoff.review["detail"]
+    else:
+        assert await tasks.result(seen) == "[1, 1, 1]"
+    assert server.rows[1] == [("ann", 98), ("bob", 99)]
+
+
 @pytest.mark.matrix
 async def test_what_cannot_be_recorded_passes_and_is_never_repeated_silently(tasks, server, file):
     await tasks.start()

@@ -62,12 +62,15 @@ def autocommit(address):
         yield cursor.fetchmany(2), cursor.scroll(-1), [*cursor], cursor.nextset(), cursor.fetchall()
 
 
-async def in_pool(address):
+async def in_pool(address, *, begin_alike=False):
     async with AsyncConnectionPool(address, min_size=2, open=False) as pool:
 
         async def take(name):
             async with pool.connection() as db, db.transaction():
-                await db.execute("SELECT balance FROM accounts ORDER BY name FOR UPDATE")
+                locked = "%" if begin_alike else name
+                await db.execute(
+                    "SELECT balance FROM accounts WHERE name LIKE %s ORDER BY name FOR UPDATE", [locked]
+                )
                 cursor = await db.execute("UPDATE accounts SET balance = balance - 1 WHERE name = %s", [name])
                 return cursor.rowcount
 
