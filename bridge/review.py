@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any, Final
 
+from bridge.advice import described
 from bridge.errors import Unsettled
 
 Mark = Mapping[str, Any]
@@ -35,8 +36,7 @@ def open_question(attempt: int, marks: Iterable[Mark]) -> dict[str, Any] | None:
     unsure = [{name: mark[name] for name in ("step", "key") if name in mark} for mark in unknown]
     if not unsure:
         return None
-    detail = "An earlier run began this and left no receipt, and its agent cannot find out whether it happened."
-    return {"reason": "unknown_effect", "detail": detail, "attempt": attempt, "effects": unsure}
+    return described({"reason": "unknown_effect", "attempt": attempt, "effects": unsure})
 
 
 def resolution(review: Mark, by: str, done: Mapping[str, Any], not_done: AbstractSet[str]) -> dict[str, Any]:

@@ -52,12 +52,13 @@ from sidecar.net.egress import AllowList
 from sidecar.net.hosts import only_known_hosts
 from sidecar.net.server import REUSE_S, App, ClientLimits, Server, bind, server
 from sidecar.ops import readiness
-from sidecar.ops.control import control_app
+from sidecar.ops.control import control_app, reviews_route
 from sidecar.ops.drain import DrainOrder
 from sidecar.ops.operators import Operators
 from sidecar.ops.orders import CarryOut, ClusterEndpointDeps
 from sidecar.ops.production import ProductionCheck
 from sidecar.ops.readiness import Conditions, NotReady
+from sidecar.ops.reviews import note_control_options
 from sidecar.ops.web.mount import PEER_REQUEST, ClusterAccess, ConsoleDeps, LazyConsole
 from sidecar.ports import Store
 from sidecar.proxy.attribution import Attribution
@@ -586,6 +587,8 @@ async def serve(  # noqa: PLR0915
         cluster_deps = ClusterEndpointDeps(cluster.report.build_report, cluster.change) if cluster else None
         routes = [*sidecar.drain_order.routes(operators), *console.routes(), *sidecar.worker_api.routes(operators)]
         routes += sidecar.production_check().routes(operators)
+        routes.append(reviews_route(bound, operators))
+        await note_control_options(store, bound)
         app = control_app(
             sidecar, metrics, sidecar.orders(), operators, cluster_deps, insecure=config.insecure, routes=routes
         )

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 from typing import Final
 
+from bridge.advice import places
 from bridge.calls.apis import MODELS
 from bridge.calls.fresh import masked
 from bridge.calls.prompts import Message, prompt_of, settings_of
@@ -17,6 +18,7 @@ SHOWN_MAX: Final = 2
 _CONTEXT_WORDS: Final = 3
 _QUOTE_MAX: Final = 60
 _WORD = re.compile(r"\s*(?:\w+|\S)")
+_INSTRUCTIONS: Final = ("system", "developer")
 _ROLES: Final = {
     "system": "the system prompt", "developer": "the system prompt", "user": "a user message",
     "assistant": "an earlier answer of the model",
@@ -48,11 +50,26 @@ def in_words(
             found += _messages(prompt_of(before), prompt_of(now))
             before, now = settings_of(before), settings_of(now)
         found += _values("", before, now)
-    places = f"it differs at {', '.join(paths)}" if paths else "it is the same request"
-    return "; ".join(found[:SHOWN_MAX]).replace("\0", "…") or places
+    where = f"it differs at {places(paths)}" if paths else "it is the same request"
+    return "; ".join(found[:SHOWN_MAX]).replace("\0", "…") or where
 
 
 def _messages(old: Sequence[Message], new: Sequence[Message]) -> Iterator[str]:
+    turns = [[each for each in prompt if each.role not in _INSTRUCTIONS] for prompt in (old, new)]
+    if len(turns[0]) != len(turns[1]):  # messages at the same position are then unrelated
+        shorter, longer = sorted(turns, key=len)
+        if shorter and longer[: len(shorter)] != shorter and shorter[0] in longer[1:]:
+            count = longer.index(shorter[0], 1)
+            earlier = "the earlier message" if count == 1 else f"the {count} earlier messages"
+            yield (
+                f"the prompt lacks {earlier} that it had: the agent has lost earlier turns"
+                if shorter is turns[1]
+                else f"the prompt begins with {earlier} of a conversation that it did not have"
+            )
+            return
+        if longer[: len(shorter)] != shorter:
+            yield f"the conversation has {len(new)} messages where it had {len(old)}"
+            return
     for before, now in zip_longest(old, new):
         if before is None or now is None or before.role != now.role:
             yield f"the conversation has {len(new)} messages where it had {len(old)}"

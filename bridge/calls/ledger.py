@@ -50,7 +50,9 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
+from bridge.advice import described
 from bridge.calls.children import Progress
+from bridge.calls.keys import DATABASES
 from bridge.errors import FormatNewer
 from bridge.jsontext import Json
 
@@ -97,66 +99,7 @@ STORES_FORMAT: Final = 8
 """The format of a task with a recorded transaction, mail or session. A reader of format 7 would repeat those."""
 
 _KNOWN: Final = ("task", "state")
-_FORK_DIVERGED: Final = (
-    "The call may repeat an effect of the original task, so it was not sent. --not-done sends it; --done answers "
-    "it without sending."
-)
-_LEFT_UNUSED: Final = (
-    "A re-run has ended its turn without making these effects of an earlier run, so its result may not fit them. "
-    "--done lets the next run end without one; --not-done says that it did not happen or has been undone."
-)
-_COMMAND_IN_DOUBT: Final = (
-    "A command cannot be replayed, and running it again may repeat an effect: {}. --not-done runs it again; "
-    "--done answers it with status 0. To avoid this review, use --record-repeatable '@commands#TEXT'."
-)
-_SQL_IN_DOUBT: Final = (
-    "A re-run has stopped before it used a database, because {}. Check the rows. --not-done runs the statements "
-    "on the database as it is; for a COMMIT, --done goes on without it."
-)
 _NOT_ATTEMPTED: Final = frozenset({501, 503})
-_DETAILS: Final = {
-    UNKNOWN_EFFECT: "A call with an effect was sent, and its answer is not recorded.",
-    DIVERGED: (
-        "A re-run differs from a run that has already had an effect or an answer, and its new call was not sent. "
-        "--not-done sends it; --done answers it without sending."
-    ),
-    SESSION_LOST: (
-        "The MCP server has lost the session in which earlier calls may have left state, and the next call was "
-        "not sent. --not-done sends it in a new session; --done answers it without sending."
-    ),
-    UNKNOWN_ORIGIN: (
-        "An effect was sent that may be this task's or another's, so a re-run may repeat it. Give --done if this "
-        "task made it, and otherwise --not-done. Under dhp-sidecar run -- or exec, calls name their task."
-    ),
-    WORKSPACE: (
-        "The task's files may not be in the state that its run expects. With --not-done workspace, the next run "
-        "begins with the saved files. With --done workspace, it begins with the directory as it is then."
-    ),
-    STORED_SESSION: (
-        "A re-run sends the task's messages again, and the framework's session cannot be set back to where the "
-        "task began. The agent might take a message for an answer. With --not-done stored_session, the next run "
-        "tries again. With --done stored_session, it begins with the session as it is then."
-    ),
-    OPEN_QUESTION: (
-        "The agent has asked a question, and may keep it in a place that is not recorded. A re-run would send the "
-        "task's first message again, and the agent could take that for an answer. If the agent still waits for "
-        "the client's last message, give --done open_question, and it gets only that. If it is as it was before "
-        "the task, give --not-done open_question."
-    ),
-    SECRET_REUSED: (
-        "A re-run was given a secret that an earlier run had drawn, and used it with other content. It may be a "
-        "key or a nonce, so that was not sent. With --not-done secret_reused, the next run draws a new one."
-    ),
-    SECRET_SHARED: (
-        "The agent has kept a secret that was replayed to another run, and used it in this one. It may be a key "
-        "or a nonce, so that was not sent. Restart the agent, so that it draws a new one, and give --not-done "
-        "secret_shared. If tasks may share the value, as with an id or a token, give --done secret_shared."
-    ),
-    NOT_RECORDED_HERE: (
-        "The task had effects on targets that this sidecar does not record, so a re-run here would repeat them. "
-        "Give every sidecar of the group the same recording options, and then resolve this review."
-    ),
-}
 
 
 class CallPhase(StrEnum):
@@ -305,7 +248,7 @@ class CallLedger:
         elif phase in (CallPhase.LOCAL, CallPhase.UNRECORDED, CallPhase.OUTSIDE):
             self._note_use(body)
         elif phase == CallPhase.QUESTION:
-            self.unsettled[OPEN_QUESTION] = _mark(OPEN_QUESTION, {"label": body["label"], "reason": OPEN_QUESTION})
+            self.unsettled[OPEN_QUESTION] = _mark(OPEN_QUESTION, {**body, "reason": OPEN_QUESTION})
         elif phase in (CallPhase.MARK, CallPhase.MEMORY):
             self.has_lasting_session |= phase == CallPhase.MARK
             self.has_volatile_session |= phase == CallPhase.MEMORY
@@ -425,22 +368,17 @@ class CallLedger:
         if effects := [*unsettled, *(self.unattributed.values() if rerun else ())]:
             reasons = {each["reason"] for each in effects}
             reason = reasons.pop() if len(reasons) == 1 else UNKNOWN_EFFECT
-            detail = _FORK_DIVERGED if self._is_fork and reason == DIVERGED else _DETAILS[reason]
-            detail = _LEFT_UNUSED if all("happened" in each for each in effects) else detail
-            if all("use" in each and each["call"].startswith("SQL ") for each in effects):
-                detail = _SQL_IN_DOUBT.format("; ".join(each["use"] for each in effects))
-            elif reason == UNKNOWN_EFFECT and all("use" in each for each in effects):
-                detail = _COMMAND_IN_DOUBT.format("; ".join(each["use"] for each in effects))
-            return {"reason": reason, "detail": detail, "effects": effects}
+            return described({"reason": reason, "effects": effects} | ({"fork": True} if self._is_fork else {}))
         if rerun and (targets := sorted(each for each in self.affected if not records(each))):
-            return {"reason": NOT_RECORDED_HERE, "detail": f"{_DETAILS[NOT_RECORDED_HERE]} ({', '.join(targets)})"}
+            review = described({"reason": NOT_RECORDED_HERE})
+            return review | {"detail": f"{review['detail']} ({', '.join(targets)})"}
         return None
 
     def secret_review(self) -> Json | None:
         """Like ``review``, only for a replayed secret. Until it is resolved, the agent's output is withheld."""
         for reason in (SECRET_REUSED, SECRET_SHARED):
             if reason in self.unsettled:
-                return {"reason": reason, "detail": _DETAILS[reason], "effects": [self.unsettled[reason]]}
+                return described({"reason": reason, "effects": [self.unsettled[reason]]})
         return None
 
     def totals(self) -> Json:
@@ -471,4 +409,6 @@ def _mark(step: str, body: Mapping[str, Any]) -> Json:
     mark = {"step": step, "call": body["label"], "key": body.get("idempotency_key", ""), "reason": reason}
     if body.get("miss", {}).get("paths"):
         mark["differs"] = body["miss"]["paths"]
-    return mark | {name: body[name] for name in ("skipped", "use") if name in body}
+    if body.get("target", "").startswith(DATABASES):
+        mark["database"] = body["target"].removeprefix(DATABASES)
+    return mark | {name: body[name] for name in ("skipped", "use", "statement", "place") if name in body}

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, CANCELED, FAILED, INPUT_REQUIRED
 from bridge.a2a.protocol.faults import ERRORS, error_object
+from bridge.advice import described
 from bridge.jsontext import Json
 from bridge.lifecycle import recovery
 from bridge.lifecycle.states import FINAL, State
@@ -41,23 +42,10 @@ TURN_ENDED = error_object(
 UNCONFIRMED = error_object(
     "UnsupportedOperation", "The agent's turn ended before it confirmed this message. It may not have been used."
 )
-UNREAD_RESULT = {
-    "reason": "unread_result",
-    "detail": "The agent completed the task, but its stored Task, which may hold more output, cannot be read. "
-    "'review accept' completes it with the streamed output. If the agent always streams all its output, set "
-    "agent.streams_everything.",
-}
-NO_PROGRESS = {"reason": "no_progress", "detail": "The run is alive but makes no progress."}
-HUNG_AGAIN = {
-    "reason": "no_progress",
-    "detail": "The agent has stopped answering in two runs of this task. If it only blocks in a long step, raise "
-    "agent.hang_limit_s before the task runs again.",
-}
-UNPROVEN_END = {
-    "reason": "unproven_end",
-    "detail": "Two runs closed their streams at the same point without a terminal status, and the sidecar cannot "
-    "tell whether the agent was restarted. If the agent ends its tasks this way, set agent.omits_terminal_status.",
-}
+UNREAD_RESULT = described({"reason": "unread_result"})
+NO_PROGRESS = described({"reason": "no_progress"})
+HUNG_AGAIN = described({"reason": "no_progress", "hung": True})
+UNPROVEN_END = described({"reason": "unproven_end"})
 CLI_KILLED = "cli_killed"
 CANCELED_TEXT = "Canceled by the client."
 _TASK_NOT_FOUND = ERRORS["TaskNotFound"].jsonrpc

@@ -171,7 +171,7 @@ def _add_resolution_options(parser: argparse.ArgumentParser, action: str) -> Non
 
 def _task_command(commands: Actions, name: str, text: str, more: str) -> argparse.ArgumentParser:
     parser = add_store_command(commands, name, text, more, _sentence(text))
-    if name not in ("list", "show"):
+    if name not in ("list", "show") or "review" in parser.prog.split():  # a review passes them on to its commands
         add_options(parser, {name: text for name, text in CLIENT_OPTIONS.items() if name not in STORE_OPTIONS})
         add_options(parser, ["cluster_secret_file"])
     return parser

@@ -9,7 +9,7 @@ from functools import cached_property
 from itertools import islice, takewhile
 
 from bridge.calls.commands import ending, result_in
-from bridge.calls.keys import COMMANDS
+from bridge.calls.keys import COMMANDS, DATABASES
 from bridge.calls.ledger import content_of, step_of
 from bridge.calls.log import CallLog, CallRow, Source
 from bridge.calls.prompts import Message, pretty, prompt_of, reply_of, settings_of
@@ -25,7 +25,7 @@ from sidecar.util.encoding import decoded
 
 _COMPARED_PROMPTS = 8
 """How many earlier prompts a call's messages are looked for in. An agent may hold several conversations."""
-_NOT_STORED = "not stored; requests are stored under run -- COMMAND, or with --record-requests"
+_NOT_STORED = "not stored; the sidecar ran with --no-record-requests, or without run -- and --record-requests"
 
 
 class NoSuchCall(NoSuchTask):
@@ -37,6 +37,12 @@ class NoSuchCall(NoSuchTask):
 def call_log(entries: Iterable[Entry]) -> CallLog:
     """Returns the calls in a journal, at list prices."""
     return CallLog(entries, list_price)
+
+
+def _why_not_stored(log: CallLog, row: CallRow) -> str:
+    if row.target.startswith(DATABASES):
+        return "the values of a statement are never stored"
+    return "not stored for this call" if row.target == COMMANDS or any(map(log.request, log.rows)) else _NOT_STORED
 
 
 def _continues(new: Message, old: Message) -> bool:
@@ -55,9 +61,14 @@ class CallView:
         if (row := log.find(step, entry)) is None:
             raise NoSuchCall(f"the task has no call {step!r}", "`dhp-sidecar calls TASK` lists the steps")
         self.row, self._log = row, log
-        self.request = log.request(row) or StoredRequest(row.label, {}, omitted=_NOT_STORED)
+        self.request = log.request(row) or StoredRequest(row.label, {}, omitted=_why_not_stored(log, row))
         self.difference = log.difference(row)
         self._answer = log.answer(row)
+
+    @property
+    def has_diff(self) -> bool:
+        """Whether ``difference`` shows any text, and not only places."""
+        return not all(each.startswith("@") for each in self.difference)
 
     @cached_property
     def messages(self) -> tuple[list[Message], list[Message]]:
@@ -160,7 +171,8 @@ def print_questioned(screen: CommandOutput, entries: Sequence[Entry], steps: Ite
     for view in (CallView(log, step) for step in steps if log.find(step)):
         screen.line()
         _print_section(screen, f"request of {view.row.step}", whole_request(view.request))
-        _print_difference(screen, view)
+        if view.has_diff:
+            _print_difference(screen, view)
 
 
 def _print_table(screen: CommandOutput, rows: Sequence[CallRow]) -> None:

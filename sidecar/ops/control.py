@@ -7,6 +7,7 @@ are open; ``operators`` guards the rest.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from http import HTTPStatus
 from typing import Any, Protocol, TypeVar
@@ -19,6 +20,8 @@ from starlette.routing import BaseRoute, Match, Route
 from starlette.types import Scope
 
 import sidecar
+from bridge.jsontext import write
+from sidecar.config import Config
 from sidecar.errors import SidecarError
 from sidecar.ops.operators import Operators, read_body, response
 from sidecar.ops.orders import (
@@ -26,6 +29,7 @@ from sidecar.ops.orders import (
     DRAIN,
     JSON,
     MEMBERS,
+    REVIEWS,
     TASKS,
     Answer,
     CarryOut,
@@ -36,6 +40,7 @@ from sidecar.ops.orders import (
     task_order,
 )
 from sidecar.ops.readiness import NotReady
+from sidecar.ops.reviews import arguments_of, control_options
 from sidecar.telemetry.metrics import CONTENT_TYPE, Metrics
 
 Order = TypeVar("Order")
@@ -47,6 +52,7 @@ PATHS = (
     CLUSTER,
     MEMBERS,
     TASKS,
+    REVIEWS,
     DRAIN,
     "/console",
     "/production",
@@ -132,6 +138,24 @@ def control_app(  # noqa: PLR0913
     )
     app.router.redirect_slashes = False
     return app
+
+
+def reviews_route(config: Config, operators: Operators) -> Route:
+    """Returns the route that lists the open reviews with their advice, as ``review list --json`` does."""
+
+    def read() -> list[Any]:
+        from sidecar.ops import readonly, tasks  # noqa: PLC0415 - not needed to start
+
+        with readonly.open_journals(config.store.url) as reader:
+            return [*tasks.open_reviews(reader, arguments_of(config, control_options(config)))]
+
+    async def endpoint(_: Request) -> Response:
+        try:
+            return response(Answer(200, JSON, write({"reviews": await asyncio.to_thread(read)})))
+        except SidecarError as error:
+            return response(problem(HTTPStatus.SERVICE_UNAVAILABLE, str(error), error.code))
+
+    return _ExactRoute(REVIEWS, endpoint, middleware=[operators.middleware()])
 
 
 class _ExactRoute(Route):

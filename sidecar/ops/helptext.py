@@ -103,15 +103,17 @@ WAITING = {
     "review": (
         "list and resolve tasks that need an operator's decision",
         {
-            "list": ("list the tasks in review and their open questions", ""),
-            "show": ("show one task's journal, and the whole request in question", ""),
+            "list": ("list the tasks in review, with what to check and the command for each answer", ""),
+            "show": (
+                "show one task's journal, the whole request in question, and the command for each answer",
+                "",
+            ),
             "accept": ("complete a task with the output that it has (unread_result, unproven_end)", ""),
             "resolve": (
                 "continue a task: a new run starts from its last checkpoint",
                 """\
-If it is unknown whether an effect happened (a payment, a message), check in the external system, using the key
-that review list shows, and report the outcome of each effect. An effect marked --done is not repeated, and the run
-gets its result. An effect marked --not-done is executed.
+review show says what to check, and prints this command for each answer with its consequence. An effect marked
+--done is not repeated, and the run gets its result. An effect marked --not-done is executed.
 
 examples:
   dhp-sidecar review resolve 0f3a --done 'pay={"receipt": 17}'

@@ -15,6 +15,7 @@ from heapq import merge
 from typing import BinaryIO, TextIO
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, TASK_STATES
+from bridge.advice import declared
 from bridge.calls.ledger import step_of
 from bridge.errors import BridgeError, BrokenChain
 from bridge.forks.copies import possible_forks
@@ -106,6 +107,10 @@ class JournalReader:
         while page := self._runner.run(self._reads.task_ids(after, _PAGE, with_receivers=True)):
             yield from page
             after = page[-1]
+
+    def value(self, name: str) -> str | None:
+        """Returns a stored value, or None."""
+        return self._runner.run(self._reads.get_value(name))
 
     def view(self, task: str) -> TaskView | None:
         """Returns a task's view, or None."""
@@ -333,8 +338,15 @@ def _print_commands(screen: CommandOutput, commands: Iterable[Json], *, everythi
             screen.quote("\n".join(shown), longest=sys.maxsize if everything else 200)
 
 
-def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everything: bool = False) -> int:
-    """Prints one journal as a timeline."""
+def show(
+    reader: JournalReader,
+    screen: CommandOutput,
+    prefix: str,
+    *,
+    everything: bool = False,
+    more: Json | None = None,
+) -> int:
+    """Prints one journal as a timeline. Its JSON form also has the members of ``more``."""
     task = resolve(reader, prefix)
     entries = read_journal(reader, task)
     handoff, problems = fold_valid_prefix(task, entries)
@@ -360,6 +372,7 @@ def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everythin
                 **({"forks": forks} if forks else {}),
                 **({"files": files} if files else {}),
                 **({"commands": commands} if commands else {}),
+                **(more or {}),
                 "entries": rows(entries),
             }
         )
@@ -379,7 +392,8 @@ def show(reader: JournalReader, screen: CommandOutput, prefix: str, *, everythin
     for address in sorted(calls.unrecorded) if calls else ():
         screen.line(visible(f"not recorded: {address}", 300))
     for verb, name in calls.outside if calls else ():
-        screen.line(visible(f"not recorded: the agent {verb} {name}", 300))
+        hint = f"if a repeat does no harm: --record-repeatable {declared([name])}"
+        screen.line(visible(f"not recorded: the agent {verb} {name} ({hint})", 1000))
     if isinstance(parent, dict):
         screen.line(f"parent: {_id(parent['task'])} ({step_of(parent['call'])})")
     if handoff.fork:

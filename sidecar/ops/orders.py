@@ -27,6 +27,7 @@ CarryOut = Callable[[TaskOrder], Awaitable[Mapping[str, Any]]]
 CLUSTER = "/cluster"
 MEMBERS = "/cluster/members"
 TASKS = "/tasks"
+REVIEWS = "/reviews"
 DRAIN = "/drain"
 CONSOLE = "/console"
 PRODUCTION = "/production"

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import http.client
-import shlex
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -19,28 +18,19 @@ from typing import Any
 
 import orjson
 
-from bridge.calls.ledger import (
-    DIVERGED,
-    OPEN_QUESTION,
-    SECRET_REUSED,
-    SECRET_SHARED,
-    SESSION_LOST,
-    STORED_SESSION,
-    UNKNOWN_ORIGIN,
-)
+from bridge.advice import advice, case_of
 from bridge.consensus.placement import MEMBERS
 from bridge.consensus.tombstone import Tombstone
 from bridge.errors import BridgeError
 from bridge.forks.copies import FORK
 from bridge.journal import TERMINAL, Entry, Kind, tip_of
-from bridge.jsontext import parse_stored, write
-from bridge.lifecycle import approval
 from bridge.lifecycle.deadletter import dead_letter_info, settled_by
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import PRINCIPAL, is_worker_journal
+from bridge.review import DONE, NOT_DONE
 from sidecar.config import Config
-from sidecar.console import GREEN, RED, visible
+from sidecar.console import BOLD, GREEN, RED, visible
 from sidecar.errors import ConfigError, ErasurePending, OrderRefused, StoreCorrupt
 from sidecar.ops import inspect
 from sidecar.ops.calls import print_questioned
@@ -48,7 +38,9 @@ from sidecar.ops.client import current_operator, report_failed_order, send_task_
 from sidecar.ops.helptext import LOCAL_TOOLS
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, JournalReader
 from sidecar.ops.readonly import open_journals
+from sidecar.ops.reviews import CONTROL_OPTIONS, advice_lines, command_arguments, open_review
 from sidecar.ops.timeline import day
+from sidecar.ops.verify import fold_valid_prefix
 from sidecar.records import Json, TaskOrder, TaskView
 from sidecar.store.backends import backend_for
 
@@ -57,6 +49,7 @@ _ORDER_FIELDS = ("why", "to", "force", "not_done", "deadline", "step")
 _DAY_S = 86_400
 _SHORT = 8
 _WIDEST = 500
+_UNREADABLE = "unreadable"
 
 
 def run_task_command(screen: CommandOutput, config: Config, args: argparse.Namespace, direct: Direct) -> int:
@@ -70,16 +63,18 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
     """
     action = getattr(args, "action", args.command)
     with open_journals(config.store.url) as reader:
-        if action == "list" and args.command == "review":
-            return list_reviews(reader, screen)
+        if action == "show" or (action == "list" and args.command == "review"):
+            options = command_arguments(config, vars(args), reader.value(CONTROL_OPTIONS))
+            if action == "list":
+                return list_reviews(reader, screen, options)
+            return show_review(reader, screen, args.task, options)
         if action == "list":
-            return _list(reader, screen, {State.FAILED, State.EXPIRED}, _dead_letter, "no unresolved dead letters")
-        if action == "show":
-            return show_review(reader, screen, args.task)
+            found = _listed(reader, {State.FAILED, State.EXPIRED}, _dead_letter)
+            return _print_list(screen, found, "no unresolved dead letters")
         task = inspect.resolve(reader, args.task)
         try:
             entries = reader.entries(task)
-            workers, review = is_worker_journal(entries), _in_review(entries) or {}
+            workers, review = is_worker_journal(entries), open_review(entries) or {}
             workers = workers and not (config.peer_urls or reader.entries(MEMBERS))  # only a sidecar reaches peers
         except BridgeError as error:
             raise StoreCorrupt(f"task {task}: {error}", "restore the store from a backup") from error
@@ -102,7 +97,9 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
     else:
         order = {"action": action, "task": task, **details}
         has_steps = not is_worker_journal(entries) and any(each.kind in (Kind.CALL, Kind.STEP) for each in entries)
-        status = _answer(screen, task, *send_task_order(config, order, may_have_effects=has_steps))
+        status = _answer(screen, task, *send_task_order(config, order, may_have_effects=has_steps), action)
+    if action == "resolve" and status == OK and not screen.json:
+        _print_consequences(screen, review, details.get("done", {}))
     if action == "erase" and status == OK and config.store.remote and not screen.json:
         screen.line(
             "  Postgres keeps the content in dead rows until they are vacuumed, and in its WAL and backups"
@@ -125,31 +122,45 @@ def purge(screen: CommandOutput, config: Config, days: float) -> int:
     return OK
 
 
-def list_reviews(reader: JournalReader, screen: CommandOutput) -> int:
-    """Lists the tasks in review with their open questions, and open worker handoffs that fail verification."""
-    return _list(reader, screen, {State.REVIEW}, _in_review, "no task waits for a review")
+def open_reviews(reader: JournalReader, options: Sequence[str] = ()) -> Iterator[Json]:
+    """Yields the tasks in review with their advice, and open worker handoffs that fail verification."""
+    for each in _listed(reader, {State.REVIEW}, open_review):
+        yield each if each["reason"] == _UNREADABLE else each | {"advice": advice(each["task"], each, options)}
 
 
-def show_review(reader: JournalReader, screen: CommandOutput, prefix: str) -> int:
-    """Prints a task's timeline, and then its open questions with the whole request that each is about."""
-    status = inspect.show(reader, screen, prefix)
-    entries = inspect.read_journal(reader, inspect.resolve(reader, prefix))
-    if (
-        status == OK
-        and not screen.json
-        and (review := _in_review(entries))
-        and TERMINAL.isdisjoint(each.kind for each in entries)
-    ):
-        screen.line()
-        for line in _questions(review, sys.maxsize):
-            screen.line(line)
+def list_reviews(reader: JournalReader, screen: CommandOutput, options: Sequence[str] = ()) -> int:
+    """Prints ``open_reviews``."""
+    return _print_list(screen, open_reviews(reader, options), "no task waits for a review")
+
+
+def show_review(reader: JournalReader, screen: CommandOutput, prefix: str, options: Sequence[str] = ()) -> int:
+    """Prints a task's timeline, the whole request of each call in question, and the advice."""
+    task = inspect.resolve(reader, prefix)
+    entries = inspect.read_journal(reader, task)
+    is_open = TERMINAL.isdisjoint(each.kind for each in entries) and not fold_valid_prefix(task, entries)[1]
+    if not (review := open_review(entries) if is_open else None):
+        return inspect.show(reader, screen, task)
+    found = advice(task, review, options)
+    status = inspect.show(reader, screen, task, more={"review": review | {"advice": found}})
+    if not screen.json:
         print_questioned(screen, entries, (each["step"] for each in review.get("effects") or ()))
+        screen.line()
+        screen.line(f"{screen.paint('review', BOLD)} {screen.paint(visible(str(review['reason'])), RED)}")
+        for line in advice_lines(found):
+            screen.line(line)
     return status
+
+
+def _print_consequences(screen: CommandOutput, review: Json, done: Json) -> None:
+    for mark in review.get("effects") or ():
+        answer = DONE if mark["step"] in done else NOT_DONE
+        then = "".join(f" {each.then}" for each in case_of(review, mark).choices if each.answer == answer)
+        screen.line(f"  {visible(str(mark['step']), _WIDEST)}: {answer.replace('_', ' ')}.{then}")
 
 
 def _directly(screen: CommandOutput, order: TaskOrder, direct: Direct) -> int:
     try:
-        return _answer(screen, order.task, http.client.OK, direct(order))
+        return _answer(screen, order.task, http.client.OK, direct(order), order.action)
     except OrderRefused as refusal:
         refused = {"code": refusal.why, "detail": refusal.message, "hint": refusal.hint, "changed": False}
         return _answer(screen, order.task, http.client.CONFLICT, refused)
@@ -168,11 +179,13 @@ def _of_erased(url: str, entries: Sequence[Entry], order: TaskOrder) -> Json:
     return {"task": order.task, "state": "erased"}
 
 
-def _answer(screen: CommandOutput, task: str, status: int, answer: Json) -> int:
+def _answer(screen: CommandOutput, task: str, status: int, answer: Json, action: str = "") -> int:
     if screen.json:
         screen.object(answer)
     elif status != http.client.OK:
         report_failed_order(screen, status, answer)
+    elif action == "resolve":
+        screen.line(f"{screen.paint('resolved', GREEN)}  task {task} goes on")
     elif FORK in answer:
         screen.line(visible(str(answer[FORK])))
     else:
@@ -231,31 +244,32 @@ def results(values: Sequence[str], steps: Iterable[str]) -> Json:
     return found
 
 
-def _list(
-    reader: JournalReader,
-    screen: CommandOutput,
-    states: set[State],
-    extract: Callable[[Sequence[Entry]], Json | None],
-    none: str,
-) -> int:
-    found = 0
+def _listed(
+    reader: JournalReader, states: set[State], extract: Callable[[Sequence[Entry]], Json | None]
+) -> Iterator[Json]:
     for view in reader.views():
         details = _read_details(reader, view, extract) if view.state in states else None
         if details is not None or (State.REVIEW in states and view.state not in FINAL):
             details = _bad_evidence(reader, view) or details
-        if details is None:
-            continue
+        if details is not None:
+            yield {"task": view.task_id, "context": view.context_id, **details}
+
+
+def _print_list(screen: CommandOutput, items: Iterable[Json], none: str) -> int:
+    found = 0
+    for each in items:
         found += 1
         if screen.json:
-            screen.object({"task": view.task_id, "context": view.context_id, **details})
+            screen.object(each)
             continue
-        since = day(details["since"]) if "since" in details else ""
-        label = screen.paint(visible(str(details["reason"])), RED)
-        screen.line(f"{visible(view.task_id, sys.maxsize)}  {since}  {label}".rstrip())
-        if details.get("detail"):
-            screen.line(f"    {visible(str(details['detail']), _WIDEST)}")
-        for line in _questions(details):
-            screen.line(f"    {line}")
+        since = day(each["since"]) if "since" in each else ""
+        label = screen.paint(visible(str(each["reason"])), RED)
+        screen.line(f"{visible(each['task'], sys.maxsize)}  {since}  {label}".rstrip())
+        if "advice" in each:
+            for line in advice_lines(each["advice"], _WIDEST):
+                screen.line(f"    {line}")
+        elif each.get("detail"):
+            screen.line(f"    {visible(str(each['detail']), _WIDEST)}")
     if not found and not screen.json:
         screen.line(none)
     return OK
@@ -267,7 +281,7 @@ def _read_details(
     try:
         return extract(reader.entries(view.task_id))
     except BridgeError as error:
-        return {"reason": "unreadable", "detail": f"see dhp-sidecar verify {view.task_id[:_SHORT]}: {error}"}
+        return {"reason": _UNREADABLE, "detail": f"see dhp-sidecar verify {view.task_id[:_SHORT]}: {error}"}
 
 
 def _bad_evidence(reader: JournalReader, view: TaskView) -> Json | None:
@@ -280,42 +294,5 @@ def _bad_evidence(reader: JournalReader, view: TaskView) -> Json | None:
     return {"reason": "bad_evidence", "detail": f"{problems[0]}; restore the store from a backup"}
 
 
-def _in_review(entries: Sequence[Entry]) -> Json | None:
-    for entry in reversed(entries):
-        if entry.kind is Kind.REVIEW and entry.body is not None:
-            return {"since": entry.at, "detail": "", **parse_stored(entry.body)}
-        if entry.kind is Kind.RESOLVED:
-            return None
-    return None
-
-
 def _dead_letter(entries: Sequence[Entry]) -> Json | None:
     return None if settled_by(entries) is not None else dead_letter_info(entries)
-
-
-def _questions(details: Json, widest: int = _WIDEST) -> Iterator[str]:
-    for effect in details.get("effects") or ():
-        step = visible(str(effect["step"]), widest)
-        if details["reason"] == approval.REASON:
-            yield f"with {visible(write(details.get('asked')).decode(), widest)}"
-            yield f"to allow it: --done {shlex.quote(step)}; to deny it: --not-done"
-        else:
-            key = f" (key {visible(str(effect['key']), widest)})" if effect.get("key") else ""
-            call = f" {visible(str(effect['call']), widest)}" if "call" in effect else ""
-            if "happened" in effect:
-                yield f"the re-run has left out {step}; does it stand?{call}{key}"
-            elif effect.get("reason") in (DIVERGED, SECRET_REUSED, SECRET_SHARED, SESSION_LOST):
-                yield f"{step} was not sent:{call}{key}"
-            elif effect.get("reason") == STORED_SESSION:
-                yield f"may the task go on with its session as it is? ({step}){call}"
-            elif effect.get("reason") == OPEN_QUESTION:
-                yield f"{step}: does the agent still wait for the client's last message?{call}"
-            elif effect.get("reason") == UNKNOWN_ORIGIN:
-                yield f"did this task make {step}?{call}{key}"
-            else:
-                yield f"did {step} happen?{call}{key}"
-            yield from (visible(each, widest) for each in effect.get("because", ()))
-            if "skipped" in effect:
-                yield f"the re-run has skipped {visible(', '.join(effect['skipped']), widest)}"
-            if "differs" in effect:
-                yield f"it differs from the earlier call at {visible(', '.join(effect['differs']), widest)}"

@@ -110,20 +110,29 @@ def warnings_of(entries: Iterable[Entry]) -> dict[int, str]:
     """The task's notices (``bridge.a2a.reconciliation.notices``) as text, by the position where each begins."""
     found: dict[int, str] = {}
     seen: list[Json] = []
+    changes: list[str] = []
     for entry in entries:
         with suppress(BridgeError, AttributeError, TypeError, KeyError):
-            for notice, text in _notices_in(entry):
+            if entry.kind is Kind.CALL and b'"phase":"local"' in (entry.body or b"")[:40]:
+                changes.append(visible(parse_stored(entry.body or b"")["change"], 300))
+            for notice, text in _notices_in(entry, " and ".join(changes) or "changed files"):
                 if notice not in seen:
                     seen.append(notice)
                     found[entry.seq] = f"{found.get(entry.seq, '')} {text}".lstrip()
     return found
 
 
-def _notices_in(entry: Entry) -> Iterator[tuple[Json, str]]:
+def _notices_in(entry: Entry, change: str) -> Iterator[tuple[Json, str]]:
     if entry.kind is Kind.BOUND and entry.body:
         body = parse_stored(entry.body)
         if notice := body.get("files"):
-            yield notice, "files not protected: the run finds an earlier run's changes; use --workspace."
+            yield (
+                notice,
+                (
+                    f"files not protected: an earlier run {change}, and that was not undone; "
+                    "use --workspace, or list a file that does not matter in --record-repeatable."
+                ),
+            )
         if notice := body.get("restored"):
             yield notice, describe_restored(notice)
         elif notice := body.get("forgotten"):

@@ -156,6 +156,10 @@ class StoreInspector(TaskCatalog, WorkScan, Protocol):
         """Returns every caller that has a task in the store."""
         ...
 
+    async def get_value(self, name: str) -> str | None:
+        """Returns the value stored under a name, or None."""
+        ...
+
     async def value_names(self, prefix: str) -> set[str]:
         """Returns the stored names that start with a prefix, with the prefix removed."""
         ...

@@ -194,6 +194,7 @@ class RunTransactions:
         journal.require_format(STORES_FORMAT)
         step = Step(target, label, Effect.NONE, key := f"held:{journal.next_position}", key)
         intent = history.intent(run.task, journal.next_position, step, "", None)
+        intent |= transaction.statement_member(request["summary"])
         journal.append(intent | {"phase": CallPhase.HELD, "reason": DIVERGED, "use": reason, "outline": {}})
         await run.stop()
         raise in_review()
@@ -330,6 +331,7 @@ class _Commit:
         """Returns the last answer."""
         asked, run, mode = self._request, self._run, self._request["mode"]
         members: Json = {"transaction": {name: asked[name] for name in ("database", "xid", "tables")}}
+        members |= transaction.statement_member(asked["summary"])
         if mode == "live" and run is not None:
             members |= await run.rows_member(asked["rows"], asked["target"], asked)
         identify = partial(transaction.identify, asked, repeatable=self._config.record.rules().repeatable)

@@ -102,7 +102,11 @@ class UnrecordedUses:
 
     async def _note_change(self, run: Run, action: str, name: str) -> None:
         """Notes that a re-run would find files changed."""
-        if self._config.saves_files or run.journal is None:
+        if (
+            self._config.saves_files
+            or run.journal is None
+            or (action == "wrote" and is_declared(name, self._repeatable))
+        ):
             return
         with suppress(CallRefused):
             await self._steps.journal(run).note_local_change({action: name[-200:]})

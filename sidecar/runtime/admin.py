@@ -126,7 +126,7 @@ class OrderExecutor:
                     "resolution": resolution(handoff.review, order.by, order.done, {*order.not_done}),
                 }
             except Unsettled as error:
-                hint = "for each effect under review, give --done STEP=RESULT or --not-done STEP"
+                hint = f"give --done or --not-done for each step; see dhp-sidecar review show {task[:8]}"
                 raise OrderRefused("unsettled", f"task {task}: {error}", hint) from error
         if order.action == "accept":
             if not doubts_only_output(handoff.review):

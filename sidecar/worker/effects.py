@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NoReturn, Self
 
+from bridge.advice import described
 from bridge.journal import Kind
 from bridge.jsontext import parse, write
 from bridge.lifecycle.work import Work
@@ -23,7 +24,6 @@ State = Callable[[Any], Any]
 """A function that builds a checkpoint from an effect's result."""
 
 _REASON: Final = "unknown_effect"
-_DETAIL: Final = "An earlier attempt began this and left no receipt, and nobody can be asked whether it happened."
 
 
 def check(call: object, reconcile: object, state: object, *, awaited: bool = False) -> None:
@@ -122,12 +122,7 @@ class Effect:
             UnknownOutcome: always.
         """
         effects = [{"step": self._step, "key": self.key}]
-        body = {
-            "reason": _REASON,
-            "detail": _DETAIL,
-            "attempt": self._hold.work.handoff.attempts,
-            "effects": effects,
-        }
+        body = described({"reason": _REASON, "attempt": self._hold.work.handoff.attempts, "effects": effects})
         with self._hold.lock:
             self._hold.write(Kind.REVIEW, body)
             self._hold.end_reason = "it waits for an operator"

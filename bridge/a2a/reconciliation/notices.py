@@ -40,7 +40,8 @@ ASKED_AGAIN_TEXT = (
 )
 UNPROTECTED_FILES_TEXT = (
     "The task was run again after an earlier run had written files or started programs, and those changes were "
-    "not undone. Its result may be wrong. Start the sidecar with --workspace DIR to have the files restored."
+    "not undone. Its result may be wrong. Start the sidecar with --workspace DIR to have the files restored, "
+    "or list a file that does not matter, such as a log, in --record-repeatable. The sidecar's log names the file."
 )
 
 

@@ -15,14 +15,19 @@ from typing import Final
 
 from bridge.a2a.protocol.dialect import INPUT_REQUIRED, state_of
 from bridge.a2a.task.journal_fold import message_of
+from bridge.advice import declared
 from bridge.calls.ledger import OPEN_QUESTION, STORES_FORMAT, CallLedger, CallPhase
 from bridge.errors import FormatNewer
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json, parse_stored
 
 APPENDED: Final = "appended to"
-UNRECORDED: Final = "has used a connection, a file or a program that is not recorded"
-"""Clients read this, so it names no address and no path."""
+UNRECORDED: Final = (
+    "has used a connection, a file or a program that is not recorded. The sidecar's log and dhp-sidecar show of "
+    "that task name it; if a repeat does no harm, list it in --record-repeatable"
+)
+"""Clients read this, so it names no address and no path. ``in_words`` does, for operators."""
+_NAMED_MAX: Final = 5
 _PROGRAM: Final = "the program "
 _READ: Final = TERMINAL | {Kind.DISPATCHED, Kind.INPUT, Kind.BOUND, Kind.CALL, Kind.SUSPENDED, Kind.RESOLVED}
 
@@ -50,6 +55,15 @@ def unrecorded_uses(calls: CallLedger | None, repeatable: Sequence[str], *, is_h
     if calls.has_written and not (is_hooked or calls.outside):  # an older release has noted only this much
         uses["wrote", "a file"] = True
     return {use: may_store for use, may_store in uses.items() if not is_declared(use[1], repeatable)}
+
+
+def in_words(uses: Uses) -> str:
+    """Returns for an operator what a task has used, and how to declare that harmless."""
+    named = [*uses][:_NAMED_MAX]
+    return (
+        f"the agent {', '.join(f'{verb} {name}' for verb, name in named)}, which is not recorded. If it does no "
+        f"harm to repeat that, start the sidecar with --record-repeatable {declared(name for _, name in named)}"
+    )
 
 
 @dataclass(slots=True)
@@ -226,7 +240,7 @@ def question_doubt(task: TaskRecord, uses: Uses, *, is_same_process: bool) -> Js
     """
     for (verb, name), may_store in uses.items():
         if may_store:
-            return question_entry(f"it {verb} {name}")
+            return question_entry(f"it {verb} {name}") | {"place": name}
     if is_same_process and task.is_asking and not task.calls.has_lasting_session:
         return question_entry("it no longer knows the task, but is the same process that asked the question")
     return None

@@ -39,6 +39,9 @@ OTHER_PATH: Final = "a transaction began like a recorded one, and then went on d
 OWN_WRITES: Final = "a new query would see what an earlier run wrote to {} only later"
 
 _LABEL_MAX: Final = 80
+_STATEMENT_MAX: Final = 4000
+_VALUE_PATH = re.compile(r"\$\.values\[(\d+)\](?:\.parameters(?:\[(\d+)\]\Z|\.(\w+)))?")
+_INSERT = re.compile(r"(?i)\s*insert\b[^(]*\(([^()]*)\)\s*values\s*\((?:\s*(?:\?|%s)\s*,?)+\)")
 _SECRET_NAMES: Final = (
     b"passw", b"passphrase", b"pwd", b"secret", b"token", b"credential", b"apikey", b"api_key", b"access_key",
     b"private_key", b"jwt", b"cookie", b"vault", b"authoriz",
@@ -86,6 +89,32 @@ def identify(request: Mapping[str, Any], context: CallContext, repeatable: Colle
 def label_of(summary: str) -> str:
     """Returns the label of a statement, which must have no literals."""
     return f"SQL {' '.join(summary.split())[:_LABEL_MAX]}"
+
+
+def statement_member(summary: str) -> Json:
+    """Returns the member of an intent that has a statement whose label is cut."""
+    text = " ".join(summary.split())
+    return {"statement": text[:_STATEMENT_MAX]} if len(text) > _LABEL_MAX else {}
+
+
+def in_words(body: Mapping[str, Any], paths: Sequence[str]) -> str:
+    """Returns which values of a transaction differ from its recording's, or "" if its statements do."""
+    found = []
+    for path in paths:
+        if not (place := _VALUE_PATH.match(path)) or (at := int(place[1])) >= len(body["statements"]):
+            return ""
+        value, name = body["values"][at], "a value"
+        if place[2]:
+            insert, number = _INSERT.match(body["statements"][at]), int(place[2])
+            columns = insert[1].split(",") if insert and isinstance(value, dict) else []
+            is_column = len(columns) == len(value["parameters"]) > number if columns else False
+            name = (
+                f"the value for the column {columns[number].strip()}" if is_column else f"parameter {number + 1}"
+            )
+        elif place[3]:
+            name = f"the parameter {place[3]}"
+        found.append(f"{name} in statement {at + 1}")
+    return f"it has the same statements, but differs in {' and '.join(dict.fromkeys(found))}" if found else ""
 
 
 def body_of(request: Mapping[str, Any]) -> bytes:

@@ -74,7 +74,7 @@ def orders_of(form: QueryParams, by: str) -> list[TaskOrder]:
     """
     action, tasks = form.get("action", ""), [*dict.fromkeys(form.getlist("task"))]
     reason, deadline = form.get("why", "").strip(), form.get("deadline", "").strip()
-    if action not in (*ACTIONS, "resolve", FORK):
+    if action not in (*ACTIONS, "resolve", "accept", FORK):
         raise BadInput(f"{action!r} is not an action", f"choose one of {', '.join(ACTIONS)}")
     if not 0 < len(tasks) <= TASKS_MAX:
         raise BadInput(f"an order needs 1 to {TASKS_MAX:,} tasks", "go back and select some")

@@ -40,6 +40,7 @@ from sidecar.ops.helptext import LOCAL_TOOLS
 from sidecar.ops.inspect import NoSuchTask
 from sidecar.ops.operators import read_body
 from sidecar.ops.orders import Answer
+from sidecar.ops.reviews import arguments_of, control_options
 from sidecar.ops.web import actions, pages, picture
 from sidecar.ops.web.hosts import Hosts
 from sidecar.ops.web.index import A2A_STATES, EXAMINED_MAX, QUIET_S, VIEWS, Filter, QueryResult, Row, TaskIndex
@@ -190,11 +191,12 @@ class Console:
         known = page.status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN) and not self._logins.refusal(
             request
         )
-        common = {
+        common: dict[str, Any] = {
             "csrf": self._logins.csrf_token(request),
             "logged_in": self._logins.is_logged_in(request),
             "source": (self._deps.name or redacted(self._deps.config.store.url)) if known else "",
         }
+        common["options"] = arguments_of(self._deps.config, control_options(self._deps.config))
         if page.template == "login":
             common["token_file"] = self._deps.operators.local_file
         return await asyncio.to_thread(pages.render, page.template, common | page.values)

@@ -10,6 +10,7 @@ from urllib.parse import quote, urlencode
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
 import sidecar
+from bridge.advice import advice
 from sidecar.console import counted
 from sidecar.ops import timeline
 from sidecar.ops.web.actions import ACTIONS
@@ -48,7 +49,7 @@ _TEMPLATES.filters |= {
     "shown": lambda value: json.dumps(value, default=str, ensure_ascii=False),
 }  # fmt: skip
 _TEMPLATES.globals |= {
-    "link": _link, "ACTIONS": ACTIONS, "VIEWS": VIEWS, "EXAMINED_MAX": EXAMINED_MAX,
+    "link": _link, "advice": advice, "ACTIONS": ACTIONS, "VIEWS": VIEWS, "EXAMINED_MAX": EXAMINED_MAX,
     "VERSION": sidecar.__version__, "SUMMARY_TASKS": SUMMARY_TASKS,
     "CALLS_PER_PAGE": 50, "MESSAGES_MAX": 100, "TEXT_MAX": 50_000,
 }  # fmt: skip

@@ -101,7 +101,10 @@ class TaskRecord:
         """The calls that the open review asks about, by step."""
         steps = (each["step"] for each in (self.row.review or {}).get("effects") or ())
         views = (CallView(self.calls, step) for step in islice(steps, ITEMS_MAX) if self.calls.find(step))
-        return {each.row.step: Question(whole_request(each.request), each.difference) for each in views}
+        return {
+            each.row.step: Question(whole_request(each.request), each.difference if each.has_diff else [])
+            for each in views
+        }
 
     @cached_property
     @_readable

@@ -23,6 +23,7 @@ from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.review import DONE
 from bridge.run.state import Request
+from sidecar.console import visible
 from sidecar.errors import AgentUnavailable, StoreError
 from sidecar.ports import EntryReader, KeyValue
 from sidecar.records import Caller, Json, TaskView
@@ -41,6 +42,8 @@ from sidecar.runtime.lookups import (
 from sidecar.runtime.runs import Runs
 
 log = logging.getLogger(__name__)
+
+_EXPLAINED_MAX = 4000
 
 TRIES_MAX = 3
 """How many processes in a row are sent a conversation. Its replay may be what ends them."""
@@ -321,7 +324,17 @@ class ConversationRestorer:
         obstacle = repeats.replay_obstacle(
             tasks, self._repeatable, int(late_ms or 0), needs_hook=bool(config.command)
         )
+        for task in tasks if obstacle.endswith(repeats.UNRECORDED) else ():
+            self._explain(
+                task.task_id, repeats.unrecorded_uses(task.calls, self._repeatable, is_hooked=task.is_hooked)
+            )
         return obstacle or (repeats.memory_obstacle(conversation.tasks) if self._mode == AUTO else "")
+
+    def _explain(self, task: str, uses: repeats.Uses) -> None:
+        """Logs what keeps a task from being replayed. The notice cannot name it, because clients read that."""
+        if uses:
+            text = visible(repeats.in_words(uses), _EXPLAINED_MAX)
+            log.warning("task %s cannot be replayed: %s", task, text, extra=self._journal.log_extra())
 
     async def _rehearse_or_retry(
         self, tasks: Sequence[TaskRecord], lacking: Sequence[TaskRecord], ids: IdMap, rehearsal: Rehearsal

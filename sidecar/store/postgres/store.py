@@ -63,6 +63,7 @@ class PostgresInspector:
         self.task_ids = threaded(self._reads.task_ids)
         self.callers = threaded(self._reads.callers)
         self.ended_work = threaded(self._reads.ended_work)
+        self.get_value = threaded(self._maintenance.get_value)
         self.value_names = threaded(self._maintenance.value_names)
 
     def overview(self) -> StoreOverview:
@@ -209,7 +210,6 @@ class PostgresStore(PostgresInspector, SingleVoterPlacement):
         self.queue_page = threaded(queue.page)
         self.queue_size = threaded(queue.size)
         self.put_value = threaded(self._maintenance.put_value)
-        self.get_value = threaded(self._maintenance.get_value)
         self.purgeable_tasks = threaded(self._maintenance.ended_tasks)
         self.purge = threaded(self._maintenance.purge)
         self.idle_tasks = threaded(self._maintenance.idle_tasks)

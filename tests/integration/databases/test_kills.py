@@ -1,10 +1,12 @@
 """What a re-run does with a transaction that a kill has met, or with a database that is not as it was."""
 
+import shlex
 import shutil
 import signal
 import sqlite3
 from contextlib import closing
 
+import httpx
 import psycopg
 import pytest
 
@@ -177,6 +179,25 @@ async def test_another_write_in_the_place_of_a_recorded_one_is_not_committed(tas
 
     assert (await tasks.review(seen))["reason"] == "diverged"
     assert database.items == ["tea"]
+
+
+async def test_a_review_names_the_column_that_differs_and_its_command_can_be_pasted(tasks, file):
+    await tasks.start()
+    insert = f"INSERT INTO orders (item) VALUES (?) RETURNING {', '.join(['item'] * 20)}, id"
+    order = f"db.execute({insert!r}, ['cake' if IS_RESTARTED else 'tea']).fetchall(); db.commit(); hold()"
+    await tasks.kill_agent(seen := tasks.run(file, ORDER, order))
+    await tasks.review(seen)
+
+    shown = await tasks.command("review", "show", seen.task_id)
+    assert f"Should the transaction SQL {insert} be committed?" in shown
+    assert "the value for the column item" in shown
+    async with httpx.AsyncClient() as client:
+        [listed] = (await client.get(f"http://127.0.0.1:{tasks.sidecar.control_port}/reviews")).json()["reviews"]
+    keep = listed["advice"]["questions"][0]["choices"][0]["command"]
+    assert keep in shown
+    assert "not committed" in (await commands.command(*shlex.split(keep)[1:])).out
+    await tasks.result(seen)
+    assert file.items == ["tea"]
 
 
 async def test_settings_locks_and_temporary_tables_are_brought_back(tasks, server):

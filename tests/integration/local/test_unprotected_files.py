@@ -102,3 +102,16 @@ async def test_a_rerun_on_changed_files_is_flagged_and_no_other(local, tmp_path,
         shown = await local.command("show", flagged[0].task_id)
         assert f"the agent wrote {tmp_path}/a" in shown
         assert "use --workspace" in shown
+
+
+@pytest.mark.matrix
+async def test_a_declared_file_is_no_change_and_show_names_another(local, tmp_path):
+    await local.start(AGENT, "--record-repeatable", str(tmp_path / "log"))
+    write = f"Path({str(tmp_path)!r}, {{!r}}).write_text('x')".format
+    tasks = [local.send(write("log"), "hold()"), local.send(write("log"), write("data"), "hold()")]
+    await local.kill_agent(*tasks)
+    for each in tasks:
+        await local.result(each)
+    harmless, changed = [await local.command("show", each.task_id) for each in tasks]
+    assert "files not protected" not in harmless
+    assert f"an earlier run wrote {tmp_path}/data" in changed

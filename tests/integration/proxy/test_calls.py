@@ -160,7 +160,7 @@ async def test_a_review_shows_the_whole_request(world, visitor):
     run.crash()
     await world.reaches(task, "review")
     assert "n" * 3000 + "the end" in await world.printed(tasks.show_review, task)
-    assert re.search("nthe end.* Yes: do not repeat it", await visitor.text(f"/tasks/{task}"))
+    assert re.search("nthe end.* It happened", await visitor.text(f"/tasks/{task}"))
     await world.order(task, "fail", why="done")
 
 

@@ -1,0 +1,535 @@
+"""What an operator is told about a review: what happened, what to check, and each answer with its consequence.
+
+``CASES`` is the only place with these words. The commands, the control port and the console all show the result
+of ``advice``, and a ``review`` entry's ``detail`` is its ``summary``. The words are chosen from the entry when it
+is shown, so the reviews of older releases get them too.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import product
+from typing import Any, Final, NamedTuple
+
+from bridge.jsontext import Json, write
+
+Mark = Mapping[str, Any]
+
+PROGRAM: Final = "dhp-sidecar"
+SERVER_ARGUMENTS, ENVIRONMENT, CREDENTIALS = "(server arguments)", "(environment)", "(credentials)"
+"""The places at which a call differs if its ``caller_keys`` do: of an MCP server, a command, and any other."""
+_PLACES: Final = {
+    SERVER_ARGUMENTS: "the arguments, directory or variables with which the MCP server was started",
+    ENVIRONMENT: "the environment variables that the agent sets for the command",
+    CREDENTIALS: "its credentials (a key, a token, a password or a cookie)",
+    "(path)": "its address",
+    "(query)": "its query parameters",
+    "(headers)": "its headers",
+    "$": "its body",
+}
+_COMBINED_MAX: Final = 8
+_RUN, _SQL, _MAIL, _FUNCTION = "RUN ", "SQL ", "SMTP ", "POST @functions#"
+_COMMAND_LABEL_MAX: Final = 80
+
+
+class Choice(NamedTuple):
+    """One answer to a question.
+
+    Attributes:
+        answer: ``done`` or ``not_done`` for a step. For a review without steps, ``resolve`` or ``accept``.
+        when: the finding for which it is right.
+        then: what it causes.
+        takes_result: the agent is given a result, which the operator may supply.
+    """
+
+    answer: str
+    when: str
+    then: str
+    takes_result: bool = False
+
+
+class Case(NamedTuple):
+    """The words for one kind of question. ``{call}``, ``{step}``, ``{use}`` and ``{key}`` come from its mark.
+
+    Attributes:
+        avoid: how to avoid such a review. ``{declaration}`` is the one that fits the call.
+    """
+
+    question: str
+    happened: str
+    check: str
+    choices: tuple[Choice, ...]
+    avoid: str
+
+
+_GETS_RESULT: Final = "The agent gets the result that you give, or else an empty one."
+_HARMLESS: Final = "If it does no harm to make this call twice, {declaration}."
+_SAME_REQUEST: Final = (
+    "Make the agent repeat its calls exactly. If a time or an id in a prompt has led it astray, start the sidecar "
+    "with --record-masks time,uuid. " + _HARMLESS
+)
+_SQL_HARMLESS: Final = "If it does no harm to repeat this database's writes, {declaration}."
+_COMMIT: Final = (
+    Choice(
+        "done", "Its changes are in the database", "It is not committed again. The agent goes on as if it was."
+    ),
+    Choice("not_done", "Its changes are not in the database", "The next run executes and commits it."),
+)
+_FIND_ROWS: Final = (
+    "Query the tables that the statements name for the rows that this task would have inserted, changed or "
+    "deleted. Their values are not stored; the task's messages and its earlier calls show what to look for."
+)
+_ACCEPT: Final = (
+    Choice("accept", "The output is complete", "The task completes with that output. Nothing runs again."),
+    Choice(
+        "resolve", "Output is missing",
+        "The task runs again. Recorded calls are replayed; anything that is not recorded is done again.",
+    ),
+)  # fmt: skip
+_RUN_AGAIN: Final = "A new run starts. Recorded calls are replayed; anything that is not recorded is done again."
+
+CASES: Final[Mapping[str, Case]] = {
+    "unknown_effect": Case(
+        "Did {call} happen?",
+        "It was sent, but its outcome is not known: the run ended first, the answer was lost, or the server "
+        "failed. Sending it again may do it twice.",
+        "Look it up in the system that it went to{key}.",
+        (
+            Choice("done", "It happened", f"It is not sent again. {_GETS_RESULT}", takes_result=True),
+            Choice("not_done", "It did not happen", "The next run sends it."),
+        ),
+        "{idempotent}" + _HARMLESS,
+    ),
+    "unknown_effect/receipt": Case(
+        "Did {step} happen?",
+        "An earlier run began this effect and left no receipt, and nothing can find out whether it happened.",
+        "Look it up in the system that it changes{key}.",
+        (
+            Choice("done", "It happened", "It is not repeated. The next run gets the result that you give.", True),
+            Choice("not_done", "It did not happen", "The next run carries it out."),
+        ),
+        "Give the effect a reconciler, which looks its key up after a crash.",
+    ),
+    "unknown_effect/command": Case(
+        "Has the command {call} done its work?",
+        "A command cannot be replayed, and running it again may repeat an effect: {use}.",
+        "Look at what the command changes, such as the remote repository, the server or the files.",
+        (
+            Choice("done", "Its work is done", "It does not run again. The agent gets status 0 and no output."),
+            Choice("not_done", "Its work is not done, or a repeat does no harm", "The next run runs it again."),
+        ),
+        "If it does no harm to run this command twice, {declaration}.",
+    ),
+    "unknown_effect/sql": Case(
+        "Was the transaction {call} committed?",
+        "The run ended during the COMMIT, and the database cannot say whether it took effect.",
+        _FIND_ROWS,
+        _COMMIT,
+        "Use Postgres, which can be asked whether a transaction has committed. " + _SQL_HARMLESS,
+    ),
+    "unknown_effect/sql_replay": Case(
+        "Is the transaction {call} in the database?",
+        "A re-run has stopped before a COMMIT that it cannot replay, because {use}.",
+        "Make sure that the agent uses the same database as before. " + _FIND_ROWS,
+        _COMMIT,
+        _SQL_HARMLESS,
+    ),
+    "diverged": Case(
+        "Should {call} be sent?",
+        "A re-run has taken another path than an earlier run that had already had an effect or an answer. Its new "
+        "call was not sent, because it may repeat or contradict that effect.",
+        "Look up what the earlier run has done in the system that the call goes to, and compare it with this "
+        "call. Decide whether this call is the same action in other words, or one that is still needed.",
+        (
+            Choice(
+                "done", "The earlier run has already done this, or it must not be done",
+                "It is not sent. The agent gets the result that you give, or else the earlier call's answer, or "
+                "else an empty one, and may report that the call succeeded.", takes_result=True,
+            ),
+            Choice(
+                "not_done", "It is needed in addition to what the earlier run did, or you have undone that",
+                "The next run sends it, and its other new calls to that target. Nothing earlier is undone.",
+            ),
+        ),
+        _SAME_REQUEST,
+    ),
+    "diverged/fork": Case(
+        "Should {call} be sent?",
+        "This task is a fork or a retry. The call may repeat an effect of the original task, so it was not sent.",
+        "Look up what the original task has done in the system that the call goes to.",
+        (
+            Choice(
+                "done", "The original task has already done this, or it must not be done",
+                "It is not sent. The agent gets the result that you give, or else the original's answer, or else "
+                "an empty one.", takes_result=True,
+            ),
+            Choice("not_done", "It is needed, whatever the original did", "The next run sends it for real."),
+        ),
+        _HARMLESS,
+    ),
+    "diverged/unused": Case(
+        "Does {call} stand?",
+        "An earlier run made this effect. The re-run has ended its turn without it, so its result may not mention "
+        "the effect or may contradict it. The client has not been told that the turn has ended.",
+        "Look the effect up in the system that it went to{key}. Decide whether it may stay, or undo it there.",
+        (
+            Choice("done", "It happened and may stay", "The next run may end without it. Nothing is sent."),
+            Choice(
+                "not_done", "You have undone it, or it never happened",
+                "The sidecar forgets it and undoes nothing. If the next run asks for it, it is sent again.",
+            ),
+        ),
+        _SAME_REQUEST,
+    ),
+    "diverged/sql": Case(
+        "Should the transaction {call} be committed?",
+        "A re-run has taken another path than an earlier run that had already had an effect. Its new transaction "
+        "was not committed, because it may write the same thing twice.",
+        "Query the tables that the statements name for this task's rows: the earlier run's are there. Values are "
+        "not stored, so decide from the statement whether a second write is a duplicate.",
+        (
+            Choice(
+                "done", "The earlier run's rows are there and are enough",
+                "It is not committed. The agent goes on as if it was, and the earlier values stay.",
+            ),
+            Choice(
+                "not_done", "It is needed in addition to the earlier rows, or you have removed those",
+                "The next run commits it, and its other new transactions. The earlier rows stay too.",
+            ),
+        ),
+        "Make the agent write the same values in every run. " + _SQL_HARMLESS,
+    ),
+    "diverged/sql_statement": Case(
+        "May {call} run on the database as it is now?",
+        "A re-run has stopped before it used a database, because {use}. The statement has not run.",
+        "Make sure that the agent uses the same database as before. Query the tables that the statement names for "
+        "rows that this task's earlier run wrote: it will see them, and the agent may write them again.",
+        (
+            Choice(
+                "not_done", "Those rows do no harm, or you have put them right",
+                "The next run executes the statement, and commits its new transactions without asking.",
+            ),
+        ),
+        "If it does no harm that a re-run repeats all of this database's writes, {declaration}.",
+    ),
+    "session_lost": Case(
+        "Should {call} be sent in a new session?",
+        "The MCP server has lost the session in which this task's earlier calls may have left state, such as a "
+        "login, an open page or a cart. Those calls are not made again. This call was not sent.",
+        "Find out whether this call depends on anything that the earlier calls left in the server's memory.",
+        (
+            Choice("not_done", "It needs no such state", "The next run sends it in a new session."),
+            Choice(
+                "done", "It needs the lost state, and you have done its work yourself",
+                f"It is not sent. {_GETS_RESULT}", takes_result=True,
+            ),
+        ),
+        "Keep the server running during tasks, and have it mark tools that change nothing with readOnlyHint.",
+    ),
+    "unknown_origin": Case(
+        "Did this task make {call}?",
+        "The call was sent while several tasks were running, and did not name its task. If it is this task's, a "
+        "re-run would make it twice. Each of those tasks gets this question before it runs again.",
+        "Compare the request with this task's messages, and look it up in the system that it went to{key}.",
+        (
+            Choice("done", "It is this task's, and it happened", f"It is not sent again. {_GETS_RESULT}", True),
+            Choice(
+                "not_done", "It is another task's, or it did not happen",
+                "The next run sends its own call, if it makes one.",
+            ),
+        ),
+        "Start the agent with dhp-sidecar run -- COMMAND, or have it copy the header DHP-Run to its calls.",
+    ),
+    "workspace": Case(
+        "With which files should the task run again?",
+        "The task's files may not be in the state that its run expects: {call}.",
+        "Look at the workspace. Find out who changed it, and whether it holds half-finished work of the lost run.",
+        (
+            Choice(
+                "not_done", "The task should go back to its saved files",
+                "The saved files are restored. Other changes are moved aside, and the log says where. If the "
+                "files cannot be restored, the review comes back.",
+            ),
+            Choice(
+                "done", "The directory is right as it is, with none of the lost run's changes left to be repeated",
+                "Nothing is restored. The next run starts on the directory as it is then.",
+            ),
+        ),
+        "Let nothing else write to the workspace during a task, or list such paths in --workspace-exclude. "
+        "With {{context}} in the path of --workspace, each conversation has its own directory.",
+    ),
+    "stored_session": Case(
+        "With which session should the task run again?",
+        "A re-run sends the task's messages again, but the framework's session cannot be set back to where the "
+        "task began: {call}. If it holds a question, the agent may take the first message for the answer.",
+        "Open the session in the framework's store. Look for a pending question, and for what keeps it from being "
+        "set back.",
+        (
+            Choice(
+                "not_done", "You have removed the cause, for example by bringing the store back",
+                "The next run tries again to set the session back. If it cannot, the review comes back.",
+            ),
+            Choice(
+                "done", "The cause stays, and the session has no pending question",
+                "The next run starts on the session as it is, and may see the lost run's half turn twice.",
+            ),
+        ),
+        "Keep sessions in a store that lasts and keeps its history, and let one task at a time write to each.",
+    ),
+    "open_question": Case(
+        "Does the agent still wait for the client's last message?",
+        "The agent has asked a question, and may keep it in a place that is not recorded: {call}. A re-run sends "
+        "the task's first message again, and the agent could take that for the answer.",
+        "Look in that place for a pending question of this conversation.",
+        (
+            Choice(
+                "done", "The pending question is there",
+                "The agent gets only the client's last message. The earlier turns are not repeated, so any "
+                "history that it kept only in memory is lost.",
+            ),
+            Choice(
+                "not_done", "There is no pending question, or you have deleted it",
+                "The agent gets the task's first message again, and then the client's answers.",
+            ),
+        ),
+        "If that place never holds a question, {declaration}.",
+    ),
+    "secret_reused": Case(
+        "May the next run draw a new secret?",
+        "A re-run was given a random secret that an earlier run had drawn, and used it with other content in "
+        "{call}. Using a key or a nonce twice can break encryption, so that was not sent.",
+        "Find out whether something that the earlier run has sent depends on the old secret.",
+        (
+            Choice(
+                "not_done", "A new secret does no harm",
+                "The next run draws a new one. A call with it that differs from an earlier effect is held again.",
+            ),
+        ),
+        "Draw the secret and use it inside one function that is decorated with @recorded.",
+    ),
+    "secret_shared": Case(
+        "May tasks share the secret in {call}?",
+        "The agent has kept a random secret that was replayed to another run, and used it in this one. Using a "
+        "key or a nonce twice can break encryption, so that was not sent.",
+        "Find the value in the agent's code: it is drawn during a task and then kept in a global or a cache.",
+        (
+            Choice("done", "It is an id or a token that all tasks may use", "The next run sends it."),
+            Choice(
+                "not_done", "It is a key or a nonce, and you have restarted the agent",
+                "The next run has a new one. Without a restart, the review comes back.",
+            ),
+        ),
+        "Draw a value that tasks share when the agent starts, and not during a task.",
+    ),
+    "not_recorded_here": Case(
+        "Does this sidecar now record what the task's first sidecar did?",
+        "The task had effects on targets that this sidecar does not record, so a re-run here would repeat them.",
+        "Compare the --record-* and --workspace options of the group's sidecars. Restart those that lack one.",
+        (
+            Choice(
+                "resolve", "Every sidecar has those options now, or repeating the effects does no harm",
+                "A new run starts, and this is not checked again: a sidecar without them repeats the effects.",
+            ),
+        ),
+        "Give every sidecar of the group the same --record-* and --workspace options.",
+    ),
+    "unread_result": Case(
+        "Is the task's output complete?",
+        "The agent completed the task, but its stored Task, which may hold more output, cannot be read.",
+        "Read the output in the task's journal, and compare it with what the client asked for.",
+        _ACCEPT,
+        "If the agent always streams all its output, set DHP_SIDECAR_AGENT_STREAMS_EVERYTHING=true.",
+    ),
+    "unproven_end": Case(
+        "Is the task's output complete?",
+        "Two runs closed their streams at the same point without a terminal status. Either the agent ends its "
+        "tasks that way, or it has crashed there twice.",
+        "Read the output in the task's journal, and look for a crash in the agent's log.",
+        _ACCEPT,
+        "If the agent ends its tasks that way, set DHP_SIDECAR_AGENT_OMITS_TERMINAL_STATUS=true.",
+    ),
+    "no_progress": Case(
+        "Should the task run again?",
+        "The run is alive but makes no progress: it has sent no event and made no call for too long.",
+        "Find out from the agent's log what the run waits for.",
+        (Choice("resolve", "The cause is gone, or you have raised the limit", _RUN_AGAIN),),
+        "If such silence is normal, raise DHP_SIDECAR_AGENT_PROGRESS_LIMIT_S (default: 1800).",
+    ),
+    "no_progress/hung": Case(
+        "Should the task run again?",
+        "The agent has stopped answering in two runs of this task. It hangs, or it blocks in a long step.",
+        "Find out from the agent's log where it stops. Without a change, it will stop there again.",
+        (Choice("resolve", "The cause is gone, or you have raised the limit", _RUN_AGAIN),),
+        "If it only blocks in a long step, raise DHP_SIDECAR_AGENT_HANG_LIMIT_S (default: 240).",
+    ),
+    "approval": Case(
+        "May the worker do this: {action}?",
+        "A worker asks for approval before it acts. Without an answer in time, the request is denied.",
+        "Read what it asks for. The one who asked cannot answer.",
+        (
+            Choice("done", "You allow it", "The worker carries the action out."),
+            Choice("not_done", "You deny it", "The worker is told so, and does not act."),
+        ),
+        "If this class of action needs no approval, leave it out of the handoff's approvals.",
+    ),
+    "bad_evidence": Case(
+        "Can the journal be restored?",
+        "The journal fails verification, so no worker may continue it.",
+        "Run dhp-sidecar verify on the task, and restore the store from a backup.",
+        (),
+        "Let only dhp-sidecar and its library write to the store.",
+    ),
+}  # fmt: skip
+
+_UNKNOWN: Final = Case(
+    "Why has the task stopped?", "This release does not know the reason.", "Use a newer dhp-sidecar.", (), ""
+)
+_END: Final = ("No answer fits", "The task ends as failed, and its client is told why. Nothing is sent or undone.")
+
+
+def case_of(review: Mark, mark: Mark) -> Case:
+    """Returns the words for one mark of a review. A review without marks has the empty one."""
+    reason, call = mark.get("reason", review.get("reason")), str(mark.get("call", ""))
+    is_sql = call.startswith(_SQL)
+    variants = {
+        "unused": "happened" in mark,
+        "sql_statement": is_sql and "use" in mark,
+        "sql_replay": is_sql and "use" in mark,
+        "sql": is_sql,
+        "command": "use" in mark or call.startswith(_RUN),
+        "fork": "fork" in review,
+        "hung": "hung" in review,
+        "receipt": not call,
+    }
+    names = (*(f"{reason}/{name}" for name, holds in variants.items() if holds), reason)
+    return next((CASES[name] for name in names if name in CASES), _UNKNOWN)
+
+
+def summary(review: Mark) -> str:
+    """Returns what happened, for a review's ``detail``."""
+    marks = review.get("effects") or [{}]
+    return " ".join({case_of(review, each).happened.format_map(_words(each)): None for each in marks})
+
+
+def described(review: Json) -> Json:
+    """Returns the body of a ``review`` entry with its ``detail``."""
+    return review | {"detail": summary(review)}
+
+
+def places(paths: Sequence[str]) -> str:
+    """Returns in words the places at which a call differs from its recording."""
+    return ", ".join(_PLACES.get(each, each) for each in paths)
+
+
+def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
+    """Returns all that an operator needs to answer a review. Its texts hold users' text, unescaped.
+
+    Args:
+        task: the task's id.
+        review: the body of its ``review`` entry.
+        options: the arguments with which a command reaches the task's store and sidecar.
+
+    Returns:
+        ``questions``, each with its ``choices``; for several questions, the ``commands`` that answer them all;
+        and ``otherwise``, the choice that ends the task. A choice has a ``command`` if it is enough by itself.
+    """
+
+    def command(action: str, *words: str) -> str:
+        return " ".join(map(quoted, (PROGRAM, *action.split(), task, *words, *options)))
+
+    questions = [_question(review, each) for each in review.get("effects") or [{}]]
+    choices = [each["choices"] for each in questions]
+    commands = []
+    if len(questions) == 1:
+        for each in choices[0]:
+            each["command"] = command(
+                f"review {'accept' if each['answer'] == 'accept' else 'resolve'}", *each["arguments"]
+            )
+    elif 2 ** len(questions) <= _COMBINED_MAX:
+        commands = [
+            command("review resolve", *(w for c in one for w in c["arguments"])) for one in product(*choices)
+        ]
+    else:  # nobody must paste a guess, so this one is refused until it is completed
+        commands = [command("review resolve", "ANSWERS")]
+    otherwise = {"when": _END[0], "then": _END[1], "command": command("fail", "--why", "stopped by an operator")}
+    return {"questions": questions, "commands": commands, "otherwise": otherwise if all(choices) else None}
+
+
+def _question(review: Mark, mark: Mark) -> Json:
+    case, words, step = case_of(review, mark), _words(mark), mark.get("step")
+    differs = [*mark.get("because", ())]
+    if "differs" in mark and not (differs and str(mark["call"]).startswith(_SQL)):
+        differs.append(f"it differs from the earlier call at {places(mark['differs'])}")
+    if "skipped" in mark:
+        differs.append(f"the re-run has skipped {', '.join(mark['skipped'])}")
+    happened = case.happened.format_map(words) if mark else review.get("detail") or case.happened
+    if review.get("asked") is not None:
+        happened += f" It asks with {write(review['asked']).decode()}"
+    return {
+        "step": step,
+        "question": case.question.format_map(words),
+        "happened": happened,
+        "differs": differs,
+        "check": case.check.format_map(words),
+        "choices": [each._asdict() | {"arguments": _arguments(each, step)} for each in case.choices],
+        "avoid": case.avoid.format_map(words),
+    }
+
+
+def _arguments(choice: Choice, step: str | None) -> list[str]:
+    flag = f"--{choice.answer.replace('_', '-')}"
+    return [] if step is None else [f"{flag}={step}"] if step.startswith("-") else [flag, step]
+
+
+def _words(mark: Mark) -> dict[str, str]:
+    call, step = str(mark.get("call", "")), str(mark.get("step", ""))
+    flag, name = _declaration(mark, call)
+    is_http = flag == "repeatable" and not call.startswith((_RUN, _SQL, _MAIL, "POST stdio:"))
+    start = f"start the sidecar with --record-{flag} {quoted(name)}"
+    idempotent = (
+        f"If the server honours Idempotency-Key, start the sidecar with --record-idempotent {quoted(name)}. "
+    )
+    return {
+        "call": _SQL + mark["statement"] if "statement" in mark else call.removeprefix(_RUN),
+        "step": step,
+        "action": step.partition(": ")[2],
+        "use": mark.get("use", "its outcome is not known"),
+        "key": f", by its idempotency key {mark['key']}" if mark.get("key") and (is_http or not call) else "",
+        "declaration": start if flag else "decorate the function with @recorded(repeatable=True)",
+        "idempotent": idempotent if is_http else "",
+    }
+
+
+def _declaration(mark: Mark, call: str) -> tuple[str, str]:
+    """Returns the end of the ``--record-`` flag and the name that declare a call; no flag for a function."""
+    reason, name = mark.get("reason"), call.partition(" ")[2]
+    if call.startswith(_FUNCTION):
+        return "", ""
+    if call.startswith(_SQL):
+        is_statement = reason == "diverged" and "use" in mark
+        return "except" if is_statement else "repeatable", _glob(mark.get("database", "DATABASE"))
+    if call.startswith(_RUN):
+        return "repeatable", f"@commands#{_glob(name)}{'*' * (len(name) >= _COMMAND_LABEL_MAX)}"
+    if reason == "open_question":
+        return "repeatable", _glob(mark.get("place", "PLACE"))
+    return "repeatable", name.partition("#")[0] if call.startswith(_MAIL) else name
+
+
+def declared(names: Iterable[str]) -> str:
+    """Returns the argument of ``--record-repeatable`` for some paths or addresses, for a shell."""
+    return quoted(",".join(dict.fromkeys(map(_glob, names))))
+
+
+def _glob(text: str) -> str:
+    """Returns the pattern for a text. A comma would end it."""
+    return re.sub(r"[*?\[]", r"[\g<0>]", text).replace(",", "?")
+
+
+def quoted(word: str) -> str:
+    """Returns a word for a shell, on one line and without control characters."""
+    if word.isprintable():
+        return shlex.quote(word)
+    data = word.encode(errors="surrogatepass")
+    return "$'" + "".join(chr(b) if 32 <= b < 127 and chr(b) not in "'\\!" else f"\\{b:03o}" for b in data) + "'"

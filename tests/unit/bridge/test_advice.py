@@ -1,0 +1,121 @@
+"""Every review explains itself."""
+
+import re
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+
+import bridge
+from bridge.a2a.turns import repeats
+from bridge.advice import CASES, SERVER_ARGUMENTS, advice, case_of, quoted
+from bridge.calls.keys import CallRules, Effect, describe
+from bridge.calls.ledger import CallLedger
+from bridge.review import resolution
+from bridge.run import transitions
+from bridge.steps.kinds import command, transaction
+
+PAY, INSERT = "POST shop:80/v1/pay", "SQL INSERT INTO t (a, b) VALUES (?, ?)"
+
+
+def review(reason, call=PAY, **members):
+    return {"reason": reason, "effects": [{"step": "call-3", "call": call, "reason": reason, **members}]}
+
+
+REVIEWS = {
+    "unknown_effect": review("unknown_effect", key="k"),
+    "unknown_effect/receipt": {"reason": "unknown_effect", "effects": [{"step": "-pay it", "key": "k"}]},
+    "unknown_effect/command": review("unknown_effect", "RUN git push", use="it connects"),
+    "unknown_effect/sql": review("unknown_effect", INSERT, database="/a.db"),
+    "unknown_effect/sql_replay": review("unknown_effect", INSERT, use="it is lost", statement="INSERT …"),
+    "diverged": review("diverged", differs=[SERVER_ARGUMENTS], skipped=["call-1"]),
+    "diverged/fork": review("diverged", "SMTP mail:25#send") | {"fork": True},
+    "diverged/unused": review("diverged", "POST @functions#pay", happened=True),
+    "diverged/sql": review("diverged", INSERT, differs=["$.values"], because=["a value differs"]),
+    "diverged/sql_statement": review("diverged", INSERT, use="it is lost"),
+    "no_progress/hung": transitions.HUNG_AGAIN,
+    "approval": {"reason": "approval", "asked": {"a": 1}, "effects": [{"step": "approval 1: it's {x}"}]},
+    **{each: {"reason": each} for each in ("not_recorded_here", "unread_result", "unproven_end", "no_progress")},
+    **{each: review(each) for each in ("session_lost", "unknown_origin", "workspace", "stored_session")},
+    **{each: review(each) for each in ("open_question", "secret_reused", "secret_shared")},
+}
+
+
+def test_no_reason_lacks_its_words():
+    ledger = (Path(bridge.__file__).parent / "calls/ledger.py").read_text()
+    reasons = {
+        value for name, value in re.findall(r'(?m)^(\w+): Final = "(\w+)"', ledger) if value == name.lower()
+    }
+    reasons |= {
+        each["reason"] for each in vars(transitions).values() if isinstance(each, dict) and "reason" in each
+    }
+    assert {"diverged", "no_progress"} < reasons < CASES.keys()
+    assert CASES.keys() - REVIEWS.keys() == {"bad_evidence"}
+
+
+@pytest.mark.parametrize("name", REVIEWS)
+def test_each_choice_has_a_command_that_answers_the_review(name):
+    asked = REVIEWS[name]
+    assert case_of(asked, asked.get("effects", [{}])[0]) is CASES[name]
+    [question] = advice("T", asked, ["--store", "my store"])["questions"]
+    assert all(question[each] for each in ("question", "happened", "check", "choices", "avoid"))
+    for choice in question["choices"]:
+        program, _, action, task, *words, flag, store = shlex.split(choice["command"])
+        assert (program, task, flag, store) == ("dhp-sidecar", "T", "--store", "my store")
+        assert (action == "accept") <= transitions.doubts_only_output(asked)
+        steps = [words[-1].removeprefix("--done=").removeprefix("--not-done=")] if words else []
+        is_done = choice["answer"] == "done"
+        resolution(asked, "ada", dict.fromkeys(steps * is_done), {*steps * (not is_done)})
+
+
+def test_several_questions_are_answered_by_one_command():
+    marks = [{"step": f"s{at}"} for at in range(4)]
+    few, many = (advice("T", {"reason": "unknown_effect", "effects": marks[:count]}) for count in (2, 4))
+    assert few["commands"][1] == "dhp-sidecar review resolve T --done s0 --not-done s1"
+    assert (len(few["commands"]), many["commands"]) == (4, ["dhp-sidecar review resolve T ANSWERS"])
+    assert advice("T", {"reason": "of a newer release"})["otherwise"] is None
+
+
+def declared(asked):
+    return shlex.split(advice("T", asked)["questions"][0]["avoid"].partition("--record-repeatable ")[2][:-1])
+
+
+def test_the_suggested_declaration_covers_the_call():
+    rules = CallRules(repeatable=declared(review("unknown_effect")))
+    assert describe("shop:80", "POST", "/v1/pay", {}, b"{}", rules=rules).effect is Effect.REPEATABLE
+    for text in ("rm a,b [x] 'it'", "echo " + "x" * 99):
+        [pattern] = declared(review("unknown_effect", f"RUN {text[:80]}"))
+        assert (command.is_declared(text, [pattern]), "," in pattern) == (True, False)
+    ledger = CallLedger()
+    ledger.apply({"phase": "intent", "call": 1, "label": INSERT, "target": "sql:/a b.db", "effect": "once"})
+    assert transaction.is_declared("sql:/a b.db", declared(ledger.review()))
+    assert "--record-repeatable '/a b'" in repeats.in_words({("wrote", "/a b"): True})
+
+
+def test_changed_arguments_of_a_server_are_not_blamed_on_credentials():
+    words = " ".join(advice("T", REVIEWS["diverged"])["questions"][0]["differs"])
+    assert ("arguments" in words, "credentials" in words) == (True, False)
+
+
+def test_a_shell_reads_a_quoted_word_as_it_was():
+    word = "a'b\\ $(x) `y`\n\x1b[0m!é"
+    assert quoted(word).isprintable()
+    assert subprocess.check_output(["bash", "-c", f"printf %s {quoted(word)}"]).decode() == word
+
+
+@pytest.mark.parametrize(
+    ("path", "words"),
+    [
+        ("$.values[0].parameters[1]", "the value for the column b in statement 1"),
+        ("$.values[1].parameters[0]", "parameter 1 in statement 2"),
+        ("$.values[1].parameters.who", "the parameter who in statement 2"),
+        ("$.values[1].text", "a value in statement 2"),
+        ("$.values[2]", ""),
+        ("$.statements[0]", ""),
+    ],
+)
+def test_the_value_in_which_a_transaction_differs_is_named(path, words):
+    body = {"statements": [INSERT[4:], "UPDATE t SET a = ?"], "values": [{"parameters": [1, 2]}] * 2}
+    assert transaction.in_words(body, [path]).partition("differs in ")[2] == words
+    assert [*map(len, map(transaction.statement_member, ("a", "a" * 81)))] == [0, 1]
