@@ -12,6 +12,7 @@ const note = (what, members) =>
   appendFileSync(`${NOTES}/agent.jsonl`, `${JSON.stringify({ what, pid: process.pid, ...members })}\n`);
 
 const pool = {};
+let runs = 0;
 
 const ways = {
   posted: async (url) => [(await fetch(url, { method: 'POST', body: 'x' })).status],
@@ -46,6 +47,7 @@ const ways = {
 
 async function work(steps) {
   const results = [];
+  const run = runs++;
   for (const step of JSON.parse(steps)) {
     if (step === 'hold') {
       note('hold');
@@ -55,7 +57,7 @@ async function work(steps) {
       results.push(await ways[how](sh, { cwd: process.env.WORK, ...options }));
     }
   }
-  note('results', { results });
+  note('results', { run, results });
 }
 
 const server = createServer(async (request, response) => {

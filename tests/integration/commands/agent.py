@@ -5,6 +5,7 @@ With ``model``, that URL is first asked with the results so far, and orders the 
 """
 
 import asyncio
+import itertools
 import json
 import os
 import pty
@@ -23,7 +24,7 @@ from pathlib import Path
 NOTES = Path(sys.argv[1])
 LOG = os.open(NOTES / "agent.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT)  # so that no task opens a file
 PIPES = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-KEPT = {}
+KEPT, RUNS = {}, itertools.count()
 
 
 def note(what, **members):
@@ -179,7 +180,7 @@ def framed(script, cwd, url, then=""):
 
 
 def work(text, directory):
-    results = []
+    results, number = [], next(RUNS)
     for step in json.loads(text):
         if step == "hold":
             note("hold")
@@ -190,7 +191,7 @@ def work(text, directory):
             ordered(url, text, step.get("sh"), results)
         if "sh" in step:
             results.append(globals()[step.pop("how", "run")](step.pop("sh"), directory, **step))
-    note("results", results=results, directory=directory)
+    note("results", run=number, results=results, directory=directory)
 
 
 class Agent(BaseHTTPRequestHandler):

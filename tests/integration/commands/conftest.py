@@ -10,6 +10,7 @@ import threading
 import uuid
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from operator import itemgetter
 from pathlib import Path
 
 import psutil
@@ -132,7 +133,8 @@ class Bench:
     async def results(self):
         handoff = await self.end()
         assert handoff.state == "completed", handoff.review
-        return self.sidecar.notes("results")[-1]["results"]
+        notes = self.sidecar.notes("results")  # a lost run goes on in its thread, and may end after its re-run
+        return max((each for each in notes if each["pid"] == notes[-1]["pid"]), key=itemgetter("run"))["results"]
 
     async def review(self):
         handoff = await self.end()
