@@ -428,9 +428,9 @@ class ClusterStore:
         replicator = self.voter.owned_replicator(row.task)
         return replicator is None or replicator.fence != fence
 
-    def drop_stale_claims(self) -> Sequence[str]:
+    def drop_stale_claims(self, may_wait: Callable[[str], bool]) -> Sequence[str]:
         """Drops the handoffs that must be claimed again and returns their task ids."""
-        return [task for task in self.voter.drop_stale_claims() if task != MEMBERS]
+        return [task for task in self.voter.drop_stale_claims(may_wait) if task != MEMBERS]
 
     def voter_change(self, task: str) -> Json | None:
         """Returns the entry body that would move an owned handoff to other voters; None if no move is needed."""

@@ -309,8 +309,11 @@ class Placement(Protocol):
         """Returns whether the ownership under ``fence`` has ended."""
         ...
 
-    def drop_stale_claims(self) -> Sequence[str]:
-        """Drops the handoffs whose fence can no longer commit and returns them to be claimed again."""
+    def drop_stale_claims(self, may_wait: Callable[[str], bool]) -> Sequence[str]:
+        """Drops the handoffs whose fence a voter no longer accepts, and returns them to be claimed again.
+
+        A task for which ``may_wait`` holds is kept for as long as a majority accepts its fence.
+        """
         ...
 
     def voter_change(self, task: str) -> Json | None:

@@ -18,7 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from bridge.consensus.quorum import Append, Appended, Refusal, Refused
-from bridge.journal import TERMINAL, Draft, Entry, Fence, Tip, chain
+from bridge.journal import TERMINAL, Draft, Entry, Fence, Kind, Tip, chain
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import GIVEN_UP
 from sidecar import failpoints
@@ -117,6 +117,10 @@ class OwnedJournal:
     def flowing(self) -> bool:
         """Whether a write goes to the store at once, with no outage backlog ahead of it."""
         return self._offering is None and not self.lost.is_set()
+
+    def awaits(self, kind: Kind) -> bool:
+        """Returns whether an entry of this kind is written and not yet committed."""
+        return any(entry.kind is kind for batch in self._waiting for entry in batch.entries)
 
     def log_extra(self) -> dict[str, object]:
         """Returns the fields that every log line about the task carries."""

@@ -30,7 +30,7 @@ class SingleVoterPlacement:
         """Returns whether the ownership under ``fence`` has ended because a higher fence was promised."""
         return row.voter.promised > fence
 
-    def drop_stale_claims(self) -> Sequence[str]:
+    def drop_stale_claims(self, may_wait: Callable[[str], bool]) -> Sequence[str]:  # noqa: ARG002
         """Returns the handoffs that must be claimed again; always none, since a single store needs no majority."""
         return ()
 

@@ -191,12 +191,13 @@ class QuorumVoter:
         if replicator is not None:
             replicator.eviction.mark_idle()
 
-    def drop_stale_claims(self) -> Sequence[str]:
-        """Drops the handoffs that must be claimed again and returns their task ids. Call it frequently."""
+    def drop_stale_claims(self, may_wait: Callable[[str], bool] = lambda _: False) -> Sequence[str]:
+        """See ``ports.Placement.drop_stale_claims``. Call it frequently."""
         needs_new_fence = [
             replicator
             for replicator in self.replicators.values()
-            if replicator.needs_new_fence() or self._has_lost_voter(replicator)
+            if (replicator.needs_new_fence() or self._has_lost_voter(replicator))
+            and not (may_wait(replicator.task) and replicator.may_go_on())
         ]
         for replicator in needs_new_fence:
             replicator.resign()

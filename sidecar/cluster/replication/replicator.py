@@ -549,12 +549,16 @@ class Replicator:
             return False
         return self._replication.lease.may_act(self.proposer.sets, self.progress.proven_ms)
 
+    def may_go_on(self) -> bool:
+        """Returns whether a majority still accepts this fence, or else no new fence would find one."""
+        sets, lease = self.proposer.sets, self._replication.lease
+        return lease.may_act(sets, self.progress.proven_ms) or not lease.may_write(sets)
+
     def needs_new_fence(self) -> bool:
         """Returns whether to claim the handoff again with a higher fence (``VoterProgress.needs_new_fence``)."""
-        proposer, lease = self.proposer, self._replication.lease
-        fresh = lease.may_act(proposer.sets, self.progress.proven_ms) or not lease.may_write(proposer.sets)
+        proposer = self.proposer
         healthy = (
-            fresh
+            self.may_go_on()
             and self.is_fully_committed
             and not self.progress.is_any_behind(proposer.voters, len(proposer.log))
         )

@@ -101,6 +101,7 @@ async def input_was_refused(
 
 
 _UNTIL_RELEASED = OWNED | {RunPhase.RELEASING}
+_SENDING = {RunPhase.COMMITTING, RunPhase.RESTORING, RunPhase.STREAMING}
 
 
 class Owner:
@@ -150,6 +151,12 @@ class Owner:
     def working(self) -> bool:
         """Whether a request to the agent is in progress."""
         return self._driver.working
+
+    @property
+    def has_unnamed_run(self) -> bool:
+        """Whether the agent may have a run whose id is not committed, so that no other owner could find it."""
+        is_named = bool((self.journal.handoff.bound or {}).get("task")) and not self.journal.awaits(Kind.BOUND)
+        return self._driver.phase in _SENDING and not is_named
 
     @property
     def is_idle(self) -> bool:

@@ -30,8 +30,13 @@ def reclaim_after_promise(store: Placement, observer: Observer, ownership: Owner
     """Abandons and returns the tasks that a voter has promised to another session, which has not claimed them.
 
     The caller claims them again above the promised fence and reattaches to their runs. The agent is not affected.
+    A run that could not be found again would begin twice, so its task is kept until the agent has named it.
     """
-    tasks = [*store.drop_stale_claims()]
+
+    def has_unnamed_run(task: str) -> bool:
+        return (owner := ownership.owners.live(task)) is not None and owner.has_unnamed_run
+
+    tasks = [*store.drop_stale_claims(has_unnamed_run)]
     for task in tasks:
         owner = ownership.owners.get(task)
         if owner is not None:

@@ -15,6 +15,7 @@ from bridge.journal import Draft, Fence, Kind, chain, tip_of, verify
 from sidecar.cluster.replication.progress import FENCED_MS
 from sidecar.errors import StoreError, StoreUnavailable
 from sidecar.records import KeyRow
+from sidecar.testing.processes import wait_for
 from sidecar.util.host import uptime_ms
 from tests.contract.support.cluster import TASK, Alive, Candidate, Cluster
 from tests.contract.support.journals import BODY, view_of
@@ -342,8 +343,24 @@ async def test_a_stale_fenced_owner_must_reclaim_even_with_nothing_to_write(
         start += FENCED_MS + 1
         monkeypatch.setattr(replicator._replication, "now_ms", lambda start=start: start)
         assert replicator.needs_new_fence() == needs_new_fence
-    assert owner.quorum.drop_stale_claims() == [TASK]
+    assert owner.quorum.drop_stale_claims(lambda _: True) == [TASK], "without a majority, it cannot wait"
     assert isinstance(await owner.claim(3), Granted), "above what was promised"
+
+
+async def test_a_reclaim_may_wait_while_a_majority_accepts_the_fence(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    owner = cluster.sidecar("aa")
+    assert isinstance(await owner.wires[2].claim(Claim(TASK, Fence(1, "bb"), "bb")), Granted)
+    assert isinstance(await owner.dispatch(), Appended)
+    replicator = owner.quorum.replicators[TASK]
+    await wait_for(lambda: replicator.progress.fenced)
+    later = uptime_ms() + FENCED_MS + 1
+    monkeypatch.setattr(replicator._replication, "now_ms", lambda: later)
+
+    assert owner.quorum.drop_stale_claims(lambda _: True) == []
+    assert isinstance(await owner.write(), Appended)
+    assert owner.quorum.drop_stale_claims(lambda _: False) == [TASK]
 
 
 async def test_a_live_holder_with_a_superseded_fence_blocks_no_claim(cluster: Cluster) -> None:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import uuid
 
+import pytest
+
 from tests.hosts.support.cluster import cluster, verify
 from tests.integration.support.stage import Stage, message, wait_for
 from tests.integration.support.tenancy import ask, is_seen_by_its_tenant_alone
+from tests.matrix import matrix
 
 
 async def test_another_tenants_task_does_not_exist_at_any_host(stage: Stage) -> None:
@@ -18,12 +21,16 @@ async def test_another_tenants_task_does_not_exist_at_any_host(stage: Stage) -> 
     await verify(stage, hosts)
 
 
-async def test_a_message_is_repeated_by_its_own_tenant_alone(stage: Stage) -> None:
-    """Two tenants use one messageId at three hosts at once: two tasks, each begun once."""
+@pytest.mark.parametrize("late", matrix([" late=3", ""]))
+async def test_a_message_is_repeated_by_its_own_tenant_alone(stage: Stage, late: str) -> None:
+    """Two tenants use one messageId at three hosts at once: two tasks, each begun once.
+
+    If the hosts split their votes, the winner must claim again, but not before the agent has named its task.
+    """
     agents = [stage.agent("long", "--by-tenant") for _ in range(2)]
     hosts = cluster(stage, [*agents, None])
     await stage.ready()
-    said = message("steps=3 pace=0.05 hold=2", messageId=str(uuid.uuid4()))
+    said = message(f"steps=3 pace=0.05 hold=2{late}", messageId=str(uuid.uuid4()))
     sent = [
         (tenant, stage.stream(at, "SendStreamingMessage", {**said, "tenant": tenant}))
         for at in hosts

@@ -15,6 +15,7 @@ Kinds (what a message's text may set is in brackets; all paces are seconds):
     steady        long, but it keeps checkpoints and does no step again that one covers [the same, every=1]
     nonstreaming  long, with a card that says that it cannot stream (``--no-streaming`` does that to any kind)
 
+Each kind takes [late=0], the time before its first event.
 With ``--by-tenant`` a task exists in the tenant alone that it began in; ``--tenant`` stands in the card. Web pages
 of the origin ``--pages`` may use it. JSON-RPC is at /a2a/jsonrpc, the card where cards are; ``--push`` brings the
 SDK's push notifications. Each execution appends JSON lines to the log: {t, pid, agent, event: exec|done|cancel,
@@ -93,6 +94,8 @@ class TestAgent(AgentExecutor):
     async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
         self.note("exec", context)
         given = numbers_of(context)
+        if "late" in given:
+            await asyncio.sleep(given["late"])
         task_id, context_id = context.task_id or "", context.context_id or ""
         if context.current_task is not None:
             context_id = context.current_task.context_id

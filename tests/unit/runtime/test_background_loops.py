@@ -48,7 +48,7 @@ class World:
         self.lease = OwnLease(self, "s")
         self.observer, self.link = self, SimpleNamespace(ready=True, probe=self.fail)
         self.store = SimpleNamespace(
-            sessions=SimpleNamespace(renew=self.fail, list=self.fail), drop_stale_claims=list
+            sessions=SimpleNamespace(renew=self.fail, list=self.fail), drop_stale_claims=lambda _: []
         )
         self.backlog = SimpleNamespace(slots=RunScheduler().slots)
         self.outboxes = SimpleNamespace(children=None)
@@ -128,7 +128,7 @@ async def test_owned_tasks_are_checked_again_soon_after_a_failed_check(
         sessions=SimpleNamespace(list=nothing),
         inbox_waiting=nothing,
         handoffs_at_work=at_work,
-        drop_stale_claims=list,
+        drop_stale_claims=lambda _: [],
     )
     world.owners = OwnerTable()
     watching = world.scanner()
@@ -165,7 +165,7 @@ async def test_a_reclaim_is_retried_until_it_is_settled(monkeypatch: pytest.Monk
         sessions=SimpleNamespace(list=nothing),
         inbox_waiting=nothing,
         handoffs_at_work=nothing,
-        drop_stale_claims=lambda: given_up.pop() if given_up else [],
+        drop_stale_claims=lambda _: given_up.pop() if given_up else [],
     )
     running = asyncio.ensure_future(world.scanner().run_forever())
     async with asyncio.timeout(30):
@@ -202,7 +202,7 @@ async def test_without_an_agent_orphans_are_left_to_others_unless_this_session_k
         sessions=SimpleNamespace(list=nothing),
         inbox_waiting=nothing,
         handoffs_at_work=rows,
-        drop_stale_claims=list,
+        drop_stale_claims=lambda _: [],
     )
     supervised = world.scanner()
     await supervised.sweep()
