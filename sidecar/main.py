@@ -23,6 +23,7 @@ from urllib.parse import urldefrag, urlsplit
 
 import uvloop
 
+from bridge.calls.spend import leads_to_model
 from bridge.jsontext import parse
 from bridge.lifecycle.handoff import Handoff
 from bridge.steps.deploys import version_of
@@ -625,6 +626,7 @@ async def serve(  # noqa: PLR0915
     if launcher is None:
         greet()
     _warn_of_clear_text(config)
+    _warn_of_idle_cap(config)
     stopped = loop.create_task(stop.wait())
     done, _ = await asyncio.wait([*work, stopped], return_when=asyncio.FIRST_COMPLETED)
     failed = [task for task in done if task is not stopped and not task.cancelled() and task.exception()]
@@ -718,6 +720,20 @@ def _greet(
         lines.append(f"recording {proxy.summary}" if proxy else "no calls are recorded, so a re-run repeats them")
     for line in lines:
         log.info("%s", line, extra=PLAIN)
+
+
+def _warn_of_idle_cap(config: Config) -> None:
+    record = config.record
+    cap = "--max-usd" if record.max_usd else "record.max_tokens" if record.max_tokens else ""
+    if cap and not (config.recording or config.gateway):
+        remedy = (
+            "remove --no-record" if config.command else "give --record, or start the agent with: run -- COMMAND"
+        )
+        log.warning("%s has no effect, because no calls are recorded; %s", cap, remedy)
+    elif cap and (left_out := [each.name for each in record.excepted_hosts() if leads_to_model(each.name)]):
+        log.warning(
+            "%s does not count the calls to %s, which --record-except leaves out", cap, ", ".join(left_out)
+        )
 
 
 def _warn_of_clear_text(config: Config) -> None:

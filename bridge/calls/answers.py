@@ -8,53 +8,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple, TypeGuard
+from typing import Final, TypeGuard
 
 from bridge.calls.apis import MODELS, Api
 from bridge.calls.children import Progress, result_of
 from bridge.calls.streams import BROKEN, DONE, ArrayItems, AwsFrames, Lines, decoded
+from bridge.calls.usage import METRICS, Usage, UsageReader
 from bridge.errors import MalformedJson
 from bridge.jsontext import Json, object_at, write
-
-
-class Usage(NamedTuple):
-    """The tokens that a model reported for one call. Cached input and hidden reasoning are included."""
-
-    input: int
-    output: int
-
-
-_METRICS: Final = "amazon-bedrock-invocationMetrics"
-# Where an event may report usage, the names that add up to the input, and those that add up to the output. The
-# first row with a count is used, because gateways and Bedrock report the same tokens in two ways.
-_USAGE: Final = tuple(
-    ([place.split(".") if place else [] for place in places.split("|")], inputs.split(), outputs.split())
-    for places, inputs, outputs in (
-        ("usage|x_groq.usage", "prompt_tokens", "completion_tokens"),
-        (
-            "usage|response.usage|message.usage|usage.billed_units|meta.billed_units|delta.usage.billed_units",
-            "input_tokens cache_creation_input_tokens cache_read_input_tokens",
-            "output_tokens",
-        ),
-        ("usageMetadata", "promptTokenCount toolUsePromptTokenCount", "candidatesTokenCount thoughtsTokenCount"),
-        (_METRICS, "inputTokenCount cacheReadInputTokenCount cacheWriteInputTokenCount", "outputTokenCount"),
-        ("usage|metadata.usage", "inputTokens cacheReadInputTokens cacheWriteInputTokens", "outputTokens"),
-        ("", "prompt_eval_count prompt_token_count inputTextTokenCount", "eval_count generation_token_count"),
-    )
-)
-_USAGE_MEMBERS: Final = frozenset(
-    name for places, inputs, outputs in _USAGE for place in places for name in place[:1] or inputs + outputs
-)
-# Where a usage reports the input tokens that were read from a cache, and those that were written to it.
-_CACHED: Final = tuple(
-    [path.split(".") for path in paths.split()]
-    for paths in (
-        """prompt_tokens_details.cached_tokens input_tokens_details.cached_tokens cache_read_input_tokens
-        cachedContentTokenCount cacheReadInputTokens cacheReadInputTokenCount""",
-        "cache_creation_input_tokens cacheWriteInputTokens cacheWriteInputTokenCount",
-    )
-)
-_TOKENS_MAX: Final = 1 << 40
 
 _PARSED: Final = MODELS | {Api.MCP_CALL, Api.A2A_MESSAGE}
 _LINE_TYPES: Final = ("text/event-stream", "ndjson", "jsonl", "stream+json")
@@ -70,27 +31,26 @@ class AnswerReader:
     Args:
         api: that of the request.
         request_body: the parsed request, which says how many choices to expect.
+        is_of_job: the request fetches a model's answer that is made in the background.
 
     Attributes:
         streams: the agent may act on parts of the answer before its end.
         final: the protocol's last marker has come, so nothing after it matters.
         result: the JSON-RPC response to an MCP call.
-        model: the model that the answer names, or "".
-        cached: the input tokens that were read from a cache, and those that were written to it.
+        meter: what the answer says about its cost.
         child: the newest id and state of the task that an A2A answer is about.
     """
 
-    def __init__(self, api: Api, request_body: object, content_type: str) -> None:
-        self._api, self._content_type = api, content_type.lower()
+    def __init__(self, api: Api, request_body: object, content_type: str, *, is_of_job: bool = False) -> None:
+        self._api, self._content_type, self._is_of_job = api, content_type.lower(), is_of_job
         self._ids, self._choices = request_ids(request_body), _choices_requested(object_at(request_body))
         self._parser = _parser(api, self._content_type)
         self.streams = self._parser is not None
         self.final = False
         self.result: Json | None = None
         self.child = Progress()
-        self.model, self.cached = "", [0, 0]
+        self.meter = UsageReader()
         self._chunks: list[bytes] = []
-        self._counts: dict[tuple[int, str], int] = {}
         self._stopped: set[int] = set()
         self._whole = self._failed = False
         self._has_marker = api is Api.MCP_CALL or (self.streams and api in MODELS and api is not Api.MODEL)
@@ -112,9 +72,7 @@ class AnswerReader:
     @property
     def usage(self) -> Usage:
         """The usage reported so far; zeros if there is none."""
-        row = min((row for row, _ in self._counts), default=0)
-        _, inputs, outputs = _USAGE[row]
-        return Usage(*(sum(self._counts.get((row, name), 0) for name in names) for names in (inputs, outputs)))
+        return self.meter.usage
 
     @property
     def last_event_id(self) -> str:
@@ -124,7 +82,7 @@ class AnswerReader:
     def feed(self, chunk: bytes) -> None:
         """Takes the next bytes of the answer."""
         if self._parser is None:
-            if self._api in _PARSED:
+            if self._api in _PARSED or self._is_of_job:
                 self._chunks.append(chunk)
         elif not self.final:
             self._read(self._parser.feed(chunk))
@@ -134,7 +92,7 @@ class AnswerReader:
         """Notes that the body has ended without a transport error."""
         if self._parser is not None:
             self._read(self._parser.finish())
-        elif self._api in _PARSED:
+        elif self._api in _PARSED or self._is_of_job:
             text, self._chunks = b"".join(self._chunks), []
             value = decoded(text)
             self._failed |= value is None and ("json" in self._content_type or not text)
@@ -155,6 +113,8 @@ class AnswerReader:
                 self._read_a2a(event)
             elif self._api in MODELS:
                 self._read_model(event)
+            elif self._is_of_job:
+                self.meter.read(event)
             elif isinstance(self._parser, AwsFrames):
                 self._failed |= event is BROKEN
 
@@ -172,12 +132,7 @@ class AnswerReader:
         self._whole |= self.streams and (needs_input or (new.has_ended and bool(new.task)))
 
     def _read_model(self, event: Json) -> None:
-        if not _USAGE_MEMBERS.isdisjoint(event):
-            self._count(event)
-        if not self.model:
-            holder = object_at(event, "response") or object_at(event, "message")
-            named = event.get("model") or event.get("modelVersion") or holder.get("model")
-            self.model = named.encode(errors="replace").decode() if isinstance(named, str) else ""
+        self.meter.read(event)
         kind = event.get("type")
         self._failed |= bool(event.get("error")) or kind in _FAILURES
         if not self.streams:
@@ -193,7 +148,7 @@ class AnswerReader:
         self.final = (
             kind in _LAST_EVENTS
             or event.get("done") is True
-            or _METRICS in event
+            or METRICS in event
             or (isinstance(self._parser, AwsFrames) and "metadata" in event and self._whole)
         )
         self._whole |= (
@@ -202,18 +157,6 @@ class AnswerReader:
             or "messageStop" in event
             or "blockReason" in object_at(event, "promptFeedback")
         )
-
-    def _count(self, event: Json) -> None:
-        for row, (places, inputs, outputs) in enumerate(_USAGE):
-            for reported in filter(None, (object_at(event, *place) for place in places)):
-                for name in inputs + outputs:
-                    count = reported.get(name)
-                    if type(count) is int and self._counts.get((row, name), 0) < count < _TOKENS_MAX:
-                        self._counts[row, name] = count  # streams report running totals
-                for kind, paths in enumerate(_CACHED):
-                    counts = (object_at(reported, *path[:-1]).get(path[-1]) for path in paths)
-                    valid = (each for each in counts if type(each) is int and each < _TOKENS_MAX)
-                    self.cached[kind] = max((self.cached[kind], *valid))
 
 
 def _parser(api: Api, content_type: str) -> Lines | ArrayItems | AwsFrames | None:

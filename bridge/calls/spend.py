@@ -1,31 +1,53 @@
 """What model calls cost. The journal holds tokens and models, and a price list turns them into money.
 
-The outcome of a paid call, and each replay of it, has a ``meter`` next to its ``usage``: the ``model``, its
-provider's ``host``, and the input tokens that were read from and written to a cache (``cached``). With ``open``, a
-stream may still report its usage. A reader that does not know the member loses nothing.
+The outcome of a paid call, and each replay of it, has a ``meter`` next to its ``usage``. A reader that does not
+know a member loses nothing. They are:
+
+- ``model``, and its provider's ``host``;
+- ``details``, ``terms`` and ``cached``: see ``UsageReader``. ``cached`` comes last, for ``store.overview``;
+- ``open``: a stream may still report its usage;
+- ``cut``: the answer has ended early, so its usage may be incomplete. It is "run" if the whole run was lost;
+- ``job``: the id of an answer that is made in the background. The call that fetches it has its usage.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from bridge.calls.answers import AnswerReader
-from bridge.calls.apis import MODELS
+from bridge.calls.apis import MODELS, is_model_path
 from bridge.calls.keys import Call
 from bridge.calls.ledger import CallPhase
+from bridge.calls.usage import UsageReader
 from bridge.journal import Entry, Kind
-from bridge.jsontext import Json, parse_stored
+from bridge.jsontext import Json, object_at, parse_stored
 
 _NAME_MAX: Final = 120
 _IN_PATH = re.compile(r"/(?:models?|deployments)/([^/]+?)(?::[a-zA-Z]+\Z|/|\Z)")
 _FREE = re.compile(r"(?:(?:count|compute|input)[-_]?tokens|tokenize|moderations)\Z", re.IGNORECASE)
+_BILLED_LATER = re.compile(r"/v1(/messages)?/batches\Z|/v1/videos\Z|:(batchGenerateContent|predictLongRunning)\Z")
+_JOB = re.compile(r"/responses/([^/]+?)(/cancel)?\Z")
+_SOCKET_PATH = re.compile(r"(/responses|/(v\d\w*|openai)/(realtime|live)(/\w+)?|BidiGenerate\w+)/?\Z")
+_MODEL_HOST = re.compile(
+    r"api\.(anthropic|cohere|deepseek|groq|openai)\.com|api\.(cerebras|fireworks|mistral|perplexity|x)\.ai"
+    r"|api\.together\.xyz|openrouter\.ai|.+\.(openai|services\.ai)\.azure\.com|bedrock-runtime.+\.amazonaws\.com"
+    r"|(generativelanguage|([\w-]+-)?aiplatform)\.googleapis\.com"
+)
+CUT_TRIES_MAX: Final = 2
+"""How often a call whose answer has ended early may be repeated under a cap. Providers' clients retry twice."""
 
 
 class Metered(NamedTuple):
-    """The facts that a call's price depends on. ``input`` includes the cached tokens."""
+    """The facts that a call's price depends on.
+
+    Attributes:
+        input: includes the cached tokens.
+        details, terms: see ``UsageReader``.
+        is_pending: its usage is not known yet, so the price is the most that the model can charge for its tokens.
+    """
 
     model: str
     host: str
@@ -33,6 +55,9 @@ class Metered(NamedTuple):
     output: int
     cache_read: int
     cache_write: int
+    details: Mapping[str, Any] | None = None
+    terms: Mapping[str, str] | None = None
+    is_pending: bool = False
 
 
 PriceList = Callable[[Metered, int], float | None]
@@ -67,46 +92,82 @@ def model_of(call: Call) -> str:
     return named.removeprefix("models/")[:_NAME_MAX]
 
 
-def meter_of(call: Call, reader: AnswerReader, *, is_open: bool) -> Json:
-    """Returns the ``meter`` member for the outcome of a call, or {} if such calls are not paid for."""
-    address = urlsplit(call.context.url)
-    if call.api not in MODELS or _FREE.search(address.path):
-        return {}
-    host = (address.hostname or "")[:_NAME_MAX]
+def is_paid_for(call: Call) -> bool:
+    """Returns whether a model's provider charges for a call."""
+    path = urlsplit(call.context.url).path
+    return not _FREE.search(path) if call.api in MODELS else bool(call.body and _BILLED_LATER.search(path))
+
+
+def job_of(call: Call) -> str:
+    """Returns the id of the background answer that a call may be about, or ""."""
+    found = None if call.api in MODELS else _JOB.search(urlsplit(call.context.url).path)
+    return unquote(found[1]) if found else ""
+
+
+def leads_to_model(host: str, path: str = "") -> bool:
+    """Returns whether a connection that is not recorded, such as a WebSocket, is one to a model."""
+    return bool(_MODEL_HOST.fullmatch(host.lower()) or _SOCKET_PATH.search(path[-200:]) or is_model_path(path))
+
+
+def unmetered(host: str) -> Json:
+    """Returns the ``meter`` member for such a connection."""
+    return {"meter": {"model": "", "host": host[:_NAME_MAX], "cached": [0, 0]}}
+
+
+def meter_of(call: Call, read: UsageReader, *, is_open: bool = False, cut: str = "") -> Json:
+    """Returns the ``meter`` member for the outcome of a paid call, or of one that has fetched a job's usage."""
+    host = (urlsplit(call.context.url).hostname or "")[:_NAME_MAX]
     # A deployment's name need not be its model's. Bedrock's name also says the region, which sets the price.
-    model = model_of(call) if host.startswith("bedrock") else reader.model[:_NAME_MAX] or model_of(call)
-    return {
-        "meter": {"model": model, "host": host, **({"open": True} if is_open else {}), "cached": [*reader.cached]}
-    }
+    model = model_of(call) if host.startswith("bedrock") else read.model[:_NAME_MAX] or model_of(call)
+    is_job = call.api in MODELS and object_at(call.body).get("background") is True and not any(read.usage)
+    job = read.job if is_job else job_of(call)
+    optional: Json = {"job": job} if job else {"open": is_open, "cut": cut}
+    optional |= {"details": read.details, "terms": read.terms}
+    present = {name: value for name, value in optional.items() if value}
+    return {"meter": {"model": model, "host": host, **present, "cached": [*read.cached]}}
 
 
 def cost_of(body: Mapping[str, Any], at: int, prices: PriceList) -> Cost | None:
-    """Returns the cost in the body of a ``call`` entry, or None if it is not about a paid call."""
+    """Returns the cost in the body of a ``call`` entry, or None if it has none of its own."""
     meter, usage = body.get("meter"), body.get("usage") or (0, 0)
     if not any(usage):
-        return None if meter is None else Cost(unknown=1)
-    usd = prices(Metered(meter["model"], meter["host"], *usage, *meter["cached"]), at) if meter else None
-    return Cost(unknown=1) if usd is None else Cost(usd)
+        return None if meter is None or "job" in meter else Cost(unknown=1)
+    usd = prices(_metered(meter, usage), at) if meter else None
+    return Cost(unknown=1) if usd is None else Cost(usd, int("cut" in body["meter"]))
+
+
+def _metered(meter: Mapping[str, Any], usage: Iterable[int]) -> Metered:
+    (used_in, used_out), (read, written) = usage, meter["cached"]
+    return Metered(
+        meter["model"], meter["host"], used_in, used_out, read, written, meter.get("details"), meter.get("terms")
+    )
 
 
 class Spend:
     """The money that a task's calls have cost over all its runs, and that its replays have saved.
 
+    A try whose answer has ended early has an unknown cost. A cap then allows only its repeat, and counts the try
+    at that repeat's price. A try that is lost with its run is counted in the same way, but stops nothing.
+
     Attributes:
         position: that of the last entry given to ``apply_entries``.
         saved: the cost that the replayed calls would have had.
+        jobs: by id, the most that each answer can cost that is made in the background and has not been fetched.
     """
 
     def __init__(self, prices: PriceList) -> None:
         self.position, self._prices = 0, prices
         self._spent = self.saved = Cost()
+        self.jobs: dict[str, float | None] = {}
         self._last: dict[int, Cost] = {}  # by call, while its stream may be stored again
-        self._unknown = ""
+        self._keys: dict[int, str] = {}  # by call, until it has an outcome
+        self._cut, self._lost = Counter[str](), Counter[str]()  # by key, the tries that await their repeat
+        self._estimated, self._unknown = 0.0, ""
 
     @property
     def spent(self) -> Cost:
         """The cost of the live calls."""
-        return Cost.total((self._spent, *self._last.values()))
+        return Cost.total((self._spent, *self._last.values(), Cost(unknown=len(self.jobs))))
 
     def apply_entries(self, entries: Iterable[Entry]) -> None:
         """Applies the next entries of a journal."""
@@ -117,29 +178,59 @@ class Spend:
 
     def apply(self, at: int, body: Mapping[str, Any]) -> None:
         """Applies the body of a ``call`` entry."""
-        if (cost := cost_of(body, at, self._prices)) is None:
-            return
-        if body["phase"] == CallPhase.REPLAYED:
-            self.saved = Cost.total((self.saved, cost))
-            return
-        earlier, meter = self._last.pop(body["call"], Cost()), body.get("meter", {})
+        phase, call, meter = body.get("phase"), body.get("call", 0), body.get("meter", {})
+        cost = cost_of(body, at, self._prices)
+        if phase == CallPhase.REPLAYED:
+            self.saved = Cost.total((self.saved, cost or Cost()))
+        elif phase == CallPhase.INTENT and "model" in body:
+            self._lost.update([self._keys[call]] if call in self._keys else ())
+            self._keys[call] = body.get("masked_key", body["key"])
+        elif "job" in meter and cost is None:
+            self.jobs[meter["job"]] = self._prices(_metered(meter, (0, 0))._replace(is_pending=True), at)
+        elif cost is not None and ("job" not in meter or meter["job"] in self.jobs):
+            self.jobs.pop(meter.get("job", ""), None)
+            self._add(body, cost)
+        if phase in (CallPhase.ANSWER, CallPhase.FAILED) and "open" not in meter:
+            self._keys.pop(call, None)
+
+    def _add(self, body: Mapping[str, Any], cost: Cost) -> None:
+        call, meter = body["call"], body.get("meter", {})
+        earlier, key = self._last.pop(call, Cost()), self._keys.get(call, "")
         if "again" not in body:
             self._spent = Cost.total((self._spent, earlier))
         if "open" in meter:
-            self._last[body["call"]] = cost
+            self._last[call] = cost
         else:
             self._spent = Cost.total((self._spent, cost))
-        if cost.unknown and body.get("usage"):
+        if "cut" in meter:
+            (self._lost if meter["cut"] == "run" else self._cut)[key] += 1
+        elif not cost.unknown:
+            self._estimated += cost.usd * (self._cut.pop(key, 0) + self._lost.pop(key, 0))
+        elif body.get("usage"):
             self._unknown = f"the model {meter.get('model', '')!r} has no known price"
-        elif cost.unknown and "open" not in meter:
-            self._unknown = f"an answer of {meter['model']!r} reported no usage"
+        elif "open" not in meter:
+            self._unknown = f"an answer of {meter['model'] or meter['host']!r} reported no usage"
 
-    def refusal(self, cap: float) -> str:
-        """Returns the reason why a task with this cap may make no further model call, or ""."""
-        if (spent := self.spent).usd >= cap:
+    def refusal(self, cap: float, key: str = "", streaming: Collection[int] = ()) -> str:
+        """Returns the reason why a task with this cap may make no further model call, or "".
+
+        Args:
+            cap: in US dollars.
+            key: the masked key of that call.
+            streaming: the calls whose answers are still arriving.
+        """
+        spent = Cost.total((self.spent, Cost(self._estimated)))
+        if spent.usd >= cap:
             return f"The task has spent {spent}, and record.max_usd is {Cost(cap)}."
-        if self._unknown:
+        is_cut = self._cut.keys() - {key} or self._cut[key] > CUT_TRIES_MAX
+        if is_cut or any(cost.unknown and call not in streaming for call, cost in self._last.items()):
+            unknown = "an answer of a model ended before it had reported its usage"
+        elif spent.usd + sum(cap if each is None else each for each in self.jobs.values()) >= cap:
+            unknown = "answers that are made in the background have not been fetched, and may reach the cap"
+        elif self._unknown:
             return (
                 f"record.max_usd is set, but the task's cost is unknown: {self._unknown}. Use record.max_tokens."
             )
-        return ""
+        else:
+            return ""
+        return f"record.max_usd is set, but the task's cost is unknown: {unknown}."

@@ -57,6 +57,7 @@ class Capture:
     Args:
         bytes_max: the largest answer that is stored.
         resumed: the reader of the MCP stream that this one continues.
+        is_of_job: see ``AnswerReader``.
 
     Attributes:
         reader: follows the decoded content.
@@ -65,8 +66,9 @@ class Capture:
     """
 
     def __init__(
-        self, call: Call, request: Request, response: Response, bytes_max: int, resumed: AnswerReader | None
-    ) -> None:
+        self, call: Call, request: Request, response: Response, bytes_max: int, resumed: AnswerReader | None,
+        *, is_of_job: bool = False,
+    ) -> None:  # fmt: skip
         self._call, self._request, self._response, self._is_resumed = call, request, response, resumed is not None
         headers = dict(response.headers)
         self.content_type = headers.get("content-type", "").lower()
@@ -75,7 +77,7 @@ class Capture:
         is_empty = request.method == "HEAD" or response.status in (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
         length = headers.get("content-length", "")
         self._length = 0 if is_empty else int(length) if length.isdecimal() else -1
-        self.reader = resumed or AnswerReader(call.api, call.body, self.content_type)
+        self.reader = resumed or AnswerReader(call.api, call.body, self.content_type, is_of_job=is_of_job)
         self.ended, self.omitted = False, headers.get(OMITTED_HEADER, "")
         if self._length == 0:
             self.finish()

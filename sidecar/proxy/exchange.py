@@ -13,11 +13,12 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 
-from bridge.calls.answers import AnswerReader, Usage
+from bridge.calls.answers import AnswerReader
 from bridge.calls.apis import MODELS, Api
 from bridge.calls.headers import SESSION_HEADER, own_key
 from bridge.calls.keys import Call, Effect
-from bridge.calls.spend import meter_of
+from bridge.calls.spend import is_paid_for, meter_of
+from bridge.calls.usage import Usage, UsageReader
 from bridge.steps import inputs as on
 from bridge.steps.kinds.catalog import kind_of
 from bridge.steps.model import Ending, Outcome
@@ -41,6 +42,8 @@ DEATH_NOTICED_S = 0.25
 RESUME_PAUSE_S = 1.0
 ERROR_BODY_S = 1.0
 """How long an error's status waits for its body, so that a re-run can be given both."""
+USAGE_WAIT_S = 5.0
+"""How long a model's whole answer is read on for its usage, which may come after the agent has hung up."""
 READ_WAIT_S = 30.0
 """How long a read is finished for a re-run. It may have had an effect after all, but it may be a long poll too."""
 
@@ -75,11 +78,13 @@ class Exchange:
         pending: the call's request at the step machine.
         call: the identity of the request.
         intent: the body of its ``intent`` entry.
+        is_of_job: the call fetches an answer of which the task has yet to pay the cost.
     """
 
     def __init__(
-        self, shared: Exchanges, journal: CallJournal, pending: PendingStep, call: Call, intent: Json
-    ) -> None:
+        self, shared: Exchanges, journal: CallJournal, pending: PendingStep, call: Call, intent: Json,
+        *, is_of_job: bool = False,
+    ) -> None:  # fmt: skip
         assert pending.request.own is not None
         self._shared, self._journal, self._run, self._pending = shared, journal, journal.run, pending
         self._call, self._kind, self._intent, self._recording = call, kind_of(call), intent, pending.request.own
@@ -87,7 +92,7 @@ class Exchange:
         self._status = 0
         self._settled = asyncio.Event()
         self._reader: AnswerReader | None = None
-        self._counted = Usage(0, 0)
+        self._counted, self._is_paid, self._is_of_job = Usage(0, 0), is_paid_for(call), is_of_job
         self._stored_size = -1
         self._child: ChildCall | None = None
         self._head_sent = self._delivered = self._closed = self._is_resumable = self._is_omitted = False
@@ -115,9 +120,15 @@ class Exchange:
         memory.current().release()  # the request has been parsed, and its answer may take minutes
         if self._call.session:
             self._shared.in_session[self] = self._call.target, self._call.session
+        ended = asyncio.Event()
+        if self._is_paid or self._is_of_job:
+            self._run.metering[recording.call] = request.hung_up, ended
         try:
             await self.relay(request, send, reply)
         finally:
+            ended.set()
+            if self._run.metering.get(recording.call) == (request.hung_up, ended):
+                del self._run.metering[recording.call]
             self._shared.in_session.pop(self, None)
             if self._is_resumable and not self._settled.is_set():
                 waiting = spawn(self._await_resumption(request, send))
@@ -175,7 +186,9 @@ class Exchange:
                 await self._pass_error_on(request, response, reply, outcome)
             return
         resumed = self._reader if self._is_resumable else None
-        capture = Capture(call, request, response, self._shared.answer_bytes_max, resumed)
+        capture = Capture(
+            call, request, response, self._shared.answer_bytes_max, resumed, is_of_job=self._is_of_job
+        )
         self._capture, self._reader, self._status = capture, capture.reader, status
         if self._may_never_end(request):
             self._run.in_flight.discard(self._settled)
@@ -337,8 +350,7 @@ class Exchange:
     def _note(self, outcome: Outcome, members: Json, private: Json | None = None) -> int:
         """Appends the call's outcome and returns its position, or 0 if the run may no longer write."""
         # The console's summary reads only the start of an entry, so the usage comes first.
-        is_paid = outcome is Outcome.ANSWERED and members["status"] < HTTPStatus.MULTIPLE_CHOICES
-        members = self._usage(is_paid=is_paid) | members
+        members = self._usage(outcome, members.get("status", self._status)) | members
         self._settled.set()
         self._run.in_flight.discard(self._settled)
         with suppress(CallRefused):
@@ -352,7 +364,7 @@ class Exchange:
             self._run.on_children()
         return position
 
-    def _usage(self, *, is_paid: bool) -> Json:
+    def _usage(self, outcome: Outcome, status: int) -> Json:
         """Counts the tokens reported so far, and returns the entry's members for them."""
         before = self._counted
         used = self._counted = self._reader.usage if self._reader is not None else before
@@ -360,8 +372,15 @@ class Exchange:
         self._shared.observer.count("calls.tokens", used.output - before.output, kind="output")
         members: Json = {"usage": [*used]} if any(used) else {}
         members |= {"again": [*before]} if self._settled.is_set() else {}
-        if self._reader is not None and (is_paid or any(used)):
-            members |= meter_of(self._call, self._reader, is_open=is_paid and not self._closed)
+        is_answer, capture = outcome is Outcome.ANSWERED, self._capture
+        # An error is free, also as the whole body of a 200. For any other request that has left, we may be billed.
+        is_error = status >= HTTPStatus.MULTIPLE_CHOICES or outcome is Outcome.FAILED
+        is_error |= not is_answer and capture is not None and capture.ended and not self._streams
+        if (self._is_paid and not is_error) or (any(used) and (self._is_paid or self._is_of_job)):
+            is_cut = not (is_error or is_answer) or (self._streams and self._is_omitted)
+            cut = "" if not is_cut else "run" if self._run.halting or not self._run.is_wanted else "call"
+            read = self._reader.meter if self._reader is not None else UsageReader()
+            members |= meter_of(self._call, read, is_open=is_answer and not self._closed, cut=cut)
         return members
 
     # --- an agent that hangs up -------------------------------------------------------------------------------
@@ -373,6 +392,9 @@ class Exchange:
         if self._recording.answer_at:
             await asyncio.sleep(LOOK_AHEAD_S)  # a client may close as soon as its last bytes are written
         self._abandon()
+        usage_due = time.monotonic() + USAGE_WAIT_S
+        while self._awaits_usage and time.monotonic() < usage_due:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
         while child is not None and child.lacks_id and time.monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         if not (self._may_never_end(request) or self._closed) and (
@@ -392,6 +414,10 @@ class Exchange:
     @property
     def _streams(self) -> bool:
         return self._reader is not None and self._reader.streams
+
+    @property
+    def _awaits_usage(self) -> bool:
+        return self._is_paid and bool(self._recording.answer_at) and not self._closed
 
     def _is_read(self, request: Request) -> bool:
         return request.method in ("GET", "HEAD") and not (self._is_resumable or self._call.effect)

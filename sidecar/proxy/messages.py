@@ -220,6 +220,9 @@ class Recorder(Protocol):
     async def note_unrecorded(self, token: str, address: str) -> Json:
         """Commits that the run with this token is about to use a connection that is not recorded."""
 
+    async def note_unmetered(self, token: str, host: str, port: int) -> Json:
+        """Like ``note_unrecorded``, if that connection leads to a model. The token may be empty."""
+
     async def exchange_values(self, token: str, request: Json) -> Json:
         """Answers a hook: journals its report of draws, and returns the values of earlier runs for a ``scope``.
 

@@ -177,6 +177,10 @@ class JournalRecorder:
         """Commits a use of a connection that is not recorded; see ``Recorder.note_unrecorded``."""
         return await self._uses.note_connection(token.removesuffix("?"), address)
 
+    async def note_unmetered(self, token: str, host: str, port: int) -> Json:
+        """See ``Recorder.note_unmetered``."""
+        return await self._uses.note_unmetered(token.removesuffix("?"), host, port)
+
     async def note_started(self, token: str, program: str) -> Json:
         """See ``Recorder.note_started``."""
         return await self._uses.note(token, "started", program)

@@ -13,7 +13,7 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlsplit
 
 import h11
 import psutil
@@ -22,6 +22,7 @@ from bridge.calls.attribution import is_run_token
 from bridge.calls.coding_agents import UNNOTICED
 from bridge.calls.headers import SESSION_HEADER
 from bridge.calls.keys import COMMANDS
+from bridge.calls.spend import leads_to_model
 from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
 from sidecar import hook
@@ -68,7 +69,7 @@ from sidecar.util.background import cancel_and_wait, finishes_before, spawn
 log = logging.getLogger(__name__)
 
 _JSON = ("content-type", "application/json")
-_REPORTS = ("/.dhp/ended", "/.dhp/hook", "/.dhp/local", "/.dhp/note", "/.dhp/unrecorded")
+_REPORTS = ("/.dhp/direct", "/.dhp/ended", "/.dhp/hook", "/.dhp/local", "/.dhp/note", "/.dhp/unrecorded")
 _DOCUMENTS = (
     "/",
     "/ca.pem",
@@ -412,6 +413,12 @@ class _Session:
             self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))
         elif path == "/.dhp/unrecorded" and "program" in report:
             await self._recorder.note_unrecorded_program(token, report["program"][:ADDRESS_CHARACTERS_MAX])
+        elif path == "/.dhp/direct":
+            with suppress(ValueError):
+                url = urlsplit(f"//{report.get('url', '')}")
+                return await self._note_unmetered(
+                    token, Origin("http", url.hostname or "", url.port or 0), url.path
+                )
         elif path == "/.dhp/unrecorded":
             address = report.get("address", "")[:ADDRESS_CHARACTERS_MAX]
             if address.isprintable() and address and not self._proxy.is_harmless(address):
@@ -533,7 +540,8 @@ class _Session:
         destination = replace(destination, recorded=listener not in (None, *_UNRECORDED))
         recorded = destination.recorded and await self._can_record(destination, envelope)
         if not recorded:
-            await self._note_unrecorded(origin, dict(envelope.request_headers))
+            headers, path = dict(envelope.request_headers), urlsplit(destination.url).path
+            await self._note_unrecorded(origin, headers, path, is_upgrade=bool(envelope.upgrade))
 
         reply = partial(self._reply, request, destination, envelope, listener)
 
@@ -579,12 +587,27 @@ class _Session:
         command = await self._own_command()
         return 0 if command is None or command.may_serve_others else command.call
 
-    async def _note_unrecorded(self, server: Origin, headers: Mapping[str, str]) -> None:
+    async def _note_unmetered(self, token: str, server: Origin, path: str) -> Json:
+        """Takes a connection that is not recorded. It matters here only if it leads to somebody else's model."""
+        if not (server.host.isprintable() and leads_to_model(server.host, path)):
+            return {}
+        if is_loopback(server.host) and await self._proxy.processes.listener(server) is not ServerOwner.FOREIGN:
+            return {}
+        return await self._recorder.note_unmetered(token, server.host[:ADDRESS_CHARACTERS_MAX], server.port)
+
+    async def _note_unrecorded(
+        self, server: Origin, headers: Mapping[str, str], path: str = "", *, is_upgrade: bool = False
+    ) -> None:
+        if leads_to_model(server.host, path) and not self._client.direct:
+            env = {} if "dhp-run" in headers else (await self._client.program()).env
+            if answer := await self._note_unmetered(_token_in(headers, env), server, path):
+                # With 426, clients that can do so fall back from a WebSocket to HTTP.
+                raise Refusal(426 if is_upgrade else 409, "max_usd", answer["refused"])
         if (command := await self._own_command()) is not None:
             await command.note_unrecorded(server.host, server.port)
         elif not (self._client.direct or self._client.function) and self._recorder.runs_of(""):
             env = {} if "dhp-run" in headers else (await self._client.program()).env
-            token = headers.get("dhp-run") or env.get(PART) or env.get(RUN, "").partition(".")[0]
+            token = _token_in(headers, env)
             is_sidecar = is_loopback(server.host) and server.port == self._proxy.config.control_port
             if not token or is_sidecar:
                 return
@@ -653,6 +676,10 @@ class _Session:
         if small or not self._proxy.private or "dhp-run" in envelope.by_name:
             return True
         return not await self._recorder.is_idle()
+
+
+def _token_in(headers: Mapping[str, str], env: Mapping[str, str]) -> str:
+    return headers.get("dhp-run") or env.get(PART) or env.get(RUN, "").partition(".")[0]
 
 
 def _sender_for(send: Send, request: Request, listener: ServerOwner | None) -> Send:

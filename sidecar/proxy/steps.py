@@ -12,7 +12,7 @@ from bridge.calls import drift
 from bridge.calls.keys import COMMANDS, DATABASES, Call, Effect, differences, outline
 from bridge.calls.ledger import step_of
 from bridge.calls.requests import StoredRequest
-from bridge.calls.spend import model_of
+from bridge.calls.spend import is_paid_for, job_of, model_of
 from bridge.calls.storage import fits_request
 from bridge.jsontext import object_at
 from bridge.steps import actions as do
@@ -67,6 +67,7 @@ class StepCall:
         self._child: ChildCall | None = None
         self._own: Recording | None = None
         self._use, self.is_held = "", False  # why a step of this machine is not simply repeated or replayed
+        self._is_of_job = False
         self._orders = self._step.is_paid and not call.parent and env.config.records(COMMANDS)
         self.on_taken: Callable[[], None] = lambda: None
 
@@ -83,8 +84,8 @@ class StepCall:
             await self._driver.commands.before_step()
         if self._config.stores_requests:
             self._run.requests.note_secrets(self._call, self._request.path, self._headers)
-        if (cap := self._config.record.max_usd) and self._step.is_paid and self._run.journal is not None:
-            overspent = (await self._journal.spend()).refusal(cap)
+        if self._run.journal is not None:
+            overspent = await self._check_spend()
         await local_output.match(self._journal, self._driver, self._call)
         if self._step.is_paid:
             await deploys.match(self._journal, self._driver, self._call)
@@ -98,6 +99,20 @@ class StepCall:
         except FilesInDoubt as doubt:
             await self._run.stop()
             raise CallRefused("in_review", f"the task's files are in doubt: {escaped(doubt.message)}") from None
+
+    async def _check_spend(self) -> str:
+        """Returns why the cap forbids sending the call, or "". An answer that the agent has left may cost too."""
+        cap, job, metering = self._config.record.max_usd, job_of(self._call), self._run.metering
+        if not (job or (cap and (self._step.is_paid or is_paid_for(self._call)))):
+            return ""
+        await self._driver.notice_hang_ups()
+        for hung_up, ended in [*metering.values()]:
+            if hung_up.is_set():
+                await ended.wait()
+        streaming = {*metering}  # before the journal is read, since a call may end meanwhile
+        spend = await self._journal.spend()
+        self._is_of_job = job in spend.jobs
+        return "" if job else spend.refusal(cap, self._step.masked_key, streaming | {*metering})
 
     async def hold(self) -> None:
         """Puts the task in review for a call that may be another caller's, and so does not store its request.
@@ -324,7 +339,8 @@ class StepCall:
             request, send = child.begin(intent), child.send
         else:
             send = self._shared.children.for_reads(self._call, request, self._send, self._journal)
-        exchange, own = Exchange(self._shared, self._journal, pending, self._call, intent), pending.request.own
+        exchange = Exchange(self._shared, self._journal, pending, self._call, intent, is_of_job=self._is_of_job)
+        own = pending.request.own
         assert own is not None
         if request.transport is not None:
             self._own = own

@@ -13,6 +13,7 @@ from contextlib import suppress
 
 from bridge.a2a.turns.repeats import APPENDED, is_declared, question_entry
 from bridge.calls.keys import COMMANDS
+from sidecar.config.options import authority
 from sidecar.errors import StoreError
 from sidecar.proxy.attribution import Attribution
 from sidecar.recording.driver import StepDrivers
@@ -65,6 +66,20 @@ class UnrecordedUses:
     async def note_connection(self, token: str, address: str) -> Json:
         """Takes a report about a connection that does not lead through the proxy."""
         return await self._commit(token, "used", address, lambda journal: journal.note_unrecorded(address))
+
+    async def note_unmetered(self, token: str, host: str, port: int) -> Json:
+        """Takes a report about a connection to a model. A cap refuses it, since nothing could stop it later."""
+        address = authority(host, port)
+        if self._config.record.max_usd:
+            reason = "record.max_usd is set, but an unrecorded connection to a model has an unknown cost"
+            log.warning(
+                "a connection to %r is refused: %s; have the agent use HTTP, not a WebSocket", address, reason
+            )
+            return {"refused": reason}
+        with suppress(CallRefused, StoreError):
+            for run in (each for each in self._attribution.runs_of(token) if each.token == token and each.journal):
+                await self._steps.journal(run).note_unmetered(address, host)
+        return {}
 
     async def note(self, token: str, verb: str, name: str, *, may_store: bool = False) -> Json:
         """Takes any other use. With ``may_store``, the agent may keep state there."""

@@ -23,7 +23,7 @@ from bridge.calls.ledger import (
     step_of,
 )
 from bridge.calls.requests import StoredRequest, StoredRequests
-from bridge.calls.spend import Spend
+from bridge.calls.spend import Spend, unmetered
 from bridge.calls.storage import PRIVATE, needs_format_2
 from bridge.journal import Draft, Kind
 from bridge.jsontext import parse_stored, write
@@ -160,6 +160,17 @@ class CallJournal:
             with suppress(TimeoutError):
                 async with asyncio.timeout(NOTE_COMMIT_S):
                     await self.committed(position)
+
+    async def note_unmetered(self, address: str, host: str) -> None:
+        """Commits a run's connection to a model that is not recorded, whose cost is therefore unknown.
+
+        Raises:
+            CallRefused: the run may no longer write.
+        """
+        if address not in self.run.unmetered and len(self.run.unmetered) < ADDRESSES_MAX:
+            self.run.unmetered.add(address)
+            entry = {"phase": CallPhase.UNRECORDED, "call": 0, **unmetered(host), "address": address}
+            await self.committed(self.append(entry))
 
     async def note_outside(self, verb: str, name: str, may_store: bool) -> None:
         """Commits a task's first use of a file, a program or a driver that is neither recorded nor saved.

@@ -197,10 +197,12 @@ class Run:
         files: its workspace, if it has one.
         requests: encodes the requests that are stored.
         spend: its task's cost, as far as a cap has needed it.
+        metering: by paid call that is under way, the events of the agent's hang-up and of the call's end.
         in_flight: an event for each call that waits for its answer.
         child_waits: the open requests in which it waits for a child that is at work.
         waited_at: the monotonic time at which the last of those ended, or another call showed progress.
         unrecorded: the addresses of its connections that are journalled as not recorded.
+        unmetered: those of them that lead to a model.
         files_reported: how many files its hook has reported.
         watched_files: the files that an earlier run has appended to, if reading one could bring a question back.
         halting: the run is about to be given up, so no further call may be sent.
@@ -232,11 +234,13 @@ class Run:
     files: CallFiles | None = None
     requests: RequestWriter = field(default_factory=RequestWriter)
     spend: Spend | None = None
+    metering: dict[int, tuple[asyncio.Event, asyncio.Event]] = field(default_factory=dict)
     loading: asyncio.Lock = field(default_factory=asyncio.Lock)
     in_flight: set[asyncio.Event] = field(default_factory=set)
     child_waits: set[object] = field(default_factory=set)
     waited_at: float = float("-inf")
     unrecorded: set[str] = field(default_factory=set)
+    unmetered: set[str] = field(default_factory=set)
     files_reported: int = 0
     watched_files: Sequence[str] = ()
     halting: bool = False

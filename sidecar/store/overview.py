@@ -23,11 +23,11 @@ FAILED = "state IN ('failed', 'expired')"
 SEARCHED_BYTES = 256 << 10
 """A search reads this much of each entry."""
 HOLDS_MESSAGE = "kind IN ('dispatched', 'input', 'event', 'completed', 'failed', 'canceled', 'rejected', 'reply')"
-METERED_HEAD, METERED_TAIL = 512, 64
+METERED_HEAD, METERED_TAIL = 1536, 64
 """The bytes of a call's outcome that hold its usage: at the start, or at the end if an older release wrote it."""
 
 _TEXT = re.compile(rb'"text"\s*:\s*("(?:[^"\\]+|\\u....|\\[^u])*+)')
-_METERED = re.compile(rb'(\{"phase":"(?:answer|failed)","call":\d+)(,.*?"cached":\[\d+,\d+\]\})?')
+_METERED = re.compile(rb'(\{"phase":"(?:answer|failed|unrecorded)","call":\d+)(,.*?"cached":\[\d+,\d+\]\})?')
 _USAGE = re.compile(rb',"usage":\[\d+,\d+\]')
 _KINDS = {kind.value: kind for kind in Kind}
 

@@ -25,10 +25,13 @@ const { nextTick: outsidePromise } = process;
 const refusal = (host) => new Error(`a call to ${host} was refused, because no call leaves a test`);
 
 /** Tells the sidecar that a recorded host is called directly. In a test, throws instead. */
-function unprotected(server, reason) {
+function unprotected(server, reason, target = '') {
   if (listensAt(server)) return;
   if (proxy.OFFLINE) throw refusal(server.host);
   if (!proxy.records(server)) return;
+  const [address, path] = [proxy.authorityOf(server), target.replace(/^\w+:\/\/[^/]*|\?.*/g, '').slice(0, 1000)];
+  const refused = proxy.report('direct', { url: address + path }, runs.current()?.token)?.error; // a model's, under a cap
+  if (refused) throw Object.assign(refused, { message: refused.message.replace(address + path, address) });
   proxy.note(`calls to ${server.host} are not protected, because ${reason}; a re-run repeats them`);
 }
 
@@ -220,7 +223,7 @@ class Link {
     if (this.#socket.secureConnecting) await this.#transport.awaitHandshake();
     const isSettled = () => this.#transport.carrier || this.isReleased;
     while (!isSettled() && !reason && proxy.records(server) && this.#attempts > 0) await this.#ask(this.#origin.run);
-    if (!isSettled()) unprotected(server, reason || "the sidecar's proxy cannot connect there");
+    if (!isSettled()) unprotected(server, reason || "the sidecar's proxy cannot connect there", request.target);
   }
 }
 

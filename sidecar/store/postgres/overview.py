@@ -53,8 +53,8 @@ _RANGE, _OPEN = (
 _USAGE = Statement(f"""
 SELECT id, e.* FROM unnest(CAST({texts("numbers")} AS bigint[])) id, LATERAL (
     SELECT seq, at, substr(body, 1, {METERED_HEAD}), substr(body, greatest(1, octet_length(body) - {METERED_TAIL}))
-    FROM {SCHEMA}.entries WHERE handoff = id AND kind = 'call' AND substr(body, 11, 6) IN ('answer', 'failed')
-    OFFSET 0) e
+    FROM {SCHEMA}.entries WHERE handoff = id AND kind = 'call'
+    AND substr(body, 11, 6) IN ('answer', 'failed', 'unreco') OFFSET 0) e
 """)
 _MILESTONE_FILTER, _BODY = milestone_sql(
     size="octet_length(body)", replayed="position('\"replayed\"' IN body) > 0"

@@ -61,7 +61,7 @@ SELECT json_group_array(json_array(
     id, position - (id << {SEQ_BITS}), at,
     hex(substr(body, 1, {METERED_HEAD})), hex(substr(body, -{METERED_TAIL}))))
 FROM handoffs CROSS JOIN entries WHERE id IN (SELECT value FROM json_each(:numbers)) AND {_JOURNAL}
-AND kind = 'call' AND CAST(substr(body, 11, 6) AS TEXT) IN ('answer', 'failed')
+AND kind = 'call' AND CAST(substr(body, 11, 6) AS TEXT) IN ('answer', 'failed', 'unreco')
 """
 _MILESTONE_FILTER, _BODY = milestone_sql(size="length(body)", replayed="instr(body, CAST('\"replayed\"' AS BLOB))")
 _MILESTONES = f"""

@@ -35,6 +35,10 @@ class World(BaseHTTPRequestHandler):
     def log_message(self, *_):
         pass
 
+    def do_GET(self):
+        self.server.calls.append(self.path)
+        self.send_error(404)
+
     def do_POST(self):
         self.rfile.read(int(self.headers["Content-Length"]))
         self.server.calls.append(self.path)

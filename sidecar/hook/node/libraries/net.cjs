@@ -37,10 +37,10 @@ function askFirst(socket, link, connect, onConnect) {
 }
 
 /** Tells the sidecar of a socket that stays direct, or ends it in a test. */
-function leaveAlone(socket, server, reason) {
+function leaveAlone(socket, server, reason, target) {
   links.set(socket, null);
   try {
-    unprotected(server, reason);
+    unprotected(server, reason, target);
   } catch (error) {
     socket.destroy(error);
   }
@@ -130,7 +130,7 @@ function bytesForLink(socket, [isSeveral, data, encoding]) {
   const isDirect = link.isReleased || listensAt(route) || !(proxy.records(route) || proxy.OFFLINE);
   if (isDirect && !named) links.set(socket, null);
   else if (link.isForClient || clients.isInUseOn(socket)) return bytes;
-  else leaveAlone(socket, named ?? route, 'the hook does not know their client');
+  else leaveAlone(socket, named ?? route, 'the hook does not know their client', target);
   return undefined;
 }
 

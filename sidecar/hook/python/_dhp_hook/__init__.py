@@ -22,6 +22,9 @@ CALLS = {
     "ssl": "ssl.patch",
     "urllib3.connection": "http_client.patch_urllib3",
     "urllib3_future.connection": "http_client.patch_urllib3",
+    "websocket._handshake": "websockets.patch_websocket_client",
+    "websockets.client": "websockets.patch",
+    "websockets.legacy.client": "websockets.patch_legacy",
 }
 SERVERS = {
     "aiohttp.web_app": "aiohttp.patch_server",

@@ -11,7 +11,7 @@ import socket
 import sys
 
 from . import proxy, runs, trust
-from .patching import load, log_once
+from .patching import Refused, load, log_once
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -41,6 +41,7 @@ class Server:
 
     Attributes:
         tls: how the client verifies it (``trust.of_context``), or None for plain HTTP.
+        path: that of the first request.
         via: the URL of the client's own proxy, or "".
         via_headers: those that the client sends to that proxy.
         obstacle: what the client has that keeps the proxy from connecting for it, or "".
@@ -51,7 +52,7 @@ class Server:
         self.timeout = float(timeout) if type(timeout) in (int, float) and 0 <= timeout < 1e9 else None
         self.tls: dict[str, Any] | None = None
         self.via, self.obstacle = "", "" if _has_real_sockets() else OWN_CONNECTION
-        self._is_a2a = False
+        self._is_a2a, self.path = False, ""
         self.via_headers: list[tuple[str, str]] = []
 
     def verify_as(self, tls: dict[str, Any] | None) -> None:
@@ -68,7 +69,7 @@ class Server:
 
     def note_request(self, target: Any, names: Iterable[Any], body: Any = None) -> None:
         """Takes the first request. If it asks for another protocol, the connection is left to the client."""
-        headers = {text(each).lower() for each in names}
+        headers, self.path = {text(each).lower() for each in names}, text(target)
         if "upgrade" in headers:
             self.obstacle = "protocol after HTTP, such as WebSocket"
         shown = text(target) + text(load("calls").content_of(body)[:1024])
@@ -150,15 +151,31 @@ def report_unrecorded(server: Server, reason: str = "") -> None:
     """Reports that a client connects to a recorded server by itself.
 
     Raises:
-        ConnectionRefusedError: no call may leave.
+        OSError: no call may leave, or this one may not.
     """
     if proxy.OFFLINE:
         log_once(refusal := f"a call to {server.host} was refused, because no call leaves a test")
         raise ConnectionRefusedError(refusal)
+    report_direct(server.host, server.port, server.path)
     reason = reason or f"the client has its own {server.obstacle}"
     log_once(
         f"calls to {server.host}:{server.port} are not protected, because {reason}; a re-run makes them again"
     )
+
+
+def report_direct(host: str, port: int, path: str) -> None:
+    """Tells the sidecar of a request that goes round the proxy. If that is a model's, its cost is unknown.
+
+    Raises:
+        Refused: the cost has a cap.
+    """
+    run, address = runs.current(), f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    try:
+        proxy.report("direct", "url", address + path.partition("?")[0][:1000], run.token if run else "")
+    except Refused as error:  # the path may be a secret
+        raise Refused(f"dhp-sidecar refused the use of {address}: {str(error).rpartition(': ')[2]}") from None
+    except OSError:  # the connection must work without the sidecar
+        pass
 
 
 async def request_tunnel(server: Server, exchange: Exchange, close: Callable[[Any], Any]) -> Any:

@@ -363,4 +363,4 @@ def test_malformed_input_never_raises(api, value, noise):
 def test_the_first_event_that_names_a_model_counts():
     reader = AnswerReader(Api.OPENAI_CHAT, {"stream": True}, SSE)
     reader.feed(sse({"model": "first", "choices": []}, {"model": "second", "choices": []}))
-    assert reader.model == "first"
+    assert reader.meter.model == "first"
