@@ -20,6 +20,7 @@ __all__ = ["stage"]
 BUSY_S = 3 * LEASE["lease__ttl_ms"] / 1000
 
 
+@pytest.mark.matrix
 @pytest.mark.chaos
 async def test_a_host_under_full_load_is_not_replaced(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(3)]

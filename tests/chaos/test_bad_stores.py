@@ -38,6 +38,7 @@ async def own_task(exchange: Exchange) -> None:
     await stream(task(WORKING, id=own), status(COMPLETED, taskId=own))(exchange)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "point", matrix(["store.before_read=fail:5", "store.before_commit=fail:3"], ci=["store.before_commit=fail:3"])
 )

@@ -29,6 +29,7 @@ def runs_of(agent: AgentProcess, params: Json) -> int:
     return sum(line["text"] == text for line in agent.journal())
 
 
+@pytest.mark.matrix
 @pytest.mark.slow
 async def test_nothing_that_an_agent_has_seen_is_without_its_record(tmp_path: Path) -> None:
     """The sidecar dies 0 to 27 ms after it began to write a dispatch."""
@@ -55,6 +56,7 @@ async def _first_text(stage: Stage, task_id: str) -> str:
     return text
 
 
+@pytest.mark.matrix
 @pytest.mark.slow
 async def test_recovery_at_boot_skips_a_task_that_is_being_accepted(stage: Stage) -> None:
     """200 tasks arrive while 20 older ones are recovered and every commit is acknowledged late."""

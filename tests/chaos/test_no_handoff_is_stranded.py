@@ -153,6 +153,7 @@ async def test_nothing_that_a_dead_owner_left_is_stranded(stage: Stage) -> None:
     assert len(agent.journal()) <= runs + 2  # an answered question is asked again, and then answered
 
 
+@pytest.mark.matrix
 async def test_nothing_that_an_owner_has_forgotten_is_stranded(stage: Stage) -> None:
     """The owner lives and renews its session, but nothing in its memory drives these handoffs."""
     agent = stage.agent("input")

@@ -18,6 +18,7 @@ SEED = 3
 HOSTS = ("sidecar-a", "sidecar-b", "sidecar-c", "gate-1")
 
 
+@pytest.mark.matrix
 @pytest.mark.slow
 def test_a_short_storm_over_real_hosts_breaks_no_promise(tmp_path: Path) -> None:
     if why := namespace_obstacle():

@@ -1,5 +1,7 @@
 """A conversation continues through the sidecar, and a task says so when a kill made the agent forget it."""
 
+import pytest
+
 from bridge.a2a.protocol.extension import URI
 from tests.frameworks.catalog import servers
 from tests.frameworks.wire import answer, state
@@ -8,6 +10,7 @@ FORGOTTEN = f"{URI}/forgotten"
 QUESTION = "what is my name?"
 
 
+@pytest.mark.matrix
 @servers()
 async def test_a_forgotten_conversation_is_flagged(deployment):
     url = deployment.proxied

@@ -33,6 +33,7 @@ def test_a_program_sees_the_same_after_its_import_is_changed(commands, tmp_path)
     assert "completed" in ours
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("sender", "receiver"), [("theirs", "ours"), ("ours", "theirs")])
 def test_work_that_one_ships_is_finished_by_either(commands, tmp_path, sender, receiver):
     with socket.socket() as reserved:  # no other test gets the port, and a server may still bind it

@@ -6,6 +6,8 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from sidecar.testing.processes import free_port, wait_for
 from sidecar.testing.stage import Stage
 from tests.frameworks import wire
@@ -14,6 +16,7 @@ from tests.frameworks.fake_model import REPORT, TOOLS
 from tests.frameworks.launched import Launched, command_of, variables_of
 
 
+@pytest.mark.matrix
 @frameworks(*(() if ON_DEMAND else ("node",)), among=[each for each in LAUNCHED if not each.base_path])
 async def test_a_fork_and_a_test_pay_nothing(framework, model, tmp_path):
     env, directory = variables_of(model.url, tmp_path), tmp_path / "ci"

@@ -41,6 +41,7 @@ def lose_at_each_write(environment, case, directory, *database):
     assert done.returncode == 0, done.stderr[-3000:]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("case", matrix(ON_SQLITE, ci=["openai_agents"]))
 def test_a_session_ends_as_after_a_clean_run_wherever_runs_are_lost(case, tmp_path):
     lose_at_each_write(case.partition("-")[0], case, tmp_path)

@@ -208,6 +208,7 @@ async def test_a_rerun_gets_the_answer_of_the_retry_and_not_the_late_one(trial):
     assert trial.given == tries
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("standby", matrix([False, True], ci=[True]))
 @pytest.mark.parametrize("scenario", ["slow_effect", "slow_stream"])
 async def test_a_call_in_flight_when_the_agent_dies_is_finished_for_the_rerun(trial, scenario, standby):

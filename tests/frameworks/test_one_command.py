@@ -158,6 +158,7 @@ async def test_a_kill_of_the_agent_costs_nothing(framework, model, tmp_path, rec
     record_property("row", row(framework, "agent", results))
 
 
+@pytest.mark.matrix
 @frameworks("langgraph_server", among=LAUNCHED, ci=["langgraph_server"])
 async def test_a_run_that_the_server_resumes_by_itself_costs_nothing(framework, model, tmp_path):
     """``langgraph dev`` saves its open runs every ten seconds."""
@@ -185,6 +186,7 @@ async def test_a_run_that_the_server_resumes_by_itself_costs_nothing(framework, 
             assert (len(model.calls), len(model.invoices)) == (len(TOOLS), 1)
 
 
+@pytest.mark.matrix
 @frameworks(*(() if ON_DEMAND else ("pydantic_ai", "openai_agents", "node")), among=LAUNCHED)
 async def test_a_kill_of_the_sidecar_too_costs_only_the_calls_in_flight(
     framework, model, tmp_path, record_property

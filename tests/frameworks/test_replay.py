@@ -148,6 +148,7 @@ async def test_a_kill_in_the_second_turn_costs_at_most_the_call_in_flight(cluste
         record_property("row", row | {"in review": reviews, "name remembered": f"{named} of {KILLS - reviews}"})
 
 
+@pytest.mark.matrix
 @frameworks(*(() if ON_DEMAND else ("langgraph",)))
 async def test_concurrent_traced_tasks_each_get_their_own_answers(cluster):
     """All ten ask for the same report, so only the trace context tells their calls apart."""

@@ -54,6 +54,7 @@ async def test_alone_the_sdk_tries_twice_and_pays_once(stage, agent):
         assert (seen.completed, len(stripe.keys), len(stripe.charges)) == (True, 2, 1)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("stop", "declared"),
     [("never", False), ("before", False), ("between", False), ("between", True), ("after", False)],

@@ -93,6 +93,7 @@ def test_the_api_server_accepts_the_component_and_its_pods_as_restricted(server,
     apply(server, namespace, [*objects, *pods(objects)])
 
 
+@pytest.mark.matrix
 def test_the_keys_outlive_an_upgrade_and_a_new_installation(server, namespace):
     def install(values):
         server.run("helm", "upgrade", "--install", "dhp-sidecar", CHART, "-n", namespace, "-f", "-", given=values)

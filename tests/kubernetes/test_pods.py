@@ -87,6 +87,7 @@ async def test_a_deleted_pod_hands_its_task_over_without_using_an_attempt(
         await first.ready()
 
 
+@pytest.mark.matrix
 async def test_the_only_pod_finishes_its_task_before_its_agent_is_stopped(stage, tools, postgres_url):
     values = {"shape": "postgres", "replicas": 1, "gateway": {"enabled": False}, "options": OPTIONS}
     objects = tools.template(values | {"postgres": {"url": postgres_url}})

@@ -10,6 +10,7 @@ from tests.published.coding_agents import comparison
 from tests.published.coding_agents.catalog import AGENTS
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kind", matrix(["claude", "deepagents"], ci=["deepagents"]))
 def test_a_task_goes_as_it_does_alone_and_its_model_calls_are_recorded(tmp_path, kind):
     AGENTS[kind].install()

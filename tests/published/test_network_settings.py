@@ -129,6 +129,7 @@ def test_a_failure_is_the_clients_own(tools, net, version):
     assert not calls
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("version", "is_enough"), [*zip(runtimes.PYTHON_VERSIONS, (False, True), strict=True)])
 def test_an_intermediate_ca_is_trusted_where_the_client_trusts_it(tools, net, version, is_enough):
     cases = {"intermediate": {"url": net.urls["intermediate"], "verify": "intermediate.pem"}}
@@ -148,6 +149,7 @@ def test_pip_takes_its_cert_option(tools, net):
     assert len(inside.calls) == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_curl_keeps_the_users_settings_and_trusts_no_more(tmp_path, net):
     """The sidecar starts with a CA for curl, and with another for Python."""

@@ -20,6 +20,7 @@ def tools(tmp_path_factory):
         yield started
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("role", ["tool", "served"])
 @pytest.mark.parametrize("version", matrix(VERSIONS, ci=["own"]))
 def test_mocks_clocks_pickles_and_forks_work_as_they_do_alone(tools, version, role):

@@ -28,6 +28,7 @@ def check(tools, command, directory=None):
     assert "the hook raised" not in tools.protected.log()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "name",
     [

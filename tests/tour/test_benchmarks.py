@@ -66,6 +66,7 @@ async def measures(name: str, groups: set[str]) -> None:
             assert all(isinstance(sample, int | float) for sample in samples)
 
 
+@pytest.mark.matrix
 @pytest.mark.usefixtures("postgres_binaries")
 @pytest.mark.parametrize(
     ("part", "last_line"),

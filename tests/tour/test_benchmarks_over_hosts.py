@@ -35,6 +35,7 @@ def test_each_part_is_tried() -> None:
     assert set(OVER_HOSTS) == set(GROUPS)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "name",
     [*matrix(sorted(set(GROUPS) - {"crowd"}), ci=["hosts"]), pytest.param("crowd", marks=on_demand)],

@@ -3,9 +3,12 @@
 import subprocess
 import sys
 
+import pytest
+
 from tests.integration.support.processes import ROOT
 
 
+@pytest.mark.matrix
 def test_host_b_resumes_at_page_20_and_ends_with_60_rows(tmp_path):
     command = [sys.executable, "-m", "examples.two_hosts", "--csv", tmp_path / "pages.csv"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)

@@ -317,6 +317,7 @@ async def test_a_failover_that_lost_commits_is_reported_and_forks_nothing(
     assert "0 were restored from memory and 2 were stopped" in reports[1]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("settings", "sentence"),
     [({}, "replication is not synchronous"), ({"synchronous_standby_names": "a"}, "replication is synchronous")],
@@ -389,6 +390,7 @@ async def test_sidecars_work_with_one_connection_each_on_a_full_server(open_stor
     await asyncio.gather(*(store.list_tasks(ListQuery(), Caller()) for _ in range(300)))
 
 
+@pytest.mark.matrix
 def test_busy_pools_leave_half_of_the_servers_connections_to_further_processes(postgres_binaries):
     with PostgresServer({"max_connections": "12", "fsync": "off"}) as server, ThreadPoolExecutor(20) as threads:
         pools = [connection.Database(PostgresUrl.parse(server.url())) for _ in range(4)]

@@ -65,6 +65,7 @@ def busy(where: Path, handoff: str) -> subprocess.Popen[str]:
     return worker
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("words", "after"),
     [(("cancel",), "canceled"), (("fail", "--why=withdrawn"), "failed"), (("release",), "orphaned")],

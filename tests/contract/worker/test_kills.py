@@ -42,6 +42,7 @@ def numbers(lines: list[str], word: str) -> list[int]:
     return [int(line.split()[1]) for line in lines if line.startswith(f"{word} ")]
 
 
+@pytest.mark.matrix
 def test_workers_killed_at_any_moment_repeat_one_checkpoint_at_most(where: Path) -> None:
     chance, printed, kills = random.Random(7), list[str](), 0
     process = start(where, "any")

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from functools import partial
 
+import pytest
+
 from tests.chaos.test_messages_count_once import one_byte_is_named
 from tests.hosts.support.cluster import cluster, completed, verify
 from tests.integration.support.stage import Stage, wait_for
 from tests.integration.tasks.test_followups import assert_question
 
 
+@pytest.mark.matrix
 async def test_missed_entries_reach_a_host_after_the_owner_died(stage: Stage) -> None:
     """Kind 13, among sidecars."""
     agents = [stage.agent("input") for _ in range(3)]

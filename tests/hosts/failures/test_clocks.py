@@ -19,6 +19,7 @@ LONGER_S = clocks.CHECK_EVERY_S + 2 * (BRIEF["lease__ttl_ms"] + BRIEF["lease__ma
 """Long enough for a process to reread its clock offset, and for wall-clock leases to expire."""
 
 
+@pytest.mark.matrix
 async def test_leases_are_not_counted_by_clocks_that_jump_and_differ(stage: Stage) -> None:
     """Kind 21, among sidecars."""
     library = clocks.library()

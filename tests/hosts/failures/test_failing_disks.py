@@ -6,6 +6,8 @@ import asyncio
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from tests.hosts.support.cluster import cluster, completed, journal, verify
@@ -45,6 +47,7 @@ async def reports_store_problem(stage: Stage, host: SidecarProcess) -> bool:
     return any("has not completed" in reason for reason in await stage.reasons(host))
 
 
+@pytest.mark.matrix
 async def test_reads_that_fail_now_and_then_leave_no_orphan_of_a_host_that_died(
     stage: Stage, tmp_path: Path
 ) -> None:

@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
+import pytest
+
 from sidecar.cluster.transport.handshake import HandshakeConfig
 from tests.hosts.membership.test_cluster_show import ALL_WELL, gauges, report
 from tests.hosts.membership.test_logs import alarms
@@ -27,6 +29,7 @@ def refusals(at: SidecarProcess, peer: SidecarProcess) -> list[str]:
     return [line for line in alarms(at) if line.startswith(f"peer {peer.name} at ") and "secret" in line]
 
 
+@pytest.mark.matrix
 async def test_a_member_that_comes_back_with_another_secret(stage: Stage) -> None:
     hosts = a, b, c = cluster(stage, [stage.agent("long") for _ in range(3)], cluster_secret=SECRET)
     await stage.ready()
@@ -79,6 +82,7 @@ async def test_a_peer_that_speaks_another_version_of_the_protocol(stage: Stage) 
         assert other.handler.asked == []
 
 
+@pytest.mark.matrix
 async def test_a_peer_that_never_answers_before_the_cluster_is_formed(stage: Stage) -> None:
     """A host that takes connections and says nothing is given five seconds for each try."""
     mute = socket.create_server(("127.0.0.1", 0))

@@ -14,6 +14,7 @@ from tests.integration.support.stage import wait_for
 MIB = int(os.environ.get("WORKSPACE_MIB", "8"))
 
 
+@pytest.mark.matrix
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("hosts", os.environ.get("WORKSPACE_HOSTS", "3").split())
 async def test_a_large_workspace_follows_its_task(stage, hosts):

@@ -103,6 +103,7 @@ async def test_new_work_is_refused_at_once_while_the_others_are_gone(stage: Stag
     await verify(stage, hosts)
 
 
+@pytest.mark.matrix
 async def test_a_host_that_is_cut_off_refuses_at_once_and_after_a_blip_takes_everything(
     stage: Stage,
 ) -> None:

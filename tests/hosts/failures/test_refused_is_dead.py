@@ -14,6 +14,7 @@ from tests.integration.takeover.test_agent_crash import whole
 TTL_MS, MARGIN_MS = 5_000, 500
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("proves", [False, True])
 @pytest.mark.sampled
 async def test_a_host_that_is_destroyed_is_not_waited_for(stage: Stage, proves: bool) -> None:

@@ -115,6 +115,7 @@ def three_hosts_with_gateways(stage):
 ON_DEMAND = [three_hosts_with_gateways] if "DHP_UPGRADE_CLIENTS" in os.environ else []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("deployment", [one_store_with_gateways, three_hosts, *ON_DEMAND])
 @pytest.mark.parametrize(
     "release_fixture", matrix(["release", "last_release"], ci=["last_release"]), ids=["0.1.0", "0.2.0"]

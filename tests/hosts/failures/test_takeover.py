@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
+import pytest
+
 from sidecar.runtime.ownership.registry import DORMANT_UNLOAD_S
 from tests.hosts.support.cluster import LEASE, cluster, completed, state_is, verify
 from tests.integration.support.stage import V1, SidecarProcess, Stage, message, wait_for
@@ -71,6 +73,7 @@ async def test_a_task_survives_the_destruction_of_its_host(stage: Stage) -> None
     await verify(stage, hosts[1:])
 
 
+@pytest.mark.matrix
 async def test_alone_of_three_nothing_is_accepted_and_later_everything_goes_on(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(3)]
     a, b, c = hosts = cluster(stage, agents)

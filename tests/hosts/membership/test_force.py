@@ -6,6 +6,8 @@ import asyncio
 from functools import partial
 from typing import Any
 
+import pytest
+
 from sidecar.testing.processes import AgentProcess
 from tests.hosts.failures.test_takeover import marked
 from tests.hosts.membership.test_add_remove import DONE, SHORT, settled
@@ -69,6 +71,7 @@ async def _new_hosts(stage: Stage, a: SidecarProcess, **options: Any) -> list[Si
     return hosts
 
 
+@pytest.mark.matrix
 async def test_two_of_three_hosts_are_destroyed_and_the_last_one_goes_on(stage: Stage) -> None:
     agents: list[AgentProcess] = [stage.agent(kind) for kind in ("long", "input", "long")]
     a, b, c = cluster(stage, agents, **SHORT)

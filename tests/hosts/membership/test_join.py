@@ -53,6 +53,7 @@ async def test_a_stream_through_a_joined_gateway_outlives_its_owners_host(stage:
     await verify(stage, [each for each in hosts if each.alive])
 
 
+@pytest.mark.matrix
 async def test_a_stream_goes_on_at_another_voter_from_where_it_stood(stage: Stage) -> None:
     """Whichever voter it comes from: each of the two that do not own the task is killed, one after the other."""
     agents = [stage.agent("long") for _ in range(3)]

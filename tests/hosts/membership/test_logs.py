@@ -123,6 +123,7 @@ async def test_an_unformed_cluster_logs_the_missing_hosts_and_why(stage: Stage) 
     assert "127.0.0.1" not in refused["error"]["message"]
 
 
+@pytest.mark.matrix
 async def test_a_stalled_host_is_reported_by_its_peers_and_by_itself(stage: Stage) -> None:
     a, b, c = cluster(stage, [stage.agent("long") for _ in range(3)], **USUAL)
     await stage.ready()

@@ -258,6 +258,7 @@ async def test_a_lost_disk_loses_only_the_tasks_that_the_other_host_accepted(sta
     await verify(stage, [a, b])
 
 
+@pytest.mark.matrix
 async def test_a_dispatch_that_never_reached_the_voter_is_settled_on_its_return(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(2)]
     a, b = hosts = pair(stage, agents, journal__unacknowledged_s=2)
@@ -276,6 +277,7 @@ async def test_a_dispatch_that_never_reached_the_voter_is_settled_on_its_return(
     await verify(stage, hosts)
 
 
+@pytest.mark.matrix
 async def test_a_host_that_stood_still_is_replaced_and_its_clients_stream_goes_on(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(2)]
     a, b = hosts = pair(stage, agents)
@@ -295,6 +297,7 @@ async def test_a_host_that_stood_still_is_replaced_and_its_clients_stream_goes_o
     await verify(stage, hosts)
 
 
+@pytest.mark.matrix
 async def test_a_voter_that_stalled_declares_no_session_dead(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(2)]
     a, b = hosts = pair(stage, agents)
@@ -313,6 +316,7 @@ async def test_a_voter_that_stalled_declares_no_session_dead(stage: Stage) -> No
     await verify(stage, hosts)
 
 
+@pytest.mark.matrix
 async def test_a_host_without_its_agent_returns_the_other_hosts_result(stage: Stage) -> None:
     agents = [stage.agent("long") for _ in range(2)]
     _, b = pair(stage, agents)

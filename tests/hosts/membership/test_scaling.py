@@ -64,6 +64,7 @@ async def _add(stage: Stage, hosts: list[SidecarProcess]) -> None:
     await stage.ready()
 
 
+@pytest.mark.matrix
 async def test_scaling_up_and_down_under_load_leaves_every_task_whole_on_three_voters(stage: Stage) -> None:
     hosts, gateway = await _four(stage, **PATIENT)
     *staying, d = hosts

@@ -113,6 +113,7 @@ async def test_two_clusters_that_point_at_each_other(stage: Stage) -> None:
     await verify(stage, [a, b, c, d])
 
 
+@pytest.mark.matrix
 async def test_peers_that_name_only_the_sidecar_itself(stage: Stage) -> None:
     ports = [free_port() for _ in range(3)]
     a = peered(stage, "a", ports[0], ports[0])
@@ -145,6 +146,7 @@ async def test_peers_that_leave_a_member_out(stage: Stage) -> None:
     await completed(stage, await done(stage, c), a, b, c)  # it does no harm
 
 
+@pytest.mark.matrix
 async def test_a_host_that_comes_back_with_an_empty_disk(stage: Stage) -> None:
     a, b, c = cluster(stage, [stage.agent("long") for _ in range(3)])
     await stage.ready()

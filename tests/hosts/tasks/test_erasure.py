@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
+import pytest
+
 from tests.contract.support.readers import open_reader
 from tests.hosts.support.cluster import cluster, completed, pair, verify
 from tests.integration.ops.test_admin_commands import order
@@ -35,6 +37,7 @@ async def forgotten(stage: Stage, hosts: Sequence[SidecarProcess], task: str) ->
     return all(answer.get("error", {}).get("code") == -32001 for answer in answers)
 
 
+@pytest.mark.matrix
 async def test_a_host_that_was_away_erases_its_copy_when_it_is_back(stage: Stage) -> None:
     a, b, c = cluster(stage, [stage.agent("long"), stage.agent("long"), None])
     await stage.ready()

@@ -256,6 +256,7 @@ def _lies(heard: dict[str, Any], to: str, tasks: list[str]) -> dict[str, Any]:
     return {**_FROM_LIAR, "to": to, "told": told, "accused": accused, "owned": owned}
 
 
+@pytest.mark.matrix
 async def test_an_unreachable_task_is_not_reported_as_missing(five: Five) -> None:
     """Last: two hosts are lost. What one of the others may not have heard of is asked for again later."""
     stage = five.stage

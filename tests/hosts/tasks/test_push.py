@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.hosts.support.cluster import cluster, completed, verify
 from tests.integration.push.test_delivery import LOCAL, in_order, send
 from tests.integration.support.stage import Stage, wait_for
 from tests.integration.support.webhook import receiving
 
 
+@pytest.mark.matrix
 async def test_delivery_continues_when_a_host_dies_between_a_post_and_its_mark(stage: Stage) -> None:
     key = stage.directory / "secret"
     key.write_text("s" * 40)

@@ -12,6 +12,7 @@ from tests.integration.support.tenancy import ask, is_seen_by_its_tenant_alone
 from tests.matrix import matrix
 
 
+@pytest.mark.matrix
 async def test_another_tenants_task_does_not_exist_at_any_host(stage: Stage) -> None:
     """The tenant is part of every lookup; another tenant gets the same error as for an unknown task."""
     agents = [stage.agent("input", "--by-tenant") for _ in range(2)]

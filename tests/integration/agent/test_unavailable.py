@@ -8,6 +8,8 @@ import socket
 import sqlite3
 from contextlib import closing
 
+import pytest
+
 from sidecar.agent import AgentSettings, HttpAgentLink
 from tests.integration.support.agents import free_port
 from tests.integration.support.raw_agent import Exchange, RawAgent, unreachable
@@ -114,6 +116,7 @@ async def test_a_run_that_never_reached_its_agent_is_none(stage: Stage) -> None:
     await stage.verify()
 
 
+@pytest.mark.matrix
 async def test_an_abandoned_message_runs_when_it_is_sent_again(stage: Stage) -> None:
     """The sidecar died while it waited for an agent, so the client got no response."""
     port, asked = free_port(), message("hello")

@@ -76,6 +76,7 @@ def server(port):
     return {"sh": f"{start} until grep -qi ':{port:04x} 00000000:0000 0A' /proc/net/tcp; do sleep 0.02; done"}
 
 
+@pytest.mark.matrix
 async def test_a_background_server_is_started_again(bench):
     await bench.start()
     get = {"sh": f"curl -s -o /dev/null -w '%{{http_code}}' 127.0.0.1:{(port := free_port())}"}

@@ -89,6 +89,7 @@ async def test_the_command_of_a_killed_cli_is_finished_for_the_rerun(bench):
     assert (await reasons(bench), bench.count("log"), len(bench.calls)) == (["cli_killed"], 2, 1)
 
 
+@pytest.mark.matrix
 async def test_the_cli_of_a_dead_agent_starts_no_command(bench):
     await bench.start(directory=bench.files / "{context}")
     wait = f"until [ -e {bench.stage.directory}/$1 ]; do sleep 0.01; done"
@@ -135,6 +136,7 @@ async def test_a_cli_that_the_agent_ends_or_that_crashes_gives_an_ordinary_resul
     assert await reasons(bench) == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("name", "state"), [("opencode", "completed"), pytest.param("other", "review", marks=matrix)]
 )

@@ -107,6 +107,7 @@ async def test_a_secret_variable_in_the_output_is_not_stored_in_clear_and_large_
     assert len(calls) < 100_000
 
 
+@pytest.mark.matrix
 @observed
 @pytest.mark.parametrize(
     ("scripts", "content", "replayed"),
@@ -150,6 +151,7 @@ async def test_a_command_whose_agent_dies_is_finished_for_the_rerun(bench):
     assert (bench.count("log"), bench.calls, (bench.files / "notes").read_text()) == (2, ["/issues"], "done\n")
 
 
+@pytest.mark.matrix
 @observed
 async def test_an_interrupted_command_runs_again_from_its_snapshot_if_it_has_changed_nothing_else(bench):
     await bench.start()
@@ -197,6 +199,7 @@ async def test_a_command_that_is_not_observed_counts_as_an_effect_unless_it_is_d
     assert (await bench.end()).state == ("completed" if declared else "review")
 
 
+@pytest.mark.matrix
 @observed
 async def test_a_new_command_of_a_rerun_that_is_behind_is_stopped_before_its_effect(bench):
     await bench.start()
@@ -211,6 +214,7 @@ async def test_a_new_command_of_a_rerun_that_is_behind_is_stopped_before_its_eff
     assert (bench.count("first"), bench.count("second")) == (1, 0)
 
 
+@pytest.mark.matrix
 @observed
 async def test_an_export_tests_the_agent_without_running_its_commands(bench):
     await bench.start()

@@ -166,6 +166,7 @@ async def test_new_code_gets_no_old_approval_and_makes_no_other_effect(project):
     assert (project.payments("waiting"), project.payments("running")) == (0, 1)
 
 
+@pytest.mark.matrix
 async def test_a_prompt_that_drifts_with_a_restart_keeps_its_review_which_names_the_difference(project):
     project.edit("    return PROMPT", """\
     memory = DIRECTORY / "memory.json"

@@ -107,6 +107,7 @@ async def exported(project):
     return await project.export(await project.task("Pay the bill."))
 
 
+@pytest.mark.matrix
 async def test_a_fork_gets_the_old_files_and_ids_keeps_the_persons_edits_and_becomes_a_test(project):
     task = await project.task("Pay the rent.", **BUG)
     project.edit()
@@ -130,6 +131,7 @@ async def test_a_fork_gets_the_old_files_and_ids_keeps_the_persons_edits_and_bec
     assert (project.sent(), project.notes.read_text()) == ([], "today's")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("behaviour", "lines"),
     [

@@ -188,6 +188,7 @@ async def test_a_front_that_drains_ends_calls_and_takes_no_more() -> None:
         assert served.tasks.answers == []
 
 
+@pytest.mark.matrix
 async def test_a_message_of_too_many_parts_is_refused_at_once() -> None:
     """One part is cheap, but millions would block every other request."""
     message = {**MESSAGE, "parts": [{"text": "x"}] * (PARTS_MAX + 1)}

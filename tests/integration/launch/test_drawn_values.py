@@ -111,6 +111,7 @@ async def test_a_reference_from_the_clock_is_mailed_as_it_was_posted(world):
     assert posted == mailed
 
 
+@pytest.mark.sampled
 async def test_branches_on_chance_on_the_time_and_on_the_order_of_a_set_are_taken_again(world):
     assert len(await world.completes("branches")) == 13
     assert not world.sidecar.logged(f"task {world.seen['branches'].task_id}: 'POST")
@@ -144,6 +145,7 @@ async def test_an_answer_fits_a_question_with_a_drawn_id(world):
     assert json.loads(refund) == [part["data"]["form"], "yes"]
 
 
+@pytest.mark.sampled
 async def test_a_sent_secret_is_replayed_and_reaches_neither_an_export_nor_a_fork(world):
     (_, greeting), (_, mailed) = await world.completes("password")
     task, word = world.seen["password"].task_id, json.loads(mailed)
@@ -184,6 +186,7 @@ async def test_a_secret_that_is_shown_as_before_needs_no_review(world):
     assert f"your code: {json.loads(code)}" in await world.shown(world.seen["voucher"].task_id)
 
 
+@pytest.mark.sampled
 async def test_a_secret_that_the_process_keeps_reaches_only_its_conversation_and_tasks_that_are_told_it(world):
     ((_, key),) = await world.completes("keeper")
     context = (await world.stage.task(world.sidecar, world.seen["keeper"].task_id))["contextId"]

@@ -54,6 +54,7 @@ async def test_a_wrapped_agent_is_restarted_on_its_new_port(stage, launch, agent
     ]
 
 
+@pytest.mark.matrix
 async def test_a_command_that_outlives_its_server_is_restarted(stage, launch, agent):
     sidecar = launch(["sh", "-c", f"{shlex.join(agent)}; sleep 600"])
     await stage.ready()

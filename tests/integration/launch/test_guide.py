@@ -84,6 +84,7 @@ def follow(provider, tmp_path):
     return follow
 
 
+@pytest.mark.matrix
 def test_a_task_is_recorded_inspected_forked_and_kept_as_a_test(follow, provider):
     provider.model = "gpt-4o"  # a cap in money needs a price
     shown = follow("recording", "operations", "testing")

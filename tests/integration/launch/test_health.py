@@ -32,6 +32,7 @@ def answers_after(seconds):
     return model
 
 
+@pytest.mark.matrix
 async def test_an_agent_that_blocks_in_calls_and_commands_runs_once(stage, launch, agent):
     async with RawAgent(answers_after(0.2)) as quick, RawAgent(answers_after(2 * HANG_LIMIT_S)) as slow:
         sidecar = launch([*hooked(agent), "--blocks"], before=options(**IMPATIENT))
@@ -45,6 +46,7 @@ async def test_an_agent_that_blocks_in_calls_and_commands_runs_once(stage, launc
         assert (seen.completed, len(sidecar.notes("start")), sidecar.logged("hangs")) == (True, 1, [])
 
 
+@pytest.mark.matrix
 async def test_a_run_that_only_calls_its_model_makes_progress(stage, launch, agent):
     async with RawAgent(answers_after(0.1)) as model:
         sidecar = launch(hooked(agent), before=options(progress_limit_s=2))
@@ -54,6 +56,7 @@ async def test_a_run_that_only_calls_its_model_makes_progress(stage, launch, age
         assert seen.completed
 
 
+@pytest.mark.matrix
 async def test_a_hung_agent_is_replaced_despite_its_threads_and_children_and_then_reviewed(stage, launch, agent):
     async with RawAgent(answers_after(0)) as other:
         sidecar = launch([*hooked(agent), "--blocks", "--children"], before=options(**IMPATIENT))
@@ -114,6 +117,7 @@ async def test_messages_wait_for_a_restart_within_the_bound_and_can_be_canceled(
     await stage.verify()
 
 
+@pytest.mark.matrix
 async def test_waiting_messages_outlast_a_kill_of_the_sidecar(stage, launch, agent):
     sidecar = await slow_restart(stage, launch, agent)
     first = stage.stream(sidecar, "SendStreamingMessage", message("first"))

@@ -37,6 +37,7 @@ async def test_a_command_that_is_no_agent_is_explained(launch, command, status, 
     assert text in sidecar.lines()[-1]
 
 
+@pytest.mark.matrix
 async def test_a_crash_loop_backs_off_and_then_ends_the_command(stage, launch, agent, tmp_path):
     sidecar = launch(agent)
     await stage.ready()

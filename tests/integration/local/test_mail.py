@@ -238,6 +238,7 @@ def node_head(server, load="import", *, pool=False):
     return f"const [nodemailer, PORTS, POOL] = [{LOADS[load]}, {ports}, {json.dumps(pool)}];", NODE_HEAD
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("load", "pool"), matrix([(load, pool) for pool in (False, True) for load in LOADS], ci=[("import", False)])
 )

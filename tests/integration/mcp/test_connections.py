@@ -86,6 +86,7 @@ async def test_a_silent_client_keeps_its_work_beyond_the_lease(served):
         assert (await call("dhp_approve", approval_id=request["approval_id"]))["code"] == "bad_input"
 
 
+@pytest.mark.matrix
 async def test_clients_without_a_stream_lose_their_work_after_the_idle_timeout(serving, tmp_path):
     with serving(tmp_path, "--idle-timeout", "1s") as server:
         async with connect(server.url) as watcher, connect(server.url, SESSIONLESS) as sessionless:
@@ -114,6 +115,7 @@ async def test_clients_without_a_session_present_their_fence(served):
         assert (await new.approve(approval_id=request["approval_id"]))["code"] == "bad_input"
 
 
+@pytest.mark.matrix
 async def test_a_stopped_server_releases_its_work_in_postgres(postgres_url):
     async with connect(postgres_url) as tools:
         mine = await tools.own("postgres")

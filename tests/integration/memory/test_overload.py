@@ -12,6 +12,7 @@ import time
 from statistics import median
 
 import httpx
+import pytest
 
 from tests.integration.support.large_agent import MIB, LargeAgent, large_message, text_bytes
 from tests.integration.support.overload import Clients, peak_mib, rpc
@@ -47,6 +48,7 @@ async def served(stage: Stage, at: SidecarProcess, body: bytes, **headers: str) 
         await asyncio.sleep(int(response.headers["retry-after"]))
 
 
+@pytest.mark.matrix
 async def test_the_loads_together_stay_under_the_cap_and_others_are_served(stage: Stage) -> None:
     async with RawAgent(script := LargeAgent()) as agent:
         sidecar = stage.sidecar(agent.url, lease__ttl_ms=60_000, log__level="info", **OPTIONS)

@@ -94,6 +94,7 @@ async def test_a_stopping_gateway_serves_a_reused_connection_and_then_closes_it(
     assert await gateway.exited() == 0
 
 
+@pytest.mark.matrix
 async def test_a_stopping_gateway_keeps_its_streams_while_no_sidecar_is_ready(stage):
     sidecar, gateway = stage.sidecar(stage.agent("long")), stage.gateway(drain_s=120)
     await stage.ready()

@@ -77,6 +77,7 @@ async def test_an_agents_death_and_return_are_logged_once_and_the_takeover_is_ti
     assert len(logged(a, "answers again")) == 1
 
 
+@pytest.mark.matrix
 async def test_a_refusal_for_lack_of_an_agent_is_logged(stage: Stage) -> None:
     """The wait of 3 s for an absent agent is 0.2 s here."""
     agent = stage.agent("long")

@@ -138,6 +138,7 @@ async def test_calls_are_listed_and_opened_in_the_terminal_and_the_console(world
     assert (await visitor.get(f"/console/tasks/{task}/calls/call-1")).status_code == 404
 
 
+@pytest.mark.matrix
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not on PATH")
 async def test_a_browser_finds_a_failed_task_by_a_word_and_opens_its_last_call(world):
     task, run = await world.begin("Book the zeppelin")

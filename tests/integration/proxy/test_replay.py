@@ -237,6 +237,7 @@ async def test_an_effect_whose_answer_is_too_large_passes_and_is_not_sent_again(
     await world.order(task, "cancel")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("same", [True, False])
 async def test_a_changed_effect_is_held_until_an_operator_decides(world, same):
     task, run = await world.begin()

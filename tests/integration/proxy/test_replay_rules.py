@@ -390,6 +390,7 @@ async def test_a_header_tells_two_effects_apart_and_a_request_id_does_not(world)
     await world.finish(task, run)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["jwt", "oauth"])
 async def test_a_renewed_token_matches_and_another_callers_does_not(world, kind):
     async def pay(run, caller):
@@ -806,6 +807,7 @@ async def test_no_effect_is_sent_to_any_target_while_an_earlier_one_is_unused(wo
     assert (await world.finish(task, run)).sent == 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("state", ["TASK_STATE_COMPLETED", INPUT_REQUIRED])
 async def test_no_turn_ends_without_its_effect_until_an_operator_lets_it(world, state):
     task, run = await world.begin()

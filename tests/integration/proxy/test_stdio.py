@@ -151,6 +151,7 @@ async def test_after_a_kill_each_task_gets_the_lists_that_it_saw(stage, program)
     assert await intents(stage, tasks[0].task_id) == []
 
 
+@pytest.mark.matrix
 async def test_a_server_of_the_python_sdk_keeps_its_state(stage):
     sidecar = await launch(stage, [sys.executable, PROGRAMS / "agent.py"], [sys.executable, SERVER[-1], "--sdk"])
     seen = stage.send(sidecar, "add=a hold add=b")
@@ -194,6 +195,7 @@ async def test_under_exec_the_agent_may_start_first_and_its_server_outlives_the_
     await ended(agent.notes("server"))
 
 
+@pytest.mark.matrix
 @pytest.mark.sampled
 async def test_a_refusal_reaches_the_client_as_an_error(stage, program):
     (config := stage.directory / "sidecar.toml").write_text('record.on_divergence = "refuse"')
@@ -206,6 +208,7 @@ async def test_a_refusal_reaches_the_client_as_an_error(stage, program):
     assert len(sidecar.notes("add")) == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("lists", matrix(["both times", "only at first", "only later"]))
 async def test_a_fork_and_a_test_replay_the_tool_calls(stage, monkeypatch, lists):
     program = [sys.executable, PROGRAMS / "agent.py"]

@@ -98,6 +98,7 @@ async def outlasts_the_limit(family):
     await wait_for(lambda: family.is_in_review(idle))
 
 
+@pytest.mark.matrix
 async def test_a_parent_is_stalled_only_once_its_child_neither_waits_nor_works(family):
     await family.start(agent__progress_limit_s=2)
 

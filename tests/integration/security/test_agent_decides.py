@@ -243,6 +243,7 @@ async def test_an_agent_without_authentication_serves_all_callers_even_when_down
         assert await client.listed() == both
 
 
+@pytest.mark.matrix
 async def test_other_kinds_of_agent_and_repeated_message_ids(stage):
     users = Users(tokens(), admits_anonymous=True)
     async with RawAgent(users) as agent:

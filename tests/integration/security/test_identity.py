@@ -21,6 +21,7 @@ from tests.matrix import matrix
 CARD = "/.well-known/agent-card.json"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "more", [{}, {"agent__keep_credentials": False}, {"auth__forward_credentials": True}], ids=str
 )

@@ -113,6 +113,7 @@ async def test_an_owner_does_not_trust_an_older_gateway(stage, last_release, mon
     await stage.verify()
 
 
+@pytest.mark.matrix
 async def test_gateways_are_upgraded_first_and_still_need_the_options(stage, last_release, monkeypatch):  # noqa: F811
     run_from(last_release, "a", monkeypatch)
     async with RawAgent(Users(None)) as agent:

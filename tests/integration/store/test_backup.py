@@ -27,6 +27,7 @@ from tests.integration.takeover.test_agent_crash import whole
 PAGE = "reference/backup.md"
 
 
+@pytest.mark.matrix
 async def test_running_tasks_and_their_webhooks_go_on_after_a_restore(stage: Stage, tmp_path: Path) -> None:
     async with receiving() as hook:
         agent = stage.agent("steady", "--push")

@@ -152,6 +152,7 @@ async def test_observe_mode_never_withholds_a_message_from_its_agent(stage: Stag
         disk.mend()
 
 
+@pytest.mark.matrix
 async def test_older_clients_and_grpc_pass_a_journal_that_cannot_be_written_too(stage: Stage, disk: Disk) -> None:
     older = [each | {"protocolVersion": "0.3"} for each in GRPC_TOO[:2]]
     async with MintingAgent(more=older) as agent:

@@ -149,6 +149,7 @@ async def test_an_idle_sidecar_reports_an_outage_before_a_message_fails(stage: S
     await stage.verify()
 
 
+@pytest.mark.matrix
 async def test_an_outage_longer_than_a_lease_moves_no_run(stage: Stage, disk: Disk) -> None:
     """Leases of 1 s (the product's 3 s, divided by 3). Nobody could renew, so nobody's silence proves anything."""
     agent_side = Counting()
@@ -172,6 +173,7 @@ async def test_an_outage_longer_than_a_lease_moves_no_run(stage: Stage, disk: Di
     await stage.verify()
 
 
+@pytest.mark.matrix
 async def test_messages_and_cancels_for_a_known_task_are_answered_meanwhile(stage: Stage, disk: Disk) -> None:
     """The requests take effect once the disk recovers, although their clients got "outcome unknown"."""
 

@@ -291,6 +291,7 @@ Drainer.drain, AgentWatchdog.run_forever = noted, failing
 """
 
 
+@pytest.mark.matrix
 async def test_a_component_that_fails_during_the_drain_is_logged_and_counted(stage, monkeypatch) -> None:
     agent = stage.agent("long")
     (site := stage.directory / "site").mkdir()

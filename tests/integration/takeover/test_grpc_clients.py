@@ -265,6 +265,7 @@ def _maps(process: SidecarProcess, library: str) -> bool:
         return any(library in line for line in maps)
 
 
+@pytest.mark.matrix
 async def test_a_port_that_cannot_be_had_is_not_in_the_card_until_it_can(stage: Stage) -> None:
     offering, port = agent(stage, "long"), free_port()
     first = stage.sidecar(offering, "first", grpc_port=port)

@@ -1,5 +1,7 @@
 """A takeover with the portable implementation, in processes from which Linux's own calls have been removed."""
 
+import pytest
+
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 
 WITHOUT_LINUX = """
@@ -26,6 +28,7 @@ sys.addaudithook(refuse)
 """
 
 
+@pytest.mark.matrix
 async def test_a_task_survives_a_kill_without_linux_only_calls(stage, monkeypatch):
     agents = [stage.agent("long") for _ in range(2)]
     (site := stage.directory / "site").mkdir()

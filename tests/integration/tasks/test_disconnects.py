@@ -137,6 +137,7 @@ async def test_a_proxy_that_cuts_idle_connections_takes_one_subscriber(stage: St
     await stage.verify()
 
 
+@pytest.mark.matrix
 async def test_no_connection_to_the_agent_is_lost(stage: Stage) -> None:
     """Four clients at a time abort 240 requests (the issue's 1,000, divided by 4) in any phase."""
     stage.web.timeout = DEADLINE_S  # the sidecar may still be busy with the aborted requests

@@ -26,6 +26,7 @@ async def by_closing_its_stream(run: Run) -> None:
     await run.streams[-1].end()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("ends", [Run.finish, only_in_its_task, by_closing_its_stream])
 async def test_a_rerun_that_leaves_an_effect_unused_is_reviewed_even_in_its_last_attempt(stage, ends):
     options = {"agent__omits_terminal_status": True, "takeover__attempts_max": 2}

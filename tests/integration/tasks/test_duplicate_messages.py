@@ -108,6 +108,7 @@ async def test_two_answers_under_one_id_at_three_fronts_are_each_delivered_or_re
     await stage.verify()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("later", matrix([False, True], ci=[True]))
 async def test_a_repeat_attaches_though_another_has_had_its_id_since(stage: Stage, later: bool) -> None:
     heard: list[str] = []

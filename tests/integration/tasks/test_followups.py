@@ -202,6 +202,7 @@ async def test_two_cancels_on_two_sidecars_and_the_end_of_the_task_agree(stage: 
     await stage.verify()
 
 
+@pytest.mark.matrix
 async def test_the_stream_of_a_later_message_is_let_go_after_the_task_has_ended(stage: Stage) -> None:
     """An agent that never ends it would have its connection held for ever; late events are read for 5 s."""
     finish = asyncio.Event()

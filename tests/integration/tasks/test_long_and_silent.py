@@ -65,6 +65,7 @@ async def test_silence_is_neither_death_nor_a_reason_to_hang_up(stage: Stage) ->
     await stage.verify()
 
 
+@pytest.mark.matrix
 async def test_comments_are_no_events_to_a_client_that_takes_them_for_some(stage: Stage) -> None:
     """The SDK's client before its pull request 636: what ends at a blank line after an id is parsed as JSON.
 
@@ -179,6 +180,7 @@ async def test_old_messages_are_readable_while_the_task_runs(stage: Stage) -> No
     await stage.verify()
 
 
+@pytest.mark.matrix
 @pytest.mark.slow
 async def test_a_stream_outlives_a_pause_in_which_nothing_is_owed(stage: Stage) -> None:
     """The pause is longer than an idle owner is kept in memory (5 s)."""

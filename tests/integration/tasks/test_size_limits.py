@@ -113,6 +113,7 @@ async def test_a_grpc_client_sends_and_gets_a_large_file(stage: Stage) -> None:
     assert (task["status"]["state"], task["history"][0]["parts"][1] == file) == (COMPLETED, True)
 
 
+@pytest.mark.matrix
 async def test_a_large_task_is_adopted_exported_and_verified(stage: Stage) -> None:
     async with RawAgent(script := LargeAgent()) as agent:
         script.begin(large_message(FILE, chunks=17)["message"])

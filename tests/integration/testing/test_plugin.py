@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.integration.support.processes import ROOT
 
 HEAVY = ("a2a", "bridge.journal", "httpx", "orjson", "sidecar.testing.stage", "sqlalchemy", "starlette", "uvicorn")
@@ -36,6 +38,7 @@ def run(directory: Path, text: str, *options: str) -> tuple[int, str]:
     return done.returncode, done.stdout + done.stderr
 
 
+@pytest.mark.matrix
 def test_the_example_in_the_documentation_holds(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
     (example,) = (each for each in re.findall(r"```python\n(.*?)```", page, re.DOTALL) if "dhp_stage" in each)

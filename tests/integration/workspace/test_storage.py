@@ -117,6 +117,7 @@ def peak_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) << 10
 
 
+@pytest.mark.matrix
 @pytest.mark.skipif(sys.platform != "linux", reason="reads the peak memory from /proc")
 @pytest.mark.parametrize("stage", ["sqlite"], indirect=True)
 async def test_neither_a_snapshot_nor_a_takeover_holds_the_files_in_memory(stage, upstream):

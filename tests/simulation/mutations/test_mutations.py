@@ -55,6 +55,7 @@ def test_a_broken_rule_is_caught_by_its_promise(name: str) -> None:
     assert result.caught.promise == mutation.promise
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mutation", WRONG_RESULTS, ids=lambda mutation: mutation.name)
 def test_a_wrong_result_is_found_when_its_fix_is_undone_and_only_then(mutation: Mutation) -> None:
     result = broken(mutation)

@@ -20,6 +20,7 @@ def test_the_agent_of_a_fault_keeps_the_promise_with_the_fix(name):
     assert simulate(range(0, 60, 6), FAULTS[name][3]).failures == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", FAULTS)
 def test_a_fault_is_found_when_its_fix_is_undone(name):
     command = [sys.executable, "-m", "tests.simulation.steps.faults", name]

@@ -83,6 +83,7 @@ def test_an_old_uuid_package_gets_its_ids_again(run, script, proxy):
     assert proxy.seen[0].target == proxy.seen[1].target
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("major", [24])
 def test_a_minified_mcp_client_is_recorded(compare, script, project):
     server = "from mcp.server import MCPServer as M\ns = M('shop')\ns.tool('pay')(lambda: 'paid')\ns.run()"

@@ -46,16 +46,19 @@ def post(compare):
 ALL, NONE = (9, 0, 9), (0, 9, 0)
 
 
+@pytest.mark.sampled
 @on_every_node
 def test_clients_are_recorded_as_they_are_published(post, net):
     assert post(net.https, program="clients.mjs", NODE_EXTRA_CA_CERTS="ca.pem") == ALL
 
 
+@pytest.mark.matrix
 def test_minified_clients_are_recorded(post, net):
     assert post(net.http) == ALL
     assert post(net.https, TRUSTING) == ALL
 
 
+@pytest.mark.matrix
 def test_a_failed_connection_raises_the_clients_own_error(post, net):
     assert post(net.http.replace("http", "https")) == NONE
     assert post(f"https://127.0.0.1:{free_port()}") == NONE
@@ -156,12 +159,14 @@ def test_http2_and_socks_stay_direct_and_the_log_says_so(compare, script, net, t
     assert "because they use HTTP/2" in tools.protected.log()
 
 
+@pytest.mark.sampled
 @on_every_node
 def test_unusual_uses_of_connections_work_as_alone_and_are_recorded(compare, net):
     results, calls = compare("connections.mjs", net.http, net.https, NODE_EXTRA_CA_CERTS="ca.pem")
     assert (results["aborted"], results["ownTlsSocket"], len(calls)) == ("ABORT_ERR", "o", 13)
 
 
+@pytest.mark.matrix
 def test_large_bodies_timeouts_and_reused_connections_work_as_alone(compare, script, net):
     code = """
         import http from 'node:http';
