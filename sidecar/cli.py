@@ -19,10 +19,11 @@ from typing import Any, NoReturn
 import sidecar
 from sidecar import failpoints
 from sidecar.config import OPTIONS, Config, load, validate_for_run
+from sidecar.config.agent_variables import for_agent
 from sidecar.config.options import nearest, parse
 from sidecar.config.paths import argument as path_argument
 from sidecar.console import CommandParser, Parser, duration, ended, positive, utf8_text
-from sidecar.errors import ConfigError, SidecarError
+from sidecar.errors import ConfigError, OrderRefused, SidecarError
 from sidecar.ops.arguments import (
     CLIENT_OPTIONS,
     TASK_HELP,
@@ -120,6 +121,7 @@ With only --agent, serves an agent that something else starts.
 the agent:
   --agent URL           its address or its card's; with a COMMAND, needed only
                         if the card is not found
+  --user USER           run COMMAND as this user, who cannot reach the store
 recording:
   --record-except HOST  let calls to this host pass unrecorded
   --no-record           record nothing: a re-run repeats every call
@@ -232,6 +234,8 @@ def _split_command(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[st
 def _with_config(
     args: argparse.Namespace, config: Config, arguments: Sequence[str], env: Mapping[str, str]
 ) -> int:
+    if _is_order(args):
+        _refuse_agents(args.command)
     handlers = {"drain": drain, "console": console}
     if args.command in handlers:
         return handlers[args.command](args, config)
@@ -242,9 +246,12 @@ def _with_config(
     if args.command == "exec":
         from sidecar.proxy.launcher import install, launch  # noqa: PLC0415 - cryptography
 
+        if config.user:
+            raise ConfigError("exec cannot run an agent as --user", "use run --, or start exec as that user")
         if args.install is not None:
             return install(config.record, args.install, args.program, env)
-        return launch(config.record, args.program[1:] if args.program[:1] == ["--"] else args.program, env)
+        program = args.program[1:] if args.program[:1] == ["--"] else args.program
+        return launch(config.record, program, for_agent(config, env))
     if args.command == "token":
         from sidecar.front.auth.tokens import add_key  # noqa: PLC0415 - the server's libraries
 
@@ -264,6 +271,33 @@ def _with_config(
         failpoints.arm(env)
         return run(config)
     return inspect_or_order(args, config)
+
+
+def _is_order(args: argparse.Namespace) -> bool:
+    """Whether a command changes tasks, sidecars or the store, or gives access to them."""
+    orders = (
+        *GROUPS["act on a task"],
+        "fork",
+        "console",
+        "drain",
+        "cluster",
+        "token",
+        "restore",
+        "migrate",
+        "purge",
+    )
+    only_reads = getattr(args, "action", "") in ("list", "show") or any(map(vars(args).get, ("check", "sql")))
+    return args.command in orders and not only_reads
+
+
+def _refuse_agents(command: str) -> None:
+    """The control port refuses them too, but some commands write to the store, or call another host."""
+    from sidecar.ops.orders import ASK_AN_OPERATOR, FROM_AGENT  # noqa: PLC0415
+    from sidecar.util.lineage import agent_user  # noqa: PLC0415 - psutil
+
+    if agent_user(os.getpid()) is not None:
+        text = f"{FROM_AGENT}: {command} is for operators, and this process is an agent's; nothing was changed"
+        raise OrderRefused(FROM_AGENT, text, ASK_AN_OPERATOR)
 
 
 def run(config: Config) -> int:
@@ -516,7 +550,7 @@ no API key is needed.
         "config": "the sidecar's TOML file; only its options for the agent, routes and masks apply",
     }
     add_options(parser, texts)
-    add_options(parser, ("agent.url", "agent.authorization_file", "record.routes", "record.masks"))
+    add_options(parser, ("agent.url", "user", "agent.authorization_file", "record.routes", "record.masks"))
 
 
 def _exec_parser(commands: Actions) -> None:

@@ -36,6 +36,7 @@ from sidecar.api.http import WorkerApi
 from sidecar.cluster.node import Cluster, open_store_and_session
 from sidecar.cluster.workers import ClusterWorkStore
 from sidecar.config import WILDCARDS, Config, peer_secrets
+from sidecar.config.agent_variables import for_agent
 from sidecar.config.keys import KeyRing
 from sidecar.config.local_token import LocalToken
 from sidecar.config.options import authority, is_loopback
@@ -47,6 +48,7 @@ from sidecar.front.auth.gateways import GatewayTokens
 from sidecar.front.exposure import ExposureGuard
 from sidecar.front.sidecars import with_inquiries, with_parent_probes
 from sidecar.front.signing import STRIPPED, SignaturePolicy, signatures_of
+from sidecar.launch.boundary import prepare_user
 from sidecar.launch.launcher import Launcher
 from sidecar.launch.link import LaunchedLink
 from sidecar.net.egress import AllowList
@@ -117,6 +119,7 @@ from sidecar.telemetry.metrics import Metrics
 from sidecar.telemetry.tracing import tracing_of
 from sidecar.util import background
 from sidecar.util.host import disable_grpc_fork_handlers, trim_allocator, tune_allocator
+from sidecar.util.lineage import mark_as_agent
 
 log = logging.getLogger(__name__)
 
@@ -555,7 +558,9 @@ async def serve(  # noqa: PLR0915
     disable_grpc_fork_handlers()
     signatures = signatures_of(config.front)  # first, so that a bad key leaves nothing open
     authenticator = authenticator_of(config.auth)
-    operators = Operators(config.operator_token_file, [each.decode() for each in peer_secrets(config)])
+    prepare_user(config)
+    secrets = [each.decode() for each in peer_secrets(config)]
+    operators = Operators(config.operator_token_file, secrets, config.agent_user.uid)
     listener = bind(config.host, config.port, "the A2A server")
     control = _bind_or_move(config, "control_port", "the control server") if config.control_port else None
     if config.grpc_port and not {"grpc_port", "public_grpc"} & config.explicit:
@@ -689,7 +694,7 @@ def _launcher(
 ) -> Launcher | None:
     if not isinstance(sidecar.link, LaunchedLink):
         return None
-    env: Mapping[str, str] = os.environ
+    env = for_agent(config, os.environ)
     if proxy is not None:
         env = proxy.agent_environment(env) | hook.hash_seed(env, sidecar.keys.derive("hash seed")[0])
     restore = partial(restore_before_launch, config, sidecar.store, sidecar.runs, sidecar.agent.endpoint)
@@ -790,5 +795,6 @@ def run(config: Config) -> int:
     # With the default interval, the store's writer thread waits 5 ms for the GIL while the event loop is busy.
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     tune_memory()
+    mark_as_agent(config.agent_user.uid or os.geteuid())  # its proxy connects wherever the agent says
     configure(config.log, sidecar=config.name)
     return uvloop.run(serve(config))

@@ -20,8 +20,8 @@ the budget and the resume point carry over a takeover.
 | resolved, after the end | ``by``, and ``retried``; or ``erased`` and ``group`` |
 | failed, expired | ``reason``: ``worker``, or the exhausted limit (a dead letter); ``detail``, ``ms`` |
 
-The worker service adds two optional fields: ``lease`` (see ``Lease``) to ``bound``, and ``request``, the id of the
-request that wrote it, to any entry.
+The worker service adds three optional fields: ``lease`` (see ``Lease``) to ``bound``; ``uid``, a user that is no
+operator, to ``dispatched``; and ``request``, the id of the request that wrote it, to any entry.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ from bridge.errors import MalformedJson
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.work import is_worker_journal
 from sidecar.errors import BadInput, SidecarError, StoreError, StoreUnavailable
-from sidecar.ops.operators import Operators, read_body, response, retry_after
+from sidecar.ops.operators import Operators, Worker, read_body, response, retry_after
 from sidecar.ops.orders import JSON, Answer, CarryOut, problem
 from sidecar.ports import EntryReader
 from sidecar.records import TaskOrder
@@ -52,6 +52,7 @@ STATUS: Final = {
 }  # fmt: skip
 """The HTTP status for each error code. Any other refusal is 409, and a store's failure 503."""
 
+_OF_OPERATORS: Final = ("approve", "deny", "receive")
 _NUMBERS: Final = ("limit", "offset")
 
 
@@ -69,7 +70,7 @@ class WorkerApi:
         self._threads = ThreadPoolExecutor(THREADS, "dhp-api")
 
     def routes(self, operators: Operators) -> list[BaseRoute]:
-        """Returns the API's routes, which only operators may use, and that of its OpenAPI document."""
+        """Returns the API's routes, for operators and workers, and that of its OpenAPI document."""
         paths: dict[str, dict[str, str]] = {}
         for operation, (method, path) in ROUTES.items():
             paths.setdefault(path.removeprefix(PREFIX), {})[method] = operation
@@ -78,7 +79,7 @@ class WorkerApi:
         router = Router(routes, redirect_slashes=False, default=_not_found)
         return [
             Route(DOCUMENT, _document),
-            Mount(PREFIX, router, middleware=[operators.middleware(body_max=BODY_MAX)]),
+            Mount(PREFIX, router, middleware=[operators.middleware(body_max=BODY_MAX, workers=True)]),
         ]
 
     async def carry_out(self, tasks: EntryReader, otherwise: CarryOut, order: TaskOrder) -> Mapping[str, Any]:
@@ -122,7 +123,10 @@ class WorkerApi:
         body = _refusal(request) or (await read_body(request, BODY_MAX) if request.method == "POST" else b"")
         if isinstance(body, Answer):
             return response(body, **retry_after(body))
+        worker: Worker | None = getattr(request.state, "worker", None)
         try:
+            if worker is not None and not await self._permits(worker, operation, request):
+                return worker.refuse()
             if operation == "recover":
                 answer = await self._serve_recover(request, body)
             else:
@@ -135,6 +139,16 @@ class WorkerApi:
             log.exception("the worker API failed at %s", operation)
             return response(problem(HTTPStatus.INTERNAL_SERVER_ERROR, "see the sidecar's log", "internal"))
         return response(Answer(HTTPStatus.OK, JSON, answer))
+
+    async def _permits(self, worker: Worker, operation: str, request: Request) -> bool:
+        if operation in _OF_OPERATORS:
+            return False
+        if worker.uid is None or operation in ("health", "dispatch"):
+            return True
+        handoff = request.path_params.get("handoff")
+        return handoff is not None and worker.uid == await asyncio.wrap_future(
+            self._threads.submit(lambda: self._get_service().dispatcher(handoff))
+        )
 
     async def _serve_recover(self, request: Request, body: bytes) -> bytes:
         """Serves ``recover`` outside the pool, and claims nothing for a client that has gone."""
@@ -174,7 +188,8 @@ def _call(service: WorkerService, operation: str, request: Request, body: bytes)
     key = request.headers.get(KEY_HEADER, "")
     # A key that is used again for another request does not make that request a repeat.
     request_id = sha256(f"{operation}\n{key}\n".encode() + body).hexdigest()[:32] if key else ""
-    return service.call_once(request_id, operation, arguments)
+    worker: Worker | None = getattr(request.state, "worker", None)
+    return service.call_once(request_id, operation, arguments, worker.uid if worker else None)
 
 
 def _in_body(body: bytes) -> dict[str, Any]:

@@ -27,6 +27,7 @@ from sidecar.records import Json
 from sidecar.worker import approval, validation
 from sidecar.worker.claims import retry_while_held, take_back
 from sidecar.worker.effects import Effect, checkpoint_due
+from sidecar.worker.intents import DISPATCHER
 from sidecar.worker.ledger import DONE, NOT_DONE, AwaitingApproval, Receipts
 from sidecar.worker.queries import Status, inspect_fold, status_of
 from sidecar.worker.routes import ROUTES
@@ -166,13 +167,21 @@ class WorkerService:
         answer: Json = getattr(self, operation)(**arguments)
         return answer
 
-    def call_once(self, request: str, operation: str, arguments: Json) -> Json:
-        """Like ``call``, but a later call with the same ``request`` id is a repeat, and is not applied again."""
-        before = _REQUEST.set(request)
+    def call_once(self, request: str, operation: str, arguments: Json, uid: int | None = None) -> Json:
+        """Like ``call``, but a later call with the same ``request`` id is a repeat, and is not applied again.
+
+        A handoff that it dispatches belongs to the user ``uid``.
+        """
+        before, dispatcher = _REQUEST.set(request), DISPATCHER.set(uid)
         try:
             return self.call(operation, **arguments)
         finally:
             _REQUEST.reset(before)
+            DISPATCHER.reset(dispatcher)
+
+    def dispatcher(self, handoff: str) -> int | None:
+        """Returns the user that has dispatched a handoff without being an operator, or None."""
+        return inspect_fold(self.store, handoff, lambda work: work.handoff.dispatched.get("uid"))
 
     def close(self) -> None:
         """See ``Service``."""

@@ -46,6 +46,7 @@ from sidecar.net.egress import AllowList
 from sidecar.net.tls import TlsFiles
 from sidecar.util.host import boot_id, network_id
 from sidecar.util.text_files import BOM, decoded
+from sidecar.util.users import User, find_user
 
 log = logging.getLogger(__name__)
 
@@ -410,6 +411,10 @@ class Config:
     """All validated settings of one sidecar. Created by ``load``."""
 
     agent: AgentOptions = field(default_factory=AgentOptions)
+    user: str = option(
+        "", "run the agent's command as NAME or UID[:GID], who cannot reach the store; the sidecar must be root",
+        flag="--user", shown="the sidecar's"
+    )
     host: str = option("127.0.0.1", "address to listen on for clients and for the control port", flag="--host")
     port: int = option(8470, "port for A2A clients; 0 picks a free port", flag="--port", shape="port")
     public_url: str = option(
@@ -496,7 +501,7 @@ class Config:
         "",
         "file with the operators' tokens, one per line, reloaded when it changes; every order then needs one, and "
         "other hosts can use the control port with it", flag="--operator-token-file",
-        shown="only this host; with authenticated callers, only this user"
+        shown="only this user on this host"
     )
     config: str = option("", "TOML file with any of these options", flag="--config", shown="none", in_file=False)
     insecure: bool = option(
@@ -536,6 +541,17 @@ class Config:
         """Identifies ``command`` in the working directory, whichever ports it is given; "" without a command."""
         arguments = [re.sub(r"\b\d{4,5}\b", "", each) for each in self.command]
         return sha256(ascii([str(Path.cwd()), arguments]).encode()).hexdigest()[:8] if arguments else ""
+
+    @property
+    def agent_user(self) -> User:
+        """The account of ``user``. Raises ``ConfigError`` if it cannot be used."""
+        return find_user(self.user)
+
+    @property
+    def secret_files(self) -> list[str]:
+        """The files with the sidecar's keys and its operators' tokens."""
+        files = (self.secret_key_file, self.cluster_secret_file, self.operator_token_file, self.tls.key_file)
+        return [*filter(None, files)]
 
     @property
     def store_path(self) -> Path:
@@ -606,8 +622,7 @@ class Config:
         Raises:
             ConfigError: see ``WorkspaceOptions.path_for``.
         """
-        files = (self.secret_key_file, self.cluster_secret_file, self.operator_token_file, self.tls.key_file)
-        kept_out = {f"the secret in {each}": Path(each) for each in files if each}
+        kept_out = {f"the secret in {each}": Path(each) for each in self.secret_files}
         kept_out |= {} if self.store.remote else {"the store's directory": self.store_path.parent}
         return self.workspace.path_for(context, kept_out)
 
@@ -734,6 +749,7 @@ def validate_for_run(config: Config) -> Config:
                 f"the agent URL {url.partition('?')[0]} is this sidecar's own address",
                 "give the agent another port",
             )
+    _check_user(config)
     config.record.upstreams()
     config.record.recorded_hosts()
     config.record.excepted_hosts()
@@ -759,6 +775,13 @@ def validate_for_run(config: Config) -> Config:
         name = listener_name(config.host, port) if remote else persistent_name(config.store_path, port)
         config = replace(config, name=name)
     return _ready_for_peers(config) if config.peer_urls else config
+
+
+def _check_user(config: Config) -> None:
+    if config.user and not config.command:
+        raise ConfigError("--user applies only to an agent that the sidecar starts", "end with -- COMMAND")
+    if config.agent_user.is_other and config.peer_urls and not cluster_secret(config):
+        raise ConfigError("with --user, the agent could pass for a peer", "give --cluster-secret-file")
 
 
 def _check_workspace(config: Config) -> None:

@@ -181,7 +181,7 @@ def from_env(rows: Iterable[Option], env: Mapping[str, str]) -> dict[str, Any]:
     Raises:
         ConfigError: a ``DHP_SIDECAR_*`` variable is unknown or has an invalid value.
     """
-    known = _options_by_name(rows, env_name)
+    known = options_by_name(rows, env_name)
     values: dict[str, Any] = {}
     for variable in sorted(env):
         if not variable.startswith(ENV_PREFIX) or not env[variable].strip("\r\n"):
@@ -203,7 +203,7 @@ def from_file(
     Raises:
         ConfigError: a key is unknown or has an invalid value.
     """
-    known = _options_by_name((row for row in rows if row.in_file), str)
+    known = options_by_name((row for row in rows if row.in_file), str)
     values: dict[str, Any] = {}
     for name, value in _leaves(content, {row.name for row in known.values() if row.shape in ("pairs", "claims")}):
         row = known.get(name)
@@ -396,7 +396,7 @@ def _leaves(content: Mapping[str, Any], tables: set[str], prefix: str = "") -> I
             yield name, value
 
 
-def _options_by_name(rows: Iterable[Option], spell: Any) -> dict[str, Option]:
+def options_by_name(rows: Iterable[Option], spell: Any) -> dict[str, Option]:
     """Returns the options by each of their names. ``log.level`` is also ``log_level``, after its flag."""
     return {
         spell(name): row

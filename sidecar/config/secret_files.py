@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 from pathlib import Path
 
 from sidecar.errors import AgentRefuses, ConfigError
@@ -9,6 +10,7 @@ from sidecar.util.text_files import BOM, decoded, encoding_of
 
 SECRET_LEAST = 16
 MAKE_ONE = "make one with: head -c 32 /dev/urandom | base64"
+WORKER_TOKEN = "DHP_WORKER_TOKEN"  # noqa: S105 - a variable's name
 
 
 def read_secret(file: str, name: str) -> str:
@@ -60,6 +62,11 @@ def read_tokens(file: str, name: str = "--operator-token-file") -> list[str]:
         text = f"{name} {file} must hold tokens of at least {SECRET_LEAST} ASCII characters"
         raise ConfigError(text, MAKE_ONE)
     return tokens
+
+
+def worker_token(operator_token: str) -> str:
+    """Returns the token that an agent gets in place of an operator's. It is valid for workers' calls only."""
+    return hmac.digest(operator_token.encode(), b"dhp worker token", "sha256").hex()
 
 
 def read_authorization(file: str) -> str:

@@ -23,7 +23,7 @@ _HERE = Path(__file__).absolute().parent
 STAND_IN = _HERE / "commands" / "__main__.py"
 
 
-def environment(env: Mapping[str, str]) -> dict[str, str]:
+def environment(env: Mapping[str, str], python: str = sys.executable) -> dict[str, str]:
     """Returns the variables that load the hook, with the user's values in ``env`` kept after ours.
 
     The hook does nothing unless ``DHP_PROXY`` is set too.
@@ -35,7 +35,7 @@ def environment(env: Mapping[str, str]) -> dict[str, str]:
     return {
         "PYTHONPATH": os.pathsep.join([directory, *(each for each in paths if each != directory)]),
         "NODE_OPTIONS": options if require in options else f"{require} {options}".rstrip(),
-        "DHP_RELAY_PYTHON": sys.executable,
+        "DHP_RELAY_PYTHON": python,
     }
 
 

@@ -1,8 +1,9 @@
 """The keeper: the parent of a launched agent, which ends all of the agent's processes when the sidecar is gone.
 
 Its standard input is a socket to the sidecar, with one JSON object per line. The sidecar sends ``command``,
-``env``, ``mark`` and ``state`` to start the agent. The keeper answers with ``pid`` and ``adopts``, and later with
-``status``; or at once with ``status`` and ``error``. The kernel closes the socket however the sidecar ends.
+``env``, ``user``, ``mark`` and ``state`` to start the agent. The keeper answers with ``pid`` and ``adopts``, and
+later with ``status``; or at once with ``status`` and ``error``. The kernel closes the socket however the
+sidecar ends.
 
 Only the keeper sees when the agent's last process ends, so it notes that time in the workspaces' ``state``.
 """
@@ -21,6 +22,7 @@ from typing import Any
 
 from sidecar.launch.tree import MARK, ProcessTree
 from sidecar.util import host
+from sidecar.util.lineage import mark_as_agent
 from sidecar.workspace.pulse import recent_pulses
 
 EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127  # as in a shell
@@ -61,12 +63,13 @@ class Keeper:
             if self._tree is not None:
                 self._tree.kill(relays=True, pause=self._killed)
 
-    def _start(self, command: list[str], env: dict[str, str], mark: str, state: str) -> None:
+    def _start(self, command: list[str], env: dict[str, str], user: dict[str, Any], mark: str, state: str) -> None:
         self._state = state
+        mark_as_agent(user.get("user", os.geteuid()))
         self._tree = ProcessTree(mark, os.getpid(), adopts=self._adopts)
         try:
             self._agent = subprocess.Popen(  # noqa: S603 - the operator's own command
-                command, env=env | {MARK: mark}, stdin=subprocess.DEVNULL, process_group=0,
+                command, env=env | {MARK: mark}, stdin=subprocess.DEVNULL, process_group=0, **user,
                 preexec_fn=host.die_with_parent,  # noqa: PLW1509 - no threads here
             )  # fmt: skip
         except (OSError, ValueError) as error:

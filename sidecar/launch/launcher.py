@@ -17,7 +17,7 @@ import psutil
 from bridge.lifecycle.restarts import Restarts
 from sidecar.agent import AgentSettings
 from sidecar.agent.address import without_queries
-from sidecar.config import OPTIONS, Config, listener_name
+from sidecar.config import Config, listener_name
 from sidecar.errors import AgentExited
 from sidecar.launch.discovery import Discovery, Located, hinted_bases
 from sidecar.launch.fingerprint import fingerprint
@@ -61,13 +61,13 @@ class Launcher:
         serving: Callable[[str], None],
         before_start: Callable[[], Awaitable[None]],
     ) -> None:
-        withheld = {RELAY, *(row.env for row in OPTIONS if row.secret)}
-        env = {name: value for name, value in env.items() if name not in withheld}
+        env = {name: value for name, value in env.items() if name != RELAY}
         seat = f"{listener_name(config.host, config.port)}-{config.program}"
         state = str(config.workspace.state_path) if config.saves_files else ""
-        self._process, self._before_start = AgentProcess(config.command, env, seat, state), before_start
+        user = config.agent_user
+        self._process, self._before_start = AgentProcess(config.command, env, seat, state, user), before_start
         workspace = Path(config.workspace.directory).absolute() if config.saves_files else None
-        self._fingerprint = partial(fingerprint, config.command, env, Path.cwd(), workspace)
+        self._fingerprint = partial(user.call, fingerprint, config.command, env, Path.cwd(), workspace)
         hints = hinted_bases(config.command, config.agent.endpoint)
         self._discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints)
         self._program, self._link, self._exited, self._serving = config.command[0], link, exited, serving

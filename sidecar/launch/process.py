@@ -17,6 +17,8 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from sidecar.launch.tree import ProcessTree
+from sidecar.util.lineage import KEEPER
+from sidecar.util.users import SIDECAR, User
 
 log = logging.getLogger(__name__)
 
@@ -67,15 +69,18 @@ class AgentProcess:
         env: its complete environment.
         seat: a name that this launch shares only with earlier ones whose sidecar has ended.
         state: the workspaces' state directory, or "" if no files are saved.
+        user: it runs as this one. The keeper stays the sidecar's.
 
     Attributes:
         pid: the id of the process that was started last.
     """
 
-    def __init__(self, command: Sequence[str], env: Mapping[str, str], seat: str, state: str = "") -> None:
+    def __init__(
+        self, command: Sequence[str], env: Mapping[str, str], seat: str, state: str = "", user: User = SIDECAR
+    ) -> None:
         self._seat, self._mark = f"{seat}/", f"{seat}/{secrets.token_hex(8)}"
         request = {"command": [*command], "env": {**env}, "mark": self._mark, "state": state}
-        self._request = json.dumps(request).encode() + b"\n"
+        self._request = json.dumps(request | {"user": user.process_options}).encode() + b"\n"
         self._keeper: subprocess.Popen[bytes] | None = None
         self._reader: asyncio.StreamReader
         self._writer: asyncio.StreamWriter
@@ -125,8 +130,8 @@ class AgentProcess:
         ours, theirs = socket.socketpair()
         self._reader, self._writer = await asyncio.open_connection(sock=ours)
         with theirs:
-            self._keeper = subprocess.Popen(  # noqa: ASYNC220 - returns at once
-                [sys.executable, "-P", "-m", "sidecar.launch.keeper"], stdin=theirs.fileno(),
+            self._keeper = subprocess.Popen(  # noqa: ASYNC220, S603 - returns at once
+                [sys.executable, "-P", "-m", KEEPER], stdin=theirs.fileno(),
                 start_new_session=True, env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
             )  # fmt: skip
         self.tree = ProcessTree(self._mark, self._keeper.pid)

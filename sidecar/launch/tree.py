@@ -13,7 +13,9 @@ from contextlib import suppress
 
 import psutil
 
-MARK = "DHP_LAUNCH"
+from sidecar.util.lineage import LAUNCH
+
+MARK = LAUNCH
 RELAY = "DHP_STDIO_RELAY"
 """Set to 1 in the relay of an MCP server, which must outlive a dead agent so that a re-run finds the server."""
 

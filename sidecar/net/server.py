@@ -20,6 +20,7 @@ import uvicorn
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol, RequestResponseCycle
 
 from sidecar.errors import ConfigError, Overloaded
+from sidecar.net import callers
 from sidecar.net.acceptor import Acceptor, Encryption
 from sidecar.net.bodies import Message, Receive, Scope, Send
 from sidecar.net.tls import TlsFiles, asgi_extension, server_context
@@ -106,6 +107,7 @@ class BoundedHttp(HttpToolsProtocol):
     ) -> None:
         super().__init__(*args, **kwargs)
         self._limits, self._connections_max = limits, connections_max
+        self._connection = callers.Connection()
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Accepts a connection, or responds with 503 if there are too many."""
@@ -217,6 +219,7 @@ class BoundedHttp(HttpToolsProtocol):
         """Records that the first bytes of a request head have arrived."""
         self._head_started = True
         super().on_message_begin()
+        cast("Scope", self.scope)[callers.SCOPE_KEY] = self._connection
         if self._tls is not None:
             self.scope["extensions"] = {"tls": self._tls}
 

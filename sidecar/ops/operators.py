@@ -5,6 +5,7 @@
 
 An operator sends a token as a bearer credential, or signs the request with it. A signature covers a nonce that
 this process issued and accepts once, so a captured request is useless here, elsewhere and after a restart.
+An agent's process is never an operator, whatever it presents.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import time
 from collections.abc import Callable, Sequence
 from hashlib import sha256
 from http import HTTPStatus
-from typing import Literal
+from typing import Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from starlette.middleware import Middleware
@@ -25,10 +26,22 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from sidecar.config.local_token import LocalToken
 from sidecar.config.options import is_loopback
-from sidecar.config.secret_files import read_tokens
+from sidecar.config.secret_files import read_tokens, worker_token
 from sidecar.errors import ConfigError, Overloaded, RequirementUnmet
 from sidecar.net import bodies
-from sidecar.ops.orders import DRAIN, NONCE, PROOF, Answer, problem, proof, signature, ticket
+from sidecar.net.callers import caller_of, can_read_store, identify
+from sidecar.ops.orders import (
+    ASK_AN_OPERATOR,
+    DRAIN,
+    FROM_AGENT,
+    NONCE,
+    PROOF,
+    Answer,
+    problem,
+    proof,
+    signature,
+    ticket,
+)
 from sidecar.util.reloading import Reloading
 
 BODY_MAX = 16 << 10
@@ -38,7 +51,19 @@ OLD_PROOFS_MAX = 10_000
 _READS = ("GET", "HEAD")
 
 Reads = Literal["anyone", "local", "operators"]
-"""Who may send GET and HEAD without a credential: anyone, programs on this host, or nobody."""
+"""Who may send GET and HEAD without a credential: anyone, this user's programs on this host, or nobody."""
+
+
+class Worker(NamedTuple):
+    """A caller of the worker API that is no operator.
+
+    Attributes:
+        uid: it may use only the handoffs that this user has dispatched; None for all.
+        refuse: returns the response to anything else.
+    """
+
+    uid: int | None
+    refuse: Callable[[], Response]
 
 
 class Nonces:
@@ -73,11 +98,12 @@ class Operators:
     """Decides whether a request comes from an operator.
 
     Without tokens, an operator is a program on this host that knows the cluster secret, if there is one. While
-    callers are authenticated, it must know that secret or the local token.
+    callers are authenticated, or if it is another user's, it must know that secret or the local token.
 
     Args:
         token_file: the operators' tokens, one per line, reloaded when it changes; "" for none.
         cluster_secrets: the cluster secret and its fallbacks. They are no credential once there are tokens.
+        agent_uid: the user of ``--user``. Each of its processes counts as the agent's.
 
     Attributes:
         unmet: returns why this process may serve no operators, because its store requires more of them.
@@ -87,7 +113,10 @@ class Operators:
         ConfigError: the file is unusable, or a token is also a cluster secret.
     """
 
-    def __init__(self, token_file: str = "", cluster_secrets: Sequence[str] = ()) -> None:
+    def __init__(
+        self, token_file: str = "", cluster_secrets: Sequence[str] = (), agent_uid: int | None = None
+    ) -> None:
+        self._agent_uid = agent_uid
         self._secrets = [each for each in cluster_secrets if each]
         self._tokens = Reloading([token_file], lambda: self._read(token_file)) if token_file else None
         self.unmet: Callable[[], str] = str
@@ -97,7 +126,7 @@ class Operators:
         self._authenticates: Callable[[], bool] = bool
 
     def use_local_token(self, token: LocalToken, authenticates: Callable[[], bool]) -> None:
-        """Demands this token whenever callers are authenticated, unless there is a token file."""
+        """Without a token file, demands this token of other users, and of all while callers are authenticated."""
         if self._tokens is None:
             self.local, self._authenticates = token, authenticates
             if authenticates():
@@ -110,8 +139,8 @@ class Operators:
 
     @property
     def has_login(self) -> bool:
-        """Whether an operator needs a credential."""
-        return bool(self._keys())
+        """Whether this user's programs need a credential too."""
+        return bool(self._tokens is not None or self._secrets or self._authenticates())
 
     @property
     def local_file(self) -> str:
@@ -120,32 +149,66 @@ class Operators:
 
     @property
     def _valid_local(self) -> LocalToken | None:
-        return self.local if self._authenticates() else None
+        return self.local if self._authenticates() or not self._secrets else None
 
-    def middleware(self, reads: Reads = "operators", body_max: int = BODY_MAX) -> Middleware:
+    def middleware(
+        self, reads: Reads = "operators", body_max: int = BODY_MAX, *, workers: bool = False
+    ) -> Middleware:
         """Returns the middleware for a ``Route`` or a ``Mount``.
 
         Args:
             reads: who may read without a credential.
             body_max: the largest body of a signed request, which is buffered in order to check it.
+            workers: it also admits workers that are no operators, with a ``Worker`` in ``request.state.worker``.
         """
-        return Middleware(_OperatorsOnly, self, reads, body_max)
+        return Middleware(_OperatorsOnly, self, reads, body_max, workers)
+
+    def worker(self, request: Request, refusal: Answer) -> Worker | None:
+        """Returns the rights of a worker that has been refused as an operator, or None if it has none."""
+        caller, worker = caller_of(request.scope), Worker(None, lambda: self.refuse(request, refusal))
+        if self.unmet():
+            return None
+        if self._tokens is not None and self._has_bearer(
+            request, [*self._keys(), *map(worker_token, self._keys())]
+        ):
+            return None if self._unless_replayable(request) else worker
+        if not is_local(request) or caller.uid is None:
+            return None
+        if can_read_store(caller.uid):
+            return worker if caller.is_agent else None
+        return worker._replace(uid=caller.uid) if caller.uid == self._agent_uid or not self.has_login else None
+
+    def refuse(self, request: Request, refusal: Answer) -> Response:
+        """Returns the response for a refusal. An agent is not told where the token is."""
+        challenge = {} if self._is_agent(request) else self.challenge(request)
+        return response(refusal, **challenge | retry_after(refusal))
 
     def refusal(self, request: Request, body: bytes) -> Answer | None:
         """Returns the response to a request that is not an operator's, or None. ``body`` is a signed request's."""
+        if self._is_agent(request):
+            return _from_agent()
         if self._tokens is None and not is_local(request):
             return _not_local("this is served only on this host, at a loopback address, and not to a web page")
         if request.scope["path"] != DRAIN and (unmet := self.unmet()):  # a drain concerns only this process
             return _unmet(unmet)
         keys = self._keys()
-        if not keys or self._has_bearer(request, keys):
+        if self._needs_no_key(request) or self._has_bearer(request, keys):
             return self._unless_replayable(request)
         if self._is_signed(request, body, keys):
             return self._unless_replayed(request)
         return self._no_proof()
 
+    def _is_agent(self, request: Request) -> bool:
+        caller = caller_of(request.scope)
+        return caller.is_agent or (caller.uid is not None and caller.uid == self._agent_uid)
+
+    def _needs_no_key(self, request: Request) -> bool:
+        return not self.has_login and can_read_store(caller_of(request.scope).uid)
+
     def _no_proof(self) -> Answer:
         status, text = HTTPStatus.UNAUTHORIZED, "no valid operator token"
+        if not self.has_login:
+            text = f"the caller is not known to be the sidecar's user, and has {text}"
         hints = []
         if self._tokens is not None:
             hints.append(
@@ -170,12 +233,15 @@ class Operators:
             method: the method to judge it by: a login changes nothing, although it is a POST.
             token: the token of the browser's session, or "".
         """
+        if self._is_agent(request):
+            return _from_agent()
         if self._tokens is None and not _at_loopback(request):
             return _not_local("the console is served only on this host, at a loopback address")
         if unmet := self.unmet():
             return _unmet(unmet)
         keys = self._keys()
-        if keys and not (self._has_bearer(request, keys) or any(_equal(token, each) for each in keys)):
+        has_key = self._has_bearer(request, keys) or any(_equal(token, each) for each in keys)
+        if not (has_key or self._needs_no_key(request)):
             return problem(HTTPStatus.UNAUTHORIZED, "no valid operator token", "no_proof")
         return None if method in _READS else self._unless_replayable(request)
 
@@ -186,7 +252,7 @@ class Operators:
 
     def link_query(self) -> str:
         """Returns the query with which a link to the console logs in once with the local token, or ""."""
-        local = self._valid_local
+        local = self.local if self._authenticates() else None
         return f"?ticket={ticket(local.value, self._nonces.issue(LINK_S))}" if local else ""
 
     def redeem(self, presented: str) -> str:
@@ -239,23 +305,27 @@ class Operators:
 
 
 class _OperatorsOnly:
-    def __init__(self, app: ASGIApp, operators: Operators, reads: Reads, body_max: int) -> None:
+    def __init__(self, app: ASGIApp, operators: Operators, reads: Reads, body_max: int, workers: bool) -> None:
         self._app, self._operators, self._reads, self._body_max = app, operators, reads, body_max
+        self._workers = workers
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
-        if request.method in _READS and (
-            self._reads == "anyone" or (self._reads == "local" and is_local(request))
-        ):
+        await identify(scope)
+        is_own = self._reads == "local" and is_local(request) and can_read_store(caller_of(scope).uid)
+        if request.method in _READS and (self._reads == "anyone" or is_own):
             await self._app(scope, receive, send)
             return
         signed = PROOF in request.headers
         body = await read_body(request, self._body_max) if signed else b""
         refusal = body if isinstance(body, Answer) else self._operators.refusal(request, body)
         if refusal is not None:
-            headers = self._operators.challenge(request) | retry_after(refusal)
-            await response(refusal, **headers)(scope, receive, send)
-            return
+            request.state.worker = (
+                self._operators.worker(request, refusal) if self._workers and not signed else None
+            )
+            if request.state.worker is None:
+                await self._operators.refuse(request, refusal)(scope, receive, send)
+                return
         buffered: list[Message] = [{"type": "http.request", "body": body}] if signed else []
 
         async def receive_again() -> Message:
@@ -267,6 +337,11 @@ class _OperatorsOnly:
 def is_local(request: Request) -> bool:
     """Returns whether the client's address and the Host header are both loopback, and there is no Origin."""
     return _at_loopback(request) and "origin" not in request.headers
+
+
+def _from_agent() -> Answer:
+    text = "this request comes from an agent's process, and only an operator may make it"
+    return problem(HTTPStatus.FORBIDDEN, text, FROM_AGENT, changed=False, hint=ASK_AN_OPERATOR)
 
 
 def _not_local(text: str) -> Answer:

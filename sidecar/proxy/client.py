@@ -111,7 +111,7 @@ class Client:
         given = (*files, *filter(None, [program.env.get("SSL_CERT_FILE")]))
         self.own_cas |= any(not each.startswith(str(self._credentials.directory)) for each in given)
         self.own_cas |= any(map(_OWN_CAS.match, program.arguments))
-        return Trust(files or ca_files(variable, self._env), partial_chain=True)
+        return Trust(files or ca_files(variable, self._env, self._credentials.user), partial_chain=True)
 
     def forwarding(self, server: Origin, named: Origin, authorization: str) -> Dialer:
         """Returns the way for a request that names its whole address, on a connection of the hook to ``server``.

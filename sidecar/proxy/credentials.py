@@ -29,6 +29,7 @@ from sidecar.config.recording import RecordOptions
 from sidecar.errors import ConfigError
 from sidecar.net.certs import Authority
 from sidecar.proxy.messages import FUNCTION_TOKEN
+from sidecar.util.users import SIDECAR, User
 
 CONTEXTS_MAX = 256
 USER = "agent"
@@ -42,6 +43,7 @@ class ProxyCredentials:
     Args:
         env: the environment, for the default directory.
         private: makes a secret and a CA for any host, and writes neither to a file.
+        user: the agent's.
 
     Attributes:
         directory: holds the files.
@@ -52,7 +54,10 @@ class ProxyCredentials:
         ConfigError: the files cannot be read or created.
     """
 
-    def __init__(self, record: RecordOptions, env: Mapping[str, str], *, private: bool = False) -> None:
+    def __init__(
+        self, record: RecordOptions, env: Mapping[str, str], *, private: bool = False, user: User = SIDECAR
+    ) -> None:
+        self.user = user
         state = Path(default_store(env).removeprefix("sqlite:///")).parent
         self.directory = Path(record.directory or state / "record").expanduser().absolute()
         self.secret = secrets.token_hex(16)
@@ -60,6 +65,9 @@ class ProxyCredentials:
         try:
             if private:
                 self._claim_directory()
+                if user.is_other:  # its hook adds files, but cannot replace the sidecar's
+                    os.chown(self.directory, -1, user.gid)
+                    self.directory.chmod(0o1770)
             else:
                 self._share(sorted({each.name for each in record.recorded_hosts()}))
         except (OSError, UnicodeError, ConfigError) as error:
@@ -79,9 +87,11 @@ class ProxyCredentials:
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 for each in self.directory.glob("start-*"):
                     with suppress(OSError):
-                        os.close(_locked(each))
-                        shutil.rmtree(each)
-                self.directory = Path(tempfile.mkdtemp(prefix="start-", dir=self.directory))
+                        _remove_unused(each)
+                home, is_reachable = self.directory, self.user.can(self.directory, os.X_OK)
+                self.directory = Path(tempfile.mkdtemp(prefix="start-", dir=home if is_reachable else None))
+                if not is_reachable:
+                    (home / self.directory.name).symlink_to(self.directory)
                 weakref.finalize(self, os.close, _locked(self.directory))
         except OSError:  # only as a last resort, because systems delete old temporary files
             self.directory = Path(tempfile.mkdtemp(prefix="dhp-sidecar-"))
@@ -142,6 +152,16 @@ class ProxyCredentials:
             file.flush()
             context.load_cert_chain(file.name, password=password)
         return context
+
+
+def _remove_unused(start: Path) -> None:
+    """Removes a start's directory, or the link to one that is elsewhere. Raises ``OSError`` if it is in use."""
+    place = start.readlink() if start.is_symlink() else start
+    with suppress(FileNotFoundError):
+        if place.lstat().st_uid == os.geteuid():  # otherwise another user has taken the free name
+            os.close(_locked(place))
+            shutil.rmtree(place)
+    start.unlink(missing_ok=True)
 
 
 def _locked(directory: Path) -> int:

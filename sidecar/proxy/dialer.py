@@ -11,7 +11,7 @@ import ssl
 import urllib.request
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 
@@ -23,6 +23,7 @@ from sidecar.proxy.envelope import RawHeaders, Streams
 from sidecar.proxy.messages import UpstreamFailed
 from sidecar.proxy.routes import Origin, points_at
 from sidecar.proxy.trust import Trust
+from sidecar.util.users import SIDECAR, User
 
 CONNECT_WITHIN_S = 30.0
 NEXT_ADDRESS_S = 0.25  # RFC 8305, 5
@@ -81,6 +82,7 @@ class Dialer:
     Args:
         own_port: the recording proxy's port. A variable that names it is meant for the agent, and is ignored.
         ca_files: CAs to trust besides the system's, where a client's own are not known.
+        user: the agent's, as which the files of CAs are read.
 
     Attributes:
         permits: if set, no other server is connected to than those that it accepts, and no proxy.
@@ -88,7 +90,7 @@ class Dialer:
         no_proxy: the hosts that are reached without a proxy, as in ``NO_PROXY``.
     """
 
-    def __init__(self, own_port: int, ca_files: Sequence[str] = ()) -> None:
+    def __init__(self, own_port: int, ca_files: Sequence[str] = (), user: User = SIDECAR) -> None:
         found = urllib.request.getproxies()
         self.no_proxy = found.get("no", "")
         self.proxies = {
@@ -99,7 +101,7 @@ class Dialer:
         self._own_port, self._proxies_loopback = own_port, False
         self.permits: Callable[[Origin], Awaitable[bool]] | None = None
         self.trust = Trust.usual(ca_files)
-        self._context = lru_cache(CONTEXTS_MAX)(Trust.new_context)
+        self._context = lru_cache(CONTEXTS_MAX)(partial(user.call, Trust.new_context))
 
     def trusting(self, trust: Trust | None) -> Dialer:
         """Returns a dialer that verifies servers as one client does. None keeps this one's way."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import secrets
 import ssl
@@ -20,6 +21,7 @@ from sidecar.config.recording import RecordedHost, RecordOptions
 from sidecar.errors import ConfigError
 from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.routes import GOOGLE_SUFFIX, METADATA_HOSTS, Refusal, Routes, split_target
+from sidecar.util.users import User
 
 EVERY_HOST = RecordedHost("*")
 
@@ -241,7 +243,7 @@ def proxy_variables(
         direct = [each for each in items if not any(_exempts(each, host) for host in routes.hosts)]
     found = {"HTTP_PROXY": proxy, "HTTPS_PROXY": proxy, "NO_PROXY": ",".join(direct)}
     found |= {name.lower(): value for name, value in found.items()}
-    sources = {variable: ca_files(variable, env) for variable in TRUST_VARIABLES}
+    sources = {variable: ca_files(variable, env, credentials.user) for variable in TRUST_VARIABLES}
     # Node and Bun add this file to their own CAs, and a long one slows their start.
     sources[ADDED_CAS] = (env[ADDED_CAS],) if Path(env.get(ADDED_CAS, "")).is_file() else ()
     bundles = {each: str(_trust_bundle(credentials, each)) for each in set(sources.values())}
@@ -262,20 +264,22 @@ def users_value(env: Mapping[str, str], name: str) -> str:
     return str(users or "")
 
 
-def ca_files(variable: str, env: Mapping[str, str]) -> tuple[str, ...]:
+def ca_files(variable: str, env: Mapping[str, str], user: User) -> tuple[str, ...]:
     """Returns the files of the CAs that a program trusts if it reads this variable."""
     system = None if variable in _WITH_OWN_ROOTS else ssl.get_default_verify_paths().cafile
-    fallback = _configured_in_git(env) if variable == "GIT_SSL_CAINFO" else env.get("SSL_CERT_FILE")
+    fallback = _configured_in_git(env, user) if variable == "GIT_SSL_CAINFO" else env.get("SSL_CERT_FILE")
     return (env.get(variable) or fallback or system or certifi.where(),)
 
 
-def _configured_in_git(env: Mapping[str, str]) -> str:
+def _configured_in_git(env: Mapping[str, str], user: User) -> str:
     """Returns git's own setting, which ``GIT_SSL_CAINFO`` overrides, or else the system's file."""
     command, found = ["git", "config", "--path", "http.sslCAInfo"], ""
     with suppress(OSError, subprocess.SubprocessError, ValueError):
-        found = subprocess.check_output(command, env=env, text=True, stderr=subprocess.DEVNULL, timeout=10)  # noqa: S603
+        found = subprocess.check_output(  # noqa: S603 - fixed arguments
+            command, env=env, text=True, stderr=subprocess.DEVNULL, timeout=10, **user.process_options
+        )
     candidates = (found.strip(), ssl.get_default_verify_paths().openssl_cafile)
-    return next((each for each in candidates if Path(each).is_file()), "")
+    return next((each for each in candidates if os.path.isfile(each) and user.can(each, os.R_OK)), "")  # noqa: PTH113
 
 
 def trusted_files(env: Mapping[str, str]) -> Sequence[str]:
@@ -302,7 +306,9 @@ def _trust_bundle(credentials: ProxyCredentials, sources: Sequence[str]) -> Path
         path = credentials.directory / f"trust-{sha256(content).hexdigest()[:16]}.pem"
         if not path.exists():
             partial = path.with_suffix(f".{secrets.token_hex(8)}")
-            partial.write_bytes(content)
+            with partial.open("xb") as file:
+                file.write(content)
+                os.fchmod(file.fileno(), 0o644)
             partial.replace(path)
     except OSError as error:
         raise ConfigError(

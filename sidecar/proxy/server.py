@@ -27,6 +27,7 @@ from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
 from sidecar import hook
 from sidecar.config import Config
+from sidecar.config.agent_variables import for_agent
 from sidecar.config.options import authority, is_loopback
 from sidecar.errors import ConfigError, StoreError
 from sidecar.net.server import ClientLimits, bind
@@ -35,7 +36,7 @@ from sidecar.proxy.addresses import Addresses
 from sidecar.proxy.client import Client
 from sidecar.proxy.commands.service import Commands
 from sidecar.proxy.commands.session import CommandSession
-from sidecar.proxy.commands.shells import DIRECTORY, Shells
+from sidecar.proxy.commands.shells import DIRECTORY, Shells, interpreter
 from sidecar.proxy.connection import READ_BYTES, Connection
 from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.dialer import Dialer
@@ -107,8 +108,10 @@ class ProxyServer:
 
     def __init__(self, config: Config, env: Mapping[str, str]) -> None:
         self.config, self.private = config, bool(config.command)
+        user = config.agent_user
+        self.credentials = ProxyCredentials(config.record, env, private=self.private, user=user)
+        self._python, env = interpreter(user), for_agent(config, env)
         self.env, self.processes, self.cas = env, AgentProcesses(), handshake.UploadedCas()
-        self.credentials = ProxyCredentials(config.record, env, private=self.private)
         self._listener = _listen(config)
         self.record = record = replace(config.record, port=self._listener.getsockname()[1])
         self.routes = Routes(
@@ -116,7 +119,7 @@ class ProxyServer:
             () if config.offline else environment.unrecorded_hosts(record, env, config.control_port),
             f"/{self.credentials.secret}" if self.private else "",
         )  # fmt: skip
-        dialer = Dialer(record.port, environment.trusted_files(env) if self.private else ())
+        dialer = Dialer(record.port, environment.trusted_files(env) if self.private else (), user)
         if config.offline:
             dialer.proxies, dialer.permits = {}, self._is_agents_server
         if self.private and any(each.url.scheme not in ("http", "https") for each in dialer.proxies.values()):
@@ -127,7 +130,7 @@ class ProxyServer:
         self.tunnels = Tunnels(self.credentials, self.unprotected, discovers=self.private)
         self.commands: Commands | None = None
         if config.records(COMMANDS) and not config.observes:
-            shells = Shells(self.credentials.directory / "commands", env)
+            shells = Shells(self.credentials.directory / "commands", env, user, self._python)
             self.commands = Commands(config, shells, record.port)
         self._connections: set[asyncio.Task[None]] = set()
         self._limits = ClientLimits(config.front.connections_max, config.front.body_timeout_s)
@@ -159,7 +162,7 @@ class ProxyServer:
             **named,
             **environment.restorable(others, env),
             **environment.proxy_variables(routes, credentials, env, offline=self.config.offline),
-            **hook.environment(env),
+            **hook.environment(env, self._python),
             **environment.proxy_of_hook(routes, credentials),
             **({"DHP_PROXY_OFFLINE": "1"} if self.config.offline else {}),
         }

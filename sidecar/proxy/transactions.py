@@ -304,7 +304,7 @@ def _identity(config: Config, path: Path) -> str:
     """Returns what tells a file from another at its path, or "". The hook cannot open it without losing locks."""
     with suppress(OSError):
         if not (config.store_path.exists() and config.store_path.samefile(path)):
-            with path.open("rb") as file:
+            with config.agent_user.acting(), path.open("rb") as file:
                 return host.file_location(file.fileno())
     return ""
 

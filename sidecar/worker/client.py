@@ -24,12 +24,13 @@ from bridge.errors import MalformedJson
 from bridge.jsontext import parse_stored, write
 from sidecar.config import local_token
 from sidecar.config.options import is_loopback
-from sidecar.config.secret_files import read_tokens
+from sidecar.config.secret_files import WORKER_TOKEN, read_tokens
 from sidecar.errors import (
     BadInput,
     BudgetExhausted,
     ConfigError,
     NotNow,
+    OrderRefused,
     SidecarError,
     StoreError,
     StoreUnavailable,
@@ -79,8 +80,8 @@ class Client:
 
     Args:
         urls: the control ports of sidecars that share a store or a cluster, separated by commas.
-        token: an operator's token; by default the first in ``DHP_SIDECAR_OPERATOR_TOKEN_FILE``, or else the
-            local token of a sidecar on this host.
+        token: an operator's token; by default the first in ``DHP_SIDECAR_OPERATOR_TOKEN_FILE``, or else an
+            agent's ``DHP_WORKER_TOKEN``, or else the local token of a sidecar on this host.
         ca_file: the CA to trust; by default ``DHP_SIDECAR_TLS_CA_FILE``, or else the system's.
 
     Attributes:
@@ -267,6 +268,8 @@ def _error(url: str, status: int, problem: Json, *, names_file: bool = False) ->
         return BadInput(f"{url}: the request is too large", "store the data elsewhere and pass a reference to it")
     if status in _UNAVAILABLE:
         return StoreUnavailable(f"{url} is unavailable: HTTP status {status}", f"try again, or {_WHERE}")
+    if code == "from_agent":
+        return OrderRefused(code, f"{url}: {detail}", hint)
     if code == "no_proof":
         hint = f"give an operator's token as token=, or its file in {_TOKEN_FILE}"
         hint += ", or run as the sidecar's user" if names_file else ""
@@ -297,7 +300,8 @@ def _base(text: str) -> str:
 def _authorization(token: object) -> dict[str, str]:
     if token is None:
         file = os.environ.get(_TOKEN_FILE, "")
-        return {"authorization": f"Bearer {read_tokens(file, _TOKEN_FILE)[0]}"} if file else {}
+        if not (token := read_tokens(file, _TOKEN_FILE)[0] if file else os.environ.get(WORKER_TOKEN)):
+            return {}
     text = token.removeprefix("\ufeff").strip() if isinstance(token, str) else ""
     if not (text and text.isascii() and text.isprintable()):
         raise BadInput("token: it is not one line of ASCII text", "give a line of the --operator-token-file")

@@ -7,6 +7,7 @@ dispatched.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
 from datetime import datetime
 from functools import lru_cache
 from typing import Any
@@ -27,6 +28,9 @@ from sidecar.worker.contract import SCHEMA_CACHE_MAX, check_schema
 from sidecar.worker.journal import row_of
 from sidecar.worker.store import Store, check_store
 from sidecar.worker.validation import has_passed, moment
+
+DISPATCHER: ContextVar[int | None] = ContextVar("dispatcher", default=None)
+"""The user for which the worker service dispatches, unless that is an operator."""
 
 
 def dispatch(  # noqa: PLR0913 - each argument is part of the intent
@@ -95,6 +99,8 @@ def dispatch(  # noqa: PLR0913 - each argument is part of the intent
 def dispatch_intent(store: Store, intent: Intent, receipts: Sequence[Mapping[str, Any]] = ()) -> str:
     """Creates the journal for an intent unless it exists, and returns the handoff's id. Raises as ``dispatch``."""
     body, deadline = dispatched_work(intent, receipts), intent["contract"]["deadline"]
+    if (uid := DISPATCHER.get()) is not None:
+        body["uid"] = uid
     handoff: str = body["handoff"]
     task = body["task"]
     hold = store.owned_handoff(task)

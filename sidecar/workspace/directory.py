@@ -28,6 +28,7 @@ from bridge.workspace.excluded import is_cache
 from bridge.workspace.tree import Exclusions, Node, Tree, changes, escaped, is_below, is_directory, listed, same
 from sidecar.errors import WorkspaceError, WorkspaceTooLarge
 from sidecar.util.files import opened
+from sidecar.util.users import SIDECAR, User
 from sidecar.workspace.watcher import Watcher
 
 CHUNK_BYTES = 256 << 10
@@ -106,6 +107,7 @@ class Directory:
     Attributes:
         root: its path, without links.
         exclusions: the paths that are left alone.
+        user: everything is read and written with this one's rights.
         excluded: the ``excluded.Places`` of those that the last scan has met, except caches.
         times: those of the directories and links at the last scan.
         was_torn: a file kept changing while the last scan read it.
@@ -115,7 +117,8 @@ class Directory:
         WorkspaceError: from every method, if the file system refuses an operation.
     """
 
-    def __init__(self, root: Path, exclusions: Exclusions) -> None:
+    def __init__(self, root: Path, exclusions: Exclusions, user: User = SIDECAR) -> None:
+        self.user = user
         self.root, self.exclusions, self.was_torn = root, exclusions, False
         self.stopping = threading.Event()
         self.excluded: dict[str, list[int]] = {}
@@ -130,7 +133,7 @@ class Directory:
         self._recent: dict[str, Signature] = {}
         self._parent: tuple[str, int] | None = None
         with self._translated("open"):
-            root.mkdir(parents=True, exist_ok=True)
+            user.make_directory(root)
             self._fd = os.open(root, _DIRECTORY)
 
     @property
@@ -233,9 +236,12 @@ class Directory:
 
     def chunks(self, path: str) -> Iterator[bytes]:
         """Yields a file's chunks, as far as it can be read."""
-        with self._translated("read"), suppress(OSError):
+        file = None
+        with self._translated("read"), suppress(OSError):  # the user's rights must not outlast a yield
             parent, name = self._locate(path)
-            with os.fdopen(os.open(name, _FILE, dir_fd=parent), "rb") as file:
+            file = os.fdopen(os.open(name, _FILE, dir_fd=parent), "rb")
+        if file is not None:
+            with file, suppress(OSError):
                 while chunk := file.read(CHUNK_BYTES):
                     self._check_stopping()
                     yield chunk
@@ -284,7 +290,7 @@ class Directory:
 
     def _follow_root(self) -> None:
         """Opens the root again if a tool has removed it or made a new one."""
-        self.root.mkdir(parents=True, exist_ok=True)
+        self.user.make_directory(self.root)
         if not os.path.samestat(self.root.lstat(), os.fstat(self._fd)):
             old, self._fd = self._fd, os.open(self.root, _DIRECTORY)
             os.close(old)
@@ -466,7 +472,8 @@ class Directory:
             for prefix in new:
                 self._unsettle(prefix)
         else:
-            prefixes, inodes = self._watcher.in_use()
+            with self.user.suspended():  # other users' processes count too
+                prefixes, inodes = self._watcher.in_use()
             for prefix, listing in new.items():
                 if prefix in prefixes or any(each[1] in inodes for each in listing.signatures):
                     self._unsettle(prefix)
@@ -591,17 +598,15 @@ class Directory:
             return
         if stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:  # moving a directory writes its ".."
             os.chmod(name, stat.S_IMODE(mode) | stat.S_IWUSR, dir_fd=parent)
-        if not aside.exists():
-            announce()
-            aside.mkdir(mode=0o700, parents=True)
-        (place := aside / path).parent.mkdir(parents=True, exist_ok=True)
-        try:
-            os.rename(name, place, src_dir_fd=parent)
-        except OSError as error:
-            if error.errno != errno.EXDEV:
-                raise
-            _copy_durably(parent, name, place)
-            _remove(parent, name)
+        with self.user.inside(aside, create=announce) as reached:
+            (place := reached / path).parent.mkdir(parents=True, exist_ok=True)
+            try:
+                os.rename(name, place, src_dir_fd=parent)
+            except OSError as error:
+                if error.errno != errno.EXDEV:
+                    raise
+                _copy_durably(parent, name, place)
+                _remove(parent, name)
 
     def _create(self, path: str, node: Node, load: LoadChunk, modes: dict[str, int]) -> None:
         parent, name = self._locate(path)
@@ -652,7 +657,8 @@ class Directory:
     @contextmanager
     def _translated(self, verb: str) -> Iterator[None]:
         try:
-            yield
+            with self.user.acting():
+                yield
         except OSError as error:
             where = f" ({escaped(str(error.filename))})" if error.filename else ""
             raise WorkspaceError(f"cannot {verb} {self.root}{where}: {error.strerror}") from error

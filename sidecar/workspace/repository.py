@@ -1,6 +1,7 @@
 """Reads and sets back an outer repository (see ``bridge.workspace.outer``) with the git program.
 
-Only plumbing is used, and no hook of the repository is run.
+Only plumbing is used, and no hook of the repository is run. A repository can still name programs, such as filters,
+so git runs as the agent's user.
 """
 
 from __future__ import annotations
@@ -17,33 +18,37 @@ from bridge.workspace.git import PINS
 from bridge.workspace.ignored import by_checkout
 from bridge.workspace.outer import REWIND_MESSAGE, Checkout, Since
 from bridge.workspace.tree import Tree, escaped
+from sidecar.config.agent_variables import without_secrets
 from sidecar.errors import WorkspaceError
+from sidecar.util.users import User
 
 GIT_TIMEOUT_S = 60
 _GIT = ("git", "--no-optional-locks", "-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false")
 
 
-def outer_repositories(root: Path, tree: Tree) -> dict[str, Repository]:
+def outer_repositories(root: Path, tree: Tree, user: User) -> dict[str, Repository]:
     """Returns the checkouts in a directory whose git directories are outside it, by their relative paths."""
     links = [path for path, node in tree.items() if f"/{path}".endswith("/.git") and S_ISREG(node.mode)]
-    found = {path: _git_directory(root / path) for path in {"", *(each[: -len("/.git")] for each in links)}}
+    found = {
+        path: user.call(_git_directory, root / path) for path in {"", *(each[: -len("/.git")] for each in links)}
+    }
     return {
-        path: Repository(root / path, place)
+        path: Repository(root / path, place, user)
         for path, place in found.items()
         if place is not None and not place.is_relative_to(root)
     }
 
 
-def ignored_and_tracked(root: Path, paths: Collection[str]) -> tuple[list[str], list[str]]:
+def ignored_and_tracked(root: Path, paths: Collection[str], user: User) -> tuple[list[str], list[str]]:
     """Returns those of a directory's paths that git ignores, and those that it tracks.
 
     A checkout about which git cannot answer has no ignored path.
     """
     ignored, tracked = list[str](), list[str]()
     for prefix, inside in by_checkout(paths).items():
-        if (place := _git_directory(root / prefix)) is not None:
+        if (place := user.call(_git_directory, root / prefix)) is not None:
             with suppress(WorkspaceError):
-                found = Repository(root / prefix, place).ignored_and_tracked(inside)
+                found = Repository(root / prefix, place, user).ignored_and_tracked(inside)
                 ignored += (prefix + each for each in found[0])
                 tracked += (prefix + each for each in found[1])
     return ignored, tracked
@@ -67,12 +72,12 @@ class Repository:
         place: its git directory.
     """
 
-    def __init__(self, checkout: Path, place: Path) -> None:
-        self._checkout, self.place = checkout, place
+    def __init__(self, checkout: Path, place: Path, user: User) -> None:
+        self._checkout, self.place, self._user = checkout, place, user
 
     def log(self) -> tuple[int, int]:
         """Returns the size of the reflog of ``HEAD``, which grows with each commit, and when it was changed."""
-        with suppress(OSError):
+        with suppress(OSError), self._user.acting():
             info = (self.place / "logs" / "HEAD").stat()
             return info.st_size, info.st_ctime_ns
         return 0, 0
@@ -153,21 +158,24 @@ class Repository:
         return [each[2:] for each in found], self._git("ls-files", "-z").split("\0")[:-1]
 
     def _read(self, name: str) -> bytes:
-        with suppress(OSError):
+        with suppress(OSError), self._user.acting():
             return (self.place / name).read_bytes()
         return b""
 
     def _changed_ns(self, name: str) -> int:
-        with suppress(OSError):
+        with suppress(OSError), self._user.acting():
             return (self.place / name).stat().st_ctime_ns
         return 0
 
     def _git(self, *arguments: str, given: str = "") -> str:
+        env = self._user.environment(without_secrets(os.environ))
+        env.pop("PGPASSWORD", None)
         try:
-            done = subprocess.run(  # noqa: S603 - fixed arguments, and ids of commits
-                [*_GIT, *arguments], cwd=self._checkout, input=os.fsencode(given), capture_output=True,
-                timeout=GIT_TIMEOUT_S, check=False,
-            )  # fmt: skip
+            with self._user.acting():  # the child enters its directory before it changes its user
+                done = subprocess.run(  # noqa: S603 - fixed arguments, and ids of commits
+                    [*_GIT, *arguments], cwd=self._checkout, input=os.fsencode(given), capture_output=True,
+                    timeout=GIT_TIMEOUT_S, check=False, env=env, **self._user.process_options,
+                )  # fmt: skip
         except (OSError, subprocess.TimeoutExpired) as error:
             raise WorkspaceError(f"cannot run git in {self._checkout}: {error}") from error
         if done.returncode and (arguments[0], done.returncode) != ("check-ignore", 1):  # it has found none

@@ -23,7 +23,7 @@ def beyond_tree(directory: Directory, bytes_max: int) -> list[str]:
     sizes = {path: NODE_BYTES + node.size for path, node in directory.survey().items()}
     if sum(sizes.values()) <= bytes_max:
         return []
-    found = ignored_and_tracked(directory.root, sizes)
+    found = ignored_and_tracked(directory.root, sizes, directory.user)
     return ignored.choose(sizes, *found, bytes_max, bytes_max * ignored.SMALL_SHARE)
 
 
@@ -45,7 +45,7 @@ def beyond_snapshots(directory: Directory, bytes_max: int, free: float, stored: 
     fits = GROWTH_MAX * sum(NODE_BYTES + tree[path].size for path in new) <= free
     if fits or sum(NODE_BYTES + each.size for each in tree.values()) > bytes_max:
         return []
-    found = ignored_and_tracked(directory.root, tree)
+    found = ignored_and_tracked(directory.root, tree, directory.user)
     if {*found[0]}.isdisjoint(new):
         return []
     sizes = dict.fromkeys(tree, 0)

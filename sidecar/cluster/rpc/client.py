@@ -357,7 +357,7 @@ _EXPLANATIONS = {
         "remove each sidecar's address from the other's --peers",
     ),
     Rejection.LOOPBACK_ONLY: (
-        "without a cluster secret only sidecars on the same host can connect",
+        "without a cluster secret only sidecars on the same host can connect, and only those of one user",
         "give every sidecar of the cluster the same --cluster-secret-file",
     ),
     Rejection.LOST: (

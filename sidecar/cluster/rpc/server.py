@@ -35,6 +35,7 @@ from sidecar.cluster.transport.framing import PIECES_AHEAD, Credit, Malformed, M
 from sidecar.cluster.transport.handshake import WITHIN_S, HandshakeConfig, Peer, host_of, server_handshake
 from sidecar.errors import SidecarError
 from sidecar.net.acceptor import Acceptor
+from sidecar.net.callers import can_read_store, find_caller
 from sidecar.net.server import connections_max
 from sidecar.ports import Observer
 from sidecar.resources.limits import QUEUE_CHARGE_MAX
@@ -419,6 +420,8 @@ class PeerServer:
         address = host_of(peername)
         serving: ServerConnection | None = None
         try:
+            if not self._handshake_config().secret:
+                await _only_own_user(peername, ws.get_extra_info("sockname"))
             peer, channel = await server_handshake(ws, self._handshake_config(), address)
             self._acceptor.admit(peername)
             limit_unsent_bytes(ws.get_extra_info("socket"))
@@ -472,3 +475,9 @@ class PeerServer:
         with suppress(OSError, RuntimeError, TimeoutError):
             async with asyncio.timeout(CLOSE_WITHIN_S):
                 await ws.close(code=1001)
+
+
+async def _only_own_user(client: Any, server: Any) -> None:
+    if not can_read_store((await asyncio.to_thread(find_caller, client, server)).socket_uid):
+        text = "no cluster secret is set, and the peer is not a process of this user at a loopback address"
+        raise Rejected(Rejection.LOOPBACK_ONLY, text)

@@ -199,6 +199,7 @@ class Console:
         common["options"] = arguments_of(self._deps.config, control_options(self._deps.config))
         if page.template == "login":
             common["token_file"] = self._deps.operators.local_file
+            common["has_links"] = self._deps.operators.has_login
         return await asyncio.to_thread(pages.render, page.template, common | page.values)
 
     async def _no_route(self, request: Request, error: Exception) -> Response:

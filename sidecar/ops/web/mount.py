@@ -15,6 +15,7 @@ from starlette.types import Receive, Scope, Send
 from bridge.journal import Entry
 from sidecar.config import Config
 from sidecar.errors import SidecarError
+from sidecar.net.callers import identify
 from sidecar.ops.operators import Operators, response
 from sidecar.ops.orders import CONSOLE, CarryOut, problem
 from sidecar.records import TaskOrder
@@ -80,6 +81,7 @@ class LazyConsole:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serves a request."""
+        await identify(scope)
         try:
             console = await self.load()
         except SidecarError as error:

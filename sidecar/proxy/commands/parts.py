@@ -22,6 +22,7 @@ from sidecar.hook.commands.processes import are_alive
 from sidecar.proxy.commands.frames import Start
 from sidecar.proxy.processes import COMMAND, PART
 from sidecar.runtime.runs import Run
+from sidecar.util.users import User
 
 log = logging.getLogger(__name__)
 
@@ -47,10 +48,13 @@ class Parts:
     Args:
         directory: is created.
         runners: returns the runners of some runs' commands, and the runners that must go on. It blocks.
+        user: the agent's, who can change the directory.
     """
 
-    def __init__(self, directory: Path, runners: Callable[[Collection[str]], tuple[set[int], set[int]]]) -> None:
-        self.directory, self._runners = directory, runners
+    def __init__(
+        self, directory: Path, runners: Callable[[Collection[str]], tuple[set[int], set[int]]], user: User
+    ) -> None:
+        self.directory, self._runners, self._user = directory, runners, user
         self._parts: dict[int, _Part] = {}
 
     def watch(self, start: Start, token: str, run: Run | None) -> None:
@@ -62,7 +66,7 @@ class Parts:
         with suppress(psutil.Error, OSError):
             part = _Part(psutil.Process(start.pid), (token, start.env.get(COMMAND, "")))
             self.directory.mkdir(exist_ok=True)
-            self._marker(start.pid).touch()
+            self._user.call(self._marker(start.pid).touch)
             self._parts[start.pid] = part
             self._serve(part, run)
 

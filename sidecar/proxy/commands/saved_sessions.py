@@ -20,13 +20,14 @@ from bridge.workspace.tree import escaped
 from sidecar.proxy.commands.frames import Start
 from sidecar.recording.journal import CallJournal, in_review
 from sidecar.records import Json
+from sidecar.util.users import User
 
 log = logging.getLogger(__name__)
 
 _HEAD_BYTES = 8192
 
 
-async def prepare(journal: CallJournal, start: Start) -> None:
+async def prepare(journal: CallJournal, start: Start, user: User) -> None:
     """Rewinds the session that a program is about to use, if a lost run has used it, and commits its state.
 
     Raises:
@@ -40,7 +41,7 @@ async def prepare(journal: CallJournal, start: Start) -> None:
     notes = [body async for _, body in journal.calls(CallPhase.SESSION)] if run.number > 1 else []
     earlier = earlier_state(notes, session.key, run.number, turn)
     try:
-        state, obstacle = await asyncio.to_thread(_rewind, session, earlier, run.token)
+        state, obstacle = await asyncio.to_thread(user.call, _rewind, session, earlier, run.token)
     except OSError as error:
         state, obstacle = SavedSession(), f"cannot be set back: {error.strerror}" if earlier else ""
     place = {"key": session.key, "run": run.number, "turn": turn}

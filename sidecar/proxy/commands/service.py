@@ -59,7 +59,7 @@ class Commands:
         self.observes = _may_observe(config)
         self.agent_pid: Callable[[], int] = lambda: 0
         self._sessions: set[CommandSession] = set()
-        self.parts = Parts(shells.directory / "parts", self._runners)
+        self.parts = Parts(shells.directory / "parts", self._runners, config.agent_user)
 
     def is_agent_dead(self) -> bool:
         """See ``Service.is_agent_dead``."""
@@ -161,7 +161,7 @@ class Commands:
                 starter = next((each for each in runs if each.token == hint), None)
                 self.parts.watch(start, hint or "0", starter)
                 if starter is not None and self._config.saves_files:
-                    await saved_sessions.prepare(steps.journal(starter), start)
+                    await saved_sessions.prepare(steps.journal(starter), start, self._config.agent_user)
             own = {PART: hint or "0", DIRECTORY: str(shells.directory)}
             return shells.intercepting(env, by_path=True) | own
         is_over = not orders and await recorder.is_over(hint)
@@ -203,7 +203,8 @@ def _may_observe(config: Config) -> bool:
     """Whether commands are observed. For an ordinary user, that would keep ``sudo`` from working in them."""
     if config.record.commands != "observe" or sys.platform != "linux":
         return False
-    is_free = os.geteuid() == 0 or "NoNewPrivs:\t1" in Path("/proc/self/status").read_text()
+    is_root = os.geteuid() == 0 and not config.agent_user.is_other
+    is_free = is_root or "NoNewPrivs:\t1" in Path("/proc/self/status").read_text()
     if not is_free and (needed := [*filter(shutil.which, _NEED_PRIVILEGES)]):
         log.info(
             "commands are not observed, because %s would not work in them, so each counts as an effect. If "

@@ -223,8 +223,12 @@ class CommandSession:
 
     def processes(self) -> list[psutil.Process]:
         """Returns the command's processes. It blocks."""
-        with suppress(psutil.Error):
-            return psutil.Process(self.runner).children(recursive=True) if self.runner else []
+        with suppress(psutil.Error):  # the agent has named the runner, and must not have others' processes killed
+            if self.runner and self._config.agent_user.uid in (
+                None,
+                (runner := psutil.Process(self.runner)).uids().real,
+            ):
+                return runner.children(recursive=True)
         return []
 
     def is_worth_finishing(self) -> bool:
@@ -384,7 +388,9 @@ class CommandSession:
         if not end or self._is_stopped or (is_abandoned and result.may_be_interrupted):
             raise UpstreamFailed("the command was interrupted", sent=True)
         self._has_ended = True
-        result, content = await asyncio.to_thread(self._with_leftovers, result, end, times)
+        result, content = await asyncio.to_thread(
+            self._config.agent_user.call, self._with_leftovers, result, end, times
+        )
         self._has_left_processes = result.is_running and not is_abandoned
         await memory.reserve(memory.ANSWER_COPIES * len(self._output))
         body, self._output = result.body(bytes(self._output) + content), bytearray()
@@ -462,7 +468,7 @@ class CommandSession:
         if action is not Reuse.DISCARD:
             try:
                 restore = partial(leftovers.restore, result.files, content, self._named, self._temporary)
-                commands.rewritten.update(await asyncio.to_thread(restore))
+                commands.rewritten.update(await asyncio.to_thread(self._config.agent_user.call, restore))
             except OSError as error:
                 if now.sends:
                     action, reason = Reuse.DISCARD, f"{escaped(error.filename or 'a file')} cannot be written"

@@ -16,6 +16,7 @@ from sidecar.hook.commands.channel import SOCKET
 from sidecar.proxy.processes import PART
 from sidecar.util import host
 from sidecar.util.files import opened
+from sidecar.util.users import User
 
 DIRECTORY = "DHP_COMMANDS"
 """Tells a hook to start programs through the stand-in. The processes of a command lack it."""
@@ -37,25 +38,47 @@ if [ -n "${{{users}_BASH_ENV-}}" ] && [ -r "${users}_BASH_ENV" ]; then . "${user
 """
 
 
+def interpreter(user: User) -> str:
+    """Returns the Python with which a user runs the stand-in and the relay. They need only its standard library.
+
+    Raises:
+        ConfigError: the user cannot read the hook, or run any Python that is new enough.
+    """
+    if not user.is_other:
+        return sys.executable
+    if not user.can(hook.STAND_IN, os.R_OK):
+        raise ConfigError(
+            f"--user {user.name} cannot read {hook.STAND_IN}", "install the sidecar where every user can"
+        )
+    check = "import sys, ctypes, json; sys.exit(sys.version_info < (3, 11))"
+    for each in (sys.executable, *(str(Path(each, "python3")) for each in os.get_exec_path() if each[:1] == "/")):
+        if user.can_run([each, "-I", "-S", "-c", check]):
+            return each
+    text = f"--user {user.name} can run neither {sys.executable} nor a python3 of 3.11 or newer on the PATH"
+    raise ConfigError(text, "install Python where every user can run it")
+
+
 class Shells:
     """The files in a private directory that stand for the shells.
 
     Args:
         directory: is created.
         env: the user's variables.
+        user: the agent's. It can use the files, but not change them.
+        python: runs the stand-in.
 
     Attributes:
-        listener: the socket to which stand-ins connect. Only this user can reach it.
+        listener: the socket to which stand-ins connect. Only that user can reach it.
 
     Raises:
         ConfigError: the files cannot be written.
     """
 
-    def __init__(self, directory: Path, env: Mapping[str, str]) -> None:
+    def __init__(self, directory: Path, env: Mapping[str, str], user: User, python: str) -> None:
         self.directory, self._bin = directory, directory / "bin"
         found = {name: shutil.which(name, path=env.get("PATH")) for name in ("sh", "bash", "zsh")}
         self._real = {name: path for name, path in found.items() if path}
-        stand_in = shlex.join([sys.executable, "-I", "-S", str(hook.STAND_IN), str(directory), "{}"])
+        stand_in = shlex.join([python, "-I", "-S", str(hook.STAND_IN), str(directory), "{}"])
         try:
             directory.mkdir(mode=0o700)
             self._bin.mkdir()
@@ -67,6 +90,13 @@ class Shells:
             with opened(directory, os.O_RDONLY | os.O_DIRECTORY) as descriptor:
                 address = f"{host.socket_directory(directory, descriptor)}/{SOCKET}"
                 self.listener = socket.create_server(address, family=socket.AF_UNIX, backlog=socket.SOMAXCONN)
+            if user.is_other:
+                (directory / "parts").mkdir(mode=0o700)
+                (directory / SOCKET).chmod(0o600)
+                user.give(directory / "parts")
+                user.give(directory / SOCKET)
+                for each in (*self._bin.iterdir(), self._bin, directory / "bash_env", directory):
+                    each.chmod(0o755)
         except OSError as error:
             hint = "set --record-directory to a directory that this user can write"
             raise ConfigError(f"the files that record commands cannot be written: {error}", hint) from error

@@ -29,7 +29,8 @@ def _left_of(files: TaskFiles, history: History, restore: Displaced) -> Displace
     def read(path: str, node: Node) -> bytes | None:
         with suppress(OSError):
             if (path, node) in copied and node.size <= content.BYTES_MAX:
-                return Path(restore.place, path).read_bytes()
+                with user.inside(Path(restore.place)) as place:
+                    return (place / path).read_bytes()
         return files.read(path, node)
 
     def is_lost(pin: str) -> bool:
@@ -38,7 +39,9 @@ def _left_of(files: TaskFiles, history: History, restore: Displaced) -> Displace
         place, _, commit = pin.rpartition(f"/{git.PINS}/")
         return not any(str(each.place) == place and each.has_again(commit) for each in files.repositories.values())
 
+    user = files.directory.user
     copied = {(each.path, each.node) for each in restore.changes}
     left = not_made_again(read, history, restore)
-    lost = [path for path in restore.excluded if not is_copy(Path(restore.place, path), files.root / path)]
+    with user.inside(Path(restore.place)) as place:
+        lost = [path for path in restore.excluded if not is_copy(place / path, files.root / path)]
     return restore._replace(changes=left, pins=[*filter(is_lost, restore.pins)], excluded=lost)

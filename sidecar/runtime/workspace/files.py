@@ -37,6 +37,7 @@ from sidecar.ports import EntryReader
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.journal import OwnedJournal, entries_of
+from sidecar.util.users import User
 from sidecar.workspace import room, writers
 from sidecar.workspace.directory import Digests, Directory
 from sidecar.workspace.marker import Marker, Notes, displaced_places, forget_restores
@@ -241,12 +242,12 @@ class TaskFiles:
         repositories: the outer ones, once ``checkouts`` has found them.
     """
 
-    def __init__(self, options: WorkspaceOptions, journal: FileSource, root: Path) -> None:
+    def __init__(self, options: WorkspaceOptions, journal: FileSource, root: Path, user: User) -> None:
         self.root, self._journal, self._bytes_max = root, journal, options.bytes_max
         patterns = options.exclusions.patterns if journal.history.exclude is None else journal.history.exclude
         own_log = [f"/{glob.escape(each)}" for each in writers.own_output(root) if each == escaped(each)]
         exclusions = Exclusions([*dict.fromkeys((*patterns, *own_log))], journal.history.left_out)
-        self.directory = Directory(root, exclusions)
+        self.directory = Directory(root, exclusions, user)
         self.notes = Notes(options.state_path, root)
         self.marker, self._opened_s = Marker(0), time.time()
         self.pulse, self.was_restored = self.notes.pulse, False
@@ -350,7 +351,7 @@ class TaskFiles:
         """Finds the outer repositories. Returns the member ``git`` of a snapshot that begins a run or a turn."""
 
         def read() -> Json:
-            self.repositories = outer_repositories(self.root, tree)
+            self.repositories = outer_repositories(self.root, tree, self.directory.user)
             states = {escaped(path): [*each.state()] for path, each in self.repositories.items()}
             return {"git": states} if states else {}
 

@@ -43,7 +43,7 @@ async def restore_before_launch(config: Config, store: EntryReader, runs: Runs, 
     deadline = time.monotonic() + config.workspace.wait_s
     try:
         while root.is_dir() and time.monotonic() < deadline:
-            with closing(TaskFiles(config.workspace, task, root)) as files:
+            with closing(TaskFiles(config.workspace, task, root, config.agent_user)) as files:
                 is_locked = files.try_lock()
                 if not (holder := files.holder()):
                     return

@@ -178,7 +178,7 @@ class Restorer:
         files, history, found = self._files, self._task.history, []
         directory, states = history.checkouts.get(turn, ("", {}))
         newest, is_decided = history.checkouts.get(history.turn, ("", {}))[1], bool(history.decision)
-        for path, repository in outer_repositories(files.root, current).items():
+        for path, repository in outer_repositories(files.root, current, files.directory.user).items():
             link = f"{path}/.git".lstrip("/")
             if link in current and link not in history.tree(position) and not is_decided:
                 raise WorkspaceError(f"a restore would remove {escaped(link)}, but not its repository's changes")

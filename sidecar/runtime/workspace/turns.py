@@ -403,7 +403,7 @@ class TaskWorkspace:
         deadline, has_waited = time.monotonic() + self._options.wait_s, False
         parent = (handoff.dispatched.get("parent") or {}).get("task")
         while not (is_stopped() or journal.is_closed):
-            files = self._files = TaskFiles(self._options, journal, root)
+            files = self._files = TaskFiles(self._options, journal, root, self._config.agent_user)
             is_locked = files.try_lock()
             if is_locked and (time.monotonic() > deadline or not await self._is_awaited(files)):
                 return files

@@ -27,6 +27,7 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal
 from sidecar.config import Config, load, validate_for_run
+from sidecar.config.agent_variables import for_agent
 from sidecar.console import (
     EXIT_INTERRUPTED,
     GREEN,
@@ -213,9 +214,11 @@ def _carry_out(trial: Trial, base: Config) -> list[str]:
         raise ConfigError("the export has files, but not their place", "give the --workspace that the agent uses")
     with tempfile.TemporaryDirectory(prefix="dhp-test-", ignore_cleanup_errors=True) as name:
         root = Path(name).resolve()
-        env = {key: value for key, value in os.environ.items() if not key.startswith("DHP_SIDECAR_")}
+        inherited = for_agent(replace(base, user="", operator_token_file=""), os.environ)
+        env = {key: value for key, value in inherited.items() if not key.startswith("DHP_SIDECAR_")}
         env |= {key: value for key, value in stand_in_keys(intents).items() if not env.get(key)}
         sandbox = Sandbox(root, base.command, env, base.workspace.directory, place)
+        sandbox.give(base.agent_user)
         trial.renamed, config = sandbox.renamed, _config(base, root, sandbox, intents)
         with _process_state(sandbox, root / "log"):
             try:
@@ -246,7 +249,7 @@ def _config(base: Config, root: Path, sandbox: Sandbox, intents: Sequence[Json])
     )
     return replace(
         config, agent=agent, record=record, workspace=workspace, drain_s=0,
-        secret_key_file=_absolute(base.secret_key_file), offline=True,
+        secret_key_file=_absolute(base.secret_key_file), offline=True, user=base.user,
     )  # fmt: skip
 
 

@@ -13,6 +13,7 @@ from bridge.calls.apis import MODELS
 from sidecar.config.workspace import CONTEXT
 from sidecar.errors import ConfigError
 from sidecar.records import Json
+from sidecar.util.users import User
 
 COPIED_BYTES_MAX, COPIED_PATHS_MAX = 1 << 30, 100_000
 NO_KEY = "no-key-in-a-dhp-sidecar-test"
@@ -68,13 +69,21 @@ class Sandbox:
         self.renamed = {str(self.cwd): place.get("cwd") or str(here)}
         self.command = [os.path.abspath(each) if _leads_outside(each) else each for each in command]  # noqa: PTH100
         self.env = {**env, "PWD": str(self.cwd)}
-        self._paths = self._bytes = 0
+        self._root, self._paths, self._bytes = root, 0, 0
         self._copy(here, self.cwd, root)
         if place or workspace:
             self._move_workspace(root, here, workspace, place)
         for at, each in enumerate(self.command[1:], 1):  # a script may find its files beside itself
             if each.startswith(f"{here}/") and os.path.lexists(copy := self.cwd / Path(each).relative_to(here)):
                 self.command[at] = str(copy)
+
+    def give(self, user: User) -> None:
+        """Makes the agent's user the owner of the copies."""
+        if user.is_other:
+            for directory, directories, files in os.walk(self._root):
+                for name in (*directories, *files):
+                    user.give(Path(directory, name))
+            self._root.chmod(0o711)
 
     def _move_workspace(self, root: Path, here: Path, configured: str, place: Mapping[str, str]) -> None:
         fixed, mark, rest = (os.path.abspath(configured) if configured else place["path"]).partition(CONTEXT)  # noqa: PTH100

@@ -1,0 +1,61 @@
+"""Tells an agent's processes from an operator's. It guards against mistakes: a process can shed its marks.
+
+On Linux, the mark is the limit on file locks, which the kernel no longer enforces. Every descendant inherits it,
+also one that loses its parent and its environment. A sidecar has the mark too, because its proxy connects for its
+agent. Where the limit is missing, or ``sudo`` has reset it, the environments of the ancestors decide.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import resource
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+
+from sidecar.util import host
+
+LAUNCH = "DHP_LAUNCH"
+KEEPER = "sidecar.launch.keeper"
+_VARIABLES = frozenset({LAUNCH, "DHP_HOOK_VARIABLES"})
+_RLIMIT_LOCKS, _MARK = 10, 0xD4B
+_LIMIT = re.compile(rb"^Max file locks +\S+ +(\d+)", re.MULTILINE)
+_marked: dict[int, int] = {}
+
+
+def mark_as_agent(uid: int) -> None:
+    """Marks this process and its descendants as working for an agent that runs as this user."""
+    _marked[os.getpid()] = uid
+    if not host.PORTABLE:
+        with suppress(OSError, ValueError, OverflowError):
+            resource.setrlimit(_RLIMIT_LOCKS, (_MARK << 32 | uid,) * 2)
+
+
+def agent_user(pid: int) -> int | None:
+    """Returns the user of the agent that a process works for, or None if it is no agent's. It blocks.
+
+    Raises:
+        psutil.Error: the process has ended.
+    """
+    if pid == os.getpid() and pid in _marked:
+        return _marked[pid]
+    process = psutil.Process(pid)
+    with suppress(OSError):
+        limit = None if host.PORTABLE else _LIMIT.search(Path(f"/proc/{pid}/limits").read_bytes())
+        if limit and int(limit[1]) >> 32 == _MARK:
+            return int(limit[1]) & 0xFFFF_FFFF
+    line = [process]
+    with suppress(psutil.Error):
+        line += process.parents()
+    with suppress(psutil.Error, OSError, ValueError):
+        line.append(psutil.Process(os.getsid(pid) or pid))  # an orphan stays in the keeper's session
+    is_agents, uid = any(map(_shows_launch, line)), int(process.uids().effective)  # the latter proves it lives
+    return uid if is_agents else None
+
+
+def _shows_launch(process: psutil.Process) -> bool:
+    with suppress(psutil.Error, OSError):
+        return process.cmdline()[-2:] == ["-m", KEEPER] or not _VARIABLES.isdisjoint(process.environ())
+    return False
