@@ -119,7 +119,7 @@ from sidecar.telemetry.metrics import Metrics
 from sidecar.telemetry.tracing import tracing_of
 from sidecar.util import background
 from sidecar.util.host import disable_grpc_fork_handlers, trim_allocator, tune_allocator
-from sidecar.util.lineage import mark_as_agent
+from sidecar.util.lineage import marked_as_agent
 
 log = logging.getLogger(__name__)
 
@@ -795,6 +795,6 @@ def run(config: Config) -> int:
     # With the default interval, the store's writer thread waits 5 ms for the GIL while the event loop is busy.
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     tune_memory()
-    mark_as_agent(config.agent_user.uid or os.geteuid())  # its proxy connects wherever the agent says
     configure(config.log, sidecar=config.name)
-    return uvloop.run(serve(config))
+    with marked_as_agent(config.agent_user.uid or os.geteuid()):  # its proxy connects wherever the agent says
+        return uvloop.run(serve(config))

@@ -22,7 +22,7 @@ from typing import Any
 
 from sidecar.launch.tree import MARK, ProcessTree
 from sidecar.util import host
-from sidecar.util.lineage import mark_as_agent
+from sidecar.util.lineage import marked_as_agent
 from sidecar.workspace.pulse import recent_pulses
 
 EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127  # as in a shell
@@ -65,13 +65,13 @@ class Keeper:
 
     def _start(self, command: list[str], env: dict[str, str], user: dict[str, Any], mark: str, state: str) -> None:
         self._state = state
-        mark_as_agent(user.get("user", os.geteuid()))
         self._tree = ProcessTree(mark, os.getpid(), adopts=self._adopts)
         try:
-            self._agent = subprocess.Popen(  # noqa: S603 - the operator's own command
-                command, env=env | {MARK: mark}, stdin=subprocess.DEVNULL, process_group=0, **user,
-                preexec_fn=host.die_with_parent,  # noqa: PLW1509 - no threads here
-            )  # fmt: skip
+            with marked_as_agent(user.get("user", os.geteuid())):
+                self._agent = subprocess.Popen(  # noqa: S603 - the operator's own command
+                    command, env=env | {MARK: mark}, stdin=subprocess.DEVNULL, process_group=0, **user,
+                    preexec_fn=host.die_with_parent,  # noqa: PLW1509 - no threads here
+                )  # fmt: skip
         except (OSError, ValueError) as error:
             status = EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_CANNOT_RUN
             self._send(status=status, error=getattr(error, "strerror", None) or str(error))

@@ -25,7 +25,7 @@ from sidecar.proxy.environment import (
     unrecorded_hosts,
 )
 from sidecar.proxy.routes import Routes
-from sidecar.util.lineage import LAUNCH, mark_as_agent
+from sidecar.util.lineage import LAUNCH, marked_as_agent
 
 SIDECAR_WITHIN_S = 30.0
 EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127  # as in a shell
@@ -51,11 +51,11 @@ def launch(record: RecordOptions, command: Sequence[str], env: Mapping[str, str]
         raise ConfigError("exec needs a command", "for example: dhp-sidecar exec -- python agent.py")
     changed = dict(env) if record.disabled else exec_environment(*_active_options(record), env)
     changed.setdefault(LAUNCH, "exec")
-    mark_as_agent(os.geteuid())
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and the command would inherit that
         signal.signal(number, signal.SIG_DFL)
     try:
-        os.execvpe(command[0], list(command), changed)  # noqa: S606 - the operator's own command
+        with marked_as_agent(os.geteuid()):
+            os.execvpe(command[0], list(command), changed)  # noqa: S606 - the operator's own command
     except (OSError, ValueError) as error:
         sys.stderr.write(f"dhp-sidecar: cannot run {command[0]!r}: {getattr(error, 'strerror', error)}\n")
         return EXIT_CANNOT_RUN if isinstance(error, PermissionError) else EXIT_NOT_FOUND

@@ -10,7 +10,8 @@ from __future__ import annotations
 import os
 import re
 import resource
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import psutil
@@ -21,16 +22,22 @@ LAUNCH = "DHP_LAUNCH"
 KEEPER = "sidecar.launch.keeper"
 _VARIABLES = frozenset({LAUNCH, "DHP_HOOK_VARIABLES"})
 _RLIMIT_LOCKS, _MARK = 10, 0xD4B
-_LIMIT = re.compile(rb"^Max file locks +\S+ +(\d+)", re.MULTILINE)
+_LIMIT = re.compile(rb"^Max file locks +(\d+)", re.MULTILINE)
 _marked: dict[int, int] = {}
 
 
-def mark_as_agent(uid: int) -> None:
-    """Marks this process and its descendants as working for an agent that runs as this user."""
-    _marked[os.getpid()] = uid
-    if not host.PORTABLE:
-        with suppress(OSError, ValueError, OverflowError):
-            resource.setrlimit(_RLIMIT_LOCKS, (_MARK << 32 | uid,) * 2)
+@contextmanager
+def marked_as_agent(uid: int) -> Iterator[None]:
+    """Marks this process, and those that it starts meanwhile, as working for an agent that runs as this user."""
+    with ExitStack() as undo:
+        _marked[os.getpid()] = uid
+        undo.callback(_marked.clear)
+        if not host.PORTABLE:
+            with suppress(OSError, ValueError, OverflowError):
+                before = resource.getrlimit(_RLIMIT_LOCKS)
+                resource.setrlimit(_RLIMIT_LOCKS, (_MARK << 32 | uid, before[1]))
+                undo.callback(resource.setrlimit, _RLIMIT_LOCKS, before)
+        yield
 
 
 def agent_user(pid: int) -> int | None:

@@ -63,11 +63,12 @@ class Bench:
         files: the agent's directory.
         outside: a directory that is neither that nor for temporary files.
         calls: the paths that the model and the tracker have been sent.
+        before: further variables of the sidecar, and a program that starts it.
     """
 
     def __init__(self, stage, world):
         self.stage, self.calls, self.url = stage, world.calls, f"http://127.0.0.1:{world.server_port}"
-        self.model = f"{self.url}/chat/completions"
+        self.model, self.before = f"{self.url}/chat/completions", []
         self.files, self.outside, self.temporary = (stage.directory / each for each in ("files", "outside", "tmp"))
         for each in (self.files, self.outside, self.temporary):
             each.mkdir()
@@ -76,7 +77,13 @@ class Bench:
         stage.store_url = f"sqlite:///{stage.directory}/dhp-sidecar/journal.db"
 
     def _env(self, directory):
-        return ["env", f"WORK={directory}", f"TMPDIR={self.temporary}", f"SHELL={shutil.which('bash')}"]
+        return [
+            "env",
+            f"WORK={directory}",
+            f"TMPDIR={self.temporary}",
+            f"SHELL={shutil.which('bash')}",
+            *self.before,
+        ]
 
     async def start(self, *options, agent=PYTHON, workspace=True, directory=None):
         directory, notes = directory or self.files, self.stage.directory
