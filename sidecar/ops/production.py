@@ -37,7 +37,7 @@ class Gap(NamedTuple):
 
 SAME_USER = Gap(
     "agent", "the agent runs as the sidecar's user, so it can read the operator token, the keys and the store",
-    "run the agent as another user, or in its own container", warning=True,
+    "run the agent as another user (--user), or in its own container", warning=True,
 )  # fmt: skip
 
 

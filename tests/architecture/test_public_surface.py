@@ -86,7 +86,7 @@ def test_option_names_match_those_in_released_config_files() -> None:
         "agent.probe_timeout_s", "agent.hang_limit_s", "agent.absent_timeout_s",
         "agent.start_timeout_s", "agent.exit_wait_s", "agent.streams_everything", "agent.omits_terminal_status",
         "agent.poll_interval_ms",
-        "agent.keep_credentials", "agent.authorization_file", "agent.ca_file",
+        "agent.keep_credentials", "agent.authorization_file", "agent.ca_file", "user",
         "host", "port", "public_url", "allowed_hosts", "gateway", "name", "group", "mode",
         "store.url", "store.on_failure", "store.bytes_max",
         "control_port", "grpc_port", "public_grpc", "peers",
@@ -154,7 +154,9 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/tools/regression/command.py",  # sets variables for the agent
         "sidecar/transport/settings.py",  # dhp-protocol's variables
         "sidecar/util/host.py",  # DHP_PORTABLE also applies to libraries, which have no configuration
+        "sidecar/util/lineage.py",  # that of other processes
         "sidecar/worker/store.py",  # expands the variables in a path
+        "sidecar/workspace/repository.py",  # git gets it without the secrets
         "sidecar/workspace/writers.py",  # that of other processes
     }
     in_the_agent = {name for name in readers if name.startswith("sidecar/hook/")}  # it has no configuration

@@ -203,8 +203,7 @@ def _may_observe(config: Config) -> bool:
     """Whether commands are observed. For an ordinary user, that would keep ``sudo`` from working in them."""
     if config.record.commands != "observe" or sys.platform != "linux":
         return False
-    is_root = os.geteuid() == 0 and not config.agent_user.is_other
-    is_free = is_root or "NoNewPrivs:\t1" in Path("/proc/self/status").read_text()
+    is_free = os.geteuid() == 0 or "NoNewPrivs:\t1" in Path("/proc/self/status").read_text()
     if not is_free and (needed := [*filter(shutil.which, _NEED_PRIVILEGES)]):
         log.info(
             "commands are not observed, because %s would not work in them, so each counts as an effect. If "

@@ -110,9 +110,6 @@ async def test_an_agent_under_exec_gives_no_orders_and_inherits_no_secret(stage)
 async def start_as_nobody(bench, *options, **more):
     if not NOBODY.can(HERE / "agent.py", os.R_OK):
         pytest.skip("the user nobody cannot read this checkout")
-    if not shutil.which("setpriv"):
-        pytest.skip("needs setpriv, so that commands are observed although there is sudo")
-    bench.before = ["setpriv", "--no-new-privs"]
     (log := bench.stage.directory / "agent.jsonl").touch()
     for each in (log, bench.temporary, bench.outside):
         NOBODY.give(each)
