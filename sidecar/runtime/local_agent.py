@@ -12,6 +12,7 @@ from sidecar.config.options import is_loopback
 from sidecar.ports import AgentLink
 from sidecar.runtime.activity import AgentActivity
 from sidecar.runtime.environment import Environment
+from sidecar.runtime.openings import Openings
 from sidecar.util.caches import BoundedDict
 from sidecar.util.host import network_id
 
@@ -43,6 +44,7 @@ class LocalAgent:
 
     Attributes:
         activity: the signs that it is at work.
+        openings: its runs that have sent no event yet.
         keeps_tasks: it knew its last task when that ended; None until it has been asked.
         stores_results: see ``bridge.run.state.Facts``.
         listener_search: lets one task at a time search the host's processes for the proof that it stores none.
@@ -56,6 +58,7 @@ class LocalAgent:
     def __init__(self, env: Environment, link: AgentLink) -> None:
         self._env, self.link = env, link
         self.activity = AgentActivity(env.clock.monotonic)
+        self.openings = Openings()
         self.keeps_tasks: bool | None = None
         self.stores_results: bool | None = None
         self.listener_search = asyncio.Lock()

@@ -40,6 +40,7 @@ from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.execution.responses import TaskResponses, error_of, seal_response
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.openings import Opening
 from sidecar.runtime.runs import Run, Runs, Zombie
 from sidecar.runtime.traces import TraceReservations
 from sidecar.runtime.views import ViewBuilder
@@ -229,6 +230,7 @@ class TaskAgentClient(StoredHeaders):
         self._acceptance = Acceptance(env, agent, credentials, journal, background)
         self._journal, self._tenant = journal, tenant
         self.recorded_run: Run | None = None
+        self._opening: Opening | None = None
         self._responses = TaskResponses(env, credentials, journal)
         self._busy_until = 0.0
 
@@ -300,6 +302,10 @@ class TaskAgentClient(StoredHeaders):
         unary = unary_message(params, source) if dispatched.get("unary") else None
         run = await self._agent.link.start(params, headers, unary)
         if request.kind is not RequestKind.FOLLOW:
+            if self._env.config.max_running:
+                run = self._opening = self._agent.openings.track(
+                    self._handoff.task_id, run, self._env.clock.wall_ms()
+                )
             return self._acceptance.watch_new_run(run, headers)
         if (
             is_later
@@ -308,6 +314,17 @@ class TaskAgentClient(StoredHeaders):
         ):
             return self._acceptance.watch_later_message(run, put_in_force(source))
         return run
+
+    def leave_opening(self, *, is_named: bool) -> None:
+        """Keeps a slot for a run that is left before its first event is journalled.
+
+        Closing the connection is the only way to stop such a run. So it stays open only after the loss of the
+        fence, which leaves every run alone.
+        """
+        opening, self._opening = self._opening, None
+        if opening is not None and not (is_named or opening.is_over):
+            opening.is_kept = self._journal.lost.is_set() and not opening.first.done()
+            self._agent.openings.on_left(self._handoff, opening)
 
     def error(self, end: RunEnd) -> Json:
         """Returns ``error_of(end)`` for the journal, with the agent's encrypted HTTP response if there is one."""

@@ -369,6 +369,7 @@ class AgentOperations:
     def close_stream(self) -> None:
         """Carries out ``CloseStream``, also for a stream that is still being opened."""
         self._close_requested = True
+        self.client.leave_opening(is_named=bool(self.relay.ids.agent_task))
         if self._stream is not None:
             self._stream.close()
 

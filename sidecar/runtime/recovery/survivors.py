@@ -7,16 +7,17 @@ the loss of a fence.
 from __future__ import annotations
 
 import asyncio
+import logging
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, state_of
 from bridge.a2a.task.journal_fold import message_of
-from bridge.calls.children import task_with_message
+from bridge.calls.children import result_of, task_with_message
 from bridge.errors import BridgeError
 from bridge.journal import Fence, Kind
-from bridge.jsontext import parse, write
+from bridge.jsontext import objects_in, parse, write
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import label
 from bridge.lifecycle.states import State
@@ -28,14 +29,18 @@ from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.inquiries import in_tenant
 from sidecar.runtime.journal import entries_of
-from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.local_agent import AgentProcess, LocalAgent
+from sidecar.runtime.openings import Opening
 from sidecar.runtime.scheduler import AgentSlots
 from sidecar.runtime.sessions import OwnLease
 
+log = logging.getLogger(__name__)
+
 CHECK_S = 0.2
+SILENT_MS = 100
 AGENT_TIMEOUT_S = 2.0
 UNSEEN_MS = 10_000
-"""How long a run that no driver will follow counts while the agent does not show it. It may never have begun."""
+"""How long a run that no driver will follow counts while the agent does not show it, unless it is sure to."""
 LISTED = 100
 
 
@@ -53,6 +58,9 @@ class _Survivor:
             beside that of a re-run.
         since_ms: when it was found or, without an id, sent.
         seen_ms: when the agent last said that it works.
+        opening: its request, while that is open and has had no event.
+        process: the agent process that has its message, if that is certain and the run can be expected to get a
+            task. While that process lists tasks but not this one, the run has sent no event, and is at work.
     """
 
     handoff: Handoff
@@ -60,6 +68,9 @@ class _Survivor:
     fence: Fence | None
     since_ms: int
     seen_ms: int = 0
+    opening: Opening | None = None
+    process: AgentProcess | None = None
+    is_logged: bool = False
 
 
 class Survivors:
@@ -82,8 +93,18 @@ class Survivors:
 
     def add_superseded(self, handoff: Handoff, agent_task: str, fence: Fence) -> None:
         """Keeps the slot of a run whose owner has lost its fence, for as long as the agent is at work on it."""
-        if self._slots.join(handoff.task_id, self):
+        if (agent_task or not self._env.config.max_running) and self._slots.join(handoff.task_id, self):
             self._runs[handoff.task_id] = _Survivor(handoff, agent_task, fence, self._env.clock.wall_ms())
+
+    def add_unnamed(self, handoff: Handoff, opening: Opening) -> None:
+        """Counts a run that was left before its first event. No owner can reattach to it."""
+        calls, group = handoff.calls, self._slots.group_label()
+        if calls is not None and (calls.waits_for(group) or calls.waits_beyond(group)):
+            opening.is_kept = False  # its child may need the slot
+            return
+        process = None if self._agent.openings.agent_replies else self._agent.process
+        now_ms, kept = self._env.clock.wall_ms(), opening if opening.is_kept else None
+        self._hold(_Survivor(handoff, opening.agent_task, None, now_ms, opening=kept, process=process))
 
     async def count(self) -> None:
         """Finds the runs at the first call, and later frees the slots of those that are over.
@@ -95,12 +116,13 @@ class Survivors:
         if not self._slots.is_counted:
             with suppress(StoreUnavailable):  # a host whose peer stays away must still take that one's tasks over
                 await self._store.wait_started()  # in a pair, the other host stores this one's tasks
+            self._stored = parse((await self._store.get_value(self._value_name) or "[]").encode())
             for row in await self._store.handoffs_at_work():
                 with suppress(BridgeError):  # the sweep reports a journal that cannot be read
                     await self._find(row)
             await self._load_given_up()
             self._slots.finish_count()
-        elif self._runs and now - self._checked_at >= CHECK_S:
+        elif now - self._checked_at >= CHECK_S:
             self._checked_at, runs = now, [*self._runs.items()]
             alive = await asyncio.gather(*(self._is_unfollowed(run) for _, run in runs))
             oldest_ms = self._env.clock.wall_ms() - 1000 * config.agent.progress_limit_s
@@ -108,10 +130,12 @@ class Survivors:
                 if self._runs[name] is run and (not is_alive or run.since_ms < oldest_ms):
                     del self._runs[name]
                     self._slots.release(name, self)
+                    if run.opening is not None:
+                        await run.opening.abandon()
             await self._store_given_up()
 
     def _hold(self, run: _Survivor) -> None:
-        name = run.handoff.task_id if run.fence else f"{run.handoff.task_id} {run.agent_task}"
+        name = run.handoff.task_id if run.fence else f"{run.handoff.task_id} {run.agent_task or run.since_ms}"
         self._runs[name] = run
         self._slots.take(name, run.handoff.context, self)
 
@@ -140,26 +164,38 @@ class Survivors:
             found.since_ms = self._env.clock.wall_ms()
         elif self._env.config.max_running:
             found.fence = None
+            if [row.task, ""] in self._stored:
+                found.process = await self._process_since(found.since_ms)
         if await self._is_unfollowed(found):
             self._hold(found)
 
-    # --- runs that were given up: no sweep shows their tasks, so a stored value lists them -----------------------
+    async def _process_since(self, since_ms: int) -> AgentProcess | None:
+        """Returns the agent's process if it is provably older than a message."""
+        age_s = max(CHECK_S, (self._env.clock.wall_ms() - since_ms) / 1000)
+        return self._agent.process if await self._agent.link.listeners(age_s) else None
+
+    # --- a stored value lists the runs that were given up, and the silent ones that were sent --------------------
 
     @property
     def _value_name(self) -> str:
         return f"given-up runs {label(self._agent.endpoint)}"
 
     async def _load_given_up(self) -> None:
-        self._stored = parse((await self._store.get_value(self._value_name) or "[]").encode())
         for task, agent_task in self._stored if self._outlives_sidecar else ():
             if entries := [each async for each in entries_of(self._store, task)]:
                 with suppress(BridgeError):
-                    self.add_given_up(Handoff.fold(task, entries), agent_task)
+                    handoff = Handoff.fold(task, entries)
+                    self.add_given_up(handoff, agent_task)
+                    if not agent_task and (handoff.terminal or handoff.review):  # ``_find`` has had the others
+                        sent_ms = max(each.at for each in entries if each.kind is Kind.BOUND)
+                        self._hold(
+                            _Survivor(handoff, "", None, sent_ms, process=await self._process_since(sent_ms))
+                        )
 
     async def _store_given_up(self) -> None:
-        runs = [
-            [run.handoff.task_id, run.agent_task] for run in self._runs.values() if run.seen_ms and not run.fence
-        ]
+        begun = (run for run in self._runs.values() if (run.seen_ms or run.process) and not run.fence)
+        runs = [[run.handoff.task_id, run.agent_task] for run in begun]
+        runs += ([task, ""] for task in self._agent.openings.silent(self._env.clock.wall_ms() - SILENT_MS))
         if runs != self._stored:
             await self._store.put_value(self._value_name, write(runs).decode())
             self._stored = runs
@@ -168,6 +204,13 @@ class Survivors:
 
     async def _is_unfollowed(self, run: _Survivor) -> bool:
         """Returns whether a run may be at work although no driver of this process holds its slot."""
+        if (opening := run.opening) is not None:
+            if not opening.first.done():
+                return True
+            run.agent_task, run.opening, run.seen_ms = opening.agent_task, None, self._env.clock.wall_ms()
+            await opening.abandon()
+            if opening.is_over:
+                return False
         if run.fence is None:
             return await self._is_working(run) is not False
         row = await self._store.handoff_row(run.handoff.task_id)
@@ -190,6 +233,12 @@ class Survivors:
                     listing = await link.call("ListTasks", in_tenant(tenant, pageSize=LISTED), headers)
                     message = message_of(run.handoff.dispatched) or {}
                     run.agent_task = task_with_message(listing, message.get("messageId", ""))
+                    shows_messages = all(
+                        each.get("history") for each in objects_in(result_of(listing).get("tasks"))
+                    )
+                    if not run.agent_task and shows_messages and run.process is self._agent.process:
+                        self._note_silent(run)
+                        return True
                 if run.agent_task:
                     task = None
                     with suppress(AgentLacksOperation):
@@ -199,3 +248,12 @@ class Survivors:
                     return is_working
         is_recent = self._env.clock.wall_ms() - max(run.since_ms, run.seen_ms) < UNSEEN_MS
         return None if run.fence or is_recent else False
+
+    def _note_silent(self, run: _Survivor) -> None:
+        run.seen_ms, task = self._env.clock.wall_ms(), run.handoff.task_id
+        if not run.is_logged and run.seen_ms - run.since_ms > UNSEEN_MS:
+            run.is_logged = True
+            log.warning(
+                "task %s: an earlier run has sent no event. It keeps its slot until the agent lists it as ended "
+                "or is restarted, or for agent.progress_limit_s", task, extra={"task": task, "fence": 0},
+            )  # fmt: skip
