@@ -53,6 +53,7 @@ class Kind(StrEnum):
 TERMINAL: frozenset[Kind] = frozenset(
     {Kind.COMPLETED, Kind.FAILED, Kind.CANCELED, Kind.REJECTED, Kind.REPLY, Kind.EXPIRED}
 )
+REVIEWS: frozenset[Kind] = frozenset({Kind.REVIEW, Kind.RESOLVED})
 
 
 class Fence(NamedTuple):

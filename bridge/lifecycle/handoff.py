@@ -12,7 +12,7 @@ from typing import Final
 
 from bridge.calls.ledger import CallLedger
 from bridge.errors import BrokenChain, IllegalTransition
-from bridge.journal import NO_FENCE, TERMINAL, UNLOADED, Entry, Fence, Kind, Tip, check_link, genesis
+from bridge.journal import NO_FENCE, REVIEWS, TERMINAL, UNLOADED, Entry, Fence, Kind, Tip, check_link, genesis
 from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
 from bridge.lifecycle.attempts import AttemptPhase, ExemptRuns
@@ -190,7 +190,8 @@ class Handoff:
             change(self, entry, body)
             self.tally = self.tally.after(kind, body, running=self.state is State.RUNNING)
         if self.push is not None:
-            self.push = self.push.after_entry(entry.seq, kind)
+            has_notice = kind in REVIEWS and "status" in (body or {}).get("notice", ())
+            self.push = self.push.after_entry(entry.seq, kind, has_notice=has_notice)
         self.tip, self.state = tip, state
         self.size += 0 if kind is Kind.STEP else len(entry.body or b"")
 
@@ -330,6 +331,6 @@ _CHANGES: Final[dict[Kind, Callable[[Handoff, Entry, Body], None]]] = {
     Kind.CANCEL: _cancel,
     Kind.ANSWERED: _on_answered,
     **dict.fromkeys(PUSHES, apply_push_entry),
-    **dict.fromkeys((Kind.REVIEW, Kind.RESOLVED), _review),
+    **dict.fromkeys(REVIEWS, _review),
     **{kind: _on_ended for kind in Kind if kind in TERMINAL},
 }

@@ -115,14 +115,15 @@ class Outbox:
             return existing is not None and existing.sealed == body["set"]["sealed"]
         return body["deleted"] not in self.receivers
 
-    def after_entry(self, seq: int, kind: Kind) -> Outbox:
-        """Returns the outbox after an entry other than ``push`` or ``pushed``."""
-        if kind not in SHOWN and kind not in _RESTING_KINDS:
+    def after_entry(self, seq: int, kind: Kind, *, has_notice: bool = False) -> Outbox:
+        """Returns the outbox after an entry other than ``push`` or ``pushed``. A review's notice is an event."""
+        is_shown = has_notice or kind in SHOWN
+        if not is_shown and kind not in _RESTING_KINDS:
             return self
         return Outbox(
             next_delivery_status(self.standing, kind),
             self.receivers,
-            seq if kind in SHOWN else self.shown,
+            seq if is_shown else self.shown,
             self.has_ended or kind in TERMINAL,
             self.has_children,
             self.has_children and kind in _STOPS_CHILDREN,

@@ -16,8 +16,8 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED
-from bridge.journal import Entry, Kind
-from bridge.jsontext import parse
+from bridge.journal import REVIEWS, Entry, Kind
+from bridge.jsontext import parse, parse_stored, write
 from bridge.lifecycle import answered
 from bridge.run.transitions import TURN_ENDED
 from sidecar.errors import RpcError, SidecarError
@@ -53,6 +53,7 @@ class StreamItem(NamedTuple):
         fence: the fence number under which the entry was written.
         response: the agent's HTTP response to the input at ``answers``, encrypted.
         final: see ``Frame``.
+        is_notice: the event is the sidecar's notice of a review.
     """
 
     seq: int
@@ -66,6 +67,7 @@ class StreamItem(NamedTuple):
     fence: int = 0
     response: Json | None = None
     final: bool = False
+    is_notice: bool = False
 
 
 def event_text(body: bytes) -> bytes | None:
@@ -101,6 +103,10 @@ def stream_items(entries: Iterable[Entry]) -> list[StreamItem]:
             fields = parse(body)
             notes.append(
                 StreamItem(entry.seq, None, input=input_label(fields.get("id", ""), fields.get("digest", "")))
+            )
+        elif kind in REVIEWS and "status" in (notice := parse_stored(body).get("notice", ())):
+            notes.append(
+                StreamItem(entry.seq, write({"statusUpdate": notice}), fence=entry.fence.n, is_notice=True)
             )
         elif kind is Kind.SUSPENDED:
             # Credentials may arrive out of band, so streams stay open during auth-required (A2A §7.6).
@@ -383,4 +389,6 @@ def _frames(
 
 def _still_waits(later: Sequence[StreamItem], position: int) -> bool:
     """Returns whether the notes after a question concern only other senders. If not, a follower reads on."""
-    return all(note.response or (note.error and note.answers not in (0, position)) for note in later)
+    return all(
+        note.response or note.is_notice or (note.error and note.answers not in (0, position)) for note in later
+    )

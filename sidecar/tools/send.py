@@ -17,7 +17,8 @@ from contextlib import suppress
 from typing import TextIO
 
 from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED
-from bridge.jsontext import write
+from bridge.a2a.protocol.extension import REVIEW
+from bridge.jsontext import object_at, write
 from bridge.lifecycle.states import State
 from sidecar.agent import AgentSettings, HttpAgentLink
 from sidecar.agent.address import without_queries
@@ -43,6 +44,7 @@ class Printer:
 
     Attributes:
         task, state: the task's id and its last state; "" while unknown.
+        in_review: the last status says that the task waits for a review.
         event_at: the monotonic time of the last event, or of the start.
     """
 
@@ -50,7 +52,7 @@ class Printer:
         self._out, self._err = out, err
         self._texts: dict[str, str] = {}
         self._current = self._last_note = ""
-        self._line_open = False
+        self._line_open = self.in_review = False
         self.task = self.state = ""
         self.event_at = time.monotonic()
 
@@ -69,6 +71,7 @@ class Printer:
             for artifact in task.get("artifacts") or ():
                 self._artifact(artifact, append=False)
             self._status(task.get("status") or {})
+            self.in_review = object_at(task, "metadata", REVIEW).get("waiting") is True
 
     def note(self, text: str) -> None:
         """Prints a line that is not part of the answer."""
@@ -166,7 +169,7 @@ async def report_reviews(printer: Printer, store: str) -> None:
         if (silent_s := time.monotonic() - since) < QUIET_S or since == explained_at:
             continue
         state = await asyncio.to_thread(_stored_state, store, printer.task) if printer.task else ""
-        if state == State.REVIEW:
+        if printer.in_review or state == State.REVIEW:
             printer.note(f"dhp-sidecar: the task waits for a review: dhp-sidecar review show {printer.task[:8]}")
             explained_at = since
         elif not state and silent_s >= UNEXPLAINED_S:

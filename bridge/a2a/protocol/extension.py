@@ -17,7 +17,7 @@ Agent to sidecar, on a status or artifact event, in the metadata of the event, o
 Sidecar to agent, on the message that starts, continues or resumes a run: ``/run`` (see ``run_metadata``). Sidecar
 to clients that activated the extension: ``/status`` (see ``current_owner``). Sidecar to all clients:
 ``/withdrawn`` and ``/order`` (see ``listing``), ``/forgotten``, ``/restored``, ``/asked-again``,
-``/unprotected-files``, ``/displaced-files`` and ``/unread`` (see ``notices``).
+``/unprotected-files``, ``/displaced-files``, ``/unread`` and ``/review`` (see ``notices``).
 """
 
 from __future__ import annotations
@@ -41,6 +41,7 @@ WITHDRAWN = URI + "/withdrawn"
 ORDER = URI + "/order"
 FORGOTTEN = URI + "/forgotten"
 UNREAD = URI + "/unread"
+REVIEW = URI + "/review"
 REDEPLOYED = URI + "/redeployed"
 RESTORED = URI + "/restored"
 UNSAVED_FILES = URI + "/unsaved-files"

@@ -1,25 +1,31 @@
 """Notices in a task's metadata that the agent has lost earlier turns or answers, or was given the turns again.
 
 Every client must get them, so they are attached to events that clients merge into the task's metadata anyway: a
-Task, a status update or a reply. The sidecar adds no event and no text to the agent's answer.
+Task, a status update or a reply. The sidecar adds no text to the agent's answer.
+
+Only a review has events of its own, because its task sends no others. They have no message: clients put a status
+message into the history, and a parent agent puts it into its prompt.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import UTC, datetime
 
-from bridge.a2a.protocol.dialect import ENDS_STREAM, INPUT_REQUIRED, kind_of, state_of
+from bridge.a2a.protocol.dialect import ENDS_STREAM, INPUT_REQUIRED, WORKING, kind_of, state_of
 from bridge.a2a.protocol.extension import (
     ASKED_AGAIN,
     BOUND_NOTICES,
     DISPLACED_FILES,
     IGNORED_FILES,
     REDEPLOYED,
+    REVIEW,
     UNREAD,
     UNSAVED_FILES,
 )
 from bridge.a2a.reconciliation.outcomes import Finish, Outcome, Reply, Show
 from bridge.a2a.reconciliation.run_reconciler import RunReconciler
+from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.jsontext import Json
 
 OTHER_AGENT, AGENT_RESTARTED = "other_agent", "agent_restarted"
@@ -43,6 +49,22 @@ UNPROTECTED_FILES_TEXT = (
     "not undone. Its result may be wrong. Start the sidecar with --workspace DIR to have the files restored, "
     "or list a file that does not matter, such as a log, in --record-repeatable. The sidecar's log names the file."
 )
+WAITS_TEXT = "The task is paused until an operator has reviewed it. Do not send it again."
+GOES_ON_TEXT = "An operator has reviewed the task, and it goes on."
+
+
+def review_notice(shown: ShownOutput, at_ms: int, *, waiting: bool) -> Json:
+    """Returns the member of a ``review`` or ``resolved`` entry that tells clients of it; {} if they have no Task.
+
+    The notice is a status update. It has only metadata while the task shows a question that has no answer, because
+    a re-run does not show that question again.
+    """
+    notice: Json = {"metadata": {REVIEW: {"waiting": waiting, "message": WAITS_TEXT if waiting else GOES_ON_TEXT}}}
+    if not shown.open:
+        moment = datetime.fromtimestamp(at_ms / 1000, UTC).isoformat(timespec="milliseconds")
+        status = {"state": WORKING, "timestamp": moment.replace("+00:00", "Z")}
+        notice = {"taskId": shown.task_id, "contextId": shown.context_id, "status": status, **notice}
+    return {"notice": notice} if shown.begun else {}
 
 
 class Notices:
@@ -134,6 +156,11 @@ class Notices:
         notice = {"questions": [*numbers, len(questions)], "attempt": attempt, "message": ASKED_AGAIN_TEXT}
         self._all[ASKED_AGAIN] = notice
         return True
+
+    def note_review(self, metadata: Json) -> None:
+        """Notes that a review in the Task's metadata is over. Clients cannot forget it, but can lose its text."""
+        if REVIEW in metadata:
+            self._all[REVIEW] = {"waiting": False}
 
     def attach(self, outcomes: list[Outcome]) -> None:
         """Puts the notices on the first event that can carry them, and on each one that ends a stream."""

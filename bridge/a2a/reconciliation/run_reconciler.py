@@ -236,6 +236,10 @@ class RunReconciler:
             self._status(self._status_event({"state": COMPLETED})) if self.shown.begun else self._emit(Reply(None))
         )
 
+    def show_task(self, context: str) -> list[Outcome]:
+        """Shows a Task if the agent has shown nothing yet, so that a notice can follow."""
+        return [] if self.shown.replies else self._show_initial_task({"statusUpdate": {"contextId": context}})
+
     def sidecar_status(
         self, state: str, message: Json | None = None, *, reason: str | None = None, in_review: bool = False
     ) -> list[Outcome]:

@@ -13,7 +13,8 @@ therefore be journalled before or after it is applied, provided that the caller 
 
 from __future__ import annotations
 
-from bridge.a2a.protocol.dialect import SUBMITTED, UNSPECIFIED
+from bridge.a2a.protocol.dialect import ENDS_STREAM, SUBMITTED, UNSPECIFIED
+from bridge.a2a.protocol.extension import REVIEW
 from bridge.a2a.protocol.shapes import ARTIFACT, TASK
 from bridge.a2a.task.listing import visible_artifacts
 from bridge.jsontext import Json, write
@@ -117,6 +118,18 @@ class TaskFold:
             self._status = before
             self._history = [each for each in self._history if each is not before.get("message")]
 
+    def apply_review_notice(self, notice: Json | None) -> None:
+        """Applies the ``notice`` of a ``review`` or ``resolved`` entry. An older sidecar writes none."""
+        if notice is None:
+            self._drop_review_notice()
+        elif "status" in notice:
+            before = self._status
+            self._apply_status(notice)
+            for message_id, (question, after) in self._added.items():  # the agent may yet refuse an answer
+                self._added[message_id] = question, self._status if after is before else after
+        else:
+            self.patch(notice)
+
     def patch(self, patch: Json) -> None:
         """Applies the additions from the agent's stored Task at the end of a turn (see ``stored.patch_for``)."""
         if "history" in patch:
@@ -167,11 +180,17 @@ class TaskFold:
 
     def _apply_status(self, update: Json) -> None:
         self._retire_status_message()
+        self._status = update.get("status") or {}
+        if self._metadata and self.state in ENDS_STREAM:
+            self._drop_review_notice()  # the result is then the same for an older sidecar, which never saw it
         metadata = update.get("metadata")
         if metadata:
             self._metadata = self._metadata or {}
             self._metadata.update(metadata)
-        self._status = update.get("status") or {}
+
+    def _drop_review_notice(self) -> None:
+        if self._metadata and self._metadata.pop(REVIEW, None) and not self._metadata:
+            self._metadata = None
 
     def _retire_status_message(self) -> None:
         message = self._status.get("message")

@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from bridge.a2a.protocol.dialect import SUBMITTED, TERMINAL_KIND
+from bridge.a2a.protocol.dialect import SUBMITTED, TERMINAL_KIND, TERMINAL_STATES
 from bridge.a2a.protocol.extension import BOUND_NOTICES
 from bridge.a2a.task.fold import TaskFold
-from bridge.journal import Entry, Kind
+from bridge.journal import REVIEWS, Entry, Kind
 from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
 
 OF_CLIENTS = "a2a."
 """The prefix of the intent kinds that A2A clients send to agents (see ``envelope``)."""
 
-FOLDED = frozenset({Kind.DISPATCHED, Kind.INPUT, Kind.ANSWERED, Kind.BOUND, Kind.EVENT, *TERMINAL_KIND.values()})
+FOLDED = REVIEWS | {Kind.DISPATCHED, Kind.INPUT, Kind.ANSWERED, Kind.BOUND, Kind.EVENT, *TERMINAL_KIND.values()}
 
 
 def message_of(dispatched: dict[str, Any]) -> Any:
@@ -57,6 +57,9 @@ def advance(fold: TaskFold, kind: Kind, body: dict[str, Any]) -> TaskFold:
         notices := {key: body[name] for name, key in BOUND_NOTICES.items() if name in body}
     ):
         fold.patch({"metadata": notices})
+    elif kind in REVIEWS:
+        if fold.state not in TERMINAL_STATES:
+            fold.apply_review_notice(body.get("notice"))
     elif kind in FOLDED and "event" in body:
         fold.apply(body["event"])
         if "stored" in body:

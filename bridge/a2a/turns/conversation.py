@@ -15,7 +15,7 @@ from bridge.a2a.protocol.dialect import AUTH_REQUIRED, COMPLETED, INPUT_REQUIRED
 from bridge.a2a.task.content import text_of
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import FOLDED, advance
-from bridge.journal import Entry, Kind
+from bridge.journal import REVIEWS, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle import answered
 
@@ -72,7 +72,7 @@ class TaskTurns:
     def apply(self, entry: Entry) -> None:
         """Applies the journal's next entry."""
         self.recorded = self.recorded or (entry.kind is Kind.CALL and b'"call":0,' not in (entry.body or b"")[:40])
-        if entry.body is None or not (entry.kind in FOLDED or entry.kind is Kind.REPLY):
+        if entry.body is None or entry.kind in REVIEWS or not (entry.kind in FOLDED or entry.kind is Kind.REPLY):
             return
         body = parse_stored(entry.body)
         self._has_replied |= entry.kind is Kind.REPLY

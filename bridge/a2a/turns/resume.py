@@ -133,7 +133,9 @@ def _params(source: Json, ids: IdMap, attempt: Attempt, progress: Progress | Non
     wanted = without_members(source, *_OF_THE_ENTRY)
     fields = clean({name: value for name, value in wanted.items() if value or name not in _SECTIONS})
     message = without_members(fields["message"], "taskId", "contextId")
-    if context := ids.agent_context or ids.public_context:
+    # A task that began with a review shows its id as its context. Its first run got none, so no later one does.
+    is_stand_in = ids.public_context == ids.public_task and not fields["message"].get("contextId")
+    if context := ids.agent_context or ("" if is_stand_in else ids.public_context):
         message["contextId"] = context
     ids.references_to_agent(message)
     if attempt.aware:

@@ -101,11 +101,11 @@ class RunFinisher:
             case do.Orphan(reason, fields):
                 self._orphan(reason, fields)
             case do.Review(body):
-                self._review(body)
+                self._review(relay, body)
             case do.ReviewCalls(rerun):
                 calls = self._journal.handoff.calls
                 assert calls is not None
-                self._review(calls.review(rerun=rerun, records=self._env.config.records) or {})
+                self._review(relay, calls.review(rerun=rerun, records=self._env.config.records) or {})
             case do.Warn(code, detail):
                 if code == "results_unread":
                     self._env.observer.count("results_unread")
@@ -142,7 +142,7 @@ class RunFinisher:
             case do.AppendResolution(resolution, inbox):
                 agent.cancel_run()
                 await agent.run_canceled()
-                self._journal.write([Draft(Kind.RESOLVED, write(resolution))], self._viewer.row, (), inbox)
+                agent.relay.write_review(Kind.RESOLVED, resolution, inbox)
                 return await self._committed()
             case do.DeadLetter(last):
                 return await self._dead_letter(agent.relay, last)
@@ -170,8 +170,8 @@ class RunFinisher:
         level = logging.INFO if self._env.config.command and reason == "agent_gone" else logging.WARNING
         self._log(level, "task %s: %s", notices.orphaned_message(reason))
 
-    def _review(self, body: Json) -> None:
-        self._write(Kind.REVIEW, {"attempt": self._journal.handoff.attempts, **body})
+    def _review(self, relay: Relay, body: Json) -> None:
+        relay.write_review(Kind.REVIEW, {"attempt": self._journal.handoff.attempts, **body})
         self._env.observer.count("reviews", reason=body["reason"])
         template = "task %s: needs review: %s; see dhp-sidecar review show %s"
         self._log(logging.ERROR, template, body["reason"], self._journal.task_id[:8])

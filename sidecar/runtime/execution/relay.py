@@ -34,6 +34,7 @@ from bridge.a2a.reconciliation.notices import (
     UNPROTECTED_FILES_TEXT,
     Notices,
     describe_restored,
+    review_notice,
 )
 from bridge.a2a.reconciliation.run_reconciler import (
     Finish,
@@ -309,6 +310,18 @@ class Relay:
                 ),
             )
 
+    def write_review(self, kind: Kind, body: Json, inbox: Sequence[int] = ()) -> None:
+        """Journals a ``review`` or ``resolved`` entry with the notice for clients, who first need a Task."""
+        waiting, viewer = kind is Kind.REVIEW, self.viewer
+        first = self.run.show_task(self.journal.handoff.context) if waiting else []
+        for outcome in first:
+            assert isinstance(outcome, Show)
+            viewer.fold.apply(outcome.event)
+            viewer.context_id = self.ids.public_context = self.run.shown.context_id
+        body = body | review_notice(self.run.shown, self._clock.wall_ms(), waiting=waiting)
+        advance(viewer.fold, kind, body)
+        self.journal.write([*drafts(first), Draft(kind, write(body))], viewer.row, (), inbox)
+
     def note_input(self, body: Json) -> None:
         """Applies a client's later message, just journalled, to the in-memory state."""
         self._answered = self.journal.handoff.state is State.SUSPENDED
@@ -452,6 +465,7 @@ class Relay:
                 extra=self.journal.log_extra(),
             )
             self._observer.count("questions_asked_again")
+        self._notices.note_review(fold.metadata)
         self._notices.attach(outcomes)
         ends_turn = False
         for outcome in outcomes:

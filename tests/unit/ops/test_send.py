@@ -73,3 +73,12 @@ async def test_without_the_store_a_long_silence_names_a_review_as_a_possible_cau
     await wait_for(lambda: "dhp-sidecar review list" in err.getvalue())
     reporting.cancel()
     assert not [*tmp_path.iterdir()]
+
+
+async def test_the_notice_of_a_review_needs_no_store(tmp_path, monkeypatch):
+    monkeypatch.setattr(send, "QUIET_S", 0.01)
+    printer = Printer(StringIO(), err := StringIO())
+    printer.event({"task": {"id": "t", "metadata": {send.REVIEW: {"waiting": True}}}})
+    reporting = asyncio.create_task(send.report_reviews(printer, f"sqlite:///{tmp_path}/none.db"))
+    await wait_for(lambda: "dhp-sidecar review show t" in err.getvalue())
+    reporting.cancel()
