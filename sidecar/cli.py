@@ -143,6 +143,7 @@ operation:
   --group NAME          sidecars of one group take over each other's tasks
   --control-port PORT   port of the console, probes and metrics
                         (default: 8472, or a free one if that is taken)
+  --notify URL          post each review and dead letter to this chat webhook
   --log-format FORMAT   text or json for the full log (default: a few plain
                         lines on a terminal, else json)
   --config FILE.toml    read options from a file

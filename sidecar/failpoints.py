@@ -74,6 +74,8 @@ POINTS: Mapping[str, str] = {
     "members.proposed": "the change of the member list is on its way to its voters",
     "members.after_change": "the change is committed; the operator has no response yet",
     "push.after_post": "a webhook has accepted an event; the journal does not record that yet",
+    "notify.before_post": "a review or a dead letter is durable; the chat of --notify has not been told",
+    "notify.after_post": "the chat has accepted its message; the store does not record that yet",
     "workspace.restoring": "a restore has moved a file away and created the new one, which lacks content",
     "session.before_renew": "a session renewal is due; the sessions file is unchanged",
     "store.before_read": "a read was requested; nothing was read",

@@ -76,6 +76,7 @@ from sidecar.resources import memory
 from sidecar.routing.endpoint import RouteEndpoint
 from sidecar.routing.gateway import RoutingRegistry
 from sidecar.routing.protocol import keys_of, session_url
+from sidecar.runtime import alerts
 from sidecar.runtime.admin import OrderExecutor
 from sidecar.runtime.backlog import Backlog
 from sidecar.runtime.bindings import BindingCache
@@ -241,7 +242,9 @@ class Sidecar:
         self.metrics.watch("tasks_running", "tasks at work at this sidecar's agent", lambda: self.scheduler.load)
         self.idle = IdleTaskMonitor(self.env, self.lease, self.peers, store, self.ownership.owners)
         self.disk = disk_watch(cluster.store.local if cluster else store, config.store.bytes_max)
-        for part in (self.link, self.idle, self.backlog, cluster.report if cluster else None, self.disk):
+        self.reviews = alerts.ReviewMonitor(self.env, cluster.store.local if cluster else store)
+        report = cluster.report if cluster else None
+        for part in (self.link, self.idle, self.reviews, self.backlog, report, self.disk):
             for gauge in part.gauges() if part is not None else ():
                 self.metrics.watch(*gauge)
         # An order does not wait for open responses: they need no agent, and the signal's drain waits for them.
@@ -294,6 +297,7 @@ class Sidecar:
         )
         survivors = Survivors(env, lease, agent, store, slots, self.credentials)
         slots.on_given_up, slots.on_superseded = survivors.add_given_up, survivors.add_superseded
+        agent.openings.on_left = survivors.add_unnamed
         self.dequeuer = Dequeuer(
             env, lease, peers, link, store, self.backlog, survivors, self.supervisor.take_queued
         )
@@ -399,6 +403,20 @@ class Sidecar:
         console = LazyConsole(deps._replace(cluster=access))
         cluster.extensions[PEER_REQUEST] = console.answer_peer
         return console
+
+    def notifier(self, console: str) -> alerts.Notifier | None:
+        """Creates the part that posts to ``--notify``, with links to this console."""
+        cluster, url = self.cluster, self.config.notify
+        if not url:
+            return None
+        notifier = alerts.Notifier(
+            self.env, self.lease, self.peers, cluster.store.local if cluster else self.store, self.reviews.reviews,
+            post=partial(self.push_sender.post_to_operators, url), console=console,
+            ask_peers=partial(cluster.query_other_voters, alerts.PEER_REQUEST, always=True) if cluster else None,
+        )  # fmt: skip
+        if cluster is not None:
+            cluster.extensions[alerts.PEER_REQUEST] = notifier.answer_peer
+        return notifier
 
     def recorder(self) -> JournalRecorder:
         """Creates the handler for the agent's calls to models and tools."""
@@ -580,9 +598,10 @@ async def serve(  # noqa: PLR0915
         authenticator=authenticator,
     )  # fmt: skip
     await asyncio.gather(sidecar.cards.load(), *([sidecar.disk.start()] if sidecar.disk else ()))
-    await read_with_retry(sidecar.requirement.load)
+    await asyncio.gather(read_with_retry(sidecar.requirement.load), sidecar.reviews.reviews.refresh())
     operators.unmet = lambda: sidecar.requirement.operators_problem
     console = sidecar.console(operators)
+    notifier = sidecar.notifier(_console_url(config, control))
     listen = partial(server, limits=sidecar.client_limits)
     clients = listen(sidecar.a2a_app(announced.public_url), config.tls_of("a2a"))
     clients.is_leaving = lambda: sidecar.lease.draining
@@ -598,7 +617,8 @@ async def serve(  # noqa: PLR0915
         app = control_app(
             sidecar, metrics, sidecar.orders(), operators, cluster_deps, insecure=config.insecure, routes=routes
         )
-        servers.append((listen(only_known_hosts(app, config.host_names), config.tls_of("control")), control))
+        names = (*config.host_names, config.console_url)
+        servers.append((listen(only_known_hosts(app, names), config.tls_of("control")), control))
     loop = asyncio.get_running_loop()
     stop, stop_now = asyncio.Event(), asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -615,6 +635,7 @@ async def serve(  # noqa: PLR0915
             sidecar.store_watch.run_forever(), sidecar.hang_watch.run_forever(), sidecar.front.grpc.run_forever(),
             sidecar.drain_order.run_forever(), sidecar.requirement.run_forever(), sidecar.dequeuer.run_forever(),
             *((cluster.run(on_forwarded, supervisor.catch_up, supervisor.move),) if cluster else ()),
+            *(each.run_forever() for each in (sidecar.reviews, notifier) if each),
             *(each.run_forever() for each in (authenticator, sidecar.exposure, sidecar.disk, launcher) if each),
             *((proxy.run_forever(recorder),) if proxy and recorder else ()),
             *((test(sidecar, recorder),) if test and isinstance(recorder, OfflineRecorder) else ()),
@@ -704,6 +725,16 @@ def _launcher(
         if proxy.commands is not None:
             launcher.spared, proxy.commands.agent_pid = proxy.commands.spared, launcher.agent_pid
     return launcher
+
+
+def _console_url(config: Config, control: socket.socket | None) -> str:
+    """Returns the console's address for other people, or "". Without a token file, only this host is served."""
+    if config.console_url or control is None:
+        return config.console_url and f"{config.console_url}/console"
+    host = config.host
+    if host in WILDCARDS:
+        host = (config.operator_token_file and urlsplit(config.public_url).hostname) or "localhost"
+    return f"{config.tls.scheme('control')}://{authority(host, control.getsockname()[1])}/console"
 
 
 def _greet(

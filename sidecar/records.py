@@ -332,6 +332,14 @@ class IdleTask(NamedTuple):
     since: int
 
 
+class StoppedTask(NamedTuple):
+    """A task that needs an operator: the position of the entry that stopped it, and its time (Unix time, ms)."""
+
+    task: str
+    seq: int
+    since: int
+
+
 class RenewalResult(StrEnum):
     """The result of a lease renewal. If the outcome is unknown, the renewal raises instead."""
 

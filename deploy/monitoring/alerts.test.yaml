@@ -198,10 +198,10 @@ tests:
               runbook: docs/runbook.md#dhpsidecardeadletters
   - interval: 1m
     input_series:
-      - {series: 'dhp_sidecar_reviews_total{reason="no_progress", instance="a"}', values: _x10 1x19}
-      - {series: 'dhp_sidecar_dead_letters_total{instance="b"}', values: 0x30}
+      - {series: 'dhp_sidecar_reviews_open{instance="a"}', values: 0x10 1x200}
+      - {series: 'dhp_sidecar_reviews_open{instance="b"}', values: 0x210}
     alert_rule_test:
-      - eval_time: 20m
+      - eval_time: 3h
         alertname: DhpSidecarReviewNeeded
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
@@ -244,9 +244,9 @@ tests:
             exp_annotations:
               summary: Sidecar a has hit an internal error
               runbook: docs/runbook.md#dhpsidecarinternalerrors
-  # An old review raises no alert, also after a failed scrape.
+  # A resolved review raises no alert.
   - interval: 1m
     input_series:
-      - {series: 'dhp_sidecar_reviews_total{reason="no_progress", instance="b"}', values: 1x55 stale _x9 1x60}
+      - {series: 'dhp_sidecar_reviews_open{instance="b"}', values: 1x118 0x2}
     alert_rule_test:
       - {eval_time: 2h, alertname: DhpSidecarReviewNeeded, exp_alerts: []}

@@ -1,7 +1,4 @@
 # Prometheus alert rules for dhp-sidecar. Each alert has an entry of the same name in docs/runbook.md.
-#
-# A counter with labels appears with its first count, which increase() cannot see. Where one count matters, the
-# rule also looks for a series that is new.
 groups:
   - name: dhp-sidecar
     rules:
@@ -125,9 +122,7 @@ groups:
           runbook: docs/runbook.md#dhpsidecardeadletters
 
       - alert: DhpSidecarReviewNeeded
-        expr: |
-          sum without (reason) (increase(dhp_sidecar_reviews_total[1h]) > 0
-          or (dhp_sidecar_reviews_total unless last_over_time(dhp_sidecar_reviews_total[1d] offset 1h)))
+        expr: dhp_sidecar_reviews_open > 0
         labels: {severity: warning}
         annotations:
           summary: Sidecar {{ $labels.instance }} has a task that waits for an operator

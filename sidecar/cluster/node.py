@@ -271,14 +271,16 @@ class Cluster:
         """Returns the known sessions that have lost their lease."""
         return {row.session for row in self._sessions.all_sessions() if not self._sessions.is_alive(row)}
 
-    async def query_other_voters(self, kind: str, payload: bytes) -> dict[str, bytes | None]:
-        """Sends an extension request to the other voters, unless the local store holds every task.
+    async def query_other_voters(
+        self, kind: str, payload: bytes, *, always: bool = False
+    ) -> dict[str, bytes | None]:
+        """Sends an extension request to the other voters; unless ``always``, only if they hold further tasks.
 
         Returns:
             Each voter's reply by its name; None if it is unreachable, or too old to know the request.
         """
         members, own = self._members(), self.peers.voter
-        if own in members and len(members) <= VOTERS_PER_HANDOFF and not self._config.pair:
+        if own in members and len(members) <= VOTERS_PER_HANDOFF and not (self._config.pair or always):
             return {}
 
         async def query(voter: str) -> tuple[str, bytes | None]:

@@ -350,6 +350,8 @@ class ClusterStore:
         self.value_names = local.value_names
         self.check_writable = local.check_writable
         self.erase = local.erase
+        self.open_reviews = local.open_reviews
+        self.open_dead_letters = local.open_dead_letters
         self.idle_tasks = local.idle_tasks
         self.report_idle = local.report_idle
         self.rewinds = local.rewinds

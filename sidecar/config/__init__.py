@@ -451,6 +451,14 @@ class Config:
         8472, "port for probes, /metrics, operators' orders, the console and the worker API; 0 disables it",
         flag="--control-port", shape="port"
     )
+    notify: str = option(
+        "", "webhook, such as Slack's, to which each review and dead letter is posted; other users can read a "
+        "flag, so prefer the variable or the file", flag="--notify", shape="webhook", shown="none", secret=True
+    )
+    console_url: str = option(
+        "", "address at which operators reach the control port, for the links of --notify", flag="--console-url",
+        shape="url", shown="the control port's own"
+    )
     grpc_port: int = option(
         8474, "port for gRPC clients, opened if the agent's card offers gRPC; 0 disables it", flag="--grpc-port",
         shape="port"
@@ -694,6 +702,8 @@ def _with_schemes(config: Config) -> Config:
 
     scheme = "https" if re.match(r"[^/]*:443(?:/|\Z)", config.public_url) else config.tls.scheme("a2a")
     public_url = with_scheme(config.public_url, scheme)
+    scheme = "https" if re.match(r"[^/]*:443(?:/|\Z)", config.console_url) else config.tls.scheme("control")
+    config = replace(config, console_url=with_scheme(config.console_url, scheme).removesuffix("/console"))
     return replace(
         config, public_url=public_url, peers=peers(config.peers), pair=peers(config.pair), join=peers(config.join)
     )

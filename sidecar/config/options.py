@@ -17,6 +17,7 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 from urllib.parse import urlsplit
 
 from bridge.a2a.auth import claims
+from bridge.lifecycle.destination import destination
 from sidecar.config import paths, store_url
 from sidecar.errors import ConfigError
 from sidecar.util import units
@@ -41,11 +42,12 @@ _EXPECTED = {
     "claims": "claims with their allowed values, none empty: NAME=VALUE,NAME=VALUE, a table or a JSON object",
     "address": "HOST:PORT, without a scheme",
     "store": f"a file, a worker's directory, sqlite:///FILE or {store_url.SHAPE}",
+    "webhook": "an http or https URL in ASCII, without spaces, a user or a password",
     "port": "a port from 0 to 65535",
 }
 _METAVARS = {
     "url": "URL", "agent": "URL", "store": "URL", "endpoint": "PATH|URL", "pairs": "NAME=URL",
-    "claims": "CLAIM=VALUE", "port": "PORT",
+    "claims": "CLAIM=VALUE", "port": "PORT", "webhook": "URL",
 }  # fmt: skip
 _CREDENTIALS_IN_URL = re.compile(r"(?<=\?).+|[^/]+(?=@)", re.DOTALL)
 _HOST_AND_PORT = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[\w.-]+):\d{1,5}\Z")
@@ -72,9 +74,9 @@ class Option:
         less, more: the cost of a smaller and of a larger value.
         flag: the command-line flag, if it has one.
         shape: the value's format: ``text``, ``list``, ``url``, ``urls``, ``agent``, ``endpoint``, ``address``,
-            ``port`` or ``store``. A ``list`` is comma-separated text, or an array in the file. ``pairs`` is
-            a list of NAME=URL, or a table in the file. The flags of both may be repeated. ``claims`` is a table,
-            a JSON object or a list of NAME=VALUE, and is kept as JSON.
+            ``port``, ``store`` or ``webhook``. A ``list`` is comma-separated text, or an array in the file.
+            ``pairs`` is a list of NAME=URL, or a table in the file. The flags of both may be repeated. ``claims``
+            is a table, a JSON object or a list of NAME=VALUE, and is kept as JSON.
         at_least: the minimum of a numeric value.
         alias: a second, shorter name (``agent`` for ``agent.url``).
         shown: the text that help and docs show for a default that is computed at run time.
@@ -229,6 +231,8 @@ def parse(row: Option, value: object, source: str, env: Mapping[str, str] = Mapp
     try:
         return _parse(row, value, env)
     except ValueError:
+        if row.shape == "webhook":
+            raise ConfigError(f"{source} is not valid: expected {row.expected}") from None
         if row.secret:
             text = f"{source} contains a line break or another unprintable character"
             raise ConfigError(text, "remove that character") from None
@@ -291,6 +295,8 @@ def _text(row: Option, value: str, env: Mapping[str, str]) -> str:
         return _url_with_query(with_scheme(value), endpoint=row.shape == "endpoint")
     if row.shape == "urls":
         return ",".join(dict.fromkeys(_address(each) for each in value.replace(",", " ").split()))
+    if row.shape == "webhook" and destination(value) is None:
+        raise ValueError
     if row.shape == "address" and not _HOST_AND_PORT.match(value):
         raise ValueError
     if row.shape == "store":

@@ -30,6 +30,7 @@ from sidecar.ports.store import (
     QueueIndex,
     Readiness,
     ReplicaCache,
+    StoppedTasks,
     Store,
     StoreHealth,
     TaskCatalog,

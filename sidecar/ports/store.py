@@ -22,6 +22,7 @@ from sidecar.records import (
     RenewalResult,
     Session,
     SessionRow,
+    StoppedTask,
     TaskView,
     ViewPage,
 )
@@ -287,6 +288,18 @@ class Cleanup(Protocol):
         ...
 
 
+class StoppedTasks(Protocol):
+    """Finds the tasks and workers' handoffs that need an operator, in any order. A host knows only its own."""
+
+    async def open_reviews(self) -> list[StoppedTask]:
+        """Returns the ``review`` entries that are open. The cost must not grow with finished handoffs."""
+        ...
+
+    async def open_dead_letters(self) -> list[StoppedTask]:
+        """Returns the ends of the dead letters that no operator has settled."""
+        ...
+
+
 class Placement(Protocol):
     """Tells the runtime which voters store a handoff, and whether they can be reached.
 
@@ -369,7 +382,7 @@ class JournalStore(Placement, Protocol):
 
 class Store(
     TaskCatalog, WorkScan, Inbox, ChangeFeed, KeyValue, StoreHealth, Cleanup, JournalStore, ReplicaCache,
-    Readiness, QueueIndex, Protocol,
+    Readiness, QueueIndex, StoppedTasks, Protocol,
 ):  # fmt: skip
     """Everything that a sidecar uses of a store. Use it only from the event loop that opened it.
 

@@ -87,14 +87,15 @@ class HttpPushSender:
         turn = self._turns.get(host)
         if turn is None:
             turn = self._turns[host] = asyncio.Semaphore(AT_ONE_HOST)
+        is_allowed = urlsplit(config["url"]).hostname in self._allowed.hosts
+        media = "application/json" if expects_full_task(config) else "application/a2a+json"
+        sent = {"Content-Type": media, EVENT_ID: notice.id, **headers(config)}
         async with turn, self._all:
-            try:
-                async with asyncio.timeout(self._timeout_s):
-                    return await self._post(config, notice, payload)
-            except TimeoutError:
-                return DeliveryResult(f"no answer within {self._timeout_s:g} s")
-            except _FAULTS as fault:
-                return DeliveryResult(_describe_failure(fault))
+            return await self._post(config["url"], sent, payload, is_allowed=is_allowed)
+
+    async def post_to_operators(self, url: str, id_: str, message: bytes) -> DeliveryResult:
+        """Posts JSON to a URL that the operator has configured, and that therefore may be private."""
+        return await self._post(url, {"Content-Type": "application/json", EVENT_ID: id_}, message, is_allowed=True)
 
     async def cancel_child(self, sealed: str, task: str) -> DeliveryResult:
         """Makes one attempt to cancel a child task; see ``ports.PushSender``."""
@@ -120,17 +121,19 @@ class HttpPushSender:
             await session.close()
         self._sessions.clear()
 
-    async def _post(self, config: Json, notice: Notification, payload: bytes) -> DeliveryResult:
-        is_allowed = urlsplit(config["url"]).hostname in self._allowed.hosts
-        media = "application/json" if expects_full_task(config) else "application/a2a+json"
-        request_headers = {"Content-Type": media, EVENT_ID: notice.id, **headers(config)}
-        url = URL(config["url"], encoded=True)
-        response = await self._session(is_allowed=is_allowed).post(
-            url, data=payload, headers=request_headers, allow_redirects=False
-        )
-        with suppress(*_FAULTS):  # the body is read only so that the connection can be reused
-            await response.content.read(ANSWER_BYTES)
-        response.release()
+    async def _post(self, url: str, sent: Json, payload: bytes, *, is_allowed: bool) -> DeliveryResult:
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                response = await self._session(is_allowed=is_allowed).post(
+                    URL(url, encoded=True), data=payload, headers=sent, allow_redirects=False
+                )
+                with suppress(*_FAULTS):  # the body is read only so that the connection can be reused
+                    await response.content.read(ANSWER_BYTES)
+                response.release()
+        except TimeoutError:
+            return DeliveryResult(f"no answer within {self._timeout_s:g} s")
+        except _FAULTS as fault:
+            return DeliveryResult(_describe_failure(fault))
         if 200 <= response.status < 300:
             return DeliveryResult()
         return DeliveryResult(f"HTTP status {response.status}", final=response.status == GONE)

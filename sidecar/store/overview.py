@@ -47,6 +47,16 @@ def milestone_sql(*, size: str, replayed: str) -> tuple[str, str]:
     return wanted, f"CASE WHEN {large} THEN NULL ELSE body END"
 
 
+def dead_letter_sql(start: str) -> str:
+    """Returns ``dead_letter_info`` as a condition on a terminal entry, whose ``reason`` is its first member.
+
+    Args:
+        start: the dialect's condition that ``body`` starts with the text in place of ``{}``.
+    """
+    has_reason, *declared = (start.format(f'{{"reason":{each}') for each in ("", '"worker"', '"operator"'))
+    return f"(kind = 'expired' OR ({has_reason} AND NOT {' AND NOT '.join(declared)}))"
+
+
 def search_values(scan: TaskScan) -> dict[str, Any]:
     """Returns the parameters of a scan's statement."""
     numbers = scan.numbers or range(0)

@@ -118,6 +118,8 @@ COUNTERS: tuple[Metric, ...] = (
     Metric("push.delivered", "push notifications that a webhook accepted"),
     Metric("push.failed", "push notifications that a webhook did not accept; they are retried"),
     Metric("push.given_up", "webhooks abandoned after failing for too long"),
+    Metric("notify.delivered", "reviews and dead letters that the chat of --notify accepted"),
+    Metric("notify.failed", "posts that the chat of --notify did not accept; they are retried"),
     Metric("peers.connected", "connections established to peers"),
     Metric("peers.frames", "frames exchanged with peers, by direction (sent, received)", ("direction",)),
     Metric("peers.bytes", "bytes of frames exchanged with peers, by direction (sent, received)", ("direction",)),

@@ -89,7 +89,7 @@ def test_option_names_match_those_in_released_config_files() -> None:
         "agent.keep_credentials", "agent.authorization_file", "agent.ca_file", "user",
         "host", "port", "public_url", "allowed_hosts", "gateway", "name", "group", "mode",
         "store.url", "store.on_failure", "store.bytes_max",
-        "control_port", "grpc_port", "public_grpc", "peers",
+        "control_port", "notify", "console_url", "grpc_port", "public_grpc", "peers",
         "pair", "join", "peer_port", "peer_host", "cluster_secret", "cluster_secret_file",
         "cluster_secret_fallback_file", "secret_key_file", "operator_token_file", "config",
         "insecure", "drain_s",

@@ -13,7 +13,8 @@ from bridge.journal import Kind
 from bridge.lifecycle.erasure import keeps_body
 from bridge.lifecycle.push import DeliveryStatus
 from bridge.lifecycle.states import State
-from sidecar.records import IdleTask
+from sidecar.records import IdleTask, StoppedTask
+from sidecar.store.overview import FAILED, dead_letter_sql
 from sidecar.store.postgres.connection import Database
 from sidecar.store.postgres.rows import COLUMNS, HandoffState
 from sidecar.store.postgres.schema import ENDED, IDLING, digest, handoffs, kept
@@ -51,6 +52,19 @@ _REPORT = Statement(f"""
 UPDATE {SCHEMA}.tasks SET reported = status_at
 FROM unnest({texts("tasks")}, CAST(:since AS bigint[])) AS idle (id, since)
 WHERE task = idle.id AND status_at = idle.since AND reported <> status_at AND {IDLING} RETURNING task
+""")
+
+_REVIEWS = Statement(f"""
+SELECT task, seq, at FROM {SCHEMA}.handoffs h, LATERAL (
+    SELECT seq, at FROM {SCHEMA}.entries WHERE handoff = h.id AND kind = 'review' ORDER BY seq DESC LIMIT 1) e
+WHERE phase < 2 AND state = 'review' AND NOT purged
+""")
+_DEAD_LETTERS = Statement(f"""
+SELECT task, seq, at FROM {SCHEMA}.handoffs h, LATERAL (
+    SELECT seq, at FROM {SCHEMA}.entries WHERE handoff = h.id AND seq = terminal_seq
+    AND {dead_letter_sql("position('{}' IN substr(body, 1, 20)) = 1")} AND NOT EXISTS (
+        SELECT FROM {SCHEMA}.entries WHERE handoff = h.id AND seq > terminal_seq AND kind = 'resolved') OFFSET 0) e
+WHERE {FAILED} AND NOT purged
 """)
 
 _ENDED = f"FROM {SCHEMA}.handoffs WHERE ended_ms < :before_ms AND phase = {ENDED}"
@@ -97,6 +111,14 @@ class Maintenance:
     def value_names(self, prefix: str) -> set[str]:
         """Returns the names that start with a prefix, without it."""
         return {name.removeprefix(prefix) for (name,) in self._run(_VALUE_NAMES, prefix=prefix)}
+
+    def open_reviews(self) -> list[StoppedTask]:
+        """Returns the open reviews."""
+        return [StoppedTask(*row) for row in self._run(_REVIEWS)]
+
+    def open_dead_letters(self) -> list[StoppedTask]:
+        """Returns the dead letters that no operator has settled."""
+        return [StoppedTask(*row) for row in self._run(_DEAD_LETTERS)]
 
     def idle_tasks(self, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
         """Returns the number of idle tasks, and the unreported ones."""

@@ -212,6 +212,8 @@ class PostgresStore(PostgresInspector, SingleVoterPlacement):
         self.put_value = threaded(self._maintenance.put_value)
         self.purgeable_tasks = threaded(self._maintenance.ended_tasks)
         self.purge = threaded(self._maintenance.purge)
+        self.open_reviews = threaded(self._maintenance.open_reviews)
+        self.open_dead_letters = threaded(self._maintenance.open_dead_letters)
         self.idle_tasks = threaded(self._maintenance.idle_tasks)
         self.report_idle = threaded(self._maintenance.report_idle)
 

@@ -1,14 +1,16 @@
-"""The writer's operations outside the journal: kept values, idle tasks and handoffs stored on other hosts."""
+"""Operations outside the journal: kept values, idle and stopped tasks, and handoffs stored on other hosts."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
+import orjson
 from sqlalchemy import Connection
 
-from sidecar.records import IdleTask
+from sidecar.records import IdleTask, StoppedTask
+from sidecar.store.overview import FAILED, dead_letter_sql
 from sidecar.store.sqlite.batch import RowCache
-from sidecar.store.sqlite.schema import IDLING
+from sidecar.store.sqlite.schema import IDLING, OPEN, SEQ_BITS
 from sidecar.store.sqlite.space import BYTES_MAX, Need
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -62,6 +64,31 @@ def idle_tasks(before_ms: int, limit: int, connection: Connection) -> tuple[int,
     count = connection.exec_driver_sql(_COUNT, (before_ms,)).scalar_one()
     found = connection.exec_driver_sql(_UNREPORTED, (before_ms, limit)).all() if count else []
     return int(count), [IdleTask(*row) for row in found]
+
+
+# -----------------------------------------------------------------------------------------------------------------
+# Queries for the tasks that need an operator. Each result is one row, because sqlite3 releases the GIL for each.
+
+
+_START = f"(handoffs.id << {SEQ_BITS})"
+_STOPPED = f"""
+SELECT json_group_array(json_array(task, position - {_START}, at)) FROM handoffs CROSS JOIN entries
+WHERE position <= {_START} + committed
+"""  # noqa: S608
+REVIEWS = f"""{_STOPPED} AND {OPEN} AND state = 'review' AND position = (
+    SELECT position FROM entries WHERE position BETWEEN {_START} AND {_START} + tip_seq AND kind = 'review'
+    ORDER BY position DESC LIMIT 1)
+"""  # noqa: S608
+DEAD_LETTERS = f"""{_STOPPED} AND {FAILED} AND purged = 0 AND position = {_START} + terminal_seq
+AND {dead_letter_sql("instr(CAST(substr(body, 1, 20) AS TEXT), '{}') = 1")} AND NOT EXISTS (
+    SELECT 1 FROM entries WHERE position BETWEEN {_START} + terminal_seq AND {_START} + tip_seq
+    AND kind = 'resolved')
+"""  # noqa: S608
+
+
+def stopped_tasks(statement: str, connection: Connection) -> list[StoppedTask]:
+    """Returns the result of ``REVIEWS`` or ``DEAD_LETTERS``."""
+    return [StoppedTask(*row) for row in orjson.loads(connection.exec_driver_sql(statement).scalar_one())]
 
 
 # -----------------------------------------------------------------------------------------------------------------

@@ -18,7 +18,7 @@ from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry
 from sidecar.errors import StoreUnavailable
 from sidecar.ports import Leases, Voter
-from sidecar.records import IdleTask
+from sidecar.records import IdleTask, StoppedTask
 from sidecar.store.changes import Changes, TailCache, cut
 from sidecar.store.grouping import OPERATION_BYTES
 from sidecar.store.placement import SingleVoterPlacement
@@ -155,6 +155,14 @@ class SqliteStore(Reads, SingleVoterPlacement):
     async def idle_tasks(self, before_ms: int, limit: int) -> tuple[int, list[IdleTask]]:
         """Returns the number of tasks idle since before ``before_ms``, and the unreported ones, oldest first."""
         return await self.run(partial(operations.idle_tasks, before_ms, limit))
+
+    async def open_reviews(self) -> list[StoppedTask]:
+        """Returns the open reviews."""
+        return await self.run(partial(operations.stopped_tasks, operations.REVIEWS))
+
+    async def open_dead_letters(self) -> list[StoppedTask]:
+        """Returns the dead letters that no operator has settled."""
+        return await self.run(partial(operations.stopped_tasks, operations.DEAD_LETTERS))
 
     def report_idle(self, tasks: Sequence[IdleTask]) -> Coroutine[Any, Any, list[IdleTask]]:
         """Marks idle tasks as reported and returns those newly marked, which the caller must then report."""

@@ -35,7 +35,7 @@ def sample(row: Option) -> tuple[str, Any]:
         return str(row.default + 1), row.default + 1
     url = "https://agent.example:9000/a"
     shaped = {"url": url, "urls": f"{url},http://b:1", "store": "sqlite:///x.db", "address": "a.example:1"}
-    shaped |= {"agent": f"{url}?assistant_id=one", "endpoint": "/a2a/"}
+    shaped |= {"agent": f"{url}?assistant_id=one", "endpoint": "/a2a/", "webhook": url}
     text = shaped.get(row.shape, "word")
     return text, text
 
@@ -76,6 +76,7 @@ def test_flag_over_variable_over_file_over_default(row: Option, tmp_path: Path) 
         "urls": "http://c.example,http://d.example",
         "store": "sqlite:///c.db",
         "address": "c.example:2",
+        "webhook": "http://c.example/hook",
     }.get(row.shape, "third")
     third = str(row.default + 5) if row.type in (int, float) else str(row.default or third)
     env[row.env] = third
@@ -361,3 +362,14 @@ def test_a_size_that_no_peer_could_accept_is_refused(kind: str) -> None:
     load({**among, name: "64MiB"}, HOME)
     assert name in (told := refusal({**among, name: "65MiB"}))
     assert "peers accept at most 67,108,864 bytes" in told
+
+
+def test_the_url_of_a_chat_is_checked_and_never_shown(tmp_path: Path) -> None:
+    url = "https://chat.example/services/s3cret?a=b"
+    (file := tmp_path / "sidecar.toml").write_text(f'notify = "{url}"')
+    for config in (load({"config": str(file)}, HOME), load({}, {**HOME, "DHP_SIDECAR_NOTIFY": f'"{url}"\r\n'})):
+        assert (config.notify, "s3cret" in repr(config)) == (url, False)
+    for bad in ("chat.example/s3cret", "ftp://chat.example/s3cret", "https://a:s3cret@b", "http://a:s3cret/"):
+        with pytest.raises(ConfigError, match="--notify is not valid: expected an http") as refused:
+            load({"notify": bad}, HOME)
+        assert "s3cret" not in str(refused.value)
