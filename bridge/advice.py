@@ -460,8 +460,10 @@ def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
 def _question(review: Mark, mark: Mark) -> Json:
     case, words, step = case_of(review, mark), _words(mark), mark.get("step")
     differs = [*mark.get("because", ())]
-    if "differs" in mark and not (differs and str(mark["call"]).startswith(_SQL)):
-        differs.append(f"it differs from the earlier call at {places(mark['differs'])}")
+    where = places(mark.get("differs", ()))
+    is_said = bool(differs) and (where in differs[-1] or str(mark["call"]).startswith(_SQL))
+    if where and not is_said:
+        differs.append(f"it differs from the earlier call at {where}")
     if "skipped" in mark:
         differs.append(f"the re-run has skipped {', '.join(mark['skipped'])}")
     happened = case.happened.format_map(words) if mark else review.get("detail") or case.happened
