@@ -218,7 +218,12 @@ _LINE_MEMBERS = frozenset({"task", "seq", "fence", "kind", "at", "body_hash", "p
 _SAFE_TEXT = re.compile(r"[A-Za-z0-9._:-]*\Z")
 
 
-def to_line(task_id: str, entry: Entry) -> bytes:
+REDACTION = "redacted"
+"""The member of a redacted export's ``dispatched`` entry, and of each of its lines. No store takes such a line."""
+REDACTED_LINE = b'{"redacted":true,'
+
+
+def to_line(task_id: str, entry: Entry, *, redacted: bool = False) -> bytes:
     """Returns an entry as one line of an export, without the newline.
 
     ``body`` is the last member and holds exactly the bytes that ``body_hash`` covers. It is absent if dropped.
@@ -235,6 +240,7 @@ def to_line(task_id: str, entry: Entry) -> bytes:
             "hash": entry.hash,
         }
     )
+    head = REDACTED_LINE + head[1:] if redacted else head
     if entry.body is None:
         return head
     return head[:-1] + _BODY_MARK + entry.body + b"}"
@@ -255,6 +261,8 @@ def from_line(line: bytes) -> tuple[str, Entry]:
     try:
         if body is not None and not line.endswith(b"}"):
             raise ValueError("the line is cut off")
+        if line.startswith(REDACTED_LINE):
+            raise ValueError("it is redacted, and so only a test")
         fields = orjson.loads(head)
         if not isinstance(fields, dict) or fields.keys() != _LINE_MEMBERS:
             # A renamed member, especially `body`, must not be mistaken for an omitted one.

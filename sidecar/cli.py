@@ -33,6 +33,7 @@ from sidecar.ops.arguments import (
     add_command,
     add_console,
     add_drain,
+    add_exports,
     add_options,
     add_orders,
     add_store_command,
@@ -328,6 +329,10 @@ def inspect_or_order(args: argparse.Namespace, config: Config) -> int:
         from sidecar.tools.regression.command import run as compare  # noqa: PLC0415 - the server's libraries
 
         return compare(screen, config, [*map(Path, args.files)], args.timeout)
+    if args.command == "export":
+        from sidecar.tools.export.command import run as export  # noqa: PLC0415
+
+        return export(screen, config, args.task, redact=args.redact)
     if args.command == "purge":
         return tasks.purge(screen, config, args.older_than)
     if args.command == "cluster":
@@ -430,13 +435,7 @@ def build(*, only_run: bool = False) -> Parser:
     verify_parser.add_argument(
         "--file", metavar="F", help="check an export instead of the store; - is standard input"
     )
-    for name, text in {
-        "export": "write one task's journal to standard output as JSON Lines",
-        "evidence": "print one task's history as a JSON document",
-        "replay": "rebuild the events that a task's clients received from its journal, as JSON Lines",
-    }.items():
-        export_parser = add_store_command(commands, name, text, json=False)
-        export_parser.add_argument("task", metavar="TASK", help=TASK_HELP)
+    add_exports(commands)
     files_parser = add_store_command(commands, "files", "write a task's saved files to a directory", json=False)
     files_parser.add_argument("task", metavar="TASK", help=TASK_HELP)
     files_parser.add_argument("into", metavar="DIRECTORY", type=path_argument, help="a new or empty directory")

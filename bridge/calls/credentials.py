@@ -149,7 +149,7 @@ def without_secrets(text: bytes, secrets: Iterable[bytes], clean: set[bytes] | N
             this text's are added. The result is the same without it.
     """
     text = redact(text, secrets)
-    spans = _secret_spans(text) if clean is None else _spans_outside(text, clean)
+    spans = secret_spans(text) if clean is None else _spans_outside(text, clean)
     parts, at = list[bytes](), 0
     for start, end in sorted(spans):
         if start >= at:
@@ -159,7 +159,8 @@ def without_secrets(text: bytes, secrets: Iterable[bytes], clean: set[bytes] | N
     return b"".join((*parts, text[at:]))
 
 
-def _secret_spans(text: bytes) -> list[tuple[int, int]]:
+def secret_spans(text: bytes) -> list[tuple[int, int]]:
+    """Returns where a text has values whose name or form says that they are secret. They may overlap."""
     lowered = text.lower()
     return [
         found.span(found.lastindex or 0)
@@ -170,15 +171,15 @@ def _secret_spans(text: bytes) -> list[tuple[int, int]]:
 
 
 def _spans_outside(text: bytes, clean: set[bytes]) -> list[tuple[int, int]]:
-    """Like ``_secret_spans``. The first and last pieces have other surroundings, and never count as clean."""
+    """Like ``secret_spans``. The first and last pieces have other surroundings, and never count as clean."""
     if len(pieces := text.split(_BETWEEN_OBJECTS, _PIECES_MAX)) == 1:
-        return _secret_spans(text)
+        return secret_spans(text)
     digests, last = [sha256(each).digest() for each in pieces], len(pieces) - 1
     searched = [0, *(at for at in range(1, last) if digests[at] not in clean), last]
     ends = [0, *accumulate(map(len, pieces))]
     starts = [0, *accumulate(len(pieces[at]) + len(_BETWEEN_OBJECTS) for at in searched)]
     spans, found_in = [], {0, last}
-    for start, end in _secret_spans(_BETWEEN_OBJECTS.join(pieces[at] for at in searched)):
+    for start, end in secret_spans(_BETWEEN_OBJECTS.join(pieces[at] for at in searched)):
         number = bisect_right(starts, start) - 1
         found_in.add(at := searched[number])
         shift = ends[at] + at * len(_BETWEEN_OBJECTS) - starts[number]

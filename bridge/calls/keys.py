@@ -502,6 +502,15 @@ def _digest(value: object, length: int = 32) -> str:
 # each request of a conversation holds all the earlier ones.
 
 
+ANY: Final = "*"
+"""In the outline of a redacted export, stands for a value that is compared only by the stored request."""
+
+
+def leaf_digest(value: object) -> str:
+    """Returns the digest that stands for a value in an outline."""
+    return _digest(value, 6)
+
+
 def outline(call: Call) -> Json:
     """Returns the outline of a call."""
     headers = {name[:_NAME_MAX]: _digest(value, 6) for name, value in call.headers.items()}
@@ -541,7 +550,7 @@ def _differences(recorded: object, value: object, path: str) -> Iterator[str]:
     elif isinstance(recorded, dict) and isinstance(value, dict):
         old, new = ({_member(name): each for name, each in members.items()} for members in (recorded, value))
     else:
-        if recorded != _digest(value, 6):
+        if recorded not in (ANY, leaf_digest(value)):
             yield path
         return
     for step in new | old:

@@ -93,7 +93,12 @@ def asks_for_secret(call: Call, sent: Mapping[str, str]) -> bool:
         return True
     action = object_at(call.body).get("Action")  # AWS's query protocol
     operation = f"{call.content['path']} {call.label} {sent.get('x-amz-target', '')} {action}"
-    return call.api not in MODELS and _SECRET_STORE.search(operation) is not None
+    return call.api not in MODELS and names_secret_store(operation)
+
+
+def names_secret_store(operation: str) -> bool:
+    """Whether a call's address or action is that of a store of secrets."""
+    return _SECRET_STORE.search(operation) is not None
 
 
 def _is_in_body(name: str, value: str, content: bytes) -> bool:

@@ -20,6 +20,7 @@ from bridge.calls.requests import StoredRequest
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 
+_CONTEXT: Final = 12
 _LONGER_BY: Final = 12
 """How much longer another rendering of the time may be, such as one with the name of another month and day."""
 
@@ -32,11 +33,13 @@ class Tolerance:
 
     Attributes:
         renamed: the export's texts by those that stand for them in the test, such as its temporary directory.
+        stand_ins: those of a redacted export for secrets that the agent has by itself. Any word may be there.
     """
 
     def __init__(self, masks: Sequence[re.Pattern[str]] = ()) -> None:
         self._masks = masks
         self.renamed: dict[str, str] = {}
+        self.stand_ins: list[str] = []
         self._patterns: dict[str, str] = {}
 
     def note(self, fresh: Fresh) -> None:
@@ -76,7 +79,19 @@ class Tolerance:
         is_reading = {type(old), type(new)} <= {int, float} and repr(new) in self._patterns
         return old if is_reading else new
 
+    def _with_stand_ins(self, old: str, new: str) -> str:
+        """Returns a line of the test with the export's stand-ins for the words that are in their places."""
+        pattern = "|".join(map(re.escape, sorted(self.stand_ins, key=len, reverse=True)))
+        pieces, at = re.split(f"({pattern})", old), 0
+        for before, stand_in, after in zip(pieces[::2], pieces[1::2], pieces[2::2], strict=False):
+            word = r"\S+ " * stand_in.count(" ") + r"\S+?"
+            end = re.escape(after[:_CONTEXT]) or r"(?!\S)"
+            if found := re.compile(f"{re.escape(before[-_CONTEXT:])}({word})(?={end})").search(new, at):
+                new, at = new[: found.start(1)] + stand_in + new[found.end(1) :], found.start(1) + len(stand_in)
+        return new
+
     def _line(self, old: str, new: str, *, masked: bool) -> str:
+        new = self._with_stand_ins(old, new) if self.stand_ins else new
         texts = [old, new]
         for mask in self._masks if masked else ():
             texts = [mask.sub("\0", each) for each in texts]

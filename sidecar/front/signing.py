@@ -24,6 +24,7 @@ from bridge.canonical import canonical
 from sidecar.config import FrontOptions
 from sidecar.errors import ConfigError
 from sidecar.records import Json
+from sidecar.util import text_files
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
@@ -157,7 +158,7 @@ def _read(file: Path) -> PrivateKeyTypes:
     from cryptography.hazmat.primitives.serialization import load_pem_private_key  # noqa: PLC0415 - see above
 
     try:
-        return load_pem_private_key(file.read_bytes(), password=None)
+        return load_pem_private_key(text_files.read(file), password=None)
     except OSError as error:
         raise ConfigError(f"front.card_key_file {file} cannot be read: {error.strerror}", _MAKE_ONE) from error
     except TypeError:

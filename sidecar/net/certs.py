@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from sidecar.errors import ConfigError
+from sidecar.util import text_files
 from sidecar.util.files import sync
 from sidecar.util.host import flush
 
@@ -223,7 +224,7 @@ def write_files(
     ca_cert, ca_key = directory / "ca.pem", directory / "ca.key"
     try:
         if ca_cert.exists() or ca_key.exists():
-            authority, pairs = Authority.load(ca_cert.read_bytes(), ca_key.read_bytes()), {}
+            authority, pairs = Authority.load(text_files.read(ca_cert), text_files.read(ca_key)), {}
         else:
             # A name of its own, so that a verifier can hold an old and a new CA at once.
             authority = Authority.create(f"dhp-sidecar CA {secrets.token_hex(4)}")

@@ -5,13 +5,16 @@ Each new connection uses the files as they are at that moment. Open connections 
 
 from __future__ import annotations
 
+import os
 import re
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from sidecar.errors import ConfigError
+from sidecar.util import text_files
 from sidecar.util.reloading import Reloading
 
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
@@ -137,9 +140,21 @@ def certificates(file: str) -> bytes:
 
 def _read(file: str) -> bytes:
     try:
-        return Path(file).expanduser().read_bytes()
+        return text_files.read(file)
     except OSError as error:
         raise ConfigError(f"{file} cannot be read: {error.strerror}") from error
+
+
+@contextmanager
+def _for_openssl(file: str) -> Iterator[Path]:
+    """Yields the path of a PEM file. OpenSSL cannot read UTF-16, so it gets a copy of that in memory."""
+    path = Path(file).expanduser()
+    if text_files.encoding_of(path.read_bytes()) == "utf-8":
+        yield path
+        return
+    with os.fdopen(os.memfd_create("pem"), "wb", buffering=0) as copy:
+        copy.write(_read(file))
+        yield Path(f"/proc/self/fd/{copy.fileno()}")
 
 
 def _load_context(protocol: ssl._SSLMethod, files: TlsFiles) -> ssl.SSLContext:
@@ -156,7 +171,8 @@ def _load_context(protocol: ssl._SSLMethod, files: TlsFiles) -> ssl.SSLContext:
             raise ConfigError(f"{key} holds no private key", "give the key's PEM file as --tls-key-file")
         try:
             # With a password, OpenSSL fails on an encrypted key instead of prompting at the terminal.
-            context.load_cert_chain(Path(files.cert).expanduser(), Path(key).expanduser(), password=b"")
+            with _for_openssl(files.cert) as cert_path, _for_openssl(key) as key_path:
+                context.load_cert_chain(cert_path, key_path, password=b"")
         except OSError as error:
             raise ConfigError(
                 f"the certificate {files.cert} cannot be used with the key {key}: {error}",

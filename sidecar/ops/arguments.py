@@ -240,3 +240,21 @@ def _file(text: str) -> Path:
     if text == "-":
         raise argparse.ArgumentTypeError("a backup is a file, and cannot be piped; give its name")
     return Path(os.path.realpath(paths.argument(text.strip())))
+
+
+def add_exports(commands: Actions) -> None:
+    """Adds the commands that print one task's journal in some form."""
+    parsers = {
+        name: add_store_command(commands, name, text, json=False)
+        for name, text in {
+            "export": "write one task's journal to standard output as JSON Lines, and warn of secrets in it",
+            "evidence": "print one task's history as a JSON document",
+            "replay": "rebuild the events that a task's clients received from its journal, as JSON Lines",
+        }.items()
+    }
+    for parser in parsers.values():
+        parser.add_argument("task", metavar="TASK", help=TASK_HELP)
+    text = "replace the secrets that are found; the file is then only for dhp-sidecar test"
+    parsers["export"].add_argument("--redact", action="store_true", help=text)
+    text = "the sidecar's key file, with which --redact opens encrypted answers"
+    add_options(parsers["export"], {"secret_key_file": text})

@@ -48,6 +48,7 @@ _UNFINISHED = (
     "the file ends before the task does, so it cannot show whether later entries are missing (run `dhp-sidecar "
     "verify TASK` against the store to check)"
 )
+_REDACTED = "it is redacted: a test, and not the journal that was stored"
 MOVING = "the task is being written, so its rows were not compared"
 _MOVED_TRIES = 20
 _COLOUR = re.compile(r"(\x1b\[[\d;]*m)")
@@ -74,12 +75,27 @@ class JournalReader:
         per_caller = [self._list_views(caller) for caller in self._runner.run(self._reads.callers())]
         yield from merge(*per_caller, key=lambda view: (view.status_at, view.task_id), reverse=True)
 
-    def _list_views(self, caller: Caller) -> Iterator[TaskView]:
-        query: ListQuery | None = ListQuery(page_size=100)
+    def earlier_in_context(self, task: str) -> list[str]:
+        """Returns the tasks of a task's conversation that began no later, oldest first."""
+        view = self.view(task)
+        if view is None or not view.context_id:
+            return []
+        views = self._list_views(Caller(view.tenant, view.principal), view.context_id)
+        began = {
+            each: entry.at
+            for each in {task, *(each.task_id for each in views)}
+            if (entry := self.first_entry(each))
+        }
+        return sorted(
+            (each for each in began if each != task and began[each] <= began.get(task, 0)), key=began.__getitem__
+        )
+
+    def _list_views(self, caller: Caller, context: str | None = None) -> Iterator[TaskView]:
+        query: ListQuery | None = ListQuery(context_id=context, page_size=100)
         while query is not None:
             views, _, after = self._runner.run(self._reads.list_tasks(query, caller))
             yield from views
-            query = ListQuery(page_size=100, page_after=after) if after is not None else None
+            query = ListQuery(context_id=context, page_size=100, page_after=after) if after is not None else None
 
     def find(self, prefix: str) -> Sequence[str]:
         """Returns the task ids that start with a prefix, sorted."""
@@ -447,7 +463,10 @@ def verify_export(screen: CommandOutput, lines: Iterable[bytes]) -> int:
     """Verifies every journal in an export file."""
     export = read_export(lines)
     problems = export.problems or ([] if export.journals else ["the file holds no journal"])
-    found = (verify(task, entries) for task, entries in export.journals.items())
+    found = (
+        verify(task, entries, unreadable=_REDACTED if task in export.redacted else "")
+        for task, entries in export.journals.items()
+    )
     verdicts = (
         each if each.problems or each.state in FINAL else replace(each, note=_UNFINISHED) for each in found
     )

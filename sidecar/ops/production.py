@@ -22,6 +22,7 @@ from sidecar.ops.orders import PRODUCTION
 from sidecar.ops.readiness import NotReady
 from sidecar.store.backends import postgres_backend
 from sidecar.telemetry.metrics import Metrics
+from sidecar.util import text_files
 
 SCRAPED_WITHIN_S, CERTIFICATE_DAYS = 300, 14
 
@@ -104,7 +105,7 @@ def _of_tls(config: Config) -> Iterator[Gap]:
         fix = "set tls.cert_file and tls.key_file, and leave tls.ports at its default"
         yield Gap("tls", f"these ports are not encrypted: {', '.join(plain)}", fix)
     with suppress(OSError, ValueError):  # there is no file, or it is being replaced
-        expiry = x509.load_pem_x509_certificate(Path(config.tls.cert_file).read_bytes()).not_valid_after_utc
+        expiry = x509.load_pem_x509_certificate(text_files.read(config.tls.cert_file)).not_valid_after_utc
         if expiry.timestamp() < time.time() + CERTIFICATE_DAYS * 86_400:
             yield Gap(
                 "tls", f"the certificate ends on {expiry:%Y-%m-%d}", "replace its files; no restart is needed"

@@ -18,8 +18,8 @@ from sidecar.ops.calls import calls
 from sidecar.ops.evidence import evidence, replay
 from sidecar.ops.files import write_files
 from sidecar.ops.inspect import CommandOutput, JournalReader, list_undelivered
+from sidecar.ops.verify import export_lines
 from sidecar.store.backends import backend_for
-from sidecar.util.text_files import lines
 
 
 @contextmanager
@@ -37,7 +37,7 @@ def open_journals(url: str | Path) -> Iterator[JournalReader]:
             runner.run(reads.close())
 
 
-_ABOUT_ONE = {"export": inspect.export, "evidence": evidence, "replay": replay}
+_ABOUT_ONE = {"evidence": evidence, "replay": replay}
 
 
 def read(screen: CommandOutput, config: Config, args: argparse.Namespace) -> int:
@@ -46,7 +46,7 @@ def read(screen: CommandOutput, config: Config, args: argparse.Namespace) -> int
         if args.task:
             raise ConfigError("verify takes a TASK or --file, not both")
         with nullcontext(sys.stdin.buffer) if args.file == "-" else _open_file(args.file) as file:
-            return inspect.verify_export(screen, (line.strip().encode() for line in lines(file)))
+            return inspect.verify_export(screen, export_lines(file))
     with open_journals(config.store.url) as reader:
         if args.command in _ABOUT_ONE:
             return _ABOUT_ONE[args.command](reader, screen, args.task)

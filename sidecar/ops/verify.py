@@ -7,15 +7,15 @@ read-only and also works on an export, without a store.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, BinaryIO
 
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import refold
 from bridge.consensus.placement import MEMBERS
 from bridge.errors import BridgeError
-from bridge.journal import Entry, Kind, Tip, from_line, genesis
+from bridge.journal import REDACTED_LINE, Entry, Kind, Tip, from_line, genesis
 from bridge.jsontext import parse, parse_stored
 from bridge.lifecycle.envelope import verify_envelope
 from bridge.lifecycle.erasure import erased_by, is_erased, outline
@@ -26,6 +26,7 @@ from sidecar.console import visible
 from sidecar.ops.timeline import day
 from sidecar.records import Caller, TaskView
 from sidecar.runtime.views import UNLOAD_BYTES, row_of
+from sidecar.util import text_files
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,10 +84,17 @@ class Export:
     Attributes:
         journals: the entries by task id, in file order.
         problems: one message for each line that is not a valid entry.
+        redacted: the tasks that ``export --redact`` has rewritten.
     """
 
     journals: dict[str, list[Entry]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
+    redacted: set[str] = field(default_factory=set)
+
+
+def export_lines(file: BinaryIO) -> Iterator[bytes]:
+    """Yields the lines of an export, however an editor or a shell has saved it."""
+    return (line.strip().encode() for line in text_files.lines(file))
 
 
 def read_export(lines: Iterable[bytes]) -> Export:
@@ -95,12 +103,14 @@ def read_export(lines: Iterable[bytes]) -> Export:
     for number, line in enumerate(lines, 1):
         if not line.strip():
             continue
+        is_redacted = line.startswith(REDACTED_LINE)
         try:
-            task, entry = from_line(line)
+            task, entry = from_line(b"{" + line[len(REDACTED_LINE) :] if is_redacted else line)
         except BridgeError as error:
             export.problems.append(f"line {number}: {error}")
             continue
         export.journals.setdefault(task, []).append(entry)
+        export.redacted.update([task] if is_redacted else ())
     return export
 
 

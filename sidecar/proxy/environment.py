@@ -21,6 +21,7 @@ from sidecar.config.recording import RecordedHost, RecordOptions
 from sidecar.errors import ConfigError
 from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.routes import GOOGLE_SUFFIX, METADATA_HOSTS, Refusal, Routes, split_target
+from sidecar.util import text_files
 from sidecar.util.users import User
 
 EVERY_HOST = RecordedHost("*")
@@ -300,7 +301,7 @@ def _exempts(entry: str, host: RecordedHost) -> bool:
 def _trust_bundle(credentials: ProxyCredentials, sources: Sequence[str]) -> Path:
     """Writes a file with the proxy's CA and the CAs in other files."""
     try:
-        text = b"".join([*(Path(each).read_bytes() for each in sources), credentials.certificate])
+        text = b"".join([*map(text_files.read, sources), credentials.certificate])
         # Each client parses the file when it starts, so a CA is listed once.
         content = b"\n".join(dict.fromkeys(_CERTIFICATE.findall(text))) + b"\n"
         path = credentials.directory / f"trust-{sha256(content).hexdigest()[:16]}.pem"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 from collections.abc import Iterator
+from pathlib import Path
 from typing import BinaryIO
 
 BOM = "\ufeff"
@@ -33,6 +34,11 @@ def lines(file: BinaryIO) -> Iterator[str]:
 def decoded(content: bytes) -> str:
     """Returns a whole file as text; see ``lines``."""
     return "".join(f"{line}\n" for line in lines(io.BytesIO(content)))
+
+
+def read(path: str | Path) -> bytes:
+    """Returns a text file as UTF-8 with line feeds, for a parser that takes bytes. Raises OSError."""
+    return decoded(Path(path).expanduser().read_bytes()).encode()
 
 
 def _utf8_or_windows(line: bytes) -> str:

@@ -10,7 +10,6 @@ import json
 import logging
 import time
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -19,6 +18,7 @@ import jwt
 
 from sidecar.config.options import is_loopback
 from sidecar.errors import ConfigError
+from sidecar.util import text_files
 from sidecar.util.background import backoff
 
 log = logging.getLogger(__name__)
@@ -147,7 +147,7 @@ def _verifiers(jwk: Any) -> list[jwt.PyJWK]:
 
 
 def _read(file: str) -> Any:
-    return json.loads(Path(file.removeprefix("file://")).expanduser().read_bytes())
+    return json.loads(text_files.read(file.removeprefix("file://")))
 
 
 async def _get(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:

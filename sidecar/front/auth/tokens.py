@@ -10,6 +10,7 @@ import os
 import re
 import secrets
 import time
+from codecs import BOM_UTF16_LE
 from hashlib import sha256
 from pathlib import Path
 
@@ -19,7 +20,7 @@ from sidecar.errors import ConfigError
 from sidecar.front.asgi import Scope
 from sidecar.front.auth.authenticator import Authenticator, bearer_token, invalid_token
 from sidecar.util.reloading import file_version
-from sidecar.util.text_files import decoded
+from sidecar.util.text_files import decoded, encoding_of
 
 log = logging.getLogger(__name__)
 
@@ -81,8 +82,11 @@ def add_key(file: str, name: str) -> str:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with os.fdopen(os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600), "a+b") as stream:
             stream.seek(0)
-            gap = "" if stream.read()[-1:] in (b"", b"\n") else "\n"
-            stream.write(f"{gap}{line}\n".encode())
+            encoding = encoding_of(old := stream.read())
+            if encoding == "utf-16":  # the new line gets the file's byte order, and no mark of its own
+                encoding = "utf-16-le" if old.startswith(BOM_UTF16_LE) else "utf-16-be"
+            gap = "" if not old or old.endswith("\n".encode(encoding)) else "\n"
+            stream.write(f"{gap}{line}\n".encode(encoding))
     except OSError as error:
         raise ConfigError(f"auth.token_file {path} cannot be written: {error.strerror}") from error
     return key

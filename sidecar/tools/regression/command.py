@@ -20,7 +20,7 @@ from bridge.calls.requests import diff_values
 from bridge.forks.comparison import Tolerance, result_of
 from bridge.forks.copies import Copy, Original
 from bridge.forks.regression import Comparison, Expected
-from bridge.journal import Entry
+from bridge.journal import REDACTION, Entry
 from bridge.lifecycle.envelope import beginning_known
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
@@ -39,7 +39,7 @@ from sidecar.errors import AgentExited, ConfigError, SecretUnreadable
 from sidecar.main import Sidecar, serve
 from sidecar.ops.helptext import LOCAL_TOOLS
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
-from sidecar.ops.verify import read_export, verify
+from sidecar.ops.verify import export_lines, read_export, verify
 from sidecar.ports import Sealer
 from sidecar.proxy.offline import OfflineRecorder
 from sidecar.records import Json
@@ -127,6 +127,7 @@ class Trial:
         statuses = {copy.positions[call]: each.get("status", 0) for call, each in outcomes.items()}
         tolerance = Tolerance(sidecar.config.record.rules().masks)
         tolerance.renamed |= self.renamed
+        tolerance.stand_ins += case.handoff.dispatched.get(REDACTION, {}).get("own", ())
         return Comparison(task, expected, statuses, tolerance)
 
 
@@ -186,7 +187,8 @@ def _has_ended(trial: Trial) -> bool:
 def _read(file: Path) -> list[Case]:
     hint = "write it with dhp-sidecar export TASK > FILE"
     try:
-        export = read_export(file.read_bytes().splitlines())
+        with file.open("rb") as stream:
+            export = read_export(export_lines(stream))
     except OSError as error:
         raise ConfigError(f"{file} cannot be read: {error.strerror}", hint) from None
     if export.problems or not export.journals:

@@ -1,0 +1,166 @@
+"""``export`` warns of secrets, and a redacted export tests the same agent."""
+
+import gzip
+import json
+import re
+import sqlite3
+from base64 import b64decode
+from contextlib import closing, suppress
+
+import pytest
+
+from bridge.journal import from_line
+from bridge.workspace.history import chunks_of
+from sidecar.ops.verify import read_export
+from tests.integration.local.conftest import AGENT, Local
+from tests.integration.support import commands
+from tests.integration.support.mail_server import mail_server
+from tests.integration.support.raw_agent import RawAgent
+
+SECRETS = ("hunter2", "s3cr", "ghp_" + "A1b2" * 9, "own-k3y-of-the-agent", "tok-3141592653")
+TEXT = f"Log in with password={SECRETS[0]}, use postgres://ann:{SECRETS[1]}@db/shop and {SECRETS[2]}."
+HEAD = """
+    import re, subprocess, sqlite3, base64, gzip, smtplib
+    setting = lambda name: json.loads((DIRECTORY / "settings.json").read_text()).get(name, "")
+    word = re.search(r"word.(\\w+)", TEXT)[1] + setting("typo")
+    def ask(*texts):
+        messages = [{"role": "user", "content": each} for each in texts]
+        lines = post(URL + "/v1/chat/completions", {"model": "m", "messages": messages, "stream": True})
+        events = [json.loads(each[5:]) for each in lines.splitlines() if "{" in each]
+        return "".join(each["choices"][0]["delta"].get("content", "") for each in events)
+"""
+CALLS = """
+    said = ask(setting("prompt") + "Our API_KEY=" + setting("key"), TEXT)
+    answer = post(URL + "/login", {"password": word})
+    post(URL + "/notes", {"basic": base64.b64encode(f"ann@example.com:{word}".encode()).decode()})
+    result = said, ask(TEXT, said, answer), "api_key=" + setting("key")
+"""
+
+
+async def upstream(exchange):
+    """A model that repeats the password in pieces, and a login that echoes it and hands out a token."""
+    body = exchange.rpc
+    if "messages" in body:
+        said = "I will use " + re.search(r"word=(\w+)", json.dumps(body))[1] + " now."
+        await exchange.head()
+        for at in range(0, len(said), 3):
+            event = {"choices": [{"index": 0, "delta": {"content": said[at : at + 3]}}]}
+            await exchange.chunk(b"data: %b\n\n" % json.dumps(event).encode())
+        await exchange.chunk(b'data: {"choices":[{"delta":{},"finish_reason":"stop"}]}\n\ndata: [DONE]\n\n')
+        await exchange.end()
+    else:
+        await exchange.answer(
+            json.dumps({"got": body, "token": SECRETS[4]} if "password" in body else {}).encode()
+        )
+
+
+class Project(Local):
+    def set(self, **settings):
+        (self.stage.directory / "settings.json").write_text(json.dumps({"key": SECRETS[3]} | settings))
+
+    async def exports(self, *code, options=(), secrets=SECRETS):
+        """Runs a task, and returns the warnings of its plain export."""
+        self.set()
+        async with RawAgent(upstream) as server:
+            await self.start(AGENT, *options)
+            seen = self.send(f"TEXT, URL = {TEXT!r}, {server.url!r}", HEAD, *code)
+            assert "Traceback" not in await self.result(seen)
+        store = "--store", self.stage.store_url
+        plain, redacted = [
+            await commands.command("export", seen.task_id, *store, *how) for how in ((), ["--redact"])
+        ]
+        assert (plain.status, redacted.status, from_line(plain.out.splitlines()[0].encode())[0]) == (
+            0,
+            0,
+            seen.task_id,
+        ), redacted.err
+        self.file = self.stage.directory / "task.jsonl"
+        self.file.write_text(redacted.out, "utf-16", newline="\r\n")  # as PowerShell does
+        texts = readable(redacted.out) + plain.err + redacted.err
+        assert [each for each in secrets if each in texts] == []
+        return plain.err
+
+    async def test(self, *options, **settings):
+        self.set(**settings)
+        return await commands.command("test", self.file, *options, "--", *AGENT, self.stage.directory)
+
+
+def readable(export):
+    """Returns an export with all that is encoded in it, and its streamed texts in one piece."""
+    [entries] = read_export(export.encode().splitlines()).journals.values()
+    texts = [export, "".join(re.findall(r'delta\\": {\\"content\\": \\"(.*?)\\"', export))]
+    texts += [repr(chunks_of(each.body)) for each in entries if b'"phase":"content"' in each.body]
+    for each in re.findall(r"[\w+/]{16,}=*", export):
+        with suppress(ValueError, OSError, EOFError):
+            texts.append(repr(data := b64decode(each)))
+            texts.append(repr(gzip.decompress(data)))
+    return "".join(texts)
+
+
+@pytest.fixture
+def project(stage, monkeypatch):
+    monkeypatch.setattr(commands, "ROOT", stage.directory)  # the directory that a test copies
+    return Project(stage)
+
+
+async def test_a_redacted_export_passes_with_the_same_agent(project):
+    warnings = await project.exports(CALLS)
+    for each in (
+        "a password in a URL",
+        "the client's message",
+        "the prompt of call-",
+        "the answer of",
+        "an artifact",
+    ):
+        assert each in warnings
+
+    done = await project.test(key="another-k3y")
+    assert "4 calls, the same result" in done.out, done
+    done = await commands.command("verify", "--file", project.file)
+    assert (done.status, "redacted" in done.out) == (1, True)
+
+
+@pytest.mark.matrix
+async def test_another_password_or_prompt_fails_a_redacted_test(project):
+    await project.exports(CALLS)
+    assert (await project.test(typo="x")).status == 1
+    assert "Be brief" in (done := await project.test(prompt="Be brief. ")).out
+    assert done.status == 1
+
+
+@pytest.mark.matrix
+async def test_saved_files_are_redacted(project):
+    (work := project.stage.directory / "work").mkdir()
+    (work / "config.ini").write_text(f"token = {SECRETS[4]}\n")
+    (work / "old.gz").write_bytes(gzip.compress(TEXT.encode()))
+    code = """
+        work = Path(os.environ.get("WORK", DIRECTORY / "work"))
+        (work / "notes").write_text(word)
+        result = ask(TEXT, (work / "config.ini").read_text()), ask(TEXT, "more")
+    """
+    assert "the file old.gz" in await project.exports(code, options=["--workspace", str(work)])
+    done = await commands.command("test", project.file, "--", *AGENT, project.stage.directory, WORK=work)
+    assert "the same result" in done.out, done
+
+
+@pytest.mark.matrix
+async def test_sql_commands_and_mail_are_redacted(project, tmp_path):
+    with closing(sqlite3.connect(database := tmp_path / "shop.db")) as db:
+        db.execute("CREATE TABLE notes (text)")
+    with mail_server(tmp_path) as server:
+        warnings = await project.exports(
+            f"""
+            db = sqlite3.connect({str(database)!r})
+            rows = db.execute("INSERT INTO notes VALUES (?), (?) RETURNING text", [word, TEXT]).fetchall()
+            db.commit()
+            out = subprocess.check_output("echo " + "." * 71 + " " + word, shell=True)
+            with smtplib.SMTP("127.0.0.1", {server.ports["plain"]}) as client:
+                client.starttls()
+                client.sendmail("a@example.com", "b@example.com", "Subject: hi\\n\\n" + TEXT)
+            result = rows, out
+        """,
+            secrets=[*SECRETS, " hun"],
+        )
+    assert all(each in warnings for each in ("command of", "output of", "mail of")), warnings
+    assert "the same result" in (done := await project.test()).out, done
+    assert (await project.test(typo="x")).status == 1
