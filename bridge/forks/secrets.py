@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from typing import Final
 from urllib.parse import quote, quote_plus, unquote_to_bytes
 
@@ -24,7 +25,10 @@ PASSWORD, URL_PASSWORD, PRIVATE_KEY, TOKEN = (
 UNKNOWN: Final = "a value that may be a secret"
 
 _PASSWORD_NAME: Final = rb"(?:passw(?:or)?d|passphrase|(?<![a-z])(?:pwd|pass|pw))"
-_TOKEN_NAME: Final = rb"(?:token|secret|(?:api|access|account|secret|private)[-_ ]?key)"
+_TOKEN_NAME: Final = (
+    rb"(?:token(?<!pagetoken)(?<!(?:page|next|sync|tion).token)(?<!(?:next|sync|tion)token)|secret"
+    rb"|(?:api|access|account|secret|private)[-_ ]?key)"
+)
 _QUOTED: Final = rb"""\\*["'`]([^"'`\\\n]{1,200})\\*["'`]"""
 _BARE: Final = rb"""((?:[^\s"'`\\&<]|&(?!\w+=)){1,200})"""
 _VALUE: Final = rb"(?:%b|%b)" % (_QUOTED, _BARE)
@@ -39,7 +43,7 @@ _NAMED: Final = tuple(
         (PASSWORD, rb"(?:password|identified by) " + _QUOTED),
         (PASSWORD, rb"(?:password|passphrase)(?: for [\w@.-]+)?(?: is| was| to)?:? (?=[^\s\d]{0,50}\d)" + _VALUE),
         (PASSWORD, rb"""curl\b[^\n|;]{0,300}? (?:-u|--user)[ =]["']?[^\s:]{1,100}:""" + _BARE),
-        (PASSWORD, rb"mysql\w*\b[^\n|;]{0,300}? -p" + _VALUE),
+        (PASSWORD, rb"mysql\w{0,8}\b[^\n|;]{0,300}? -p" + _VALUE),
         (TOKEN, _TOKEN_NAME + rb"""\\*["']?(?: is |\ {0,3}[=:]\ {0,3})\\*["']?(?=\S{0,50}\d)([\w+/.~-]{12,}=*)"""),
         (TOKEN, rb"--(?:token|secret|api-key) ([\w+/.~-]{8,}=*)"),
         (TOKEN, rb"""authorization\\*["']?[:=] ?\\*["']?(?:basic|token) ([\w+/.~-]{8,}=*)"""),
@@ -115,10 +119,14 @@ def _is_secret(value: bytes, kind: str) -> bool:
 
 def kind_of_member(name: str, value: bytes) -> str:
     """Returns the kind of secret that the whole value of a JSON member is by its name, or ""."""
-    probe = b'"%b":"a1b2c3d4e5f6"' % name[-40:].encode(errors="replace")
-    kind = next((kind for _, _, kind in find(probe)), "")
+    kind = _kind_by_name(name[-40:])
     is_whole = kind == PASSWORD or not re.search(rb"\s", value)  # "Bearer TOKEN" is found by its form
     return kind if kind and is_whole and _is_secret(value, kind) else ""
+
+
+@lru_cache(1024)
+def _kind_by_name(name: str) -> str:
+    return next((kind for _, _, kind in find(b'"%b":"a1b2c3d4e5f6"' % name.encode(errors="replace"))), "")
 
 
 def random_values(text: bytes) -> list[bytes]:

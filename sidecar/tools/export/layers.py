@@ -31,7 +31,7 @@ _STRING = rb'"(?:[^"\\]|\\.)*+"'
 _MEMBER = re.compile(
     rb"(?:(?P<name>%b)\s*:\s*)?(?P<value>%b(?!\s*:)|(?<![\w.+-])\d+(?![\w.]))|%b" % ((_STRING,) * 3)
 )
-_BASE64 = re.compile(rb"(?<![\w+/-])(?:[A-Za-z0-9+/]{60,76}\r?\n)*[\w+/-]{12,}={0,2}")
+_BASE64 = re.compile(rb"(?<![\w+/-])(?:(?:[A-Za-z0-9+/]{60,76}\r?\n)+[A-Za-z0-9+/]+|[\w+/-]{12,})={0,2}")
 _STREAMED = frozenset({"content", "text", "delta", "arguments", "partial_json", "thinking", "input", "response"})
 _PLACE = re.compile(rb'"(?:\w*[iI]ndex|item_id|artifactId|messageId)":\s*"?([\w-]+)')
 _WHOLE_EVENT = re.compile(rb'\{\s*"type":\s*"(?![\w.]*delta)')

@@ -56,7 +56,7 @@ def test_a_secret_is_replaced_in_each_spelling_and_keeps_its_shape():
         False,
     )
     assert replaced("://a:pw@b", 'pw, upward, "pw": 1') == 'X1, upward, "pw": 1'
-    assert replaced('"pin": 9991', "9991") == "8991"
+    assert replaced('"pin": 9991}', "9991") == "8991"
     assert replaced("", "nothing") == "nothing"
 
 
