@@ -139,7 +139,8 @@ async def test_an_agent_of_another_user_is_recorded_and_recovered(bench):
 
 
 @needs_nobody
-@pytest.mark.parametrize("has_token", [True, pytest.param(False, marks=pytest.mark.matrix)])
+@pytest.mark.matrix
+@pytest.mark.parametrize("has_token", [True, False])
 async def test_an_agent_of_another_user_reaches_only_its_own_handoffs(bench, has_token):
     (file := bench.stage.directory / "tokens").touch(0o600)
     file.write_text(TOKEN)
