@@ -519,6 +519,11 @@ def _declaration(mark: Mark, call: str) -> tuple[str, str]:
     return "repeatable", name.partition("#")[0] if call.startswith(_MAIL) else name
 
 
+def avoided(call: str) -> str:
+    """Returns how to declare a call repeatable, from its label."""
+    return _words({"call": call})["declaration"]
+
+
 def declared(names: Iterable[str]) -> str:
     """Returns the argument of ``--record-repeatable`` for some paths or addresses, for a shell."""
     return quoted(",".join(dict.fromkeys(map(_glob, names))))

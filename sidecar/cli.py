@@ -13,7 +13,6 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Any, NoReturn
 
 import sidecar
@@ -22,7 +21,7 @@ from sidecar.config import OPTIONS, Config, load, validate_for_run
 from sidecar.config.agent_variables import for_agent
 from sidecar.config.options import nearest, parse
 from sidecar.config.paths import argument as path_argument
-from sidecar.console import CommandParser, Parser, duration, ended, positive, utf8_text
+from sidecar.console import CommandParser, Parser, duration, ended, positive, utf8_text, whole
 from sidecar.errors import ConfigError, OrderRefused, SidecarError
 from sidecar.ops.arguments import (
     CLIENT_OPTIONS,
@@ -41,7 +40,7 @@ from sidecar.ops.arguments import (
 )
 from sidecar.ops.arguments import COMMANDS as ABOUT_TASKS
 from sidecar.ops.certs import add_certs, make_certs
-from sidecar.ops.helptext import LOCAL_TOOLS, PURGE, PURGE_MORE
+from sidecar.ops.helptext import PURGE, PURGE_MORE
 from sidecar.records import TaskOrder
 from sidecar.tools import completion
 from sidecar.tools.chaos import arguments as chaos
@@ -326,9 +325,13 @@ def inspect_or_order(args: argparse.Namespace, config: Config) -> int:
     if args.command in ABOUT_TASKS:
         return tasks.run_task_command(screen, config, args, partial(_directly, config))
     if args.command == "test":
-        from sidecar.tools.regression.command import run as compare  # noqa: PLC0415 - the server's libraries
+        from sidecar.tools.regression import command, containment, kills  # noqa: PLC0415 - the server's libraries
 
-        return compare(screen, config, [*map(Path, args.files)], args.timeout)
+        allowed = [each.strip() for items in args.allow for each in items.split(",") if each.strip()]
+        limits = containment.Containment(allowed, args.uncontained)
+        if args.kill:
+            return kills.run(screen, config, args.files, args.timeout, limits, count=args.kills, seed=args.seed)
+        return command.run(screen, config, args.files, args.timeout, limits)
     if args.command == "export":
         from sidecar.tools.export.command import run as export  # noqa: PLC0415
 
@@ -529,16 +532,33 @@ def _test_parser(commands: Actions) -> None:
     text = "run exported tasks against an agent, and compare its calls and its result"
     about = f"""\
 Starts COMMAND in a temporary copy of this directory, and sends it each task.
-Recorded calls are answered from the file, and other HTTP calls are refused, so
-no API key is needed.
-{LOCAL_TOOLS}
+Recorded calls are answered from the task, so no API key is needed. On Linux the
+agent has no network. Its other local tools do run.
 
+With --kill, the agent is killed during each step in turn, and a table says what
+each kill would cost.
+
+  dhp-sidecar test --kill 0f3a -- python agent.py
   dhp-sidecar export 0f3a > task.jsonl
   {_TEST_EXAMPLE}"""
-    epilog = "exit codes: 0 the same calls and result, 1 a difference, 2 usage error or unusable file"
+    epilog = (
+        "exit codes: 0 the same calls and result, or no kill cost anything; 1 otherwise; 2 usage error or refusal"
+    )
     parser = add_command(commands, "test", text, epilog, about)
-    parser.usage = "%(prog)s [options] FILE... -- COMMAND"
-    parser.add_argument("files", metavar="FILE", nargs="+", type=path_argument, help="the output of export")
+    parser.usage = "%(prog)s [--kill] [options] TASK|FILE... -- COMMAND"
+    parser.add_argument(
+        "files", metavar="TASK|FILE", nargs="+", type=path_argument, help="a task's id, or the output of export"
+    )
+    parser.add_argument("--kill", action="store_true", help="kill the agent during each step, and report the cost")
+    parser.add_argument(
+        "--kills", metavar="N", type=positive, default=20, help="try at most so many of the steps (default: 20)"
+    )
+    parser.add_argument("--seed", metavar="N", type=whole, default=0, help="chooses those steps (default: 0)")
+    parser.add_argument(
+        "--allow", metavar="HOST:PORT|PATH", action="append", default=[],
+        help="let the agent really use this server or file, such as a test database",
+    )  # fmt: skip
+    parser.add_argument("--uncontained", action="store_true", help="let it reach any server and file that it can")
     parser.add_argument(
         "--timeout", metavar="SECONDS", type=duration, default=120,
         help="how long one task may take, with the agent's start (default: 120)",
@@ -547,10 +567,13 @@ no API key is needed.
         "workspace.directory": "where the agent looks for its files, if not where the exported task had them",
         "secret_key_file": "file with the exporting sidecar's key, for answers that are stored encrypted",
         "record.except_hosts": "hosts whose calls are refused, but are no difference",
-        "config": "the sidecar's TOML file; only its options for the agent, routes and masks apply",
+        "config": "the sidecar's TOML file; only its options for the agent and its calls apply",
     }
     add_options(parser, texts)
     add_options(parser, ("agent.url", "user", "agent.authorization_file", "record.routes", "record.masks"))
+    add_options(
+        parser, ("record.repeatable", "record.idempotent", "record.effects", "record.commands", "store.url")
+    )
 
 
 def _exec_parser(commands: Actions) -> None:

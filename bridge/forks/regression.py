@@ -52,6 +52,7 @@ class Comparison:
     Attributes:
         expected: the calls that it has not made yet, by their numbers in the fork.
         statuses: those with which calls have failed, by the same numbers.
+        ids: the random ids that it has sent, by the hook's keys. An intent would keep them for a re-run.
         call_count: how many it has made.
         difference: a heading and the lines of a diff for the first difference; empty while there is none.
     """
@@ -62,10 +63,15 @@ class Comparison:
     tolerance: Tolerance
     call_count: int = 0
     difference: list[str] = field(default_factory=list)
+    ids: dict[str, str] = field(default_factory=dict)
 
     def note_difference(self, *lines: str) -> None:
         """Notes a difference, unless there is an earlier one."""
         self.difference = self.difference or [*lines]
+
+    def is_killed(self, run: int) -> bool:  # noqa: ARG002
+        """Returns whether the test has killed a run, so that its calls need no answer."""
+        return False
 
     def note_made(self, recording: Recording) -> str:
         """Counts a recording's call as made, and returns its name."""

@@ -127,6 +127,11 @@ class Handoff:
         return found
 
     @property
+    def has_own_context(self) -> bool:
+        """Whether it is a fork that is apart from its conversation. The forks of a test form one of their own."""
+        return bool(self.fork) and "test" not in self.fork
+
+    @property
     def unsettled_calls(self) -> tuple[str, ...]:
         """The steps of the recorded effects that need an operator before a new run may begin."""
         return () if self.calls is None else (*self.calls.unsettled, *self.calls.unattributed)

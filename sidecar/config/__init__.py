@@ -539,6 +539,8 @@ class Config:
     workspace: WorkspaceOptions = field(default_factory=WorkspaceOptions)
     command: tuple[str, ...] = field(default=(), repr=False)
     """The agent's command, if the sidecar starts the agent itself (``run -- COMMAND``)."""
+    has_kills: bool = field(default=False, repr=False)
+    """The agent of an ``offline`` sidecar is killed, so its sessions and conversations are restored."""
     offline: bool = field(default=False, repr=False)
     """Whether no call of the agent may leave (``dhp-sidecar test``)."""
     explicit: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
@@ -584,7 +586,8 @@ class Config:
     @property
     def restore_mode(self) -> str:
         """``conversation.restore`` as it applies. Only the start of a launched agent is certain to be seen."""
-        mode, is_watched = self.conversation.restore, self.command and self.recording and not self.offline
+        mode = self.conversation.restore
+        is_watched = self.command and self.recording and (self.has_kills or not self.offline)
         return "none" if self.observes or (mode == "auto" and not is_watched) else mode
 
     @property

@@ -119,6 +119,7 @@ class Launcher:
         self._serving_since, began = None, time.monotonic()
         if failure := await self._process.start():
             return failure
+        self._link.pid = self._process.pid
         log.info("started the agent", extra={"agent_pid": self._process.pid})
         ended, serving = asyncio.create_task(self._process.wait()), asyncio.create_task(self._serve(began))
         try:

@@ -27,6 +27,7 @@ class LaunchedLink(HttpAgentLink):
     def __init__(self, config: Config, changed: Callable[[], None]) -> None:
         super().__init__(config.agent.url or _UNKNOWN_URL, AgentSettings.from_config(config), changed)
         self._name = super().endpoint if config.agent.url else f"command:{config.name}/{config.program}"
+        self.pid = 0  # of the newest process that the command has started
         self.reason, self.is_hung, self.code = _STARTING, False, ""
         self._http.suspended = True
         self.refused_at = time.time_ns() // 1_000_000  # no earlier process of the agent has outlived its sidecar

@@ -10,11 +10,13 @@ from typing import NoReturn
 
 from bridge.calls.keys import Call
 from bridge.forks.regression import Comparison
+from bridge.steps.kinds.value import Report
 from sidecar.proxy import local_output
 from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, single_chunk
 from sidecar.proxy.recorder import JournalRecorder
 from sidecar.proxy.steps import StepCall
 from sidecar.recording.journal import CallRefused
+from sidecar.recording.values import ValueJournal
 from sidecar.util.encoding import decoded
 
 _FAILURE_HEADERS = (("content-type", "application/json"), ("x-should-retry", "false"), ("dhp-replayed", "true"))
@@ -57,6 +59,9 @@ class OfflineRecorder(JournalRecorder):
         async with self.comparing:
             comparison = self.comparison
         runs = (await self._attribution.origin_of(call, headers)).runs
+        if runs and all(each.journal is None for each in runs):  # earlier turns are replayed after a kill
+            await super()._answer(call, request, headers, _refuse_to_send, reply)
+            return
         run = next((each for each in runs if comparison and each.task == comparison.task), None)
         if run is None or comparison is None:
             self._turn_away(call, "it belongs to no task")
@@ -73,6 +78,10 @@ class OfflineRecorder(JournalRecorder):
             sent = run.requests.redacted(call, request.path, headers, data or request.body)
             if (found := comparison.match(driver.history, call, request.path, sent)) is None:
                 _fail(comparison)
+            if (report := Report.parse(call.fresh.drawn)) is not None and self._env.config.has_kills:
+                await ValueJournal(journal, self._store, self.steps.secrets).record_call(report, call)
+            if comparison.is_killed(run.number):
+                raise ConnectionResetError("the agent has been killed")
             if found.status:
                 await reply(Response(found.status, _FAILURE_HEADERS, single_chunk(b"{}")))
                 return
@@ -83,7 +92,15 @@ class OfflineRecorder(JournalRecorder):
             try:
                 await carrier.answer()
             except CallRefused:
+                if comparison.is_killed(run.number):
+                    raise
                 _fail(comparison, f"the answer of {found.name} cannot be replayed")
+
+    async def recorded_ids(self, token: str) -> dict[str, str]:
+        """Like ``JournalRecorder.recorded_ids``, with those that a killed run has sent."""
+        found, comparison = await super().recorded_ids(token), self.comparison
+        is_tested = comparison is not None and comparison.task in self.tasks_of(token)
+        return found | comparison.ids if comparison is not None and is_tested else found
 
     async def connection_failure(self, token: str, target: str) -> UpstreamFailed | None:
         """Like ``JournalRecorder.connection_failure``, and counts that step as made."""
@@ -98,6 +115,10 @@ class OfflineRecorder(JournalRecorder):
     def _turn_away(self, call: Call, reason: str) -> NoReturn:
         self.refused[f"{call.label}: {reason}"] = None
         raise CallRefused("not_recorded", f"no call leaves a test, and {reason}")
+
+
+def _refuse_to_send(_: Request) -> NoReturn:
+    raise CallRefused("not_recorded", "no call leaves a test")
 
 
 def _fail(comparison: Comparison, *lines: str) -> NoReturn:

@@ -55,7 +55,7 @@ class StoredSessions:
             StoreError: the hook should ask again.
         """
         token, is_doubtful = token.removesuffix("?"), token.endswith("?")
-        if self._env.config.offline or self._env.config.observes:
+        if (self._env.config.offline and not self._env.config.has_kills) or self._env.config.observes:
             return {}
         active = self._attribution.runs_of("")
         if is_doubtful or "place" in request:

@@ -43,15 +43,17 @@ def dhp_replay() -> Callable[..., None]:
     """Provides ``dhp_replay(FILE..., command=[...])``, which runs ``dhp-sidecar test`` and fails with its diff.
 
     ``options`` are further arguments of that command, and ``cwd`` is the directory that the agent gets a copy of.
+    With ``kill=True``, it runs ``test --kill`` and fails if a kill costs something.
     Local tools that are not recorded do run.
     """
 
     def replay(
-        *files: str | Path, command: Sequence[str | Path], options: Sequence[str] = (), cwd: Path | None = None
-    ) -> None:
+        *files: str | Path, command: Sequence[str | Path], options: Sequence[str] = (), cwd: Path | None = None,
+        kill: bool = False,
+    ) -> None:  # fmt: skip
         if isinstance(command, str):
             raise TypeError("command must be a list, such as ['python', 'agent.py']")
-        arguments = [*options, *(Path(each).absolute() for each in files), "--", *command]
+        arguments = [*["--kill"] * kill, *options, *(Path(each).absolute() for each in files), "--", *command]
         done = subprocess.run(  # noqa: S603 - the test's own command
             [sys.executable, "-P", "-m", "sidecar.cli", "test", *map(str, arguments)], cwd=cwd,
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace", check=False,

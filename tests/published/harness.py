@@ -68,6 +68,15 @@ class Served:
                 each.kill()
         self.process.wait()
 
+    def test_kills(self, task, *options):
+        """Runs ``dhp-sidecar test --kill`` on one of its tasks, with its own command and variables."""
+        agent = self._command[self._command.index("--") :]
+        own = [*self._command[2:4], "--store", self._store, *map(str, options)]
+        return subprocess.run(
+            [self._command[0], "test", "--kill", *own, task, *agent], env=self._env, cwd=self._cwd,
+            stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
+        )  # fmt: skip
+
     def start(self):
         """Starts the command, also again after it was killed."""
         with self._log.open("a") as log:

@@ -133,7 +133,7 @@ class TaskRecord:
 
     def _apply(self, kind: Kind, body: Json, at_ms: int) -> None:
         if kind is Kind.DISPATCHED:
-            self.began_ms, self.is_fork = at_ms, "fork" in body
+            self.began_ms, self.is_fork = at_ms, "fork" in body and "test" not in body["fork"]
             self._message(message_of(body) or {}, at_ms)
         elif kind is Kind.INPUT:
             self._message(body["message"], at_ms)

@@ -142,7 +142,7 @@ class AgentOperations:
         if not handoff.dispatched.get("context") and config.restore_mode not in (TRANSCRIPT, REPLAY):
             return EarlierTasks()
         context = await self._lookup.context_of(handoff, caller)
-        if "began" in handoff.fork and context.views:
+        if handoff.has_own_context and "began" in handoff.fork and context.views:
             # The agent may remember the original in its context. A new one holds only the turns before that.
             restores, views = config.restore_mode in (TRANSCRIPT, REPLAY), context.views
             views = await self._lookup.tasks_in(handoff.context, handoff, caller) if restores else views

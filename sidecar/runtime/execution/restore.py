@@ -136,7 +136,7 @@ class ConversationRestorer:
             return False
         uses = repeats.question_uses(own, await self._asker(own) if has_uses else None, self._repeatable)
         holds = process.id in own.processes or handoff.task_id in process.rehearsed
-        if doubt := repeats.question_doubt(own, uses, is_same_process=holds and not handoff.fork):
+        if doubt := repeats.question_doubt(own, uses, is_same_process=holds and not handoff.has_own_context):
             self._journal.write([Draft(Kind.CALL, write(doubt))])
         self.watched_files = [name for verb, name in uses if verb == repeats.APPENDED]
         self._own_obstacle = repeats.own_obstacle(own, self._repeatable)
@@ -155,7 +155,7 @@ class ConversationRestorer:
 
     def may_rehearse(self, earlier: EarlierTasks) -> bool:
         """Returns whether ``restore`` may have the agent run the context's earlier tasks."""
-        is_new_loss = bool(earlier.lost) and not (earlier.is_inherited or self._journal.handoff.fork)
+        is_new_loss = bool(earlier.lost) and not (earlier.is_inherited or self._journal.handoff.has_own_context)
         return self._mode == REPLAY or (self._mode == AUTO and is_new_loss)
 
     async def restore(self, relay: Relay, earlier: EarlierTasks, headers: Callable[[], Mapping[str, str]]) -> bool:
@@ -249,7 +249,7 @@ class ConversationRestorer:
     async def _replay_referenced(self, tasks: Iterable[str], ids: IdMap, rehearsal: Rehearsal) -> _Replayed:
         """Replays the lost tasks of other contexts that are referred to, each with the tasks before it."""
         handoff, process, turns = self._journal.handoff, self._agent.process, 0
-        if self._mode == TRANSCRIPT or not process.id or self._env.config.saves_files or handoff.fork:
+        if self._mode == TRANSCRIPT or not process.id or self._env.config.saves_files or handoff.has_own_context:
             return _Replayed()
         for task in [*tasks][:BINDING_LOOKUPS_MAX]:
             view = await self._lookup.own_view(task, handoff, self._caller)
@@ -307,7 +307,7 @@ class ConversationRestorer:
         """Returns the tasks after the newest one that the agent has had. It was given all before that one."""
         lacking = tasks[max((at + 1 for at, each in enumerate(tasks) if self._holds(each)), default=0) :]
         is_doubted = self._mode == REPLAY and not (lacking or self._were_rehearsed(tasks))
-        return tasks if is_doubted or self._journal.handoff.fork else lacking
+        return tasks if is_doubted or self._journal.handoff.has_own_context else lacking
 
     async def _replay_obstacle(self, conversation: _Conversation) -> str:
         """Returns why a replay cannot even be tried, or ""."""
@@ -360,7 +360,7 @@ class ConversationRestorer:
                 raise AgentUnavailable("it has been restarted")
             if failure := await rehearsal.play(turns, ids):
                 return played, f"task {task.task_id}: {failure}"
-            if process.id and not self._journal.handoff.fork:
+            if process.id and not self._journal.handoff.has_own_context:
                 process.rehearsed[task.task_id] = ids.others.get(task.task_id, ""), ids.agent_context
             played += len(turns.turns)
         return played, ""
@@ -387,7 +387,7 @@ class ConversationRestorer:
         # A fork repeats its own turns as any run does: they may go live, and a transcript matches no recording.
         handoff = self._journal.handoff
         lasts = handoff.calls is not None and handoff.calls.has_lasting_session
-        is_plain = self._agent.link.durable or handoff.fork or lasts or self._decision
+        is_plain = self._agent.link.durable or handoff.has_own_context or lasts or self._decision
         return None if is_plain or self._mode not in (TRANSCRIPT, REPLAY) else relay.run.shown.last_answer
 
     # --- Reading the journals. -----------------------------------------------------------------------------------

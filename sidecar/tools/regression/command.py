@@ -11,10 +11,13 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import chdir, contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
+from typing import ClassVar
 
 import uvloop
 
+from bridge.advice import quoted
 from bridge.calls.ledger import CallPhase, step_of
 from bridge.calls.requests import diff_values
 from bridge.forks.comparison import Tolerance, result_of
@@ -37,8 +40,8 @@ from sidecar.console import (
 )
 from sidecar.errors import AgentExited, ConfigError, SecretUnreadable
 from sidecar.main import Sidecar, serve
-from sidecar.ops.helptext import LOCAL_TOOLS
-from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
+from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, read_journal, resolve
+from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import export_lines, read_export, verify
 from sidecar.ports import Sealer
 from sidecar.proxy.offline import OfflineRecorder
@@ -46,10 +49,13 @@ from sidecar.records import Json
 from sidecar.runtime.journal import entries_of
 from sidecar.runtime.views import task_identity
 from sidecar.telemetry.logs import configure
+from sidecar.tools.regression import namespace
+from sidecar.tools.regression.containment import Containment
 from sidecar.tools.regression.sandbox import Sandbox, stand_in_keys
 
 POLL_S = 0.02
 DIFF_LINES_MAX, LOG_LINES, LINE_MAX = 200, 20, 1000
+_EXPORT_HINT = "write it with dhp-sidecar export TASK > FILE"
 _AT_REST = (*FINAL, State.SUSPENDED, State.REVIEW)
 
 
@@ -77,6 +83,18 @@ class Trial:
     timeout_s: float
     renamed: Mapping[str, str] = field(default_factory=dict)
     refused: Sequence[str] = ()
+
+    RESULTS: ClassVar[Sequence[str]] = ("refused",)
+    """The attributes that a run changes, apart from the cases."""
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether it has run, and was not interrupted."""
+        return any(each.difference for each in self.cases) or self.cases[-1].difference is not None
+
+    def configured(self, config: Config) -> Config:
+        """Returns the options of its sidecar."""
+        return config
 
     async def __call__(self, sidecar: Sidecar, recorder: OfflineRecorder) -> None:
         """Runs the tasks, up to the first that differs."""
@@ -106,7 +124,10 @@ class Trial:
         if comparison.difference:
             return comparison.difference
         entries = [each async for each in entries_of(sidecar.store, task)]
-        return _difference_at_end(case, comparison, Handoff.fold(task, entries), entries)
+        return self._at_end(case, comparison, entries)
+
+    def _at_end(self, case: Case, comparison: Comparison, entries: Sequence[Entry]) -> list[str]:
+        return _difference_at_end(case, comparison, Handoff.fold(comparison.task, entries), entries)
 
     async def _begin(self, case: Case, sidecar: Sidecar) -> Comparison:
         original, calls = case.original, case.original.last_run()
@@ -116,7 +137,7 @@ class Trial:
         lenders = [each.nearest for each in map(original.recordings.__getitem__, calls) if each.matches_by_label]
         copy = Copy(original, only={*calls, *lenders})
         _, context, _ = task_identity(case.handoff, case.entries)
-        link = {"began": int(time.time() * 1000)}  # so it follows the file's earlier tasks in its context
+        link = {"began": int(time.time() * 1000), "test": True}  # it follows the file's earlier tasks
         task = await sidecar.forks.begin(case.entries[0], case.handoff, [copy], link, context=context)
         outcomes = {each["call"]: each for each in original.calls.values() if each["phase"] == CallPhase.FAILED}
         expected = {
@@ -158,20 +179,23 @@ def _difference_at_end(case: Case, comparison: Comparison, fork: Handoff, entrie
     return ["the result differs", *lines] if lines else []
 
 
-def run(screen: CommandOutput, config: Config, files: Sequence[Path], timeout_s: float) -> int:
-    """Tests the tasks in some exports, and returns the exit code.
+def run(
+    screen: CommandOutput, config: Config, files: Sequence[Path | str], timeout_s: float,
+    containment: Containment = Containment(),  # noqa: B008 - it is frozen
+) -> int:  # fmt: skip
+    """Tests some exports or stored tasks, and returns the exit code.
 
     Raises:
         ConfigError: a file or an option cannot be used.
     """
-    trials = [(file, Trial(_read(file), timeout_s)) for file in files]
-    screen.line(f"No recorded call is sent, and other HTTP calls are refused. {LOCAL_TOOLS}")
+    trials = [(str(file), Trial(cases_of(str(file), config), timeout_s)) for file in files]
+    screen.line(f"{containment.summary} Local tools that are not recorded do run again.")
     for file, trial in trials:
         screen.out.flush()
-        log = _carry_out(trial, config)
-        if not _has_ended(trial):
+        log = carry_out(trial, config, containment)
+        if not trial.has_ended:
             return EXIT_INTERRUPTED
-        _report(screen, file, trial, log)
+        report(screen, file, trial, log, containment)
     outcomes = [each.difference for _, trial in trials for each in trial.cases]
     passed, skipped = outcomes.count([]), outcomes.count(None)
     screen.line(
@@ -180,12 +204,27 @@ def run(screen: CommandOutput, config: Config, files: Sequence[Path], timeout_s:
     return OK if passed == len(outcomes) else PROBLEMS_FOUND
 
 
-def _has_ended(trial: Trial) -> bool:
-    return any(each.difference for each in trial.cases) or trial.cases[-1].difference is not None
+def cases_of(source: str, config: Config) -> list[Case]:
+    """Returns the tasks of an export, or a stored task after the earlier ones of its conversation.
+
+    Raises:
+        ConfigError: they cannot be a test.
+    """
+    if os.path.lexists(source) or not re.fullmatch(r"[0-9a-fA-F-]+…?", source):
+        return _cases(source, _read(Path(source)))
+    with open_journals(config.store.url) as reader:
+        task = resolve(reader, source)
+        own, view = read_journal(reader, task), reader.view(task)
+        context = view and (view.tenant, view.principal, view.context_id)
+        others = (each for each in reader.views() if (each.tenant, each.principal, each.context_id) == context)
+        journals = {each.task_id: read_journal(reader, each.task_id) for each in others}
+    earlier = {name: each for name, each in journals.items() if each[0].at < own[0].at}
+    is_forked = {name for name, each in earlier.items() if Handoff.fold(name, each).fork}
+    return _cases(source, {name: earlier[name] for name in earlier.keys() - is_forked} | {task: own})
 
 
-def _read(file: Path) -> list[Case]:
-    hint = "write it with dhp-sidecar export TASK > FILE"
+def _read(file: Path) -> Mapping[str, Sequence[Entry]]:
+    hint = _EXPORT_HINT
     try:
         with file.open("rb") as stream:
             export = read_export(export_lines(stream))
@@ -193,8 +232,12 @@ def _read(file: Path) -> list[Case]:
         raise ConfigError(f"{file} cannot be read: {error.strerror}", hint) from None
     if export.problems or not export.journals:
         raise ConfigError(f"{file} is not an export: {next(iter(export.problems), 'it is empty')}", hint)
-    cases = []
-    for task, entries in export.journals.items():
+    return export.journals
+
+
+def _cases(file: str, journals: Mapping[str, Sequence[Entry]]) -> list[Case]:
+    cases, hint = [], _EXPORT_HINT
+    for task, entries in journals.items():
         if problems := ["its content was erased"] if is_erased(entries) else verify(task, entries).problems:
             raise ConfigError(f"{file}: task {task} cannot be a test: {problems[0]}", hint)
         handoff = Handoff.fold(task, entries)
@@ -206,7 +249,7 @@ def _read(file: Path) -> list[Case]:
     return sorted(cases, key=lambda each: each.entries[0].at)
 
 
-def _carry_out(trial: Trial, base: Config) -> list[str]:
+def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]:
     """Runs a file's tasks, and returns the last lines that the agent and the sidecar have logged."""
     bodies = [each for case in trial.cases for each in case.original.calls.values()]
     intents = [each for each in bodies if "target" in each]
@@ -219,16 +262,32 @@ def _carry_out(trial: Trial, base: Config) -> list[str]:
         inherited = for_agent(replace(base, user="", operator_token_file=""), os.environ)
         env = {key: value for key, value in inherited.items() if not key.startswith("DHP_SIDECAR_")}
         env |= {key: value for key, value in stand_in_keys(intents).items() if not env.get(key)}
-        sandbox = Sandbox(root, base.command, env, base.workspace.directory, place)
+        is_inside = containment.has_namespace
+        sandbox = Sandbox(root, base.command, env, base.workspace.directory, place, may_mount=is_inside)
         sandbox.give(base.agent_user)
-        trial.renamed, config = sandbox.renamed, _config(base, root, sandbox, intents)
-        with _process_state(sandbox, root / "log"):
-            try:
-                configure(config.log)
-                uvloop.run(serve(validate_for_run(config), trial))
-            except AgentExited as error:
-                next(each for each in trial.cases if each.difference is None).difference = [error.message]
+        trial.renamed, config = sandbox.renamed, trial.configured(_config(base, root, sandbox, intents))
+        (root / "log").touch()
+        work = partial(_serve, trial, config, sandbox, root / "log")
+        outcome = namespace.run_inside(work, root, sandbox.mounts, containment.addresses) if is_inside else work()
+        if outcome is not None:
+            vars(trial).update(outcome[0])
+            for case, result in zip(trial.cases, outcome[1], strict=True):
+                case.difference, case.calls = result
         return (root / "log").read_text("utf-8", "replace").splitlines()[-LOG_LINES:]
+
+
+def _serve(
+    trial: Trial, config: Config, sandbox: Sandbox, log: Path
+) -> tuple[Json, list[tuple[list[str] | None, int]]]:
+    """Runs a trial, and returns its results and those of its cases, since this may be another process."""
+    with _process_state(sandbox, log):
+        try:
+            configure(config.log)
+            uvloop.run(serve(validate_for_run(config), trial))
+        except AgentExited as error:
+            next(each for each in trial.cases if each.difference is None).difference = [error.message]
+    results = {name: getattr(trial, name) for name in trial.RESULTS}
+    return results, [(each.difference, each.calls) for each in trial.cases]
 
 
 def _config(base: Config, root: Path, sandbox: Sandbox, intents: Sequence[Json]) -> Config:
@@ -240,7 +299,8 @@ def _config(base: Config, root: Path, sandbox: Sandbox, intents: Sequence[Json])
     routes |= base.record.upstreams()
     record = replace(
         config.record, routes=",".join(f"{name}={url}" for name, url in routes.items()), masks=base.record.masks,
-        except_hosts=base.record.except_hosts,
+        except_hosts=base.record.except_hosts, repeatable=base.record.repeatable, effects=base.record.effects,
+        idempotent=base.record.idempotent, commands=base.record.commands,
     )  # fmt: skip
     agent = replace(
         base.agent, authorization_file=_absolute(base.agent.authorization_file),
@@ -251,8 +311,14 @@ def _config(base: Config, root: Path, sandbox: Sandbox, intents: Sequence[Json])
     )
     return replace(
         config, agent=agent, record=record, workspace=workspace, drain_s=0,
-        secret_key_file=_absolute(base.secret_key_file), offline=True, user=base.user,
+        secret_key_file=_absolute(base.secret_key_file or _key_of_store(base)), offline=True, user=base.user,
     )  # fmt: skip
+
+
+def _key_of_store(base: Config) -> str:
+    """Returns the file with the key of the user's SQLite store, which opens its tasks' encrypted values, or ""."""
+    file = "" if base.store.remote else f"{base.store_path}-key"
+    return file if os.access(file, os.R_OK) else ""
 
 
 def _absolute(file: str) -> str:
@@ -286,10 +352,10 @@ def _process_state(sandbox: Sandbox, log: Path) -> Iterator[None]:
         os.environ.update(variables)
 
 
-def _report(screen: CommandOutput, file: Path, trial: Trial, log: Sequence[str]) -> None:
+def report(screen: CommandOutput, file: str, trial: Trial, log: Sequence[str], containment: Containment) -> None:
     """Prints a file's outcomes."""
     for case in trial.cases:
-        name = f"{visible(str(file), LINE_MAX)}  task {case.handoff.task_id}"
+        name = f"{visible(file, LINE_MAX)}  task {case.handoff.task_id}"
         if case.difference is None:
             screen.line(f"not run  {name}")
         elif not case.difference:
@@ -306,3 +372,5 @@ def _report(screen: CommandOutput, file: Path, trial: Trial, log: Sequence[str])
                 screen.quote("\n".join(log), longest=LINE_MAX)
     for each in trial.refused[:LOG_LINES]:
         screen.line(f"  refused {visible(each, LINE_MAX)}")
+    for each in containment.unreachable([case for case in trial.cases if case.difference])[:LOG_LINES]:
+        screen.line(f"  the task used {visible(each)}, which the test may reach only with --allow {quoted(each)}")

@@ -13,6 +13,7 @@ from bridge.calls.apis import MODELS
 from sidecar.config.workspace import CONTEXT
 from sidecar.errors import ConfigError
 from sidecar.records import Json
+from sidecar.tools.regression.namespace import Mount
 from sidecar.util.users import User
 
 COPIED_BYTES_MAX, COPIED_PATHS_MAX = 1 << 30, 100_000
@@ -51,11 +52,13 @@ class Sandbox:
         root: an empty directory.
         command, env: the agent's.
         workspace: the ``--workspace`` that was given, or "".
+        may_mount: the copies can be mounted over the real directories, so that all paths stay as they are.
         place: the ``path`` of the exported task's workspace and the ``cwd`` of its sidecar, if it had one.
 
     Attributes:
         cwd, command, env: with which to start the agent.
         workspace: the temporary workspace, or "".
+        mounts: what must be mounted before the agent starts.
         renamed: the exported task's directories, by the temporary ones.
 
     Raises:
@@ -63,19 +66,23 @@ class Sandbox:
     """
 
     def __init__(
-        self, root: Path, command: Sequence[str], env: Mapping[str, str], workspace: str, place: Mapping[str, str]
-    ) -> None:
-        here, self.cwd, self.workspace = Path.cwd(), root / "work", ""
+        self, root: Path, command: Sequence[str], env: Mapping[str, str], workspace: str, place: Mapping[str, str],
+        *, may_mount: bool = False,
+    ) -> None:  # fmt: skip
+        here, self._copied, self.workspace = Path.cwd(), root / "work", ""
+        self._may_mount, self.mounts = may_mount and not root.is_relative_to(here), list[Mount]()
+        self.cwd = here if self._may_mount else self._copied
         self.renamed = {str(self.cwd): place.get("cwd") or str(here)}
         self.command = [os.path.abspath(each) if _leads_outside(each) else each for each in command]  # noqa: PTH100
         self.env = {**env, "PWD": str(self.cwd)}
         self._root, self._paths, self._bytes = root, 0, 0
-        self._copy(here, self.cwd, root)
+        self._copy(here, self._copied, root)
+        self.mounts += [Mount(self._copied, here)] if self._may_mount else []
         if place or workspace:
             self._move_workspace(root, here, workspace, place)
         for at, each in enumerate(self.command[1:], 1):  # a script may find its files beside itself
-            if each.startswith(f"{here}/") and os.path.lexists(copy := self.cwd / Path(each).relative_to(here)):
-                self.command[at] = str(copy)
+            if each.startswith(f"{here}/") and os.path.lexists(self._copied / Path(each).relative_to(here)):
+                self.command[at] = str(self.cwd / Path(each).relative_to(here))
 
     def give(self, user: User) -> None:
         """Makes the agent's user the owner of the copies."""
@@ -90,7 +97,13 @@ class Sandbox:
         parent, name = os.path.split(fixed) if mark else (fixed, "")
         old, base = Path(parent), here if configured else Path(place["cwd"])
         is_inside = old.is_relative_to(base)
-        new = self.cwd / old.relative_to(base) if is_inside else root / "workspace"
+        new = made = self._copied / old.relative_to(base) if is_inside else root / "workspace"
+        is_hidden = self._may_mount and old.is_dir() and not (here.is_relative_to(old) or root.is_relative_to(old))
+        if is_inside:
+            new = self.cwd / old.relative_to(base)
+        elif is_hidden:
+            new = old
+            self.mounts.append(Mount(made, old))
         real = {old, here / old.relative_to(base)} if is_inside else {old}
         named = re.compile(rf"(?<![\w./-])(?:{'|'.join(re.escape(str(each)) for each in real)})(?![\w.-])")
         before = self.command, self.env
@@ -99,14 +112,14 @@ class Sandbox:
             key: value if key in ("PATH", "PWD", "OLDPWD", "HOME") else named.sub(lambda _: str(new), value)
             for key, value in self.env.items()
         }
-        if not is_inside and before == (self.command, self.env):
+        if not (is_inside or is_hidden) and before == (self.command, self.env):
             raise ConfigError(
                 f"the agent would use its real workspace {old}, which neither its command nor a variable names",
                 "pass it that path in an argument or a variable, or give the path that it uses as --workspace",
             )
-        if new.resolve() != new:
+        if made.resolve() != made:
             raise ConfigError(f"the workspace {old} leads through a link", "give its real path as --workspace")
-        new.mkdir(parents=True, exist_ok=True)
+        made.mkdir(parents=True, exist_ok=True)
         self.workspace = str(new / (name + mark + rest))
         recorded = place.get("path", str(old)).partition(CONTEXT)
         self.renamed[str(new)] = os.path.dirname(recorded[0]) if recorded[1] else recorded[0]  # noqa: PTH120
@@ -124,13 +137,20 @@ class Sandbox:
                     continue
                 if path.is_symlink() and path.resolve().is_relative_to(Path.cwd()):
                     (target / path.name).symlink_to(self.cwd / path.resolve().relative_to(Path.cwd()))
-                elif path.is_symlink() or path.name == "node_modules" or (path / "pyvenv.cfg").is_file():
+                elif self._may_mount and _has_packages(path) and not path.is_symlink():
+                    (target / path.name).mkdir()
+                    self.mounts.append(Mount(path, target / path.name, is_read_only=True))
+                elif path.is_symlink() or _has_packages(path):
                     (target / path.name).symlink_to(path.resolve())
                 elif path.is_dir():
                     self._copy(path, target / path.name, root)
                 elif path.is_file():
                     self._bytes += path.stat().st_size
                     shutil.copy2(path, target / path.name)
+
+
+def _has_packages(path: Path) -> bool:
+    return (path.name == "node_modules" and path.is_dir()) or (path / "pyvenv.cfg").is_file()
 
 
 def _leads_outside(argument: str) -> bool:

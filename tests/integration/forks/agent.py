@@ -3,6 +3,9 @@
 import datetime as dt
 import json
 import os
+import shutil
+import socket
+import subprocess
 import sys
 import urllib.request
 import uuid
@@ -14,7 +17,7 @@ from sidecar.worker import recorded
 
 UPSTREAM, KEY = os.environ["UPSTREAM"], os.environ["OPENAI_API_KEY"]
 REPO = Path(os.environ.get("REPO", "repo"))
-TASKS = {}
+TASKS, MEMORY = {}, []
 
 
 def post(path, body, opener=urllib.request.urlopen, **headers):
@@ -45,8 +48,35 @@ def stray():
             attempt()
 
 
+def count(port):
+    with socket.create_connection(("127.0.0.1", port)) as counter:
+        counter.sendall(b"INCR tasks\r\n")
+        counter.recv(9)
+
+
+def process_id():
+    return os.getpid()
+
+
+def brief_work(text, behaviour):
+    """Two model calls round a payment, with the faults that ``behaviour`` names."""
+    steady, messages = (
+        recorded if behaviour.get("wrapped") else lambda each: each,
+        MEMORY * behaviour.get("remembers", 0),
+    )
+    ask(messages, f"{text} {os.getpid() if behaviour.get('tells_pid') else ''}")
+    if port := behaviour.get("counter"):
+        steady(count)(port)
+    post("/pay", {"worker": steady(process_id)() if behaviour.get("posts_pid") else 0, "reply": {"echo": None}})
+    last = ask(messages, "Sum up.")
+    MEMORY[:] = messages
+    return last
+
+
 def work(text):
     behaviour, messages, reference = json.loads(Path("behaviour.json").read_text()), [], str(uuid.uuid4())
+    if behaviour.get("brief"):
+        return brief_work(text, behaviour)
     ask(messages, f"{text} It is {dt.datetime.now(dt.UTC).isoformat()}.")
     with (REPO / "notes.txt").open("a") as notes:
         notes.write("checked\n")
@@ -96,6 +126,8 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
+if url := os.environ.get("CURL"):
+    subprocess.run(["env", "-i", shutil.which("curl"), "-s", url], check=False)
 if "--stray" in sys.argv:
     stray()
 ThreadingHTTPServer(("127.0.0.1", 0), Handler).serve_forever()

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
-import shutil
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -13,83 +11,15 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from sidecar.testing import SidecarProcess, free_port
-from sidecar.testing.nursery import ForkServer
-from tests.integration.support import commands, forking
+from tests.integration.forks.project import AGENT, Project
 from tests.integration.support.browser import CHROMIUM, NARROW, WIDE, chromium
 from tests.integration.support.puppet import Upstream
 from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.stage import message, staged, wait_for
+from tests.integration.support.stage import staged
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-AGENT = [sys.executable, "agent.py"]
 BUG = {"prompt": "Sum up, with a bug.", "do": [400] * 9}
 HOSTILE = "Sum up.\x1b[31m\x1b]0;title\x07"
-
-
-class Project:
-    """A user's directory, with a sidecar that runs the agent in it."""
-
-    def __init__(self, stage, upstream, url):
-        self.stage, self.upstream, self.directory = stage, upstream, stage.directory / "project"
-        self.notes, self.mailbox = self.directory / "repo" / "notes.txt", stage.directory / "mailbox"
-        self.notes.parent.mkdir(parents=True)
-        shutil.copy(Path(__file__).with_name("agent.py"), self.directory)
-        self.env = {
-            "UPSTREAM": url,
-            "MAILBOX": str(self.mailbox),
-            "XDG_STATE_HOME": str(stage.directory / "state"),
-        }
-        self.control_port = str(free_port())
-        options = {"port": str(free_port()), "control_port": self.control_port, "store": stage.store_url}
-        options |= {"record_port": "0", "grpc_port": "0", "workspace": "repo"}
-        self.forks = ForkServer(forking.PRELOADED["sidecar.cli"], cwd=self.directory)
-        launched = type("Launched", (SidecarProcess,), {"popen": self.forks.popen})
-        env = self.env | {"OPENAI_API_KEY": "the-real-key"}
-        self.sidecar = launched("run", options, stage.directory, env=env, command=AGENT)
-        stage.processes.append(self.sidecar)
-
-    def edit(self, **behaviour):
-        (self.directory / "behaviour.json").write_text(json.dumps(behaviour))
-
-    def copy(self, directory):
-        """Makes another checkout, in which an edit has moved the agent's lines."""
-        shutil.copytree(self.directory, directory, dirs_exist_ok=True)
-        source = (directory / "agent.py").read_text()
-        (directory / "agent.py").write_text(source.replace("def work(text):", "\ndef work(text):\n    len(text)"))
-        return directory
-
-    async def task(self, text, **behaviour):
-        self.edit(**behaviour)
-        self.notes.write_text("start\n")
-        task = (await self.stage.rpc(self.sidecar, "SendMessage", message(text), 60))["task"]["id"]
-        self.sent()
-        return task
-
-    def sent(self):
-        """Returns the calls and mails since the last time."""
-        mails = self.mailbox.read_text().split() if self.mailbox.exists() else []
-        paths = [each.path for each in self.upstream.calls]
-        self.upstream.calls.clear()
-        self.mailbox.unlink(missing_ok=True)
-        return [*paths, *mails]
-
-    async def run(self, *arguments):
-        env = {name: value for name, value in os.environ.items() if not name.startswith(("DHP_", "OPENAI_"))}
-        return await commands.run(self.forks.popen, arguments, env | self.env)
-
-    async def export(self, task):
-        (file := self.stage.directory / f"{task}.jsonl").write_text(
-            (await self.run("export", task, "--store", self.stage.store_url)).out
-        )
-        return file
-
-    async def completes(self, task):
-        async def state():
-            found = (await self.stage.task(self.sidecar, task))["status"]["state"]
-            return found not in ("TASK_STATE_SUBMITTED", "TASK_STATE_WORKING") and found
-
-        assert await wait_for(state, 60) == "TASK_STATE_COMPLETED"
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

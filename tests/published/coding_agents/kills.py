@@ -126,6 +126,20 @@ class Rig:
         (self._directory / f"requests-{jobs[0].name}.json").write_text(json.dumps(self._model.seen))
         return [{**each, "point": str(point or "clean"), "seconds": time.monotonic() - began} for each in rows]
 
+    def tested(self, task, count):
+        """Returns the row for ``dhp-sidecar test --kill`` on a task. It must not reach the model or the tracker."""
+        [job], began = self._jobs.values(), time.monotonic()
+        before = (
+            len(job.paid),
+            job.counts(),
+            job.faults(answer := self._call("GetTask", "tasks/get", {"id": task})),
+        )
+        done = self._served.test_kills(task, "--kills", count, "--secret-key-file", self._directory / "key")
+        faults = [f"it exits with {done.returncode}:\n{done.stdout}{done.stderr}"] if done.returncode else []
+        faults += ["it has changed the world"] * (before != (len(job.paid), job.counts(), job.faults(answer)))
+        row = {"task": task, "state": "tested", "runs": count, "paid": len(job.paid), **job.counts()}
+        return row | {"faults": faults, "point": "test --kill", "seconds": time.monotonic() - began}
+
     def _new_job(self):
         name = f"job-{len(self._jobs):04}"
         workspace = self._directory / self._workspace.format(context=name)

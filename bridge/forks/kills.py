@@ -1,0 +1,173 @@
+"""The policy of ``dhp-sidecar test --kill``: what one kill costs, while the recordings play the outside world.
+
+The world answers a call that differs from its recording, as a real one would. Only the difference between the
+killed run and its re-run costs something, because that is what a real journal would see.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from bridge.advice import avoided, declared
+from bridge.calls import drift
+from bridge.calls.keys import COMMANDS, Call, differences, outline
+from bridge.calls.requests import StoredRequest
+from bridge.forks.regression import Comparison, Expected, Match
+from bridge.steps.history import History
+from bridge.steps.kinds.catalog import kind_of
+from bridge.steps.kinds.command import is_declared
+from bridge.steps.model import Step
+from bridge.steps.records import Recording
+
+_STEADY: Final = "get that value from a function that has the decorator @recorded, and record the task again"
+
+
+class Fault(NamedTuple):
+    """Why a kill costs something, and what to do about it. Both may hold users' text."""
+
+    cause: str
+    fix: str
+
+
+@dataclass
+class Cost:
+    """What one kill has cost.
+
+    Attributes:
+        step: the step during which the agent was killed.
+        paid: the model calls that were paid again.
+        repeated: the effects that were repeated.
+        is_same: whether the task had the same result; None if a review would have come first.
+    """
+
+    step: str = ""
+    paid: int = 0
+    repeated: int = 0
+    reviews: int = 0
+    is_same: bool | None = True
+    faults: list[Fault] = field(default_factory=list)
+
+    def note_review(self, fault: Fault) -> None:
+        """Notes that the task would stop here."""
+        self.reviews, self.is_same = 1, None
+        self.faults.append(fault)
+
+
+class _Made(NamedTuple):
+    step: Step
+    call: Call
+    sent: StoredRequest
+    is_exact: bool
+
+
+@dataclass
+class Kill(Comparison):
+    """The calls of a run that is killed during one step, and those of its re-run.
+
+    Attributes:
+        victim: that step's number in the fork, or 0 for a run without a kill.
+        kill: kills the agent, and returns when it is dead.
+        repeatable: the items of ``record.repeatable``.
+        killed_run: the number of the run that has been killed, or 0.
+    """
+
+    victim: int = 0
+    kill: Callable[[], None] = lambda: None
+    repeatable: Sequence[str] = ()
+    cost: Cost = field(default_factory=Cost)
+    killed_run: int = 0
+    _made: dict[int, _Made] = field(default_factory=dict)
+    _all: dict[int, Expected] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self._all = {**self.expected}
+
+    def match(self, history: History, call: Call, path: str, sent: StoredRequest) -> Match | None:
+        """See ``Comparison.match``. The agent is killed while it waits for the victim's answer."""
+        step, expected = kind_of(call).describe(call), {**self.expected}
+        is_exact = history.find(step) is not None
+        if (found := super().match(history, call, path, sent)) is None:
+            return None
+        number, now = found.recording.call, _Made(step, call, sent, is_exact)
+        if self.killed_run in (0, history.run):
+            self._made.setdefault(number, now)
+            self.ids |= call.fresh.ids
+            self.expected = expected if self.killed_run else self.expected  # it was sent just before the kill
+        elif number in self._made and not self.cost.reviews and _differs(self._made[number], now):
+            self._note_miss(found, self._made[number], now)
+        if number == self.victim and not self.killed_run:
+            self.killed_run, self.expected, self.cost.step = history.run, {**self._all}, found.name
+            self.kill()
+        return found
+
+    def is_killed(self, run: int) -> bool:
+        """See ``Comparison.is_killed``."""
+        return run == self.killed_run
+
+    def _nearest(self, history: History, call: Call, path: str, sent: StoredRequest) -> Recording | None:
+        """Failing the nearest recording, returns the next one of the same operation."""
+        before, step = self.difference, kind_of(call).describe(call)
+        found = super()._nearest(history, call, path, sent)
+        alike = (number for number, each in self.expected.items() if each.intent["label"] == call.label)
+        if found is None and (number := next((each for each in alike if each in history.unused), 0)):
+            self.difference, found = before, history.unused[number]
+            found.accept(step)
+            found.header_keys = None
+        return found
+
+    def _note_miss(self, found: Match, first: _Made, now: _Made) -> None:
+        call = now.call
+        paths = differences(outline(first.call), call)
+        cause = f"{found.name} differs in the re-run: {drift.in_words(first.sent, now.sent, call.api, paths)}"
+        if now.step.is_paid and not call.effect.guarded:
+            self.cost.paid += 1
+            self.cost.faults.append(
+                Fault(cause, f"if that text does not matter, list it in --record-masks; else {_STEADY}")
+            )
+        elif call.effect.guarded or self._is_guarded_command(found.recording):
+            self.cost.note_review(Fault(cause, f"{_STEADY}. Or, if a repeat does no harm, {avoided(call.label)}"))
+            self.note_difference(cause)
+
+    def _is_guarded_command(self, recording: Recording) -> bool:
+        text = recording.label.partition(" ")[2]
+        return recording.target == COMMANDS and recording.effect.guarded and not is_declared(text, self.repeatable)
+
+    def forget_skipped(self, *, has_checkpoint: bool) -> Expected | None:
+        """Leaves out of ``expected`` what only the killed run has made. Returns the first effect among that."""
+        skipped = [self.expected.pop(each) for each in self._made if self.killed_run and each in self.expected]
+        effects = (each for each in skipped if each.intent.get("effect") in ("once", "idempotent"))
+        return None if has_checkpoint else next(effects, None)
+
+
+def _differs(first: _Made, now: _Made) -> bool:
+    """Whether a re-run's call would miss the recording that the killed run has left."""
+    is_alike = first.step.masked_key in (now.step.masked_key, *now.step.other_keys)
+    return not ((first.is_exact and now.is_exact) or first.step.key == now.step.key or is_alike)
+
+
+def faults_of(uses: Iterable[tuple[str, str]]) -> list[Fault]:
+    """Returns the faults for uses that are not recorded, each a verb and an object."""
+    faults = []
+    for verb, name in uses:
+        is_file = verb not in ("used", "started")
+        protect = "give --workspace a directory that holds it" if is_file else (
+            "do that in a function that has the decorator @recorded"
+        )  # fmt: skip
+        allow = f" --allow {declared([name])}" * (verb != "started")
+        faults.append(
+            Fault(
+                f"the agent {verb} {name}, which is not recorded, so a re-run does that again",
+                f"{protect}, and record the task again. Or, if a repeat does no harm, give the sidecar "
+                f"--record-repeatable {declared([name])}" + f", and give this test that and{allow}" * bool(allow),
+            )
+        )
+    return faults
+
+
+def sample(points: Collection[tuple[int, int]], count: int, seed: int) -> list[tuple[int, int]]:
+    """Returns at most ``count`` points in their order. The last is among them, since it has the most to lose."""
+    *others, last = points
+    return [*sorted(random.Random(seed).sample(others, min(len(others), count - 1))), last]  # noqa: S311

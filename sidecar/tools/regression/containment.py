@@ -1,0 +1,123 @@
+"""What keeps a test's agent from the real world, and which tasks it cannot keep from it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from bridge.a2a.turns.repeats import is_declared, unrecorded_uses
+from bridge.advice import quoted
+from bridge.calls.coding_agents import is_coding_agent
+from bridge.calls.keys import DATABASES
+from sidecar.config import Config
+from sidecar.config.options import authority
+from sidecar.errors import ConfigError
+from sidecar.tools.regression import namespace
+from sidecar.tools.regression.namespace import Address
+
+if TYPE_CHECKING:
+    from sidecar.tools.regression.command import Case
+
+Use = tuple[str, str]
+"""A verb, and the address, path or program that it was done to."""
+
+
+@dataclass(frozen=True)
+class Containment:
+    """The user's choices.
+
+    Attributes:
+        allowed: the addresses and paths that the agent may really use.
+        is_waived: the user insists on a test that nothing contains.
+    """
+
+    allowed: Sequence[str] = ()
+    is_waived: bool = False
+
+    @property
+    def has_namespace(self) -> bool:
+        """Whether the agent gets its own network."""
+        return not self.is_waived and namespace.is_available()
+
+    @property
+    def addresses(self) -> list[Address]:
+        """The servers among ``allowed``.
+
+        Raises:
+            ConfigError: an item is neither an address nor an absolute path.
+        """
+        found = {each: _address(each) for each in self.allowed if not each.startswith("/")}
+        if wrong := next((text for text, address in found.items() if address is None), None):
+            raise ConfigError(f"--allow takes HOST:PORT or an absolute path, not {wrong!r}")
+        return [*dict.fromkeys(filter(None, found.values()))]
+
+    @property
+    def summary(self) -> str:
+        """Tells the user what the agent can reach."""
+        start = "No recorded call is sent"
+        if not self.has_namespace:
+            why = "as you have asked" if self.is_waived else "because this system allows no network namespace"
+            return f"{start}, and other HTTP calls are refused. Other connections are not stopped, {why}."
+        reached = ", ".join(authority(*each) for each in self.addresses)
+        return f"{start}, and the agent has no network" + f", apart from {reached}" * bool(reached) + "."
+
+    def unreachable(self, cases: Sequence[Case]) -> list[str]:
+        """Returns the servers that some tasks have used, and that the agent cannot reach in the test."""
+        names = dict.fromkeys(name for case in cases for _, name in _uses(case)) if self.has_namespace else ()
+        return [each for each in names if _address(each) and _address(each) not in self.addresses]
+
+    def check(self, cases: Sequence[Case], config: Config) -> None:
+        """Raises ConfigError if a task has done something that the test can neither replay nor contain."""
+        if self.is_waived:
+            return
+        for case in cases:
+            if not self.has_namespace and "hooked" not in (case.handoff.bound or {}):
+                text = f"task {case.handoff.task_id} was not observed, and this system allows no network namespace"
+                raise ConfigError(
+                    f"{text}, so the test could reach the real world", "--uncontained runs it anyway"
+                )
+            for verb, name in _uses(case):
+                if not self._contains(verb, name, case, config):
+                    text = (
+                        f"task {case.handoff.task_id} {verb} {name}, which the test can neither replay nor contain"
+                    )
+                    is_named = name.startswith("/") or _address(name)
+                    flag = f"--allow {quoted(name)}" if is_named else "--uncontained"
+                    raise ConfigError(text, f"if the test may really do that, again and again, give {flag}")
+
+    def _contains(self, verb: str, name: str, case: Case, config: Config) -> bool:
+        if name.startswith("/"):
+            places = (each["place"] for each in case.original.calls.values() if "cwd" in each.get("place", ()))
+            copied = [Path.cwd(), *(Path(each["cwd"]) for each in places)]
+            copied += [Path(config.workspace.directory).absolute()] if config.workspace.directory else []
+            return is_declared(name, self.allowed) or any(map(Path(name).is_relative_to, copied))
+        if address := _address(name):
+            return self.has_namespace or address in self.addresses
+        # A program without a network can still change files outside the copy.
+        return verb == "started" and is_coding_agent([name])
+
+
+def _address(text: str) -> Address | None:
+    host, _, port = text.rpartition(":")
+    is_valid = (
+        host and not host.startswith("/") and port.isascii() and port.isdecimal() and 0 < int(port) < 1 << 16
+    )
+    return Address(host.strip("[]").lower(), int(port)) if is_valid else None
+
+
+def _uses(case: Case) -> Iterator[Use]:
+    """Yields what a task has used without a recording. An agent also opens a database whose steps are replayed."""
+    for verb, name in unrecorded_uses(case.handoff.calls, (), is_hooked=True):
+        if verb != "used its own server at":
+            yield verb, _place_of(name)
+    for target in {each.get("target", "") for each in case.original.calls.values()}:
+        if target.startswith(DATABASES):
+            yield "used", _place_of(target)
+
+
+def _place_of(name: str) -> str:
+    """Returns a database's server or file, and any other name as it is."""
+    place = name.removeprefix(DATABASES)
+    return name if place == name else place if place.startswith("/") else place.rpartition("/")[0]

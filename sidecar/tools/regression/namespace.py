@@ -1,0 +1,208 @@
+"""Runs a test in Linux namespaces: without a network, and with copies mounted over the agent's directories.
+
+The test runs in a child process, so the parent can still reach the addresses that the user has allowed, and can
+remove the copies without meeting a mount.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import fcntl
+import ipaddress
+import os
+import pickle
+import signal
+import socket
+import struct
+import sys
+import tempfile
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from functools import cache, partial
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+import psutil
+
+from sidecar.errors import ConfigError
+from sidecar.util.background import cancel_and_wait, spawn
+
+T = TypeVar("T")
+
+_NEWNS, _NEWUSER, _NEWNET = 0x20000, 0x10000000, 0x40000000
+_RDONLY, _REMOUNT, _BIND, _REC, _PRIVATE = 0x1, 0x20, 0x1000, 0x4000, 0x40000
+_LOCKED = 0x2 | 0x4 | 0x8
+"""nosuid, nodev and noexec, which ``statvfs`` and ``mount`` number alike. An ordinary user must keep them."""
+_SET_FLAGS, _SET_ADDRESS, _SET_NETMASK, _UP = 0x8914, 0x8916, 0x891C, 0x1
+_DEATH_SIGNAL = 1
+_STAND_IN = ipaddress.IPv4Address("127.77.0.1")
+
+
+class Mount(NamedTuple):
+    """A directory that is shown at another place."""
+
+    source: Path
+    target: Path
+    is_read_only: bool = False
+
+
+class Address(NamedTuple):
+    """A server that a test may reach."""
+
+    host: str
+    port: int
+
+
+@cache
+def is_available() -> bool:
+    """Returns whether the system lets this user have the namespaces."""
+    if sys.platform != "linux":
+        return False
+    with tempfile.TemporaryDirectory() as name:
+        if not (child := os.fork()):
+            try:
+                _enter([Mount(Path(name), Path(name), is_read_only=True)], ())
+                os._exit(0)
+            finally:
+                os._exit(1)
+        return os.waitpid(child, 0)[1] == 0
+
+
+def run_inside(work: Callable[[], T], root: Path, mounts: Sequence[Mount], allowed: Sequence[Address]) -> T | None:
+    """Returns the result of some work, or None if it was interrupted. This process must have no other thread.
+
+    Args:
+        work: its result and its errors must be fit for ``pickle``.
+        root: a temporary directory.
+        mounts: are made in this order.
+        allowed: can be reached under their own names.
+    """
+    outer, inner = socket.socketpair()
+    with outer, inner, tempfile.TemporaryFile() as result:
+        if not (child := os.fork()):
+            try:
+                try:
+                    listeners = _prepare(root, mounts, allowed)
+                    socket.send_fds(inner, [b"."], [each.fileno() for each in listeners])
+                    outcome: object = work()
+                except Exception as error:  # noqa: BLE001 - the parent raises it
+                    outcome = error
+                pickle.dump(outcome, result)
+                result.flush()
+            finally:
+                os._exit(0)
+        inner.close()
+        asyncio.run(_relay_until_end(child, socket.recv_fds(outer, 1, len(allowed))[1], allowed))
+        result.seek(0)
+        found: T | Exception | None = pickle.loads(data) if (data := result.read()) else None  # noqa: S301 - our own
+    if isinstance(found, Exception):
+        raise found
+    return found
+
+
+# --- the child ---------------------------------------------------------------------------------------------------
+
+
+def _call(function: str, *arguments: object) -> None:
+    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments):
+        raise OSError(number := ctypes.get_errno(), f"{function}: {os.strerror(number)}")
+
+
+def _mount(source: Path | None, target: Path, flags: int) -> None:
+    _call("mount", source and os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None)
+
+
+def _enter(mounts: Sequence[Mount], addresses: Sequence[str]) -> None:
+    user, group = os.geteuid(), os.getegid()
+    try:
+        _call("unshare", _NEWNS | _NEWNET)
+    except PermissionError:
+        _call("unshare", _NEWNS | _NEWNET | _NEWUSER)
+        for name, text in (
+            ("setgroups", "deny"),
+            ("uid_map", f"{user} {user} 1"),
+            ("gid_map", f"{group} {group} 1"),
+        ):
+            Path(f"/proc/self/{name}").write_text(text)
+    _mount(None, Path("/"), _REC | _PRIVATE)
+    for source, target, is_read_only in mounts:
+        _mount(source, target, _BIND | _REC)
+        if is_read_only:
+            _mount(None, target, _REMOUNT | _BIND | _RDONLY | os.statvfs(target).f_flag & _LOCKED)
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
+        fcntl.ioctl(control, _SET_FLAGS, struct.pack("16sh22x", b"lo", _UP))
+        for number, address in enumerate(dict.fromkeys(addresses)):
+            for request, value in ((_SET_ADDRESS, address), (_SET_NETMASK, "255.255.255.255")):
+                packed = struct.pack("16sH2x4s16x", b"lo:%d" % number, socket.AF_INET, socket.inet_aton(value))
+                fcntl.ioctl(control, request, packed)
+
+
+def _prepare(root: Path, mounts: Sequence[Mount], allowed: Sequence[Address]) -> list[socket.socket]:
+    """Enters the namespaces, and returns a listener for each allowed address."""
+    names = {each.host for each in allowed if not _is_address(each.host)} - {"localhost"}
+    local = {name: str(_STAND_IN + number) for number, name in enumerate(sorted(names))} | {
+        "localhost": "127.0.0.1"
+    }
+    hosts = [local.get(each.host, each.host) for each in allowed]
+    # An agent may listen at its machine's own address.
+    own = (
+        each.address for found in psutil.net_if_addrs().values() for each in found if each.family == socket.AF_INET
+    )
+    try:
+        if names:
+            lines = "".join(f"{local[name]} {name}\n" for name in names)
+            (root / "hosts").write_text(lines + Path("/etc/hosts").read_text())
+            mounts = [Mount(root / "hosts", Path("/etc/hosts")), *mounts]
+        _enter(mounts, [each for each in (*own, *hosts) if ":" not in each and not each.startswith("127.")])
+        _call("prctl", _DEATH_SIGNAL, signal.SIGTERM)
+        return [
+            socket.create_server((host, each.port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+            for host, each in zip(hosts, allowed, strict=True)
+        ]
+    except OSError as error:
+        hint = "--uncontained runs it without that, and lets the agent reach any address"
+        raise ConfigError(f"the test cannot be given its own network and directories: {error}", hint) from None
+
+
+def _is_address(host: str) -> bool:
+    with suppress(ValueError):
+        return bool(ipaddress.ip_address(host))
+    return False
+
+
+# --- the parent --------------------------------------------------------------------------------------------------
+
+
+async def _relay_until_end(child: int, listeners: Sequence[int], allowed: Sequence[Address]) -> None:
+    loop, relays = asyncio.get_running_loop(), list[asyncio.Task[None]]()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        loop.add_signal_handler(number, os.kill, child, number)
+
+    def accept(address: Address, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        relays.append(spawn(_relay(address, reader, writer)))
+
+    servers = [
+        await asyncio.start_server(partial(accept, address), sock=socket.socket(fileno=listener))
+        for listener, address in zip(listeners, allowed, strict=False)
+    ]
+    await asyncio.to_thread(os.waitpid, child, 0)
+    for each in servers:
+        each.close()
+    await cancel_and_wait(*relays)
+
+
+async def _relay(address: Address, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with closing(writer), suppress(OSError):
+        answers, requests = await asyncio.open_connection(*address)
+        with closing(requests):
+            await asyncio.gather(_copy(reader, requests), _copy(answers, writer))
+
+
+async def _copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
+    with suppress(OSError):
+        while data := await source.read(1 << 16):
+            target.write(data)
+            await target.drain()
+    with suppress(OSError, RuntimeError):
+        target.write_eof()

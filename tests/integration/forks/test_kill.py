@@ -1,0 +1,125 @@
+"""``test --kill``, as a user meets it: a task is recorded under ``run --``, tested, and mended as advised."""
+
+import asyncio
+import re
+import shutil
+from contextlib import closing
+
+import pytest
+import pytest_asyncio
+
+from sidecar.tools.regression import namespace
+from tests.integration.forks.project import AGENT, Project
+from tests.integration.support.puppet import Upstream
+from tests.integration.support.raw_agent import RawAgent
+from tests.integration.support.stage import staged
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+matrix = pytest.mark.matrix
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def project(tmp_path_factory):
+    async with staged(tmp_path_factory.mktemp("kill")) as stage, RawAgent(upstream := Upstream()) as server:
+        project = Project(stage, upstream, server.url)
+        with closing(project.forks):
+            await stage.ready()
+            yield project
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def counter():
+    """Stands for Redis. Yields its port and the commands that it has got."""
+    got = []
+
+    async def serve(reader, writer):
+        with closing(writer):
+            got.append(await reader.readline())
+            writer.write(b":1\r\n")
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield server.sockets[0].getsockname()[1], got
+
+
+@pytest.fixture
+def contained():
+    if not namespace.is_available():
+        pytest.skip("the system allows no network namespace")
+
+
+async def killed(project, task, *options):
+    """Returns the exit status, the rows without their first cell, and the output."""
+    done = await project.run(
+        "test", "--kill", task[:8], "--store", project.stage.store_url, *options, "--", *AGENT
+    )
+    assert project.sent() == []
+    rows = re.findall(r"^call-\d+ .*?  (\d+) +(\d+) +(\d+) +(\w.*)$", done.out, re.MULTILINE)
+    return done.status, [" ".join(each) for each in rows], done.out + done.err
+
+
+async def test_a_process_id_in_an_effect_fails_and_is_named(project):
+    task = await project.task("Pay.", brief=1, posts_pid=1, tells_pid=1)
+    status, rows, out = await killed(project, task, "--kills", "2", "--seed", "1")
+    assert (status, rows) == (1, ["1 0 0 same", "1 0 1 waits for a review"]), out
+    assert re.search(
+        r"cause: .*/pay\) differs in the re-run: .*worker.*\d+.*\nfix: .*@recorded.*--record-repeatable", out
+    )
+    assert "2 kills of 3 steps, with --seed 1: 2 cost something" in out
+
+
+@matrix
+async def test_it_passes_with_either_advice(project):
+    task = await project.task("Pay.", brief=1, posts_pid=1)
+    flag = re.search(r"--record-repeatable (\S+)", (await killed(project, task, "--kills", "1"))[2])
+    assert (await killed(project, task, *flag[0].split()))[:2] == (0, ["0 0 0 same"] * 3)
+    mended = await project.task("Pay.", brief=1, posts_pid=1, wrapped=1)
+    assert (await killed(project, mended))[:2] == (0, ["0 0 0 same"] * 4)
+
+
+@pytest.mark.usefixtures("contained")
+async def test_an_unrecorded_counter_fails_is_not_reached_and_passes_as_advised(project, counter):
+    port, got = counter
+    task = await project.task("Count.", brief=1, counter=port)
+    status, _, out = await killed(project, task)
+    assert (status, len(got), f"cause: the agent used 127.0.0.1:{port}, which is not" in out) == (1, 1, True), out
+    flags = re.search(r"--record-repeatable \S+(?=,)", out)[0], re.search(r"that and (--allow \S+)", out)[1]
+    assert (await killed(project, task, "--kills", "1", *" ".join(flags).split()))[:2] == (0, ["0 0 0 same"])
+    assert len(got) == 4
+
+
+@matrix
+async def test_a_counter_is_repeated_by_the_kills_after_it_unless_it_is_recorded(project, counter):
+    port, got = counter
+    task = await project.task("Count.", brief=1, counter=port)
+    assert (await killed(project, task, "--uncontained"))[:2] == (1, ["0 0 0 same", *["0 1 0 same"] * 2])
+    mended, before = await project.task("Count.", brief=1, counter=port, wrapped=1), len(got)
+    assert ((await killed(project, mended))[:2], len(got)) == ((0, ["0 0 0 same"] * 4), before)
+
+
+@matrix
+async def test_files_ids_and_functions_cost_nothing_and_the_real_files_stay(project):
+    export = await project.export(await project.task("Pay."))
+    project.notes.write_text("mine\n")
+    done = await project.run("test", "--kill", export, "--", *AGENT)
+    assert (done.status, project.sent(), project.notes.read_text()) == (0, [], "mine\n"), done
+    assert "5 kills: none cost anything" in done.out
+
+
+@matrix
+async def test_a_stored_task_is_tested_with_the_earlier_tasks_of_its_conversation(tmp_path):
+    async with staged(tmp_path) as stage, RawAgent(upstream := Upstream()) as server:
+        with closing((project := Project(stage, upstream, server.url)).forks):
+            await stage.ready()
+            for text in ("One.", "Two."):
+                task = await project.task(text, {"contextId": "talk"}, brief=1, remembers=1)
+            status, rows, out = await killed(project, task)
+    assert (status, rows) == (0, ["0 0 0 same"] * 6), out
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
+@pytest.mark.usefixtures("contained")
+async def test_a_program_with_its_own_environment_reaches_nothing(project, counter, monkeypatch):
+    port, got = counter
+    export = await project.export(await project.task("Pay.", brief=1))
+    monkeypatch.setitem(project.env, "CURL", f"http://127.0.0.1:{port}")
+    assert ((await project.run("test", export, "--", *AGENT)).status, got) == (0, [])
