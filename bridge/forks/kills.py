@@ -156,7 +156,7 @@ def faults_of(uses: Iterable[tuple[str, str]]) -> list[Fault]:
         protect = "give --workspace a directory that holds it" if is_file else (
             "do that in a function that has the decorator @recorded"
         )  # fmt: skip
-        allow = f" --allow {declared([name])}" * (verb != "started")
+        allow = f" --allow {declared([name])}" * (verb == "used")
         faults.append(
             Fault(
                 f"the agent {verb} {name}, which is not recorded, so a re-run does that again",

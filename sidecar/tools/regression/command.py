@@ -86,6 +86,8 @@ class Trial:
 
     RESULTS: ClassVar[Sequence[str]] = ("refused",)
     """The attributes that a run changes, apart from the cases."""
+    COPIES_MORE: ClassVar[bool] = False
+    """Whether the agent also gets copies of the other directories in which the tasks have written."""
 
     @property
     def has_ended(self) -> bool:
@@ -264,6 +266,7 @@ def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]
         env |= {key: value for key, value in stand_in_keys(intents).items() if not env.get(key)}
         is_inside = containment.has_namespace
         sandbox = Sandbox(root, base.command, env, base.workspace.directory, place, may_mount=is_inside)
+        sandbox.copy_too(containment.directories(trial.cases, base) if trial.COPIES_MORE else ())
         sandbox.give(base.agent_user)
         trial.renamed, config = sandbox.renamed, trial.configured(_config(base, root, sandbox, intents))
         (root / "log").touch()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -87,16 +89,47 @@ class Containment:
                     flag = f"--allow {quoted(name)}" if is_named else "--uncontained"
                     raise ConfigError(text, f"if the test may really do that, again and again, give {flag}")
 
+    def directories(self, cases: Sequence[Case], config: Config) -> list[Path]:
+        """Returns the further directories that the agent gets copies of, since some tasks have written there."""
+        files = (
+            name for case in cases for verb, name in _uses(case) if self._is_outside(verb, name, case, config)
+        )
+        found = sorted(filter(None, {*map(_directory_for, files)})) if self.has_namespace else []
+        return [each for each in found if {*found}.isdisjoint(each.parents)]
+
+    def _is_outside(self, verb: str, name: str, case: Case, config: Config) -> bool:
+        """Whether a use is that of a file which is not allowed, and is in neither of the usual copies."""
+        places = (each["place"] for each in case.original.calls.values() if "cwd" in each.get("place", ()))
+        copied = [Path.cwd(), *(Path(each["cwd"]) for each in places)]
+        copied += [Path(config.workspace.directory).absolute()] if config.workspace.directory else []
+        is_file = name.startswith("/") and verb != "used"
+        return is_file and not (is_declared(name, self.allowed) or any(map(Path(name).is_relative_to, copied)))
+
     def _contains(self, verb: str, name: str, case: Case, config: Config) -> bool:
+        if self._is_outside(verb, name, case, config):
+            return self.has_namespace and _directory_for(name) is not None
         if name.startswith("/"):
-            places = (each["place"] for each in case.original.calls.values() if "cwd" in each.get("place", ()))
-            copied = [Path.cwd(), *(Path(each["cwd"]) for each in places)]
-            copied += [Path(config.workspace.directory).absolute()] if config.workspace.directory else []
-            return is_declared(name, self.allowed) or any(map(Path(name).is_relative_to, copied))
+            return verb != "used" or is_declared(name, self.allowed)  # a socket's path leads out of the namespace
         if address := _address(name):
             return self.has_namespace or address in self.addresses
         # A program without a network can still change files outside the copy.
         return verb == "started" and is_coding_agent([name])
+
+
+def settings_directory(name: str) -> Path | None:
+    """Returns the hidden directory in the user's home that holds a file. Programs keep their own state there."""
+    home, path = Path.home(), Path(name)
+    top, *rest = path.relative_to(home).parts or [""] if path.is_relative_to(home) else [""]
+    depth = {".cache": 1, ".config": 1, ".local": 2}.get(top, 0)
+    return home.joinpath(top, *rest[:depth]) if top.startswith(".") and len(rest) > depth else None
+
+
+def _directory_for(name: str) -> Path | None:
+    """Returns the directory to copy for a file, or None if that would hide too much."""
+    start = settings_directory(name) or Path(name).parent
+    found = next(each for each in (start, *start.parents) if each.is_dir())
+    needed = (Path.cwd(), Path.home(), Path(tempfile.gettempdir()).resolve(), Path(sys.prefix))
+    return None if any(each.is_relative_to(found) for each in needed) else found
 
 
 def _address(text: str) -> Address | None:
@@ -111,13 +144,12 @@ def _uses(case: Case) -> Iterator[Use]:
     """Yields what a task has used without a recording. An agent also opens a database whose steps are replayed."""
     for verb, name in unrecorded_uses(case.handoff.calls, (), is_hooked=True):
         if verb != "used its own server at":
-            yield verb, _place_of(name)
+            yield _of_database(name) if name.startswith(DATABASES) else (verb, name)
     for target in {each.get("target", "") for each in case.original.calls.values()}:
         if target.startswith(DATABASES):
-            yield "used", _place_of(target)
+            yield _of_database(target)
 
 
-def _place_of(name: str) -> str:
-    """Returns a database's server or file, and any other name as it is."""
-    place = name.removeprefix(DATABASES)
-    return name if place == name else place if place.startswith("/") else place.rpartition("/")[0]
+def _of_database(target: str) -> Use:
+    place = target.removeprefix(DATABASES)
+    return ("opened", place) if place.startswith("/") else ("used", place.rpartition("/")[0])

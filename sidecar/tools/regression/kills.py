@@ -28,7 +28,7 @@ from sidecar.main import Sidecar
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.tools.regression import command
 from sidecar.tools.regression.command import Case, Trial
-from sidecar.tools.regression.containment import Containment, Use
+from sidecar.tools.regression.containment import Containment, Use, settings_directory
 
 BAR_WIDTH = 24
 _HEADINGS = ("killed during", "paid again", "effects repeated", "reviews", "result")
@@ -53,6 +53,7 @@ class KillTrial(Trial):
     uses: list[Use] = field(default_factory=list)
 
     RESULTS = (*Trial.RESULTS, "cost", "steps", "uses")
+    COPIES_MORE = True
 
     def configured(self, config: Config) -> Config:
         """Lets the sidecar run a task again."""
@@ -107,12 +108,18 @@ def _kill_descendants(pid: int) -> None:
 
 
 def uses_of(handoff: Handoff, repeatable: Sequence[str]) -> list[Use]:
-    """Returns what a task has used that a re-run would use again. A coding agent's CLI has its own steps."""
+    """Returns what a task has used that a re-run would use again.
+
+    A coding agent's CLI has its own steps. A file among a program's own settings is no effect unless it grows, and
+    the kills show whether a re-run depends on it.
+    """
     uses = unrecorded_uses(handoff.calls, repeatable, is_hooked="hooked" in (handoff.bound or {}))
     return [
         (verb, name)
         for verb, name in uses
-        if verb != "used its own server at" and not (verb == "started" and is_coding_agent([name]))
+        if verb != "used its own server at"
+        and not (verb == "started" and is_coding_agent([name]))
+        and not (verb in ("wrote", "created") and settings_directory(name))
     ]
 
 

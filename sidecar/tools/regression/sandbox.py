@@ -84,6 +84,12 @@ class Sandbox:
             if each.startswith(f"{here}/") and os.path.lexists(self._copied / Path(each).relative_to(here)):
                 self.command[at] = str(self.cwd / Path(each).relative_to(here))
 
+    def copy_too(self, directories: Sequence[Path]) -> None:
+        """Gives the agent copies in the place of some further directories."""
+        for number, each in enumerate(directories):
+            self._copy(each, copy := self._root / f"other{number}", self._root)
+            self.mounts.append(Mount(copy, each))
+
     def give(self, user: User) -> None:
         """Makes the agent's user the owner of the copies."""
         if user.is_other:
@@ -130,6 +136,13 @@ class Sandbox:
         for path in [*source.iterdir()] if os.access(source, os.R_OK | os.X_OK) else ():
             self._paths += 1
             if self._paths > COPIED_PATHS_MAX or self._bytes > COPIED_BYTES_MAX:
+                if not source.is_relative_to(Path.cwd()):
+                    hint = (
+                        "if the test may really change the files that the task wrote there, give --allow for them"
+                    )
+                    raise ConfigError(
+                        f"the directories round {source} are too large to be copied for a test", hint
+                    )
                 hint = "run the test from the agent's own directory"
                 raise ConfigError(f"the working directory {Path.cwd()} is too large to be copied for a test", hint)
             with suppress(OSError):
