@@ -340,7 +340,7 @@ CASES: Final[Mapping[str, Case]] = {
         "The agent completed the task, but its stored Task, which may hold more output, cannot be read.",
         "Read the output in the task's journal, and compare it with what the client asked for.",
         _ACCEPT,
-        "If the agent always streams all its output, set DHP_SIDECAR_AGENT_STREAMS_EVERYTHING=true.",
+        "If the agent always streams all its output, set DHP_SIDECAR_AGENT__STREAMS_EVERYTHING=true.",
     ),
     "unproven_end": Case(
         "Is the task's output complete?",
@@ -348,21 +348,21 @@ CASES: Final[Mapping[str, Case]] = {
         "tasks that way, or it has crashed there twice.",
         "Read the output in the task's journal, and look for a crash in the agent's log.",
         _ACCEPT,
-        "If the agent ends its tasks that way, set DHP_SIDECAR_AGENT_OMITS_TERMINAL_STATUS=true.",
+        "If the agent ends its tasks that way, set DHP_SIDECAR_AGENT__OMITS_TERMINAL_STATUS=true.",
     ),
     "no_progress": Case(
         "Should the task run again?",
         "The run is alive but makes no progress: it has sent no event and made no call for too long.",
         "Find out from the agent's log what the run waits for.",
         (Choice("resolve", "The cause is gone, or you have raised the limit", _RUN_AGAIN),),
-        "If such silence is normal, raise DHP_SIDECAR_AGENT_PROGRESS_LIMIT_S (default: 1800).",
+        "If such silence is normal, raise DHP_SIDECAR_AGENT__PROGRESS_LIMIT_S (default: 1800).",
     ),
     "no_progress/hung": Case(
         "Should the task run again?",
         "The agent has stopped answering in two runs of this task. It hangs, or it blocks in a long step.",
         "Find out from the agent's log where it stops. Without a change, it will stop there again.",
         (Choice("resolve", "The cause is gone, or you have raised the limit", _RUN_AGAIN),),
-        "If it only blocks in a long step, raise DHP_SIDECAR_AGENT_HANG_LIMIT_S (default: 240).",
+        "If it only blocks in a long step, raise DHP_SIDECAR_AGENT__HANG_LIMIT_S (default: 240).",
     ),
     "approval": Case(
         "May the worker do this: {action}?",

@@ -55,6 +55,12 @@ _ISSUED = re.compile(
     rb"|glpat-|xox[abeprs]-|xapp-|xai-|gsk_|hf_|npm_|pypi-|dhp_|AIza|ya29\.|SG\.[\w-]{16,}\.)"
     rb"(?=[\w-]{0,50}[\dA-Z])([\w-]{16,})|A[KS]IA([A-Z0-9]{16})\b)"
 )
+_SIGNS: Final = (
+    b"://", b"_", b"-", b"pass", b"pw", b"identified", b"curl", b"token", b"secret", b"key", b"authoriz", b"hooks",
+    b"credential", b"jwt", b"cookie", b"cv", b"pin", b"sig", b"bearer", b"eyj", b"aiza", b"akia", b"asia", b"ya29",
+    b"sg.",
+)  # fmt: skip
+"""Each pattern needs one of these. Most short texts and much data have none, and are not searched."""
 _RANDOM = re.compile(
     rb"(?<![\w+-])(?!\d{4}-\d\d-)(?=[\w+-]{8})"
     rb"(?:(?=[\w+-]*\d)(?=[\w+-]*[A-Za-z])|(?=[A-Za-z]*[_+-][A-Za-z]*[_+-])|(?=[\w+-]{20})|(?<=Bearer ))[\w+-]+"
@@ -75,6 +81,8 @@ _DISTINCT_MIN: Final = 8
 def find(text: bytes) -> Iterator[tuple[int, int, str]]:
     """Yields the start, the end and the kind of each secret in a text, in order."""
     lowered = text.lower()
+    if not any(each in lowered for each in _SIGNS):
+        return
     spans = [(*each.span(each.lastindex or 0), TOKEN) for each in _ISSUED.finditer(text)]
     spans += [
         (*each.span(each.lastindex or 0), kind) for kind, named in _NAMED for each in named.finditer(lowered)
