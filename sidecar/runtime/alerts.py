@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from hashlib import sha256
@@ -53,6 +53,7 @@ class Poll:
     def __init__(self, env: Environment, query: Callable[[], Awaitable[list[StoppedTask]]]) -> None:
         self._now, self._query = env.clock.monotonic, query
         self._next_at, self._failure_log = -math.inf, LogThrottle()
+        self._took_s = deque([0.0], maxlen=3)  # the least counts, because one slow query says nothing of the size
         self.found: list[StoppedTask] | None = None
 
     async def refresh(self) -> None:
@@ -65,7 +66,8 @@ class Poll:
             if self._failure_log.failed(str(error), began) is not None:
                 log.warning("could not look for tasks that need an operator; will retry: %s", error)
         else:
-            self._next_at = began + min(POLL_MAX_S, (self._now() - began) / BUSY_SHARE)
+            self._took_s.append(self._now() - began)
+            self._next_at = began + min(POLL_MAX_S, min(self._took_s) / BUSY_SHARE)
 
 
 class ReviewMonitor:
