@@ -105,8 +105,11 @@ class Rig:
             cwd=self._directory / "tmp",
         )  # fmt: skip
 
-    def trial(self, point=None):
-        """Runs one job in each conversation, and kills when the first reaches the point. Returns their rows."""
+    def trial(self, point=None, tested=0):
+        """Runs one job in each conversation, and kills when the first reaches the point. Returns their rows.
+
+        With ``tested``, ``dhp-sidecar test --kill`` then tries so many steps of the first task.
+        """
         self._reached, self._killed = threading.Event(), threading.Event()
         self._model.seen.clear()
         self._served.ready()
@@ -119,6 +122,7 @@ class Rig:
         rows = [self._row(job, task, is_killed) for job, task in zip(jobs, tasks, strict=True)]
         if point and not is_killed:
             rows[0]["faults"].append("nothing was killed")
+        rows[0]["faults"] += self._tested(jobs[0], tasks[0], tested) if tested else []
         for task in tasks:
             if self._state(task) not in FINAL:
                 self._call("CancelTask", "tasks/cancel", {"id": task})
@@ -126,19 +130,15 @@ class Rig:
         (self._directory / f"requests-{jobs[0].name}.json").write_text(json.dumps(self._model.seen))
         return [{**each, "point": str(point or "clean"), "seconds": time.monotonic() - began} for each in rows]
 
-    def tested(self, task, count):
-        """Returns the row for ``dhp-sidecar test --kill`` on a task. It must not reach the model or the tracker."""
-        [job], began = self._jobs.values(), time.monotonic()
-        before = (
-            len(job.paid),
-            job.counts(),
-            job.faults(answer := self._call("GetTask", "tasks/get", {"id": task})),
-        )
+    def _tested(self, job, task, count):
+        """Returns the faults that ``test --kill`` finds in a task. It must reach neither model nor tracker."""
+        answer = self._call("GetTask", "tasks/get", {"id": task})
+        before = len(job.paid), job.counts(), job.faults(answer)
         done = self._served.test_kills(task, "--kills", count, "--secret-key-file", self._directory / "key")
-        faults = [f"it exits with {done.returncode}:\n{done.stdout}{done.stderr}"] if done.returncode else []
-        faults += ["it has changed the world"] * (before != (len(job.paid), job.counts(), job.faults(answer)))
-        row = {"task": task, "state": "tested", "runs": count, "paid": len(job.paid), **job.counts()}
-        return row | {"faults": faults, "point": "test --kill", "seconds": time.monotonic() - began}
+        (self._directory / "tested").write_text(done.stdout + done.stderr)
+        faults = [f"test --kill exits with {done.returncode}:\n{done.stdout}{done.stderr}"] * bool(done.returncode)
+        has_changed = before != (len(job.paid), job.counts(), job.faults(answer))
+        return faults + ["test --kill has changed the world"] * has_changed
 
     def _new_job(self):
         name = f"job-{len(self._jobs):04}"

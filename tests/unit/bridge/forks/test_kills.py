@@ -1,0 +1,111 @@
+"""What a kill costs, by the calls of the killed run and of its re-run."""
+
+import json
+
+import pytest
+
+from bridge.calls.keys import COMMANDS, CallRules, describe, outline
+from bridge.calls.requests import RequestWriter
+from bridge.forks.comparison import Tolerance
+from bridge.forks.kills import Kill, faults_of, sample
+from bridge.forks.regression import Comparison, Expected
+from bridge.journal import Kind
+from bridge.steps.history import History
+from bridge.steps.kinds.catalog import kind_of
+
+
+def call_of(path, value, rules=CallRules()):  # noqa: B008
+    data = json.dumps({"model": "m", "messages": [{"role": "user", "content": str(value)}]}).encode()
+    call = describe("h", "GET" if path == "/read" else "POST", path, {}, data, rules=rules)
+    return call, path, RequestWriter().redacted(call, path, {}, data)
+
+
+class Task:
+    """An exported task with a call to each path. The last one is the victim."""
+
+    def __init__(self, *paths, **members):
+        self.entries, expected, self.kills = [], {}, []
+        for number, path in zip(range(10, 99, 10), paths, strict=False):
+            call, _, request = call_of(path, "exported")
+            intent = History(-1).intent("t", number, kind_of(call).describe(call), "", None)
+            intent |= {"outline": outline(call)}
+            self.entries += [(number, intent), (number + 1, {"phase": "answer", "call": number, "status": 200})]
+            expected[number] = Expected(f"call-{number}", intent, request)
+        self.kill = Kill(
+            "t", expected, {}, Tolerance(), victim=number, kill=lambda: self.kills.append(1), **members
+        )
+
+    def run(self, number, value, *paths, rules=CallRules(), change=lambda _: None):  # noqa: B008
+        history = History(number)
+        for position, body in self.entries:
+            history.apply(position, Kind.CALL, body)
+        change(history)
+        return [self.kill.match(history, *call_of(each, value, rules)) for each in paths]
+
+
+@pytest.mark.parametrize(
+    ("path", "first", "second", "cost"),
+    [
+        ("/pay", "exported", "exported", (0, 0)),
+        ("/pay", 1, 1, (0, 0)),  # the world answers what the export lacks
+        ("/pay", 1, 2, (0, 1)),
+        ("/pay", 1, "exported", (0, 1)),
+        ("/chat/completions", 1, 2, (1, 0)),
+        ("/read", 1, 2, (0, 0)),
+    ],
+)
+def test_only_a_difference_between_the_two_runs_costs_something(path, first, second, cost):
+    task = Task(path)
+    assert all(task.run(1, first, path) + task.run(2, second, path))
+    found = task.kill.cost
+    assert ((found.paid, found.reviews), len(found.faults), task.kills) == (cost, sum(cost), [1])
+    assert (found.step.startswith("call-10"), bool(task.kill.difference)) == (True, bool(found.reviews))
+    assert [task.kill.is_killed(1), task.kill.is_killed(2), Comparison.is_killed(task.kill, 1)] == [
+        True,
+        False,
+        False,
+    ]
+
+
+def test_a_fault_names_the_difference_and_the_declaration_that_ends_it():
+    (task := Task("/pay")).run(1, 7, "/pay"), task.run(2, 8, "/pay")
+    [(cause, fix)] = task.kill.cost.faults
+    assert ('"8" where it had "7"' in cause, fix.endswith("--record-repeatable h/pay")) == (True, True)
+    (task := Task("/pay")).run(1, 7, "/pay"), task.run(2, 8, "/pay", rules=CallRules(repeatable=("h/pay",)))
+    assert task.kill.cost.faults == []
+
+
+@pytest.mark.parametrize(("repeatable", "reviews"), [((), 1), (("@commands#*",), 0)])
+def test_a_command_is_an_effect_by_what_it_did_when_it_was_recorded(repeatable, reviews):
+    def as_command(history):
+        history.unused[10].target = COMMANDS
+
+    (task := Task("/pay", repeatable=repeatable)).run(1, 7, "/pay")
+    task.run(2, 8, "/pay", rules=CallRules(repeatable=("h",)), change=as_command)
+    assert task.kill.cost.reviews == reviews
+
+
+def test_a_call_that_the_world_cannot_answer_is_a_difference():
+    task = Task("/pay")
+    assert (task.run(1, 1, "/other"), bool(task.kill.difference), task.kills) == ([None], True, [])
+
+
+@pytest.mark.parametrize(("has_checkpoint", "step"), [(False, "call-20"), (True, None)])
+def test_a_rerun_must_make_the_effects_of_the_killed_run_unless_it_has_a_checkpoint(has_checkpoint, step):
+    task = Task("/read", "/pay", "/last")
+    task.run(1, 1, "/read", "/last", "/pay")  # the last one was on its way at the kill
+    task.run(2, 1, "/last")
+    skipped = task.kill.forget_skipped(has_checkpoint=has_checkpoint)
+    assert (skipped and skipped.step, task.kill.expected) == (step, {})
+
+
+def test_each_unrecorded_use_has_its_own_fix():
+    used, wrote, started = faults_of([("used", "db:6379"), ("wrote", "/a b"), ("started", "git")])
+    assert used.fix.endswith("--record-repeatable db:6379, and give this test that and --allow db:6379")
+    assert ("--workspace" in wrote.fix, wrote.fix.endswith("'/a b'"), "@recorded" in started.fix) == (True,) * 3
+
+
+def test_a_sample_follows_from_its_seed_and_has_the_last_step():
+    points = [(0, each) for each in range(50)]
+    assert sample(points, 5, 1) == sample(points, 5, 1) != sample(points, 5, 2)
+    assert (sample(points, 1, 1), sample(points, 99, 1)) == (points[-1:], points)
