@@ -25,6 +25,13 @@ def test_a_kill_after_the_push_costs_nothing(tmp_path, name):
 
 
 @pytest.mark.matrix
+@pytest.mark.parametrize("name", AGENTS)
+@pytest.mark.timeout(1200)
+def test_the_verdict_of_test_kill_is_that_of_real_kills(tmp_path, name):
+    assert faults(tmp_path, name, "--test", 20) == []
+
+
+@pytest.mark.matrix
 @pytest.mark.parametrize("conversations", [1, 2])
 @pytest.mark.parametrize("name", AGENTS)
 @pytest.mark.timeout(1200)

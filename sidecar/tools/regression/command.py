@@ -86,8 +86,8 @@ class Trial:
 
     RESULTS: ClassVar[Sequence[str]] = ("refused",)
     """The attributes that a run changes, apart from the cases."""
-    COPIES_MORE: ClassVar[bool] = False
-    """Whether the agent also gets copies of the other directories in which the tasks have written."""
+    IS_STRICT: ClassVar[bool] = False
+    """Whether the agent must be kept from the real files that the tasks have used."""
 
     @property
     def has_ended(self) -> bool:
@@ -259,14 +259,21 @@ def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]
     place = snapshots[0].get("place", {}) if snapshots else {}
     if snapshots and not (place or base.workspace.directory):
         raise ConfigError("the export has files, but not their place", "give the --workspace that the agent uses")
-    with tempfile.TemporaryDirectory(prefix="dhp-test-", ignore_cleanup_errors=True) as name:
+    # A copy cannot be mounted over the directory that holds it.
+    places = (Path(each).resolve() for each in (tempfile.gettempdir(), "/tmp", "/var/tmp"))  # noqa: S108
+    parent = next(
+        (each for each in places if not each.is_relative_to(Path.cwd()) and os.access(each, os.W_OK)), None
+    )
+    with tempfile.TemporaryDirectory(prefix="dhp-test-", dir=parent, ignore_cleanup_errors=True) as name:
         root = Path(name).resolve()
         inherited = for_agent(replace(base, user="", operator_token_file=""), os.environ)
         env = {key: value for key, value in inherited.items() if not key.startswith("DHP_SIDECAR_")}
         env |= {key: value for key, value in stand_in_keys(intents).items() if not env.get(key)}
         is_inside = containment.has_namespace
         sandbox = Sandbox(root, base.command, env, base.workspace.directory, place, may_mount=is_inside)
-        sandbox.copy_too(containment.directories(trial.cases, base) if trial.COPIES_MORE else ())
+        if trial.IS_STRICT:
+            sandbox.copy_too(containment.directories(trial.cases, base))
+            containment.check_paths(trial.cases, sandbox.exposed)
         sandbox.give(base.agent_user)
         trial.renamed, config = sandbox.renamed, trial.configured(_config(base, root, sandbox, intents))
         (root / "log").touch()

@@ -13,6 +13,8 @@ from bridge.a2a.turns.repeats import is_declared, unrecorded_uses
 from bridge.advice import quoted
 from bridge.calls.coding_agents import is_coding_agent
 from bridge.calls.keys import DATABASES
+from bridge.calls.ledger import content_of
+from bridge.journal import Kind
 from sidecar.config import Config
 from sidecar.config.options import authority
 from sidecar.errors import ConfigError
@@ -88,6 +90,22 @@ class Containment:
                     is_named = name.startswith("/") or _address(name)
                     flag = f"--allow {quoted(name)}" if is_named else "--uncontained"
                     raise ConfigError(text, f"if the test may really do that, again and again, give {flag}")
+
+    def check_paths(self, cases: Sequence[Case], exposed: Sequence[str]) -> None:
+        """Raises ConfigError if a message or a model has told the agent a real directory, which its tools may use."""
+        for case in () if self.is_waived else cases:
+            messages = [each.body or b"" for each in case.entries if each.kind in (Kind.DISPATCHED, Kind.INPUT)]
+            answers = [
+                content_of(each) for each in case.original.calls.values() if "meter" in each and "status" in each
+            ]
+            for path in (each for each in exposed if not is_declared(each, self.allowed)):
+                if any(path.encode() in each for each in (*messages, *answers)):
+                    text = (
+                        f"task {case.handoff.task_id} names the directory {path}, which the test cannot hide here"
+                    )
+                    raise ConfigError(
+                        text, f"if the agent's tools may really change it, give --allow {quoted(path)}"
+                    )
 
     def directories(self, cases: Sequence[Case], config: Config) -> list[Path]:
         """Returns the further directories that the agent gets copies of, since some tasks have written there."""

@@ -53,7 +53,7 @@ class KillTrial(Trial):
     uses: list[Use] = field(default_factory=list)
 
     RESULTS = (*Trial.RESULTS, "cost", "steps", "uses")
-    COPIES_MORE = True
+    IS_STRICT = True
 
     def configured(self, config: Config) -> Config:
         """Lets the sidecar run a task again."""

@@ -84,6 +84,13 @@ class Sandbox:
             if each.startswith(f"{here}/") and os.path.lexists(self._copied / Path(each).relative_to(here)):
                 self.command[at] = str(self.cwd / Path(each).relative_to(here))
 
+    @property
+    def exposed(self) -> list[str]:
+        """The exported task's directories that exist here, and that no copy hides."""
+        hidden = [each.target for each in self.mounts]
+        found = (Path(each) for each in self.renamed.values())
+        return [str(each) for each in found if each.exists() and not any(map(each.is_relative_to, hidden))]
+
     def copy_too(self, directories: Sequence[Path]) -> None:
         """Gives the agent copies in the place of some further directories."""
         for number, each in enumerate(directories):
