@@ -6,9 +6,9 @@ killed run and its re-run costs something, because that is what a real journal w
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
+from hashlib import sha256
 from typing import Final, NamedTuple
 
 from bridge.advice import avoided, declared
@@ -170,4 +170,5 @@ def faults_of(uses: Iterable[tuple[str, str]]) -> list[Fault]:
 def sample(points: Collection[tuple[int, int]], count: int, seed: int) -> list[tuple[int, int]]:
     """Returns at most ``count`` points in their order. The last is among them, since it has the most to lose."""
     *others, last = points
-    return [*sorted(random.Random(seed).sample(others, min(len(others), count - 1))), last]  # noqa: S311
+    others.sort(key=lambda each: sha256(f"{seed} {each}".encode()).digest())
+    return [*sorted(others[: count - 1]), last]

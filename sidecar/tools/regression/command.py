@@ -1,4 +1,4 @@
-"""Reads the exports, runs their tasks and prints the outcomes."""
+"""Runs the tasks of a test, and prints the outcomes."""
 
 from __future__ import annotations
 
@@ -50,29 +50,14 @@ from sidecar.runtime.journal import entries_of
 from sidecar.runtime.views import task_identity
 from sidecar.telemetry.logs import configure
 from sidecar.tools.regression import namespace
+from sidecar.tools.regression.cases import Case, cases_of
 from sidecar.tools.regression.containment import Containment
 from sidecar.tools.regression.sandbox import Sandbox, stand_in_keys
 
 POLL_S = 0.02
 DIFF_LINES_MAX, LOG_LINES, LINE_MAX = 200, 20, 1000
-_EXPORT_HINT = "write it with dhp-sidecar export TASK > FILE"
+OTHER_RESULT = "the result differs"
 _AT_REST = (*FINAL, State.SUSPENDED, State.REVIEW)
-
-
-@dataclass
-class Case:
-    """An exported task.
-
-    Attributes:
-        difference: a heading and the lines of a diff; empty if the test has passed, and None until it has run.
-        calls: the number of calls that matched.
-    """
-
-    entries: Sequence[Entry]
-    handoff: Handoff
-    original: Original
-    difference: list[str] | None = None
-    calls: int = 0
 
 
 @dataclass
@@ -178,7 +163,7 @@ def _difference_at_end(case: Case, comparison: Comparison, fork: Handoff, entrie
         request = [missing.request.line, *missing.request.text.splitlines()] if missing.request else []
         heading = f"the agent did not make {missing.step} ({missing.intent['label']})"
         return [heading, *(f"- {each}" for each in request), *lines]
-    return ["the result differs", *lines] if lines else []
+    return [OTHER_RESULT, *lines] if lines else []
 
 
 def run(
@@ -204,51 +189,6 @@ def run(
         f"{passed} passed, {len(outcomes) - passed - skipped} failed" + f", {skipped} not run" * bool(skipped)
     )
     return OK if passed == len(outcomes) else PROBLEMS_FOUND
-
-
-def cases_of(source: str, config: Config) -> list[Case]:
-    """Returns the tasks of an export, or a stored task after the earlier ones of its conversation.
-
-    Raises:
-        ConfigError: they cannot be a test.
-    """
-    if os.path.lexists(source) or not re.fullmatch(r"[0-9a-fA-F-]+…?", source):
-        return _cases(source, _read(Path(source)))
-    with open_journals(config.store.url) as reader:
-        task = resolve(reader, source)
-        own, view = read_journal(reader, task), reader.view(task)
-        context = view and (view.tenant, view.principal, view.context_id)
-        others = (each for each in reader.views() if (each.tenant, each.principal, each.context_id) == context)
-        journals = {each.task_id: read_journal(reader, each.task_id) for each in others}
-    earlier = {name: each for name, each in journals.items() if each[0].at < own[0].at}
-    is_forked = {name for name, each in earlier.items() if Handoff.fold(name, each).fork}
-    return _cases(source, {name: earlier[name] for name in earlier.keys() - is_forked} | {task: own})
-
-
-def _read(file: Path) -> Mapping[str, Sequence[Entry]]:
-    hint = _EXPORT_HINT
-    try:
-        with file.open("rb") as stream:
-            export = read_export(export_lines(stream))
-    except OSError as error:
-        raise ConfigError(f"{file} cannot be read: {error.strerror}", hint) from None
-    if export.problems or not export.journals:
-        raise ConfigError(f"{file} is not an export: {next(iter(export.problems), 'it is empty')}", hint)
-    return export.journals
-
-
-def _cases(file: str, journals: Mapping[str, Sequence[Entry]]) -> list[Case]:
-    cases, hint = [], _EXPORT_HINT
-    for task, entries in journals.items():
-        if problems := ["its content was erased"] if is_erased(entries) else verify(task, entries).problems:
-            raise ConfigError(f"{file}: task {task} cannot be a test: {problems[0]}", hint)
-        handoff = Handoff.fold(task, entries)
-        if is_worker_journal(entries) or not beginning_known(handoff.dispatched):
-            raise ConfigError(f"{file}: task {task} has no client's message to send again")
-        if handoff.state not in (*FINAL, State.SUSPENDED):
-            raise ConfigError(f"{file}: task {task} had not ended (state: {handoff.state})", "export it again")
-        cases.append(Case(entries, handoff, Original(entries)))
-    return sorted(cases, key=lambda each: each.entries[0].at)
 
 
 def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]:

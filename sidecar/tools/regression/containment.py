@@ -13,16 +13,13 @@ from bridge.a2a.turns.repeats import is_declared, unrecorded_uses
 from bridge.advice import quoted
 from bridge.calls.coding_agents import is_coding_agent
 from bridge.calls.keys import DATABASES
-from bridge.calls.ledger import content_of
 from bridge.journal import Kind
 from sidecar.config import Config
 from sidecar.config.options import authority
 from sidecar.errors import ConfigError
 from sidecar.tools.regression import namespace
 from sidecar.tools.regression.namespace import Address
-
-if TYPE_CHECKING:
-    from sidecar.tools.regression.command import Case
+from sidecar.tools.regression.cases import Case
 
 Use = tuple[str, str]
 """A verb, and the address, path or program that it was done to."""
@@ -92,11 +89,13 @@ class Containment:
                     raise ConfigError(text, f"if the test may really do that, again and again, give {flag}")
 
     def check_paths(self, cases: Sequence[Case], exposed: Sequence[str]) -> None:
-        """Raises ConfigError if a message or a model has told the agent a real directory, which its tools may use."""
+        """Raises ConfigError if a message or a model has told the agent a real directory."""
         for case in () if self.is_waived else cases:
             messages = [each.body or b"" for each in case.entries if each.kind in (Kind.DISPATCHED, Kind.INPUT)]
             answers = [
-                content_of(each) for each in case.original.calls.values() if "meter" in each and "status" in each
+                each["text"].encode()
+                for each in case.original.calls.values()
+                if "meter" in each and "text" in each
             ]
             for path in (each for each in exposed if not is_declared(each, self.allowed)):
                 if any(path.encode() in each for each in (*messages, *answers)):
@@ -161,7 +160,7 @@ def _address(text: str) -> Address | None:
 def _uses(case: Case) -> Iterator[Use]:
     """Yields what a task has used without a recording. An agent also opens a database whose steps are replayed."""
     for verb, name in unrecorded_uses(case.handoff.calls, (), is_hooked=True):
-        if verb != "used its own server at":
+        if verb != "used its own server at" and not (verb == "created" and Path(name).is_dir()):
             yield _of_database(name) if name.startswith(DATABASES) else (verb, name)
     for target in {each.get("target", "") for each in case.original.calls.values()}:
         if target.startswith(DATABASES):

@@ -15,9 +15,11 @@ import psutil
 from bridge.a2a.turns.repeats import unrecorded_uses
 from bridge.advice import advice
 from bridge.calls.coding_agents import is_coding_agent
+from bridge.forks.comparison import result_of
 from bridge.forks.kills import Cost, Fault, Kill, faults_of, sample
 from bridge.forks.regression import Comparison
 from bridge.journal import Entry
+from bridge.jsontext import Json
 from bridge.lifecycle.handoff import Handoff
 from sidecar.config import Config
 from sidecar.console import EXIT_INTERRUPTED, GREEN, RED, counted, visible
@@ -27,7 +29,8 @@ from sidecar.launch.link import LaunchedLink
 from sidecar.main import Sidecar
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.tools.regression import command
-from sidecar.tools.regression.command import Case, Trial
+from sidecar.tools.regression.cases import Case, cases_of
+from sidecar.tools.regression.command import Trial
 from sidecar.tools.regression.containment import Containment, Use, settings_directory
 
 BAR_WIDTH = 24
@@ -45,14 +48,16 @@ class KillTrial(Trial):
         point: the task's position in the file and the step's in the task, or None for no kill.
         steps: how many steps each task has.
         uses: what the agent has used that is not recorded: until the kill, or in all without one.
+        results: by task, the result without a kill, if a replay's pace has changed it.
     """
 
     point: tuple[int, int] | None = None
     cost: Cost = field(default_factory=Cost)
     steps: list[int] = field(default_factory=list)
     uses: list[Use] = field(default_factory=list)
+    results: dict[str, Json] = field(default_factory=dict)
 
-    RESULTS = (*Trial.RESULTS, "cost", "steps", "uses")
+    RESULTS = (*Trial.RESULTS, "cost", "steps", "uses", "results")
     IS_STRICT = True
 
     def configured(self, config: Config) -> Config:
@@ -85,7 +90,16 @@ class KillTrial(Trial):
                 Fault(cause, "keep what decides on that effect in a recorded call or in --workspace")
             )
             return [cause]
-        return super()._at_end(case, comparison, entries)
+        difference, task, result = (
+            super()._at_end(case, comparison, entries),
+            case.handoff.task_id,
+            result_of(entries),
+        )
+        if difference[:1] != [command.OTHER_RESULT] or result["state"] != result_of(case.entries)["state"]:
+            return difference
+        wanted = self.results.get(task) if self.point else self.results.setdefault(task, result)
+        is_same = wanted is not None and wanted == comparison.tolerance.aligned(wanted, result, masked=True)
+        return [] if is_same or not self.point else difference
 
 
 def _avoidance(fork: Handoff) -> str:
@@ -117,9 +131,9 @@ def uses_of(handoff: Handoff, repeatable: Sequence[str]) -> list[Use]:
     return [
         (verb, name)
         for verb, name in uses
-        if verb != "used its own server at"
+        if verb not in ("used its own server at", "created")
         and not (verb == "started" and is_coding_agent([name]))
-        and not (verb in ("wrote", "created") and settings_directory(name))
+        and not (verb == "wrote" and settings_directory(name))
     ]
 
 
@@ -132,7 +146,7 @@ def run(  # noqa: PLR0913
     Raises:
         ConfigError: a file or an option cannot be used, or a task cannot be kept from the real world.
     """
-    files = [(source, command.cases_of(source, config)) for source in sources]
+    files = [(source, cases_of(source, config)) for source in sources]
     screen.line(containment.summary)
     status = OK
     for source, cases in files:
@@ -140,8 +154,10 @@ def run(  # noqa: PLR0913
         if len(files) > 1:
             screen.line(visible(source, command.LINE_MAX))
 
-        def trial(point: tuple[int, int] | None, cases: list[Case] = cases) -> tuple[KillTrial, list[str]]:
-            each = KillTrial([*map(copy, cases)], timeout_s, point=point)
+        def trial(
+            point: tuple[int, int] | None, results: dict[str, Json], cases: list[Case] = cases
+        ) -> tuple[KillTrial, list[str]]:
+            each = KillTrial([*map(copy, cases)], timeout_s, point=point, results=results)
             screen.out.flush()
             return each, command.carry_out(each, config, containment)
 
@@ -153,7 +169,7 @@ def run(  # noqa: PLR0913
             _print_faults(screen, faults)
             raise
         with _progress(0, 1, "without a kill"):
-            control, log = trial(None)
+            control, log = trial(None, {})
         if not control.has_ended:
             return EXIT_INTERRUPTED
         faults += faults_of(control.uses)
@@ -162,10 +178,14 @@ def run(  # noqa: PLR0913
             _print_no_kill(screen, source, control, log, containment, faults)
             status = PROBLEMS_FOUND
             continue
+        if control.results:
+            screen.line(
+                "Without a kill, the result is not the recorded one. After a kill, either counts as the same."
+            )
         costs, chosen = list[Cost](), sample(points, count, seed)
         for point in chosen:
             with _progress(len(costs), len(chosen), f"kill {len(costs) + 1} of {len(chosen)}"):
-                killed, _ = trial(point)
+                killed, _ = trial(point, control.results)
             if not killed.has_ended:
                 return EXIT_INTERRUPTED
             costs.append(_cost_of(killed))

@@ -1,0 +1,114 @@
+"""Reads the tasks of a test, from an export or from the store."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import chdir, contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import ClassVar
+
+import uvloop
+
+from bridge.advice import quoted
+from bridge.calls.ledger import CallPhase, step_of
+from bridge.calls.requests import diff_values
+from bridge.forks.comparison import Tolerance, result_of
+from bridge.forks.copies import Copy, Original
+from bridge.forks.regression import Comparison, Expected
+from bridge.journal import REDACTION, Entry
+from bridge.lifecycle.envelope import beginning_known
+from bridge.lifecycle.erasure import is_erased
+from bridge.lifecycle.handoff import Handoff
+from bridge.lifecycle.states import FINAL, State
+from bridge.lifecycle.work import is_worker_journal
+from sidecar.config import Config, load, validate_for_run
+from sidecar.config.agent_variables import for_agent
+from sidecar.console import (
+    EXIT_INTERRUPTED,
+    GREEN,
+    RED,
+    counted,
+    visible,
+)
+from sidecar.errors import AgentExited, ConfigError, SecretUnreadable
+from sidecar.main import Sidecar, serve
+from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, read_journal, resolve
+from sidecar.ops.readonly import open_journals
+from sidecar.ops.verify import export_lines, read_export, verify
+from sidecar.ports import Sealer
+from sidecar.proxy.offline import OfflineRecorder
+from sidecar.records import Json
+from sidecar.runtime.journal import entries_of
+from sidecar.runtime.views import task_identity
+from sidecar.telemetry.logs import configure
+
+_EXPORT_HINT = "write it with dhp-sidecar export TASK > FILE"
+
+
+@dataclass
+class Case:
+    """An exported task.
+
+    Attributes:
+        difference: a heading and the lines of a diff; empty if the test has passed, and None until it has run.
+        calls: the number of calls that matched.
+    """
+
+    entries: Sequence[Entry]
+    handoff: Handoff
+    original: Original
+    difference: list[str] | None = None
+    calls: int = 0
+
+
+def cases_of(source: str, config: Config) -> list[Case]:
+    """Returns the tasks of an export, or a stored task after the earlier ones of its conversation.
+
+    Raises:
+        ConfigError: they cannot be a test.
+    """
+    if os.path.lexists(source) or not re.fullmatch(r"[0-9a-fA-F-]+…?", source):
+        return _cases(source, _read(Path(source)))
+    with open_journals(config.store.url) as reader:
+        task = resolve(reader, source)
+        own, view = read_journal(reader, task), reader.view(task)
+        context = view and (view.tenant, view.principal, view.context_id)
+        others = (each for each in reader.views() if (each.tenant, each.principal, each.context_id) == context)
+        journals = {each.task_id: read_journal(reader, each.task_id) for each in others}
+    earlier = {name: each for name, each in journals.items() if each[0].at < own[0].at}
+    is_forked = {name for name, each in earlier.items() if Handoff.fold(name, each).fork}
+    return _cases(source, {name: earlier[name] for name in earlier.keys() - is_forked} | {task: own})
+
+
+def _read(file: Path) -> Mapping[str, Sequence[Entry]]:
+    hint = _EXPORT_HINT
+    try:
+        with file.open("rb") as stream:
+            export = read_export(export_lines(stream))
+    except OSError as error:
+        raise ConfigError(f"{file} cannot be read: {error.strerror}", hint) from None
+    if export.problems or not export.journals:
+        raise ConfigError(f"{file} is not an export: {next(iter(export.problems), 'it is empty')}", hint)
+    return export.journals
+
+
+def _cases(file: str, journals: Mapping[str, Sequence[Entry]]) -> list[Case]:
+    cases, hint = [], _EXPORT_HINT
+    for task, entries in journals.items():
+        if problems := ["its content was erased"] if is_erased(entries) else verify(task, entries).problems:
+            raise ConfigError(f"{file}: task {task} cannot be a test: {problems[0]}", hint)
+        handoff = Handoff.fold(task, entries)
+        if is_worker_journal(entries) or not beginning_known(handoff.dispatched):
+            raise ConfigError(f"{file}: task {task} has no client's message to send again")
+        if handoff.state not in (*FINAL, State.SUSPENDED):
+            raise ConfigError(f"{file}: task {task} had not ended (state: {handoff.state})", "export it again")
+        cases.append(Case(entries, handoff, Original(entries)))
+    return sorted(cases, key=lambda each: each.entries[0].at)
