@@ -2,53 +2,24 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
-import sys
-import tempfile
-import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import chdir, contextmanager, suppress
-from dataclasses import dataclass, field, replace
-from functools import partial
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import ClassVar
 
-import uvloop
-
-from bridge.advice import quoted
-from bridge.calls.ledger import CallPhase, step_of
-from bridge.calls.requests import diff_values
-from bridge.forks.comparison import Tolerance, result_of
-from bridge.forks.copies import Copy, Original
-from bridge.forks.regression import Comparison, Expected
-from bridge.journal import REDACTION, Entry
+from bridge.forks.copies import Original
+from bridge.journal import Entry
 from bridge.lifecycle.envelope import beginning_known
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal
-from sidecar.config import Config, load, validate_for_run
-from sidecar.config.agent_variables import for_agent
-from sidecar.console import (
-    EXIT_INTERRUPTED,
-    GREEN,
-    RED,
-    counted,
-    visible,
-)
-from sidecar.errors import AgentExited, ConfigError, SecretUnreadable
-from sidecar.main import Sidecar, serve
-from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, read_journal, resolve
+from sidecar.config import Config
+from sidecar.errors import ConfigError
+from sidecar.ops.inspect import read_journal, resolve
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import export_lines, read_export, verify
-from sidecar.ports import Sealer
-from sidecar.proxy.offline import OfflineRecorder
-from sidecar.records import Json
-from sidecar.runtime.journal import entries_of
-from sidecar.runtime.views import task_identity
-from sidecar.telemetry.logs import configure
 
 _EXPORT_HINT = "write it with dhp-sidecar export TASK > FILE"
 

@@ -21,14 +21,11 @@ from bridge.advice import quoted
 from bridge.calls.ledger import CallPhase, step_of
 from bridge.calls.requests import diff_values
 from bridge.forks.comparison import Tolerance, result_of
-from bridge.forks.copies import Copy, Original
+from bridge.forks.copies import Copy
 from bridge.forks.regression import Comparison, Expected
 from bridge.journal import REDACTION, Entry
-from bridge.lifecycle.envelope import beginning_known
-from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
-from bridge.lifecycle.work import is_worker_journal
 from sidecar.config import Config, load, validate_for_run
 from sidecar.config.agent_variables import for_agent
 from sidecar.console import (
@@ -40,9 +37,7 @@ from sidecar.console import (
 )
 from sidecar.errors import AgentExited, ConfigError, SecretUnreadable
 from sidecar.main import Sidecar, serve
-from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, read_journal, resolve
-from sidecar.ops.readonly import open_journals
-from sidecar.ops.verify import export_lines, read_export, verify
+from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.ports import Sealer
 from sidecar.proxy.offline import OfflineRecorder
 from sidecar.records import Json

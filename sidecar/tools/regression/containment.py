@@ -7,7 +7,6 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from bridge.a2a.turns.repeats import is_declared, unrecorded_uses
 from bridge.advice import quoted
@@ -18,8 +17,8 @@ from sidecar.config import Config
 from sidecar.config.options import authority
 from sidecar.errors import ConfigError
 from sidecar.tools.regression import namespace
-from sidecar.tools.regression.namespace import Address
 from sidecar.tools.regression.cases import Case
+from sidecar.tools.regression.namespace import Address
 
 Use = tuple[str, str]
 """A verb, and the address, path or program that it was done to."""

@@ -59,12 +59,12 @@ async def killed(project, task, *options):
 
 async def test_a_process_id_in_an_effect_fails_and_is_named(project):
     task = await project.task("Pay.", brief=1, posts_pid=1, tells_pid=1)
-    status, rows, out = await killed(project, task, "--kills", "2", "--seed", "1")
+    status, rows, out = await killed(project, task, "--kills", "2", "--seed", "3")
     assert (status, rows) == (1, ["1 0 0 same", "1 0 1 waits for a review"]), out
     assert re.search(
         r"cause: .*/pay\) differs in the re-run: .*worker.*\d+.*\nfix: .*@recorded.*--record-repeatable", out
     )
-    assert "2 kills of 3 steps, with --seed 1: 2 cost something" in out
+    assert "2 kills of 3 steps, with --seed 3: 2 cost something" in out
 
 
 @matrix
