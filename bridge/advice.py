@@ -89,6 +89,11 @@ _ACCEPT: Final = (
     ),
 )  # fmt: skip
 _RUN_AGAIN: Final = "A new run starts. Recorded calls are replayed; anything that is not recorded is done again."
+_FIND_USES: Final = (
+    "Look in the systems and files that the agent uses for what this task has changed. Undo what must not happen "
+    "twice."
+)
+_REPEAT: Final = (Choice("resolve", "A repeat does no harm, or you have undone the changes", _RUN_AGAIN),)
 
 CASES: Final[Mapping[str, Case]] = {
     "unknown_effect": Case(
@@ -335,6 +340,23 @@ CASES: Final[Mapping[str, Case]] = {
         ),
         "Give every sidecar of the group the same --record-* and --workspace options.",
     ),
+    "unrecorded": Case(
+        "May the task run again, and repeat what is not recorded?",
+        "The agent {use}, which is not recorded. A re-run does that again.",
+        _FIND_USES,
+        _REPEAT,
+        "Do that in a Python function that has the decorator @recorded, or keep files in --workspace. If a repeat "
+        "does no harm, {declaration}.",
+    ),
+    "unrecorded/unobserved": Case(
+        "May the task run again, although it was not observed?",
+        "The agent has no hook, or went on while its sidecar was down. A re-run repeats all that it did apart "
+        "from its recorded calls.{seen}",
+        _FIND_USES,
+        _REPEAT,
+        "Start a Python or Node agent with dhp-sidecar run -- COMMAND. If all that the agent does is recorded or "
+        "safe to repeat, give every sidecar --unrecorded rerun.",
+    ),
     "unread_result": Case(
         "Is the task's output complete?",
         "The agent completed the task, but its stored Task, which may hold more output, cannot be read.",
@@ -401,6 +423,7 @@ def case_of(review: Mark, mark: Mark) -> Case:
         "command": "use" in mark or call.startswith(_RUN),
         "fork": "fork" in review,
         "hung": "hung" in review,
+        "unobserved": "unobserved" in review,
         "receipt": not call,
     }
     names = (*(f"{reason}/{name}" for name, holds in variants.items() if holds), reason)
@@ -410,7 +433,7 @@ def case_of(review: Mark, mark: Mark) -> Case:
 def summary(review: Mark) -> str:
     """Returns what happened, for a review's ``detail``."""
     marks = review.get("effects") or [{}]
-    return " ".join({case_of(review, each).happened.format_map(_words(each)): None for each in marks})
+    return " ".join({case_of(review, each).happened.format_map(_words(each or review)): None for each in marks})
 
 
 def described(review: Json) -> Json:
@@ -458,7 +481,7 @@ def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
 
 
 def _question(review: Mark, mark: Mark) -> Json:
-    case, words, step = case_of(review, mark), _words(mark), mark.get("step")
+    case, words, step = case_of(review, mark), _words(mark or review), mark.get("step")
     differs = [*mark.get("because", ())]
     where = places(mark.get("differs", ()))
     is_said = bool(differs) and (where in differs[-1] or str(mark["call"]).startswith(_SQL))
@@ -498,6 +521,7 @@ def _words(mark: Mark) -> dict[str, str]:
         "step": step,
         "action": step.partition(": ")[2],
         "use": mark.get("use", "its outcome is not known"),
+        "seen": f" It was seen that the agent {mark['use']}." if mark.get("use") else "",
         "key": f", by its idempotency key {mark['key']}" if mark.get("key") and (is_http or not call) else "",
         "declaration": start if flag else "decorate the function with @recorded(repeatable=True)",
         "idempotent": idempotent if is_http else "",
@@ -514,6 +538,8 @@ def _declaration(mark: Mark, call: str) -> tuple[str, str]:
         return "except" if is_statement else "repeatable", _glob(mark.get("database", "DATABASE"))
     if call.startswith(_RUN):
         return "repeatable", f"@commands#{_glob(name)}{'*' * (len(name) >= _COMMAND_LABEL_MAX)}"
+    if reason == "unrecorded":
+        return "repeatable", ",".join(dict.fromkeys(map(_glob, mark.get("places", ()))))
     if reason == "open_question":
         return "repeatable", _glob(mark.get("place", "PLACE"))
     return "repeatable", name.partition("#")[0] if call.startswith(_MAIL) else name

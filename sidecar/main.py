@@ -32,6 +32,7 @@ from sidecar.agent import AgentSettings, GroupLink, GroupView, HttpAgentLink
 from sidecar.agent.gate import AgentGate
 from sidecar.agent.listeners import runs_as_this_user
 from sidecar.agent.siblings import SiblingClient
+from sidecar.agent.sockets import AgentSockets
 from sidecar.api.http import WorkerApi
 from sidecar.cluster.node import Cluster, open_store_and_session
 from sidecar.cluster.workers import ClusterWorkStore
@@ -112,6 +113,7 @@ from sidecar.runtime.service import RuntimeTaskService
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.runtime.streams import StreamHub
 from sidecar.runtime.traces import TraceReservations
+from sidecar.runtime.unrecorded import Sample
 from sidecar.runtime.workspace.relaunch import restore_before_launch
 from sidecar.store.backends import disk_watch, postgres_backend
 from sidecar.telemetry.context import PLAIN
@@ -262,6 +264,7 @@ class Sidecar:
         lease = self.lease = OwnLease(env, self.session.session)
         peers = self.peers = PeerDirectory(env, lease, store.sessions)
         agent = self.agent = LocalAgent(env, link)
+        self.sockets = AgentSockets()
         hub = self.hub = StreamHub(store.cached_entries, store.watch, partial(unseal_response, self.push_sender))
         claimer = self.claimer = Claimer(env, lease, agent, store)
         self.credentials = ClientCredentials(env, self.push_sender, link)
@@ -338,6 +341,10 @@ class Sidecar:
         if config.command:
             return LaunchedLink(config, self._agent_changed)
         return HttpAgentLink(config.agent.url, settings, self._agent_changed)
+
+    def sample_sockets(self) -> Sample:
+        """Returns the local agent's connections. It blocks."""
+        return Sample(*self.sockets.sample(self.link.endpoint, self.link.refused_at))
 
     def reasons_not_ready(self) -> list[NotReady]:
         """Returns the reasons why clients should not be routed here (``ops.control.HealthSource``)."""
@@ -634,6 +641,7 @@ async def serve(  # noqa: PLR0915
             Retention(sidecar.env, store).run_forever(), sidecar.idle.run_forever(), trim_forever(),
             sidecar.store_watch.run_forever(), sidecar.hang_watch.run_forever(), sidecar.front.grpc.run_forever(),
             sidecar.drain_order.run_forever(), sidecar.requirement.run_forever(), sidecar.dequeuer.run_forever(),
+            sidecar.agent.unrecorded.run_forever(sidecar.sample_sockets),
             *((cluster.run(on_forwarded, supervisor.catch_up, supervisor.move),) if cluster else ()),
             *(each.run_forever() for each in (sidecar.reviews, notifier) if each),
             *(each.run_forever() for each in (authenticator, sidecar.exposure, sidecar.disk, launcher) if each),
@@ -720,6 +728,7 @@ def _launcher(
         env = proxy.agent_environment(env) | hook.hash_seed(env, sidecar.keys.derive("hash seed")[0])
     restore = partial(restore_before_launch, config, sidecar.store, sidecar.runs, sidecar.agent.endpoint)
     launcher = Launcher(config, env, sidecar.link, sidecar.supervisor.crash_guard.agent_exited, serving, restore)
+    sidecar.sockets.members = launcher.processes
     if proxy is not None:
         proxy.processes.members = launcher.processes
         if proxy.commands is not None:
@@ -753,7 +762,8 @@ def _greet(
         if query and not at_terminal:
             lines.append(f"for a link that logs in, run: dhp-sidecar console --link --control-port {port}")
     if not config.gateway:
-        lines.append(f"recording {proxy.summary}" if proxy else "no calls are recorded, so a re-run repeats them")
+        recording = proxy and f"recording {proxy.summary}; dhp-sidecar show TASK says whether a task is protected"
+        lines.append(recording or "no calls are recorded, so a re-run repeats them")
     for line in lines:
         log.info("%s", line, extra=PLAIN)
 

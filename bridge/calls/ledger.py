@@ -26,6 +26,7 @@ may hold a secret are encrypted together in ``sealed``.
 - ``child``: the id or a new state of the task that the call, an A2A message, has begun or continued.
 - ``local``: a run wrote a file or started a program, and no workspace is saved. It is about no call.
 - ``unrecorded``: the agent is about to use a connection to an ``address`` that is not recorded. About no call.
+  With ``repeatable``, here and in ``outside``, the sidecar had a declaration for it.
 - ``outside``: the agent is about to make another ``use`` of something that is neither recorded nor saved, as a
   verb and its object. With ``may_store``, it may keep state there. About no call.
 - ``question``: a re-run waits for an operator, because the agent may still hold a question. About no call.
@@ -97,6 +98,12 @@ So has a task that leaves out git-ignored files: such a reader would move them a
 """
 STORES_FORMAT: Final = 8
 """The format of a task with a recorded transaction, mail or session. A reader of format 7 would repeat those."""
+REVIEW_FORMAT: Final = 9
+"""The format of a task that has run under ``--unrecorded review``. A reader of format 8 would not ask.
+
+It changes no other entry, so it implies none of the formats below it.
+"""
+REVIEW_ENTRY: Final = FORMAT_ENTRY | {"format": REVIEW_FORMAT}
 
 _KNOWN: Final = ("task", "state")
 _NOT_ATTEMPTED: Final = frozenset({501, 503})
@@ -226,9 +233,9 @@ class CallLedger:
         if phase in (CallPhase.INTENT, CallPhase.HELD, CallPhase.REPLAYED) and "copied" not in body:
             self._note_drift(body)
         if phase == CallPhase.FORMAT:
-            if body["format"] > STORES_FORMAT:
+            if body["format"] > REVIEW_FORMAT:
                 raise FormatNewer(f"its calls are recorded in format {body['format']}; upgrade this sidecar")
-            self.format = body["format"]
+            self.format = self.format if body["format"] == REVIEW_FORMAT else body["format"]
         elif phase == CallPhase.FORK:
             self._is_fork, self.is_copying = True, "copying" in body
         elif "copied" in body:  # an effect of unknown outcome stops a fork only when it makes that call

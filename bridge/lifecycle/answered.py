@@ -113,9 +113,31 @@ class InboxItemConsumed:
     item: Literal["order", "late", "repeated"]
 
 
+@dataclass(frozen=True, slots=True)
+class Hooked:
+    """The hook watches the newest run. With ``outlives``, the agent goes on if its sidecar dies."""
+
+    outlives: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Unobserved:
+    """An agent without the hook had connections to these addresses while the newest run was at work."""
+
+    addresses: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Inherited:
+    """The unrecorded uses of the tasks that a fork repeats. With ``has_gap``, one of them was not observed."""
+
+    uses: tuple[tuple[str, str], ...]
+    has_gap: bool
+
+
 Record = (
     ResponseSent | InputRefused | CredentialsAccepted | CredentialsInForce | OpenToAll | ContextReserved
-    | HeadersReceived | ClientsReleased | Stopping | InboxItemConsumed
+    | HeadersReceived | ClientsReleased | Stopping | InboxItemConsumed | Hooked | Unobserved | Inherited
 )  # fmt: skip
 
 _FIXED: Final[dict[Record, Body]] = {
@@ -123,6 +145,8 @@ _FIXED: Final[dict[Record, Body]] = {
     ContextReserved(): {"messageId": "context"},
     ClientsReleased(): {"messageId": "paused", "paused": True},
     Stopping(): {"messageId": "stopping", "planned": True},
+    Hooked(): {"messageId": "hooked"},
+    Hooked(outlives=True): {"messageId": "hooked-outlives"},
     InboxItemConsumed("order"): {"messageId": "order"},
     InboxItemConsumed("late"): {"messageId": "late"},
     InboxItemConsumed("repeated"): {"messageId": "repeated"},
@@ -150,6 +174,10 @@ def encode(record: Record) -> Body:
         case HeadersReceived(position, response, cookies):
             answer = {} if response is None else {"input": position, "response": response}
             return {"messageId": "response", **answer, **({} if cookies is None else {"cookies": cookies})}
+        case Unobserved(addresses):
+            return {"messageId": "unobserved", "addresses": [*addresses]}
+        case Inherited(uses, has_gap):
+            return {"messageId": "inherited", "uses": [[*each] for each in uses], "gap": has_gap}
         case _:
             return {**_FIXED[record]}
 
@@ -165,6 +193,10 @@ def decode(body: Body) -> Record:
         if body.get("sent"):
             return CredentialsInForce(body["headers"])
         return CredentialsAccepted(body.get("at"), {k: v for k, v in body.items() if k not in ("messageId", "at")})
+    if "addresses" in body:
+        return Unobserved(tuple(body["addresses"]))
+    if "uses" in body:
+        return Inherited(tuple((verb, name) for verb, name in body["uses"]), body["gap"])
     if tag == "response":
         return HeadersReceived(body.get("input", 0), body.get("response"), body.get("cookies"))
     return _BY_TAG.get(tag) or ResponseSent(tag)

@@ -10,12 +10,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from bridge.calls.ledger import CallLedger
+from bridge.calls.ledger import REVIEW_ENTRY, CallLedger
 from bridge.errors import BrokenChain, IllegalTransition
 from bridge.journal import NO_FENCE, REVIEWS, TERMINAL, UNLOADED, Entry, Fence, Kind, Tip, check_link, genesis
 from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
 from bridge.lifecycle.attempts import AttemptPhase, ExemptRuns
+from bridge.lifecycle.coverage import Coverage
 from bridge.lifecycle.push import PUSHES, Body, Outbox, apply_push_entry
 from bridge.lifecycle.queue import Place
 from bridge.lifecycle.states import TRANSITIONS, State
@@ -52,6 +53,7 @@ class Handoff:
         cookies: the cookies that the agent has set for this task, encrypted.
         push: the task's push notification receivers; None if it never had any.
         calls: the totals of its recorded calls; None if it never had any.
+        coverage: what its runs have done that no recording covers.
         place: its last place in the queue; None if it has never waited there.
         accepted: an agent has named a task for one of its runs.
         called: the newest request to an agent has led to a recorded call.
@@ -83,6 +85,7 @@ class Handoff:
     cookies: str = ""
     push: Outbox | None = None
     calls: CallLedger | None = None
+    coverage: Coverage = field(default_factory=Coverage)
     place: Place | None = None
     accepted: bool = False
     called: bool = False
@@ -246,12 +249,15 @@ def _on_dispatched(handoff: Handoff, entry: Entry, body: Body) -> None:
 
 def _on_claimed(handoff: Handoff, entry: Entry, body: Body) -> None:
     handoff.owner, handoff.fence = _text(entry, body, "owner"), entry.fence
+    if handoff.state is State.RUNNING:
+        handoff.coverage.on_owner_lost()
 
 
 def _bound(handoff: Handoff, entry: Entry, body: Body) -> None:
     handoff.attempts += attempts_delta(entry.kind, body)
     handoff.bound, handoff.due, handoff.called = body, {}, False
     handoff.accepted = handoff.accepted or bool(body.get("task"))
+    handoff.coverage.on_bound(body)
 
 
 def _on_orphaned(handoff: Handoff, entry: Entry, body: Body) -> None:
@@ -261,6 +267,8 @@ def _on_orphaned(handoff: Handoff, entry: Entry, body: Body) -> None:
         except (KeyError, TypeError):
             raise IllegalTransition(f"entry {entry.seq}: orphaned in state orphaned needs a place") from None
     handoff.attempts = max(0, handoff.attempts + attempts_delta(entry.kind, body))
+    if body.get("unsent"):
+        handoff.coverage.on_unsent()
 
 
 def _input(handoff: Handoff, entry: Entry, body: Body) -> None:
@@ -299,6 +307,8 @@ def _on_answered(handoff: Handoff, entry: Entry, body: Body) -> None:
             handoff.cookies = cookies
         case answered.CredentialsAccepted() | answered.CredentialsInForce() | answered.OpenToAll():
             handoff.grants.append(body)
+        case answered.Hooked() | answered.Unobserved() | answered.Inherited() as record:
+            handoff.coverage.on_record(record)
         case _:
             pass
 
@@ -306,12 +316,18 @@ def _on_answered(handoff: Handoff, entry: Entry, body: Body) -> None:
 def _review(handoff: Handoff, entry: Entry, body: Body) -> None:
     if entry.kind is Kind.RESOLVED and handoff.calls is not None:
         handoff.calls.settle(body.get("effects") or (), (handoff.review or {}).get("reason", ""))
+    if entry.kind is Kind.RESOLVED and handoff.review is not None:
+        handoff.coverage.on_resolved(handoff.review)
     handoff.review = body if entry.kind is Kind.REVIEW else None
 
 
 def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
+    if body == REVIEW_ENTRY:
+        handoff.coverage.asks_review = True
+        return
     handoff.calls = handoff.calls or CallLedger()
     handoff.calls.apply(body)
+    handoff.coverage.on_call(body)
     if body.get("phase") in ("content", "files"):  # snapshots have their own limit, which fails no task
         handoff.exempt += len(entry.body or b"")
     elif body.get("phase") == "fork":  # nor do the entries that a fork has copied count

@@ -518,6 +518,10 @@ class Config:
         "callers, and let anyone read /cluster",
         flag="--insecure"
     )
+    unrecorded: Literal["rerun", "review"] = option(
+        "rerun", "what follows the loss of a run that used something unrecorded, or was not observed: rerun runs "
+        "the task again with a notice; review waits for an operator", flag="--unrecorded"
+    )
     drain_s: float = option(
         25, "how long a stopping sidecar waits for its tasks to finish before it hands them over", unit="s",
         less="more tasks move at each stop", more="stops take longer; keep it below the supervisor's kill timeout"
@@ -577,6 +581,11 @@ class Config:
     def observes(self) -> bool:
         """Whether the sidecar is in observe mode: it journals, but never takes over, hands over or reruns."""
         return self.mode == "observe"
+
+    @property
+    def reviews_unrecorded(self) -> bool:
+        """Whether a re-run that may repeat something unrecorded waits for an operator."""
+        return self.unrecorded == "review" and not self.observes
 
     @property
     def max_running(self) -> int:

@@ -211,7 +211,9 @@ class RecordOptions:
             named = any(fnmatchcase(each, target) or fnmatchcase(target, each) for each in known)
             return named or target.startswith("stdio:")
 
-        items = [*self.idempotent.split(","), *self.repeatable.split(","), *self.effects.split(",")]
+        # A file or an address with a port may be one that the agent uses without a recording.
+        repeatable = (each for each in self.repeatable.split(",") if not re.fullmatch(r"/.*|[^/]*:\d+", each))
+        items = [*self.idempotent.split(","), *repeatable, *self.effects.split(",")]
         hosts = ([re.sub(r"(:\d+)?([/#].*)?\Z", "", each) for each in self._declared(item)] for item in items)
         return [targets[0] for targets in hosts if targets and not any(map(matches, targets))]
 

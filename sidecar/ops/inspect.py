@@ -15,7 +15,6 @@ from heapq import merge
 from typing import BinaryIO, TextIO
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, TASK_STATES
-from bridge.advice import declared
 from bridge.calls.ledger import step_of
 from bridge.errors import BridgeError, BrokenChain
 from bridge.forks.copies import possible_forks
@@ -26,7 +25,8 @@ from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox, Receiver
 from bridge.lifecycle.states import FINAL, State
-from bridge.lifecycle.work import task_of_work
+from bridge.lifecycle.work import is_worker_journal, task_of_work
+from bridge.protection import Protection
 from bridge.workspace.steps import summary
 from sidecar.console import BOLD, CONTROL, CYAN, GREEN, RED, YELLOW, counted, harmless, paint, visible
 from sidecar.errors import ConfigError, SidecarError, StoreCorrupt
@@ -34,6 +34,7 @@ from sidecar.ops.timeline import command_steps, day, file_steps, rows, short_sta
 from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
 from sidecar.ports import StoreInspector
 from sidecar.records import Caller, ListQuery, TaskView
+from sidecar.util.host import home
 
 # -----------------------------------------------------------------------------------------------------------------
 # Listing, display, verification and export of journals.
@@ -368,7 +369,7 @@ def show(
     handoff, problems = fold_valid_prefix(task, entries)
     parent, children = handoff.dispatched.get("parent"), handoff.calls.child_tasks() if handoff.calls else []
     files, commands = (file_steps(entries), command_steps(entries)) if handoff.calls else ([], [])
-    forks = _forks(reader, handoff)
+    forks, protection = _forks(reader, handoff), protection_of(handoff, entries)
     if screen.json:
         screen.object(
             {
@@ -381,6 +382,7 @@ def show(
                 "cut": handoff.cut,
                 "hash": handoff.tip.hash,
                 "wrong": problems or None,
+                **({"protection": protection.as_json()} if protection else {}),
                 **({"calls": handoff.calls.totals()} if handoff.calls else {}),
                 **({"parent": parent} if parent else {}),
                 **({"children": children} if children else {}),
@@ -405,11 +407,10 @@ def show(
             f"calls: {calls.sent:,} sent, {calls.recorded:,} recorded, {calls.replayed:,} replayed, "
             f"{calls.missed:,} missed; tokens: {calls.tokens:,} spent, {calls.saved_tokens:,} saved"
         )
-    for address in sorted(calls.unrecorded) if calls else ():
-        screen.line(visible(f"not recorded: {address}", 300))
-    for verb, name in calls.outside if calls else ():
-        hint = f"if a repeat does no harm: --record-repeatable {declared([name])}"
-        screen.line(visible(f"not recorded: the agent {verb} {name} ({hint})", 1000))
+    if protection is not None:
+        screen.line(f"verdict: {protection.headline}")
+        for text in protection.lines:
+            screen.line(f"  {visible(text, 2000)}")
     if isinstance(parent, dict):
         screen.line(f"parent: {_id(parent['task'])} ({step_of(parent['call'])})")
     if handoff.fork:
@@ -435,6 +436,14 @@ def show(
         screen.line()
         screen.line(screen.paint(f"WRONG  {problems}", RED))
     return PROBLEMS_FOUND if problems else OK
+
+
+def protection_of(handoff: Handoff, entries: Sequence[Entry]) -> Protection | None:
+    """Returns a task's verdict. A worker's handoff, an erased task and a damaged journal have none."""
+    is_whole = bool(entries) and handoff.tip.seq == len(entries)
+    if not is_whole or is_erased(entries) or is_worker_journal(entries):
+        return None
+    return Protection.of(handoff, home())
 
 
 def _forks(reader: JournalReader, handoff: Handoff) -> list[str]:

@@ -72,6 +72,9 @@ class ProductionCheck(NamedTuple):
         config, scraped_at = self.config, self.metrics.scraped_at
         found = [Gap("readiness", *each) for each in self.not_ready()]
         found += await asyncio.to_thread(lambda: [*_of_callers(config), *_of_tls(config), *_of_keys(config)])
+        if "unrecorded" not in config.explicit and not (config.gateway or config.observes):
+            text = "nobody has chosen whether a re-run may repeat what is not recorded"
+            found.append(Gap("reruns", text, "set unrecorded to review, or to rerun if a repeat does no harm"))
         try:
             found += await asyncio.to_thread(lambda: [*_of_store(config)])
             if (count := await self.replicas()) < 2:

@@ -18,11 +18,12 @@ from bridge.a2a.reconciliation.notices import describe_restored
 from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
 from bridge.calls.commands import ending, result_in
 from bridge.calls.keys import COMMANDS
-from bridge.calls.ledger import step_of
+from bridge.calls.ledger import REVIEW_ENTRY, step_of
 from bridge.calls.log import CallLog, Source
 from bridge.errors import BridgeError
 from bridge.journal import TERMINAL, Entry, Kind, is_bulk
 from bridge.jsontext import parse_stored
+from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import attempts_delta
 from bridge.lifecycle.push import PUSHES
 from bridge.workspace.history import History
@@ -133,6 +134,8 @@ def _notices_in(entry: Entry, change: str) -> Iterator[tuple[Json, str]]:
                     "use --workspace, or list a file that does not matter in --record-repeatable."
                 ),
             )
+        if notice := body.get("unrecorded"):
+            yield notice, "this re-run may repeat what is not recorded."
         if notice := body.get("restored"):
             yield notice, describe_restored(notice)
         elif notice := body.get("forgotten"):
@@ -290,6 +293,7 @@ _ABOUT_FILES: dict[str, Callable[[Json], str]] = {
         f"files: git-ignored and too large to save: {listed([*map(unescaped, body['paths'])])}"
     ),
     "unprotected": lambda body: f"files: not protected from here on: {body['reason']}",
+    "unrecorded": lambda body: f"not recorded: the agent used {body['address']}",
     "outside": lambda body: f"not recorded: the agent {' '.join(body['use'])}",
     "question": lambda body: f"a question may still be open: {body['label']}",
     "doubt": lambda body: f"{body.get('of', 'files')}: in doubt: {body['reason']}",
@@ -322,6 +326,8 @@ def command_steps(entries: Sequence[Entry]) -> list[Json]:
 
 
 def _call(body: Json) -> str:
+    if body == REVIEW_ENTRY:
+        return "a re-run after an unrecorded use waits for a review (format 9)"
     if "format" in body:
         return f"recorded in format {body['format']} from here on"
     if "change" in body:
@@ -373,6 +379,16 @@ def _describe_resolved(body: Json) -> str:
     return f"content erased by {visible(str(body['by']))}" if body.get("erased") else _describe_fields(body)
 
 
+def _describe_answered(body: Json) -> str:
+    match answered.decode(body):
+        case answered.Hooked():
+            return "the hook watches this run"
+        case answered.Unobserved(addresses):
+            return visible(f"not recorded: the agent has a connection to {', '.join(addresses)}", _CALL_MAX)
+        case _:
+            return _describe_fields(body)
+
+
 def _describe_fields(body: Json) -> str:
     return "  ".join(f"{visible(str(key))}={visible(str(value), 40)}" for key, value in body.items())
 
@@ -383,6 +399,7 @@ _DESCRIBE: dict[Kind, Callable[[Json], str]] = {
     Kind.ORPHANED: lambda body: "waits in the queue" if "queue" in body else _describe_fields(body),
     Kind.STEP: _step,
     Kind.CALL: _call,
+    Kind.ANSWERED: _describe_answered,
     Kind.RESOLVED: _describe_resolved,
     **dict.fromkeys(PUSHES, _push),
     Kind.INPUT: lambda body: f"message {visible(body['id'], 40)}  {_parts(body['message'].get('parts'))}".rstrip(),

@@ -24,7 +24,7 @@ from bridge.steps import attribution as rules
 from bridge.steps.attribution import Doubt, Suspect
 from sidecar.errors import AgentError, StoreError
 from sidecar.ports import KeyValue, WorkScan
-from sidecar.recording.journal import CallRefused, fenced
+from sidecar.recording.journal import NOTE_COMMIT_S, CallRefused, fenced
 from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import StoredHeaders
@@ -215,9 +215,29 @@ class Attribution:
         """Returns the run with a token if it has ended a turn, and its task waits for the client."""
         return self._runs.waiting.get(token)
 
-    def note_hook(self, token: str) -> None:
-        """Notes that the hook watches the process that has received an active run's message."""
-        self._agent.process.is_hooked |= token in self._runs.active
+    async def note_hook(self, token: str) -> None:
+        """Commits that the hook watches the process that has received an active run's message, and so all runs."""
+        if token not in self._runs.active:
+            return
+        self._agent.process.is_hooked = True
+        journals = [each.journal for each in self._runs.active.values() if each.journal is not None]
+        written = [(each, at) for each in journals if (at := self._agent.unrecorded.note_hooked(each))]
+        with suppress(TimeoutError):  # without the entry, a run counts as not observed
+            async with asyncio.timeout(NOTE_COMMIT_S):
+                for journal, position in written:
+                    await journal.written(position)
+
+    def note_passed(self, address: str) -> None:
+        """Notes a connection that the proxy passes on unrecorded, for the runs that no hook watches."""
+        if not self._agent.process.is_hooked:
+            self._agent.unrecorded.note_seen([address])
+
+    def needs_reports(self, token: str) -> bool:
+        """Returns whether a run must use nothing that its journal lacks, because a review depends on that."""
+        if (run := self._runs.active.get(token)) is not None:
+            return run.journal is not None and run.journal.handoff.coverage.asks_review
+        is_given_up = self._runs.ended.get(token) is False and token not in self._runs.closed
+        return is_given_up and self._env.config.reviews_unrecorded
 
     async def note_late_use(self, token: str) -> None:
         """Stores that a run does something unrecorded although its journal has ended, if that is the case."""

@@ -199,8 +199,15 @@ class Recorder(Protocol):
     async def is_open(self, task: str) -> bool:
         """Whether a task may still run."""
 
-    def note_hook(self, token: str) -> None:
-        """Notes that the hook watches the process that has received this run's message."""
+    def note_passed(self, address: str) -> None:
+        """Notes that the proxy passes on a connection that is not recorded, and names no run."""
+
+    async def note_hook(self, token: str) -> Json:
+        """Notes that the hook watches the process that has received this run's message.
+
+        With ``again`` in the answer, the hook says that for every message. With ``strict``, it fails a use whose
+        report gets no answer.
+        """
 
     def watched_files(self, token: str) -> Sequence[str]:
         """Returns the files of which the hook must report this run's reads."""

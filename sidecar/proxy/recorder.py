@@ -21,6 +21,7 @@ from bridge.calls.headers import SESSION_HEADER
 from bridge.calls.keys import Call, CallContext, describe
 from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
+from bridge.protection import OWN_SERVER
 from bridge.steps.kinds import mcp
 from bridge.steps.kinds.catalog import kind_of
 from bridge.steps.kinds.value import Report
@@ -164,9 +165,16 @@ class JournalRecorder:
         """See ``Recorder.watched_files``."""
         return run.watched_files if (run := self._run_of(token)) is not None else ()
 
-    def note_hook(self, token: str) -> None:
+    async def note_hook(self, token: str) -> Json:
         """See ``Recorder.note_hook``."""
-        self._attribution.note_hook(token)
+        await self._attribution.note_hook(token)
+        if not self._env.config.command:  # the agent may outlive this sidecar, and the next one must hear it too
+            return {"again": True}
+        return {"strict": True} if self._attribution.needs_reports(token) else {}
+
+    def note_passed(self, address: str) -> None:
+        """See ``Recorder.note_passed``."""
+        self._attribution.note_passed(address)
 
     async def note_local_change(self, token: str, change: Mapping[str, str]) -> Json:
         """Commits that a run changes the local machine; see ``Recorder.note_local_change``."""
@@ -187,9 +195,7 @@ class JournalRecorder:
 
     async def note_own_server(self, token: str, address: str, *, may_store: bool) -> Json:
         """See ``Recorder.note_own_server``."""
-        return await self._uses.note(
-            token.removesuffix("?"), "used its own server at", address, may_store=may_store
-        )
+        return await self._uses.note(token.removesuffix("?"), OWN_SERVER, address, may_store=may_store)
 
     async def note_unrecorded_program(self, token: str, name: str) -> None:
         """See ``Recorder.note_unrecorded_program``."""

@@ -139,7 +139,7 @@ class ProxyServer:
     def summary(self) -> str:
         """One line that lists the recorded routes and hosts."""
         listed = [*self.routes.upstreams, *map(str, self.routes.hosts)]
-        calls = "the HTTP and MCP calls of every task" if self.private else f"calls to {', '.join(listed)}"
+        calls = "the calls that reach the proxy" if self.private else f"calls to {', '.join(listed)}"
         excepted = ", ".join(map(str, self.record.excepted_hosts()))
         return f"{calls}, except to {excepted}" if excepted else calls
 
@@ -410,8 +410,8 @@ class _Session:
         if path == "/.dhp/local":
             return await self._recorder.note_local_change(token, report)
         if path == "/.dhp/hook":
-            self._recorder.note_hook(token)
-        elif path == "/.dhp/note":
+            return await self._recorder.note_hook(token)
+        if path == "/.dhp/note":
             text = report.get("text", "")[:NOTE_CHARACTERS_MAX]
             self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))
         elif path == "/.dhp/unrecorded" and "program" in report:
@@ -612,14 +612,17 @@ class _Session:
             env = {} if "dhp-run" in headers else (await self._client.program()).env
             token = _token_in(headers, env)
             is_sidecar = is_loopback(server.host) and server.port == self._proxy.config.control_port
-            if not token or is_sidecar:
+            if is_sidecar:
                 return
             listener, address, answer = (
                 await self._client.listener(server),
                 authority(server.host, server.port),
                 {},
             )
-            if listener is ServerOwner.AGENT:
+            if not token:
+                if listener not in _UNRECORDED:
+                    self._recorder.note_passed(address)
+            elif listener is ServerOwner.AGENT:
                 answer = await self._recorder.note_own_server(token, address, may_store=False)
             elif listener not in _UNRECORDED:
                 answer = await self._recorder.note_unrecorded(token, address)

@@ -6,13 +6,16 @@ run's further files, except those ``within`` a directory.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
 from bridge.a2a.turns.repeats import APPENDED, is_declared, question_entry
 from bridge.calls.keys import COMMANDS
+from bridge.protection import is_effect
 from sidecar.config.options import authority
 from sidecar.errors import StoreError
 from sidecar.proxy.attribution import Attribution
@@ -21,11 +24,13 @@ from sidecar.recording.journal import CallJournal, CallRefused
 from sidecar.records import Json
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.runs import Run
+from sidecar.util.host import home
 
 log = logging.getLogger(__name__)
 
 FILES_MAX = 32
 """How many of a run's files are judged one by one."""
+LOOKUP_S = 2.0
 
 _WRITES = {"wrote": "wrote", "appended": APPENDED, "created": "created"}
 _MORE: Json = {"more": True}
@@ -65,7 +70,20 @@ class UnrecordedUses:
 
     async def note_connection(self, token: str, address: str) -> Json:
         """Takes a report about a connection that does not lead through the proxy."""
+        address = await self._as_declared(address)
         return await self._commit(token, "used", address, lambda journal: journal.note_unrecorded(address))
+
+    async def _as_declared(self, address: str) -> str:
+        """Returns the declared ``NAME:PORT`` that leads to an address, or else that. A socket knows no name."""
+        host, _, port = address.rpartition(":")
+        for each in () if is_declared(address, self._repeatable) else self._repeatable:
+            if (name := re.fullmatch(rf"([\w.-]+):{re.escape(port)}", each)) and port.isdecimal():
+                with suppress(OSError, UnicodeError):
+                    async with asyncio.timeout(LOOKUP_S):
+                        found = await asyncio.get_running_loop().getaddrinfo(name[1], None)
+                    if {"localhost": "127.0.0.1"}.get(host, host.strip("[]")) in (place[4][0] for place in found):
+                        return each
+        return address
 
     async def note_unmetered(self, token: str, host: str, port: int) -> Json:
         """Takes a report about a connection to a model. A cap refuses it, since nothing could stop it later."""
@@ -94,6 +112,10 @@ class UnrecordedUses:
         if is_declared(path, self._repeatable):
             return _MORE
         may_store = verb == "wrote" or is_many
+        if run is not None and not is_effect(verb, path, home()):  # it must not hide a later file that is one
+            ledger = self._steps.journal(run).ledger
+            is_full = ledger is not None and len(ledger.outside) > FILES_MAX and any(ledger.outside.values())
+            return ({} if is_full else await self.note(token, verb, path, may_store=may_store)) or _MORE
         return await self.note(token, verb, path, may_store=may_store) or ({} if may_store else _MORE)
 
     def _workspace_of(self, run: Run | None, path: str) -> str:
@@ -157,6 +179,9 @@ class UnrecordedUses:
             if (waiting := attribution.waiting(token)) and (journal := await self._waiting_journal(waiting)):
                 await write(journal)
                 return {}
-        if not is_harmless:
-            await attribution.note_late_use(token)
+        if is_harmless:
+            return {}
+        await attribution.note_late_use(token)
+        if attribution.needs_reports(token):
+            return {"refused": "it cannot be journalled, so a re-run would repeat it without a review"}
         return {}

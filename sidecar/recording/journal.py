@@ -41,6 +41,8 @@ COMMIT_S = 5.0
 """After this wait for its intent, a call is sent only if its agent still waits: it must not follow a retry."""
 NOTE_COMMIT_S = 1.0
 ADDRESSES_MAX = 64
+FURTHER_ADDRESSES = "further addresses"
+"""Stands for those beyond ``ADDRESSES_MAX``, so that declaring the first ones hides none."""
 
 _CHARACTER_BYTES = 2
 """About the most that a character of a request takes in an entry, which escapes it once more."""
@@ -98,6 +100,11 @@ class CallJournal:
         """The totals of the task's calls, if it has any."""
         return self.run.journal.handoff.calls if self.run.journal is not None else None
 
+    @property
+    def asks_review(self) -> bool:
+        """Whether a re-run after an unrecorded use waits for an operator."""
+        return self.run.journal is not None and self.run.journal.handoff.coverage.asks_review
+
     def seal(self, secret: Json) -> str:
         """Encrypts a member for an entry."""
         return self._sealer.seal(secret)
@@ -149,17 +156,29 @@ class CallJournal:
             await self.committed(self.append({"phase": CallPhase.LOCAL, "call": 0, "change": text}))
 
     async def note_unrecorded(self, address: str) -> None:
-        """Commits a run's first use of an address that is not recorded. A slow store delays that only briefly.
+        """Commits a run's first use of an address that is not recorded.
+
+        A slow store delays that only briefly, unless a review depends on it.
 
         Raises:
             CallRefused: the run may no longer write.
         """
-        if address not in self.run.unrecorded and len(self.run.unrecorded) < ADDRESSES_MAX:
-            position = self.append({"phase": CallPhase.UNRECORDED, "call": 0, "address": address})
-            self.run.unrecorded.add(address)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(NOTE_COMMIT_S):
-                    await self.committed(position)
+        run = self.run
+        if address not in run.unrecorded and len(run.unrecorded) >= ADDRESSES_MAX:
+            address = FURTHER_ADDRESSES
+        declaration = self._declaration("used", address)
+        must_commit = self.asks_review and not declaration
+        if address not in run.unrecorded:
+            self.append({"phase": CallPhase.UNRECORDED, "call": 0, "address": address} | declaration)
+            run.unrecorded.add(address)
+        elif not must_commit:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if must_commit else NOTE_COMMIT_S):
+                await self.committed()
+
+    def _declaration(self, verb: str, name: str) -> Json:
+        return {"repeatable": True} if self.run.note_use(self.run.task, verb, name) else {}
 
     async def note_unmetered(self, address: str, host: str) -> None:
         """Commits a run's connection to a model that is not recorded, whose cost is therefore unknown.
@@ -170,7 +189,7 @@ class CallJournal:
         if address not in self.run.unmetered and len(self.run.unmetered) < ADDRESSES_MAX:
             self.run.unmetered.add(address)
             entry = {"phase": CallPhase.UNRECORDED, "call": 0, **unmetered(host), "address": address}
-            await self.committed(self.append(entry))
+            await self.committed(self.append(entry | self._declaration("used", address)))
 
     async def note_outside(self, verb: str, name: str, may_store: bool) -> None:
         """Commits a task's first use of a file, a program or a driver that is neither recorded nor saved.
@@ -179,9 +198,10 @@ class CallJournal:
             CallRefused: the run may no longer write.
         """
         known, use = self.ledger.outside if self.ledger else {}, (verb, name)
-        if use not in known or may_store > known[use]:
-            body = {"phase": CallPhase.OUTSIDE, "call": 0, "use": use}
-            await self.committed(self.append(body | ({"may_store": True} if may_store else {})))
+        is_reviewed = self.run.journal is not None and use not in self.run.journal.handoff.coverage.unreviewed
+        if use not in known or may_store > known[use] or is_reviewed:
+            body = {"phase": CallPhase.OUTSIDE, "call": 0, "use": use} | self._declaration(verb, name)
+            await self.committed(self.append(body | ({"may_store": True} if may_store or known.get(use) else {})))
 
     def append(self, body: Json, private: Json | None = None, *, may_wait: bool = False) -> int:
         """Appends an entry, with ``private`` and the ``PRIVATE`` members encrypted, and returns its position.

@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING
 
 from bridge.lifecycle.envelope import beginning_known
 from bridge.lifecycle.handoff import Handoff
+from bridge.protection import review_before_rerun
 from sidecar.config import Config
 from sidecar.ports import Clock, Observer
+from sidecar.records import Json
 from sidecar.util import host
 
 if TYPE_CHECKING:
@@ -34,6 +36,14 @@ class Environment:
         """Returns whether a task may be rerun: its first message is known and this is not observe mode."""
         is_whole = handoff.calls is None or not handoff.calls.is_copying  # a kill may have cut a fork short
         return beginning_known(handoff.dispatched) and is_whole and not self.config.observes
+
+    def review_of_unrecorded(self, handoff: Handoff) -> Json | None:
+        """Returns the review that ``--unrecorded review`` puts before a task's next run, or None."""
+        config = self.config
+        if not (config.reviews_unrecorded or handoff.coverage.asks_review):  # the sweep asks for every orphan
+            return None
+        repeatable = config.record.rules().repeatable
+        return review_before_rerun(handoff, repeatable, host.home(), is_asked=config.reviews_unrecorded)
 
 
 class HostClock:

@@ -14,6 +14,7 @@ from bridge.calls.ledger import (
     FORK_FORMAT,
     FORMAT_ENTRY,
     NOT_RECORDED_HERE,
+    REVIEW_ENTRY,
     STEPS_FORMAT,
     CallPhase,
     step_of,
@@ -23,10 +24,12 @@ from bridge.forks.copies import FORK, Copy, Original, fork_key, possible_forks
 from bridge.forks.retries import RETRY, RetryCopy, effects_unknown_to
 from bridge.journal import Draft, Entry, Kind
 from bridge.jsontext import write
+from bridge.lifecycle import answered
 from bridge.lifecycle.envelope import Intent, beginning_known, handoff_id, task_id
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
+from bridge.protection import inheritance
 from sidecar.errors import OrderRefused, StoreUnavailable
 from sidecar.ports import EntryReader
 from sidecar.records import Json, TaskOrder
@@ -40,6 +43,7 @@ from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.runtime.views import task_identity
+from sidecar.util.host import home
 
 BEGIN_TRIES = 20
 _FROM_ORIGINAL = ("protocol", "extensions", "unary", DIGESTS)
@@ -74,14 +78,18 @@ class Forks:
             step = _step(order, original)
             link = {"by": order.by, **({"step": step_of(step)} if step else {})}
             copies, at_work, earlier = [Copy(original, step)], [], await self.of(handoff.dispatched)
+            repeated = [handoff]
             for task in earlier:  # it grows by the forks of these forks
                 if (found := await self._journal(task)) and not is_erased(found):
                     sibling, calls = await _read(task, found)
                     copies.append(Copy(calls, only=calls.own_effects(), calls_only=True))
+                    repeated.append(sibling)
                     earlier += await self.of(sibling.dispatched)
                     at_work += [] if sibling.state in FINAL else [task]
             sealed = StoredHeaders(self._credentials, handoff).sealed()
-            fork = await self.begin(original.entries[0], handoff, copies, link, sealed)
+            fork = await self.begin(
+                original.entries[0], handoff, copies, link, sealed, more=self._inherited(repeated)
+            )
         facts = {"at_work": at_work, "recorded": bool(original.recordings), "files": has_files}
         return {"task": order.task, "state": str(handoff.state), FORK: fork, **facts}
 
@@ -106,16 +114,26 @@ class Forks:
             copies = [RetryCopy(original), *(effects_unknown_to(original, each.original) for each in relatives)]
             has_session = handoff.calls is not None and handoff.calls.has_lasting_session
             has_history = any(each.kept for each in copies) or original.shown.receipts or has_session
-            if not (has_history or relatives or handoff.fork):
+            inherited = self._inherited([handoff, *(each.handoff for each in relatives)])
+            if not (has_history or inherited or relatives or handoff.fork):
                 return None
             await self._check(handoff, original, has_files=has_files)
             self._check_retry(handoff, original.shown.receipts, relatives)
             _, context, _ = task_identity(handoff, original.entries)
             link, sealed = {"by": order.by, RETRY: True}, StoredHeaders(self._credentials, handoff).sealed()
             task = await self.begin(
-                original.entries[0], handoff, copies, link, sealed, context=context, generations=[generation]
-            )
+                original.entries[0], handoff, copies, link, sealed, context=context, generations=[generation],
+                more=inherited,
+            )  # fmt: skip
         return {"retried": task, **facts}
+
+    def _inherited(self, repeated: Sequence[Handoff]) -> list[Draft]:
+        """Returns the entries that make a new task count as a re-run of what others have done unrecorded."""
+        config = self._env.config
+        asks_review = config.reviews_unrecorded or any(each.coverage.asks_review for each in repeated)
+        record = inheritance(repeated, config.record.rules().repeatable, home(), asks_review=asks_review)
+        policy = [Draft(Kind.CALL, write(REVIEW_ENTRY))] * asks_review
+        return [] if record is None else [*policy, answered.draft(record)]
 
     async def _original(self, task: str, verb: str) -> _Task:
         entries, row = await self._journal(task), await self._store.handoff_row(task)
@@ -173,7 +191,7 @@ class Forks:
 
     async def begin(  # noqa: PLR0913
         self, first: Entry, handoff: Handoff, copies: Sequence[Copy], link: Json, sealed: str = "", *,
-        context: str = "", generations: Sequence[int] = (),
+        context: str = "", generations: Sequence[int] = (), more: Sequence[Draft] = (),
     ) -> str:  # fmt: skip
         """Writes a fork's journal, and returns its id.
 
@@ -185,6 +203,7 @@ class Forks:
             sealed: the client's headers, encrypted.
             context: the public context, instead of the one that the message names or a new one.
             generations: those to try, instead of the next free ones.
+            more: further entries, which follow the copies.
 
         Raises:
             StoreError: the outcome is unknown.
@@ -217,6 +236,7 @@ class Forks:
                 copied += await asyncio.to_thread(copy.drafts, len(opening) + len(copied) + 1, ids, credentials)
             name = self._lease.name
             closing = [
+                *more,
                 Draft(Kind.CALL, write({"phase": CallPhase.FORK, "call": 0})),
                 Draft(Kind.ORPHANED, write({"reason": FORK, "by": name, "to": name})),
             ]

@@ -10,9 +10,11 @@ from weakref import WeakValueDictionary
 
 from sidecar.config.options import is_loopback
 from sidecar.ports import AgentLink
+from sidecar.records import Json
 from sidecar.runtime.activity import AgentActivity
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.openings import Openings
+from sidecar.runtime.unrecorded import UnrecordedWatch
 from sidecar.util.caches import BoundedDict
 from sidecar.util.host import network_id
 
@@ -45,6 +47,7 @@ class LocalAgent:
     Attributes:
         activity: the signs that it is at work.
         openings: its runs that have sent no event yet.
+        unrecorded: notes what it uses without a recording.
         keeps_tasks: it knew its last task when that ended; None until it has been asked.
         stores_results: see ``bridge.run.state.Facts``.
         listener_search: lets one task at a time search the host's processes for the proof that it stores none.
@@ -59,6 +62,7 @@ class LocalAgent:
         self._env, self.link = env, link
         self.activity = AgentActivity(env.clock.monotonic)
         self.openings = Openings()
+        self.unrecorded = UnrecordedWatch(env)
         self.keeps_tasks: bool | None = None
         self.stores_results: bool | None = None
         self.listener_search = asyncio.Lock()
@@ -76,6 +80,12 @@ class LocalAgent:
                 self.link.refused_at, secrets.token_hex(8) if self._env.config.command else ""
             )
         return self._process
+
+    @property
+    def hook_members(self) -> Json:
+        """The members of a new run's ``bound`` entry which say that the hook is known to watch its process."""
+        outlives = {} if self._env.config.command else {"outlives": True}
+        return {"hooked": True, **outlives} if self.process.is_hooked else {}
 
     @property
     def late_use_key(self) -> str:

@@ -187,6 +187,7 @@ class Run:
         lose: drops the run at once, because its coding agent was killed.
         on_children: called when ``CallLedger.waits_for`` may have changed.
         on_deploy: called when it is given an answer to other instructions. None if it must not be.
+        note_use: see ``UnrecordedWatch.note_use``.
         has_slot: waits some seconds for the slot of a run whose children have ended; returns whether it may go on.
         blocks_child: returns whether a child with this group and context would wait for the run's directory.
         turn: returns where it is in the conversation.
@@ -224,6 +225,7 @@ class Run:
     check_parts: PartCheck = _has_no_parts
     on_children: Callable[[], None] = lambda: None
     on_deploy: Callable[[], None] | None = None
+    note_use: Callable[[str, str, str], bool] = lambda _task, _verb, _name: False
     has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
     blocks_child: Callable[[str, str], bool] = lambda _group, _context: False
     turn: Callable[[], Turn] = Turn
@@ -388,7 +390,9 @@ class Runs:
         if zombie is not None:
             self.add_zombie(zombie)
         elif run.journal is not None and run.journal.handoff.state is State.SUSPENDED:
-            self.waiting[run.token] = Run(run.task, run.number, run.token, list, detached=run.detached)
+            self.waiting[run.token] = Run(
+                run.task, run.number, run.token, list, note_use=run.note_use, detached=run.detached
+            )
 
     async def hold_calls(self, task: str) -> None:
         """Calls ``Run.hold_calls`` for a task's active run, if it has one."""

@@ -459,3 +459,8 @@ def disable_grpc_fork_handlers() -> None:
     agent does not inherit it.
     """
     os.putenv("GRPC_ENABLE_FORK_SUPPORT", "0")
+
+
+def home() -> str:
+    """Returns this user's home directory, or "~" if it has none."""
+    return os.path.expanduser("~")  # noqa: PTH111 - pathlib raises then

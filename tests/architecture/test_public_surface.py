@@ -92,7 +92,7 @@ def test_option_names_match_those_in_released_config_files() -> None:
         "control_port", "notify", "console_url", "grpc_port", "public_grpc", "peers",
         "pair", "join", "peer_port", "peer_host", "cluster_secret", "cluster_secret_file",
         "cluster_secret_fallback_file", "secret_key_file", "operator_token_file", "config",
-        "insecure", "drain_s",
+        "insecure", "unrecorded", "drain_s",
         "auth.mode", "auth.issuer", "auth.audience", "auth.jwks_url", "auth.algorithms", "auth.leeway_s",
         "auth.jwks_refresh_s", "auth.token_file", "auth.header", "auth.trusted_proxies",
         "auth.forward_credentials", "auth.revision", "auth.jwt.require",
@@ -133,6 +133,7 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/testing/postgres.py",
     }
     known = {
+        "sidecar/agent/sockets.py",  # that of the agent's processes
         "sidecar/cli.py",
         "sidecar/config/__init__.py",
         "sidecar/config/paths.py",  # expands the variables in a path

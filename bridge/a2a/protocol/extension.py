@@ -17,7 +17,7 @@ Agent to sidecar, on a status or artifact event, in the metadata of the event, o
 Sidecar to agent, on the message that starts, continues or resumes a run: ``/run`` (see ``run_metadata``). Sidecar
 to clients that activated the extension: ``/status`` (see ``current_owner``). Sidecar to all clients:
 ``/withdrawn`` and ``/order`` (see ``listing``), ``/forgotten``, ``/restored``, ``/asked-again``,
-``/unprotected-files``, ``/displaced-files``, ``/unread`` and ``/review`` (see ``notices``).
+``/unprotected-files``, ``/displaced-files``, ``/unrecorded``, ``/unread`` and ``/review`` (see ``notices``).
 """
 
 from __future__ import annotations
@@ -49,8 +49,11 @@ IGNORED_FILES = URI + "/ignored-files"
 DISPLACED_FILES = URI + "/displaced-files"
 ASKED_AGAIN = URI + "/asked-again"
 UNPROTECTED_FILES = URI + "/unprotected-files"
+UNRECORDED = URI + "/unrecorded"
 
-BOUND_NOTICES = {"forgotten": FORGOTTEN, "restored": RESTORED, "files": UNPROTECTED_FILES}
+BOUND_NOTICES = {
+    "forgotten": FORGOTTEN, "restored": RESTORED, "files": UNPROTECTED_FILES, "unrecorded": UNRECORDED,
+}  # fmt: skip
 """The members of a ``bound`` entry that hold a notice, with the notice's key in the task's metadata."""
 
 PHASES = ("intended", "done", "unknown")

@@ -49,6 +49,12 @@ UNPROTECTED_FILES_TEXT = (
     "not undone. Its result may be wrong. Start the sidecar with --workspace DIR to have the files restored, "
     "or list a file that does not matter, such as a log, in --record-repeatable. The sidecar's log names the file."
 )
+UNRECORDED_TEXT = {
+    "used": "The task was run again after an earlier run had used something that is not recorded. What it did "
+    "there may have happened twice. The sidecar's log names it.",
+    "not_observed": "The task was run again, and an earlier run was not observed. Apart from its recorded calls, "
+    "what it did may have happened twice.",
+}
 WAITS_TEXT = "The task is paused until an operator has reviewed it. Do not send it again."
 GOES_ON_TEXT = "An operator has reviewed the task, and it goes on."
 
@@ -113,6 +119,11 @@ class Notices:
     def warn_of_files(self, attempt: int) -> None:
         """Notes that the current run finds files as an earlier run left them."""
         self._set_notice("files", {"attempt": attempt, "message": UNPROTECTED_FILES_TEXT})
+
+    def warn_of_repeats(self, attempt: int, *, is_observed: bool) -> None:
+        """Notes that the current run may repeat something that is not recorded."""
+        reason = "used" if is_observed else "not_observed"
+        self._set_notice("unrecorded", {"reason": reason, "attempt": attempt, "message": UNRECORDED_TEXT[reason]})
 
     def warn_unsaved(self, reason: str) -> None:
         """Notes that no further snapshot of the task's workspace is taken."""

@@ -33,7 +33,11 @@ function noteDrivers(run) {
 function onMessage(run) {
   if (proxy.COMMAND) return undefined;
   guarded('a driver', () => noteDrivers(run));
-  announcement ??= proxy.ask('/.dhp/hook', run.token).then(() => (announcement = false), () => (announcement = undefined));
+  const answered = (text) => {
+    proxy.reports.isStrict = text.includes('"strict"');
+    announcement = text.includes('"again"') ? undefined : false;
+  };
+  announcement ??= proxy.ask('/.dhp/hook', run.token).then(answered, () => (announcement = undefined));
   return announcement || undefined;
 }
 

@@ -103,10 +103,15 @@ function askNow(...args) {
   return undefined;
 }
 
+/** With `isStrict`, a review depends on the reports of unrecorded uses, so a use fails if its report gets no answer. */
+const reports = { isStrict: false };
+
 /** Like `askNow`, for something that a run is about to do. Returns the answer, with an `error` if the run must not. */
 function report(path, members, token) {
   const text = askNow(`/.dhp/${path}?${new URLSearchParams(members)}`, token);
-  const answer = text === undefined ? undefined : JSON.parse(text || '{}');
+  const isNeeded = reports.isStrict && ['local', 'unrecorded'].includes(path);
+  const unanswered = isNeeded ? { refused: 'it cannot be journalled' } : undefined;
+  const answer = text === undefined ? unanswered : JSON.parse(text || '{}');
   if (!answer?.refused) return answer;
   const message = `dhp-sidecar refused the use of ${Object.values(members)}: ${answer.refused}`;
   return { error: Object.assign(new Error(message), { code: 'EPERM' }) };
@@ -171,6 +176,7 @@ async function open(server, trust, run, onSocket) {
 module.exports = {
   URL_TEXT,
   OFFLINE,
+  reports,
   COMMAND,
   bare,
   authorityOf,

@@ -15,9 +15,10 @@ const reported = new WeakMap();
  */
 function beforeUse(server, run) {
   if (!run || !server || proxy.COMMAND || proxy.isAt(server)) return undefined;
-  const address = server.path ?? proxy.authorityOf(server);
+  let address = server.path ?? proxy.authorityOf(server);
   const known = reported.get(run) ?? reported.set(run, new Set()).get(run);
-  if (known.has(address) || known.size >= ADDRESSES_MAX) return undefined;
+  if (!known.has(address) && known.size >= ADDRESSES_MAX) address = 'further addresses';
+  if (known.has(address)) return undefined;
   const report = () => proxy.report('unrecorded', { address: address.replace('\0', '@') }, run.token);
   const error = guarded('a connection that is not recorded', report)?.error;
   if (!error) known.add(address);

@@ -23,12 +23,13 @@ from bridge.lifecycle.deadletter import settled_by
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import is_worker_journal
+from bridge.protection import Protection
 from bridge.workspace.steps import summary
 from sidecar.errors import StoreError
 from sidecar.ops import evidence, timeline
 from sidecar.ops.calls import CallView, call_log, whole_request
-from sidecar.ops.inspect import MOVING, JournalReader, NoSuchTask, read_verified, resolve
-from sidecar.ops.verify import Verdict, verify
+from sidecar.ops.inspect import MOVING, JournalReader, NoSuchTask, protection_of, read_verified, resolve
+from sidecar.ops.verify import Verdict, fold_valid_prefix, verify
 from sidecar.ops.web.conversation import Turn, conversation_of
 from sidecar.ops.web.history import UNREADABLE, History
 from sidecar.ops.web.index import Row
@@ -165,6 +166,11 @@ class TaskRecord:
                 ("Child", each["task"], f"{each['call']} {each['state']}") for each in ledger.child_tasks()
             ]
         return []
+
+    @cached_property
+    def protection(self) -> Protection | None:
+        """What a re-run of the task would repeat."""
+        return protection_of(fold_valid_prefix(self.verdict.task, self.entries)[0], self.entries)
 
     @property
     def may_be_forked(self) -> bool:

@@ -103,9 +103,9 @@ class RunFinisher:
             case do.Review(body):
                 self._review(relay, body)
             case do.ReviewCalls(rerun):
-                calls = self._journal.handoff.calls
-                assert calls is not None
-                self._review(relay, calls.review(rerun=rerun, records=self._env.config.records) or {})
+                handoff = self._journal.handoff
+                of_calls = handoff.calls and handoff.calls.review(rerun=rerun, records=self._env.config.records)
+                self._review(relay, of_calls or self._env.review_of_unrecorded(handoff) or {})
             case do.Warn(code, detail):
                 if code == "results_unread":
                     self._env.observer.count("results_unread")

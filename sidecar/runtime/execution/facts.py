@@ -69,7 +69,10 @@ class LiveFacts:
 
     def has_unsettled_calls(self, *, rerun: bool) -> bool:
         calls = self._handoff.calls
-        return calls is not None and calls.review(rerun=rerun, records=self._env.config.records) is not None
+        if calls is not None and calls.review(rerun=rerun, records=self._env.config.records) is not None:
+            return True
+        is_decided = self._operations.relay.journal.bound_ahead  # by the sweep, before it bound the new run
+        return rerun and not is_decided and self._env.review_of_unrecorded(self._handoff) is not None
 
     @property
     def is_hooked(self) -> bool:

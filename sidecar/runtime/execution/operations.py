@@ -16,6 +16,9 @@ from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, FAILED, TERMINAL
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY, TRANSCRIPT
 from bridge.a2a.reconciliation.shown import history_contains
 from bridge.a2a.turns.overlap import OverlapFilter
+from bridge.calls.ledger import REVIEW_ENTRY
+from bridge.journal import Draft, Kind
+from bridge.jsontext import write
 from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run.rules import CANCEL_GRACE_MS, LAG_MS
@@ -119,14 +122,18 @@ class AgentOperations:
         if request.kind is RequestKind.FOLLOW:
             self._adopt_rehearsal()
             relay.ids.rebind()
-        bound = relay.begin_request(fresh=request.starts_run)
+        bound = relay.begin_request(fresh=request.starts_run, hook=self._agent.hook_members)
         if not is_bound_already:
             journal.write([bound], self._viewer.row)
+        if self._env.config.reviews_unrecorded and not journal.handoff.coverage.asks_review:
+            journal.write([Draft(Kind.CALL, write(REVIEW_ENTRY))])
         if request.starts_run:
             relay.note_local_changes()
+            relay.note_repeats(self._env.config)
             self._process = self._agent.process
             self._earlier = await self._open_context(request)
         elif request.kind is RequestKind.REATTACH:
+            self._agent.unrecorded.note_sent(journal)
             await self._look_up_references()
         if not await journal.may_act():
             return on.Fenced()
@@ -203,6 +210,7 @@ class AgentOperations:
         if (run := self.client.recorded_run) is not None:
             run.turn, run.files = self._turn, None if self._workspace is None else self._workspace.calls
             run.context, run.watched_files = lambda: self._viewer.context_id, self.restorer.watched_files
+            run.note_use = self._agent.unrecorded.note_use
             if not self._journal.handoff.fork:
                 run.on_deploy = lambda: self.relay.note_redeployed()  # noqa: PLW0108 - it changes
 
@@ -281,6 +289,9 @@ class AgentOperations:
         if request.starts_run and process.id and process is not self._process:  # the new one lacks earlier turns
             return on.StreamEnded(StreamEnd(Close.UNREACHABLE))
         self.relay.note_recipient(process)
+        if process.is_hooked:
+            self._agent.unrecorded.note_hooked(self._journal)
+        self._agent.unrecorded.note_sent(self._journal)
         if self.client.recorded_run is not None:
             self.client.recorded_run.recorded_only = self.restorer.replays(self.relay, request)
         handoff, shown = self._journal.handoff, self.relay.run.shown
@@ -378,6 +389,7 @@ class AgentOperations:
         self.close_stream()
         self._stream = self._overlap = self._follow_ups.feed = None
         self.output.end_rerun()
+        self._agent.unrecorded.note_detached(self._journal)
         if self._workspace is not None:
             self._workspace.release()
         self.client.detach_run(self.relay.ids.agent_task, stopped=alive)

@@ -56,18 +56,23 @@ from bridge.errors import BridgeError
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.states import GIVEN_UP, TRANSITIONS, State
+from bridge.protection import in_words, repeated_uses
 from bridge.review import open_question
 from bridge.run import inputs as on
+from sidecar.config import Config
+from sidecar.console import visible
 from sidecar.records import Json, KeyRow
 from sidecar.runtime.contexts import reply_row
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journal import OwnedJournal
 from sidecar.runtime.local_agent import AgentProcess
 from sidecar.runtime.views import ViewBuilder
+from sidecar.util.host import home
 
 log = logging.getLogger(__name__)
 
 _ENDS_TURN = (Finish, Reply, Suspend, Replay)
+_USES_MAX = 2000
 _OBSERVED = ("process", "hooked")
 """The members of a ``bound`` entry that say which process has the run, and that the hook has watched all of it."""
 
@@ -131,11 +136,12 @@ class Relay:
             on.Ended() if self.is_terminal else self._outcome or (on.Continued() if self._continuation else None)
         )
 
-    def begin_request(self, *, fresh: bool) -> Draft:
+    def begin_request(self, *, fresh: bool, hook: Json | None = None) -> Draft:
         """Prepares for a request to the agent.
 
         Args:
             fresh: the request starts a new run, as opposed to a follow-up or a reattachment.
+            hook: ``LocalAgent.hook_members``, for a new run.
 
         Returns:
             The ``bound`` entry to commit before the request is sent. Attempts are counted before they start, so
@@ -151,7 +157,7 @@ class Relay:
         if fresh:
             self._notices.begin_run(was_accepted=not self._notice_unrecorded)
             self._observed, self._notice_unrecorded = {}, False
-        return self._bound(fresh=fresh)
+        return self._bound(fresh=fresh, more=hook if fresh else None)
 
     def set_context(self, name: str, tasks: Mapping[str, str], known: Mapping[str, str]) -> None:
         """Sets the agent's ids for the context that the first message names (see ``lookups.AgentContext``)."""
@@ -175,6 +181,25 @@ class Relay:
             self._notice_unrecorded = True
             text = "task %s: files not protected (an earlier run %r). %s"
             log.warning(text, handoff.task_id, change, UNPROTECTED_FILES_TEXT, extra=self.journal.log_extra())
+
+    def note_repeats(self, config: Config) -> None:
+        """Warns, as a new run begins, if it may repeat something that is not recorded.
+
+        A sidecar that only stands beside its agent has promised no recording, so it warns only of what it saw.
+        """
+        handoff, coverage = self.journal.handoff, self.journal.handoff.coverage
+        if not (coverage.has_gap or coverage.further or handoff.calls):
+            return
+        uses = repeated_uses(handoff, config.record.rules().repeatable, home())
+        if uses or (coverage.has_gap and (config.command or config.recording or coverage.asks_review)):
+            self._notices.warn_of_repeats(handoff.attempts, is_observed=not coverage.has_gap)
+            self._notice_unrecorded = True
+            facts = ["was not observed"] * coverage.has_gap + [in_words(uses)] * bool(uses)
+            log.warning(
+                "task %s: its re-run may repeat what is not recorded: an earlier run %s; see dhp-sidecar show %s",
+                handoff.task_id, visible(", and ".join(facts), _USES_MAX), handoff.task_id[:8],
+                extra=self.journal.log_extra(),
+            )  # fmt: skip
 
     def note_unprotected(self, reason: str) -> None:
         """Notes that the task's files are no longer saved. Its next status carries the notice."""
@@ -445,12 +470,12 @@ class Relay:
         remembers = self.journal.task_id in process.rehearsed or (calls is not None and calls.has_lasting_session)
         return self._mode == AUTO and self._observed.get("process") != process.id and not remembers
 
-    def _bound(self, *, fresh: bool) -> Draft:
+    def _bound(self, *, fresh: bool, more: Json | None = None) -> Draft:
         task, context = self._bound_ids
         body = {"endpoint": self._endpoint, "task": task, "context": context, "fresh": fresh}
         if self.run.shown.from_turn:
             body["from_turn"] = True
-        return Draft(Kind.BOUND, write(body | self._observed | self._notices.of_run))
+        return Draft(Kind.BOUND, write(body | self._observed | (more or {}) | self._notices.of_run))
 
     def _journal(self, binding: list[Draft], outcomes: list[Outcome], stored: Json | None = None) -> None:
         fold = self.viewer.fold

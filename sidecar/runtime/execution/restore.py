@@ -115,6 +115,11 @@ class ConversationRestorer:
     def _repeatable(self) -> Sequence[str]:
         return self._env.config.record.rules().repeatable
 
+    @property
+    def _needs_hook(self) -> bool:
+        """Whether an earlier task is replayed only if the hook has watched it."""
+        return bool(self._env.config.command) or self._journal.handoff.coverage.asks_review
+
     # --- Questions that the agent may still hold. ----------------------------------------------------------------
 
     async def doubts_question(self, relay: Relay) -> bool:
@@ -321,9 +326,7 @@ class ConversationRestorer:
         has_calls = any(each.sent for each in (calls, *(task.calls for task in tasks)) if each is not None)
         if not (config.command or has_calls):
             return "the earlier turns have no recorded calls"
-        obstacle = repeats.replay_obstacle(
-            tasks, self._repeatable, int(late_ms or 0), needs_hook=bool(config.command)
-        )
+        obstacle = repeats.replay_obstacle(tasks, self._repeatable, int(late_ms or 0), needs_hook=self._needs_hook)
         for task in tasks if obstacle.endswith(repeats.UNRECORDED) else ():
             self._explain(
                 task.task_id, repeats.unrecorded_uses(task.calls, self._repeatable, is_hooked=task.is_hooked)
@@ -343,8 +346,8 @@ class ConversationRestorer:
         turns, failure = await self._rehearse(lacking, ids, rehearsal)
         if failure and self._mode == REPLAY and rehearsal.missed and (agent_has_turns or not turns):
             # The agent may already have turns in this context: from before a takeover, or in a shared store.
-            needs_hook = bool(self._env.config.command)
-            if not repeats.replay_obstacle(tasks, self._repeatable, 0, needs_hook=needs_hook):
+            obstacle = repeats.replay_obstacle(tasks, self._repeatable, 0, needs_hook=self._needs_hook)
+            if not obstacle:
                 ids.agent_context = str(uuid4())
                 return await self._rehearse(tasks, ids, rehearsal)
         return turns, failure

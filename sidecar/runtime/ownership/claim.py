@@ -100,9 +100,8 @@ class Claimer:
 
     def new_run(self) -> Draft:
         """Returns the ``bound`` entry for a new run at the local agent."""
-        return Draft(
-            Kind.BOUND, write({"endpoint": self._agent.endpoint, "task": "", "context": "", "fresh": True})
-        )
+        body = {"endpoint": self._agent.endpoint, "task": "", "context": "", "fresh": True}
+        return Draft(Kind.BOUND, write(body | self._agent.hook_members))
 
     def first_entries(
         self, body: Json, receiver: Json | None, *, ready: bool, given_up: bool, to: str = ""

@@ -21,6 +21,7 @@ from bridge.calls.children import depth_of
 from bridge.consensus.lease import Evidence
 from bridge.journal import Entry, Kind, Tip
 from bridge.jsontext import parse_stored
+from bridge.lifecycle.coverage import UNRECORDED
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import DEQUEUED, lane_of
 from bridge.lifecycle.recovery import (
@@ -249,7 +250,8 @@ class SituationBuilder:
             if self._absent_since is None
             else int((self._env.clock.monotonic() - self._absent_since) * 1000),
             repeatable=self._env.may_repeat(handoff),
-            unknown_effects=handoff.unsettled_calls,
+            unknown_effects=handoff.unsettled_calls
+            or (UNRECORDED,) * bool(self._env.review_of_unrecorded(handoff)),
         )
 
     def _bound_run(self, handoff: Handoff, entries: Sequence[Entry]) -> BoundRun:

@@ -13,12 +13,14 @@ from bridge.advice import quoted
 from bridge.calls.coding_agents import is_coding_agent
 from bridge.calls.keys import DATABASES
 from bridge.journal import Kind
+from bridge.protection import settings_directory
 from sidecar.config import Config
 from sidecar.config.options import authority
 from sidecar.errors import ConfigError
 from sidecar.tools.regression import namespace
 from sidecar.tools.regression.cases import Case
 from sidecar.tools.regression.namespace import Address
+from sidecar.util.host import home
 
 Use = tuple[str, str]
 """A verb, and the address, path or program that it was done to."""
@@ -132,17 +134,9 @@ class Containment:
         return verb == "started" and is_coding_agent([name])
 
 
-def settings_directory(name: str) -> Path | None:
-    """Returns the hidden directory in the user's home that holds a file. Programs keep their own state there."""
-    home, path = Path.home(), Path(name)
-    top, *rest = path.relative_to(home).parts or [""] if path.is_relative_to(home) else [""]
-    depth = {".cache": 1, ".config": 1, ".local": 2}.get(top, 0)
-    return home.joinpath(top, *rest[:depth]) if top.startswith(".") and len(rest) > depth else None
-
-
 def _directory_for(name: str) -> Path | None:
     """Returns the directory to copy for a file, or None if that would hide too much."""
-    start = settings_directory(name) or Path(name).parent
+    start = Path(settings_directory(name, home()) or Path(name).parent)
     found = next(each for each in (start, *start.parents) if each.is_dir())
     needed = (Path.cwd(), Path.home(), Path(tempfile.gettempdir()).resolve(), Path(sys.prefix))
     return None if any(each.is_relative_to(found) for each in needed) else found

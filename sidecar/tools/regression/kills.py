@@ -12,15 +12,14 @@ from dataclasses import dataclass, field, replace
 
 import psutil
 
-from bridge.a2a.turns.repeats import unrecorded_uses
 from bridge.advice import advice
-from bridge.calls.coding_agents import is_coding_agent
 from bridge.forks.comparison import result_of
 from bridge.forks.kills import Cost, Fault, Kill, faults_of, sample
 from bridge.forks.regression import Comparison
 from bridge.journal import Entry
 from bridge.jsontext import Json
 from bridge.lifecycle.handoff import Handoff
+from bridge.protection import repeated_uses
 from sidecar.config import Config
 from sidecar.console import EXIT_INTERRUPTED, GREEN, RED, counted, visible
 from sidecar.errors import ConfigError
@@ -31,7 +30,8 @@ from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.tools.regression import command
 from sidecar.tools.regression.cases import Case, cases_of
 from sidecar.tools.regression.command import Trial
-from sidecar.tools.regression.containment import Containment, Use, settings_directory
+from sidecar.tools.regression.containment import Containment, Use
+from sidecar.util.host import home
 
 BAR_WIDTH = 24
 _HEADINGS = ("killed during", "paid again", "effects repeated", "reviews", "result")
@@ -122,19 +122,8 @@ def _kill_descendants(pid: int) -> None:
 
 
 def uses_of(handoff: Handoff, repeatable: Sequence[str]) -> list[Use]:
-    """Returns what a task has used that a re-run would use again.
-
-    A coding agent's CLI has its own steps. A file among a program's own settings is no effect unless it grows, and
-    the kills show whether a re-run depends on it.
-    """
-    uses = unrecorded_uses(handoff.calls, repeatable, is_hooked="hooked" in (handoff.bound or {}))
-    return [
-        (verb, name)
-        for verb, name in uses
-        if verb not in ("used its own server at", "created")
-        and not (verb == "started" and is_coding_agent([name]))
-        and not (verb == "wrote" and settings_directory(name))
-    ]
+    """Returns what a task has used that a re-run would use again."""
+    return repeated_uses(handoff, repeatable, home())
 
 
 def run(  # noqa: PLR0913

@@ -92,4 +92,4 @@ class Server(ThreadingHTTPServer):
 
 
 note("start")
-Server(("127.0.0.1", 0), Agent).serve_forever()
+Server(("127.0.0.1", int(os.environ.get("LOCAL_AGENT_PORT", "0"))), Agent).serve_forever()

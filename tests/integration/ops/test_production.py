@@ -86,4 +86,4 @@ async def test_doctor_names_each_gap_of_a_default_sidecar(stage, postgres_url):
     await stage.ready()
     done = await command("doctor", "--production", "--control-port", sidecar.control.rpartition(":")[2])
     assert done.status == 1
-    assert topics(done.out) == {"callers", "tls", "keys", "database", "replicas", "backups", "alerts"}
+    assert topics(done.out) == {"callers", "tls", "keys", "database", "replicas", "backups", "alerts", "reruns"}

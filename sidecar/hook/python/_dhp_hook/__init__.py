@@ -85,6 +85,7 @@ NATIVE = dict.fromkeys(
     ),
     "native.patch",
 ) | dict.fromkeys(("grpc._channel", "grpc.aio._channel"), "native.patch_grpc")  # fmt: skip
+NATIVE["zmq.sugar.socket"] = "native.patch_zmq"
 VALUES = {
     "bson.objectid": "bson.patch",
     "cuid2.generator": "cuid2.patch",

@@ -16,8 +16,10 @@ def on_message(run: runs.Run) -> None:
     """Makes the reports that must precede a run's work. A native driver's calls cannot be intercepted."""
     try:
         if not _announced:
-            proxy.fetch("/.dhp/hook", run.token)
-            _announced.append(True)
+            answer = proxy.fetch("/.dhp/hook", run.token)
+            proxy.is_strict = b'"strict"' in answer
+            if answer and b'"again"' not in answer:
+                _announced.append(True)
         for name in _drivers:
             note_use(run, name)
     except OSError:  # the sidecar takes the run for one that was not watched, or gives it up

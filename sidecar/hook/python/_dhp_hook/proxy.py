@@ -51,6 +51,8 @@ OFFLINE = bool(variables.HOOK["DHP_PROXY_OFFLINE"])
 """No call may leave, not even one that the proxy cannot carry."""
 IS_PRIVATE = variables.HOOK["DHP_PROXY_HOSTS"] == "*"
 """The sidecar has started the agent."""
+is_strict = False
+"""A review depends on the reports of unrecorded uses, so a use fails if its report gets no answer."""
 _RECORDED, _EXCEPTED = _listed("DHP_PROXY_HOSTS"), _listed("DHP_PROXY_EXCEPT")
 
 
@@ -126,8 +128,17 @@ def report(path: str, name: str, text: str, token: str) -> dict[str, Any]:
     Raises:
         OSError: the proxy has not answered. It is ``Refused`` if the run must not do that.
     """
-    body = notify(path, name, text, token)
-    answer: dict[str, Any] = variables.parse(body.decode()) if body.startswith(b"{") else {}
+    must_answer = is_strict and path in ("local", "unrecorded")
+    try:
+        body = notify(path, name, text, token)
+    except OSError:
+        if not must_answer:
+            raise
+        body = b""
+    answer: dict[str, Any] = variables.parse(body.decode()) if body.startswith(b"{") else {"error": None}
+    if must_answer and "error" in answer:
+        answer = {"refused": "it cannot be journalled"}
+    answer.pop("error", None)
     if "refused" in answer:
         raise Refused(f"dhp-sidecar refused the use of {text}: {answer['refused']}")
     return answer

@@ -49,7 +49,9 @@ def on_audit(event: str, connection: Any, address: Any) -> None:
 def before_use(address: Any) -> None:
     """Reports that the current run is about to use an address, in the form that ``socket`` has it."""
     run = runs.current()
-    if run is None or not _is_new(address) or len(run.addresses) >= ADDRESSES_MAX:
+    if run is None or not _is_new(address):
+        return
+    if len(run.addresses) >= ADDRESSES_MAX and not _is_new(address := "further addresses"):
         return
     if type(address) is not tuple:
         text = os.fsdecode(address).replace("\0", "@")

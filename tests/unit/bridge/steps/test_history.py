@@ -9,7 +9,7 @@ from bridge.calls.fresh import Fresh
 from bridge.calls.keys import Call, Effect
 from bridge.calls.ledger import (
     FORMAT_ENTRY,
-    STORES_FORMAT,
+    REVIEW_FORMAT,
     CallLedger,
     content_members,
     content_of,
@@ -344,7 +344,7 @@ def test_a_newer_format_is_refused():
     ledger = CallLedger()
     ledger.apply(FORMAT_ENTRY)
     with pytest.raises(FormatNewer):
-        ledger.apply(FORMAT_ENTRY | {"format": STORES_FORMAT + 1})
+        ledger.apply(FORMAT_ENTRY | {"format": REVIEW_FORMAT + 1})
 
 
 def test_a_stream_that_is_stored_again_is_counted_once(history):

@@ -1,0 +1,99 @@
+"""What a journal shows of the part of its runs that no recording covers. ``bridge.protection`` judges it.
+
+A run is *observed* only if the journal says that the hook has watched it. The hook reports each use once in a run,
+before it happens. So a checkpoint clears nothing: the run may have used the same address again after it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from bridge.calls.ledger import CallPhase
+from bridge.lifecycle import answered
+
+UNRECORDED: Final = "unrecorded"
+"""The reason of a review before a re-run that may repeat something that is not recorded."""
+
+Use = tuple[str, str]
+"""A verb, and the address, path or program that it was done to."""
+
+
+@dataclass(slots=True)
+class Coverage:
+    """The fold of those facts.
+
+    Attributes:
+        asks_review: a sidecar with ``--unrecorded review`` has had the task, which binds every later owner.
+        is_hooked: the hook has watched a run.
+        is_unconfirmed: the newest run has begun, and there is no sign of it yet.
+        outlives: the newest run's agent goes on if its sidecar dies, and its hook can then report nothing.
+        has_gap: a run was not observed, or not all the time.
+        further: the uses that the ledger lacks: those that the agent's sockets showed, and those of an original.
+        declared: the addresses and names that were declared repeatable when they were used.
+        unreviewed: the uses since an operator last allowed a re-run.
+        has_unreviewed_gap: likewise for ``has_gap``.
+    """
+
+    asks_review: bool = False
+    is_hooked: bool = False
+    is_unconfirmed: bool = False
+    outlives: bool = False
+    has_gap: bool = False
+    further: dict[Use, None] = field(default_factory=dict)
+    declared: set[str] = field(default_factory=set)
+    unreviewed: set[Use] = field(default_factory=set)
+    has_unreviewed_gap: bool = False
+
+    def on_bound(self, body: Mapping[str, Any]) -> None:
+        """Applies a ``bound`` entry."""
+        if body.get("fresh"):
+            self._note_gap(holds=self.is_unconfirmed)
+            self.is_unconfirmed, self.outlives = True, "outlives" in body
+        if "hooked" in body:
+            self.is_hooked, self.is_unconfirmed = True, False
+        else:
+            self._note_gap(holds=bool(body.get("task")))
+
+    def on_call(self, body: Mapping[str, Any]) -> None:
+        """Applies a ``call`` entry."""
+        phase = body.get("phase")
+        if phase == CallPhase.INTENT:
+            self._note_gap(holds=self.is_unconfirmed)
+        elif phase in (CallPhase.UNRECORDED, CallPhase.OUTSIDE):
+            verb, name = body.get("use") or ("used", body["address"])
+            self.unreviewed.add((verb, name))
+            (self.declared.add if "repeatable" in body else self.declared.discard)(name)
+
+    def on_record(self, record: answered.Hooked | answered.Unobserved | answered.Inherited) -> None:
+        """Applies an ``answered`` entry."""
+        if isinstance(record, answered.Hooked):
+            self.is_hooked, self.is_unconfirmed, self.outlives = True, False, record.outlives
+            return
+        if isinstance(record, answered.Inherited):
+            uses, has_gap = record.uses, record.has_gap
+        else:
+            uses, has_gap = tuple(("used", each) for each in record.addresses), True
+        self.further |= dict.fromkeys(uses)
+        self.unreviewed.update(uses)
+        self._note_gap(holds=has_gap)
+
+    def on_owner_lost(self) -> None:
+        """Notes that a sidecar has claimed the task while a run was at work."""
+        self._note_gap(holds=self.outlives)
+
+    def on_unsent(self) -> None:
+        """Notes that no agent has begun the newest run."""
+        self.is_unconfirmed = False
+
+    def on_resolved(self, review: Mapping[str, Any]) -> None:
+        """Applies the end of a review. Any other review of a run without a sign has come before its message."""
+        self.is_unconfirmed = False
+        if review.get("reason") == UNRECORDED:
+            self.has_gap |= "unobserved" in review
+            self.unreviewed, self.has_unreviewed_gap = set(), False
+
+    def _note_gap(self, *, holds: bool) -> None:
+        self.has_gap |= holds
+        self.has_unreviewed_gap |= holds

@@ -1,0 +1,164 @@
+"""Says whether a task is protected, and what a re-run of it would repeat.
+
+``show``, the console, the notice of a re-run, its review and ``test --kill`` all take their uses from
+``repeated_uses``, so they agree.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from bridge.a2a.turns.repeats import is_declared, unrecorded_uses
+from bridge.advice import declared, described
+from bridge.calls.coding_agents import is_coding_agent
+from bridge.jsontext import Json
+from bridge.lifecycle import answered
+from bridge.lifecycle.coverage import UNRECORDED, Use
+from bridge.lifecycle.handoff import Handoff
+
+PROTECTED, PROTECTED_EXCEPT, NOT_OBSERVED = "protected", "protected_except", "not_observed"
+OWN_SERVER: Final = "used its own server at"
+_NAMED_MAX: Final = 20
+_HEADLINES: Final = {
+    PROTECTED: "protected",
+    PROTECTED_EXCEPT: "protected, except for these, which a re-run repeats:",
+    NOT_OBSERVED: "not observed: the hook has not watched all of it, so a re-run may repeat anything that is not "
+    "among its recorded calls",
+}
+
+
+def settings_directory(path: str, home: str) -> str:
+    """Returns the hidden directory in a home that holds a file, or "". Programs keep their own state there."""
+    start = f"{home.rstrip('/')}/"
+    top, *rest = path.removeprefix(start).split("/")
+    depth = {".cache": 1, ".config": 1, ".local": 2}.get(top, 0)
+    is_inside = path.startswith(start) and top.startswith(".") and len(rest) > depth
+    return start + "/".join([top, *rest[:depth]]) if is_inside else ""
+
+
+def is_effect(verb: str, name: str, home: str) -> bool:
+    """Returns whether a use counts.
+
+    The agent's own server ends with the agent, and a coding agent's CLI has its own steps. A new directory is no
+    effect, and nor is a file among a program's own settings unless it grows.
+    """
+    if verb == "started":
+        return not is_coding_agent([name])
+    return verb not in (OWN_SERVER, "created") and not (verb == "wrote" and settings_directory(name, home))
+
+
+def repeated_uses(handoff: Handoff, repeatable: Sequence[str], home: str) -> list[Use]:
+    """Returns what a task has used that a re-run would use again, apart from what is declared harmless.
+
+    ``home`` is the user's home directory; see ``is_effect``.
+    """
+    coverage = handoff.coverage
+    uses = unrecorded_uses(handoff.calls, repeatable, is_hooked=coverage.is_hooked)
+    return [
+        (verb, name)
+        for verb, name in {**uses, **coverage.further}
+        if is_effect(verb, name, home) and not is_declared(name, repeatable)
+    ]
+
+
+def remedy(use: Use) -> str:
+    """Returns how to protect a use, or to declare it harmless."""
+    verb, name = use
+    protect = (
+        "do that in a Python function that has the decorator @recorded"
+        if verb in ("used", "started")
+        else "give --workspace a directory that holds it"
+    )
+    return f"{protect}; or, if a repeat does no harm, give the sidecar --record-repeatable {declared([name])}"
+
+
+def in_words(uses: Sequence[Use]) -> str:
+    """Returns some uses as the predicate of a sentence about the agent."""
+    more = f", and {len(uses) - _NAMED_MAX} more" * (len(uses) > _NAMED_MAX)
+    return ", ".join(map(" ".join, uses[:_NAMED_MAX])) + more
+
+
+class Protection(NamedTuple):
+    """A task's verdict.
+
+    Attributes:
+        verdict: ``PROTECTED``, ``PROTECTED_EXCEPT`` or ``NOT_OBSERVED``.
+        uses: what a re-run would repeat. Of a task that was not observed, they are only what was seen.
+        harmless: the further uses, which were declared repeatable.
+    """
+
+    verdict: str
+    uses: Sequence[Use]
+    harmless: Sequence[Use]
+
+    @classmethod
+    def of(cls, handoff: Handoff, home: str) -> Protection:
+        """Judges a task by its journal alone."""
+        coverage, found = handoff.coverage, repeated_uses(handoff, (), home)
+        uses = [each for each in found if each[1] not in coverage.declared]
+        is_observed = coverage.is_hooked and not (coverage.has_gap or coverage.is_unconfirmed)
+        verdict = (PROTECTED_EXCEPT if uses else PROTECTED) if is_observed else NOT_OBSERVED
+        return cls(verdict, uses, [each for each in found if each[1] in coverage.declared])
+
+    @property
+    def headline(self) -> str:
+        """The verdict in words."""
+        is_sampled = self.verdict == NOT_OBSERVED and bool(self.uses)
+        return (
+            _HEADLINES[self.verdict]
+            + ". These were seen, which is no proof that there were no others:" * is_sampled
+        )
+
+    @property
+    def lines(self) -> list[str]:
+        """One line for each use. They hold the agent's text, unescaped."""
+        return [
+            *(f"not recorded: {_named(each)} ({remedy(each)})" for each in self.uses),
+            *(f"not recorded: {_named(each)} (declared repeatable)" for each in self.harmless),
+        ]
+
+    def as_json(self) -> Json:
+        """Returns the verdict as ``show --json`` prints it."""
+        return {
+            "verdict": self.verdict,
+            "uses": [{"verb": verb, "name": name, "remedy": remedy((verb, name))} for verb, name in self.uses],
+            "repeatable": [name for _, name in self.harmless],
+        }
+
+
+def _named(use: Use) -> str:
+    return use[1] if use[0] == "used" else f"the agent {use[0]} {use[1]}"
+
+
+def review_before_rerun(handoff: Handoff, repeatable: Sequence[str], home: str, *, is_asked: bool) -> Json | None:
+    """Returns the body of the ``review`` entry that ``--unrecorded review`` puts before a new run, or None.
+
+    No declaration spares a run that was not observed, since it may have used other addresses too.
+
+    Args:
+        handoff: the task, before its new run is bound.
+        repeatable: the items of ``record.repeatable``.
+        home: see ``repeated_uses``.
+        is_asked: this sidecar has the option. It suffices that an earlier owner had it.
+    """
+    coverage = handoff.coverage
+    if not (is_asked or coverage.asks_review):
+        return None
+    uses = [each for each in repeated_uses(handoff, repeatable, home) if each in coverage.unreviewed]
+    has_gap = coverage.has_unreviewed_gap or coverage.is_unconfirmed
+    if not (uses or has_gap):
+        return None
+    review = {"reason": UNRECORDED, "use": in_words(uses), "places": [name for _, name in uses[:_NAMED_MAX]]}
+    return described(review | ({"unobserved": True} if has_gap else {}))
+
+
+def inheritance(
+    originals: Iterable[Handoff], repeatable: Sequence[str], home: str, *, asks_review: bool
+) -> answered.Inherited | None:
+    """Returns the record with which a fork or a retry counts as a re-run of some tasks, if it needs one."""
+    uses, has_gap = dict[Use, None](), False
+    for each in originals:
+        uses |= dict.fromkeys(repeated_uses(each, repeatable, home))
+        has_gap |= each.coverage.has_gap or each.coverage.is_unconfirmed
+    return answered.Inherited(tuple(uses), has_gap) if uses or (has_gap and asks_review) else None

@@ -1,0 +1,123 @@
+"""A task is protected only if its journal proves it, and a review comes before each possible repeat."""
+
+import pytest
+
+from bridge.a2a.protocol.extension import UNRECORDED
+from bridge.a2a.reconciliation.notices import Notices
+from bridge.a2a.task.fold import TaskFold
+from bridge.a2a.task.journal_fold import advance
+from bridge.advice import advice
+from bridge.calls.ledger import FORMAT_ENTRY, REVIEW_ENTRY, CallLedger
+from bridge.journal import Draft, Fence, Kind, chain
+from bridge.jsontext import write
+from bridge.lifecycle import answered
+from bridge.lifecycle.handoff import Handoff
+from bridge.protection import OWN_SERVER, Protection, in_words, inheritance, review_before_rerun
+
+HOME = "/home/a"
+FRESH, KNOWN = (Kind.BOUND, {"fresh": True}), (Kind.BOUND, {"fresh": True, "hooked": True})
+NAMED, WATCHED = (Kind.BOUND, {"task": "t"}), (Kind.BOUND, {"task": "t", "hooked": True})
+CLAIMED, ASKS = (Kind.CLAIMED, {"owner": "b"}), (Kind.CALL, REVIEW_ENTRY)
+UNSENT = (Kind.ORPHANED, {"unsent": True}), CLAIMED
+INTENT = Kind.CALL, {"phase": "intent", "call": 4, "label": "GET a"}
+
+
+def noted(record):
+    return Kind.ANSWERED, answered.encode(record)
+
+
+def used(address, **more):
+    return Kind.CALL, {"phase": "unrecorded", "call": 0, "address": address, **more}
+
+
+def outside(*use):
+    return Kind.CALL, {"phase": "outside", "call": 0, "use": use}
+
+
+def reviewed(reason="unrecorded", **more):
+    return (Kind.REVIEW, {"reason": reason, **more}), (Kind.RESOLVED, {}), CLAIMED
+
+
+def fold(*entries):
+    handoff, fence = Handoff.absent("T"), 0
+    for kind, body in [(Kind.DISPATCHED, {"task": "T", "handoff": "h"}), CLAIMED, *entries]:
+        fence += kind is Kind.CLAIMED
+        handoff.apply(chain(handoff.tip, Fence(fence or 1, "s"), 1, [Draft(kind, write(body))])[0])
+    return handoff
+
+
+def review(*entries, repeatable=(), is_asked=True):
+    return review_before_rerun(fold(*entries), repeatable, HOME, is_asked=is_asked)
+
+
+HOOKED, REDIS = noted(answered.Hooked()), used("cache:6379")
+SEEN = noted(answered.Unobserved(("10.0.0.1:6379",)))
+HARMLESS = outside(OWN_SERVER, "a:1"), outside("started", "claude"), outside("wrote", f"{HOME}/.cache/x/y")
+
+
+@pytest.mark.parametrize(
+    ("entries", "verdict", "is_reviewed"),
+    [
+        ((), "not_observed", False),
+        ((KNOWN,), "protected", False),
+        ((FRESH, HOOKED, WATCHED, CLAIMED, KNOWN, *HARMLESS), "protected", False),
+        ((FRESH, *UNSENT, KNOWN), "protected", False),
+        ((KNOWN, FRESH, *reviewed("open_question"), KNOWN), "protected", False),
+        ((KNOWN, REDIS), "protected_except", True),
+        ((KNOWN, REDIS, (Kind.STEP, {"state": 1})), "protected_except", True),
+        ((KNOWN, outside("appended to", f"{HOME}/.x/log")), "protected_except", True),
+        ((KNOWN, outside("wrote", "/srv/.x/y")), "protected_except", True),
+        ((KNOWN, REDIS, *reviewed("unknown_effect")), "protected_except", True),
+        ((KNOWN, REDIS, *reviewed(), KNOWN), "protected_except", False),
+        ((KNOWN, REDIS, *reviewed(), KNOWN, REDIS), "protected_except", True),
+        ((FRESH,), "not_observed", True),
+        ((KNOWN, NAMED), "not_observed", True),
+        ((FRESH, KNOWN), "not_observed", True),
+        ((FRESH, INTENT, *reviewed("unknown_effect")), "not_observed", True),
+        ((FRESH, *reviewed(unobserved=True), KNOWN), "not_observed", False),
+        ((FRESH, noted(answered.Hooked(outlives=True))), "protected", False),
+        ((FRESH, noted(answered.Hooked(outlives=True)), CLAIMED), "not_observed", True),
+    ],
+)
+def test_the_verdict_and_the_review_follow_from_the_journal(entries, verdict, is_reviewed):
+    assert (Protection.of(fold(*entries), HOME).verdict, bool(review(*entries))) == (verdict, is_reviewed)
+
+
+def test_a_declaration_spares_only_an_observed_run():
+    assert review(KNOWN, REDIS, repeatable=["cache"]) is None
+    assert review(KNOWN, REDIS, used("b:1"), repeatable=["cache"])["places"] == ["b:1"]
+    assert review(FRESH, SEEN, repeatable=["*"])["unobserved"]
+
+
+def test_the_first_owners_choice_binds_later_ones_and_changes_no_other_format():
+    assert review(KNOWN, REDIS, is_asked=False) is None
+    assert review(KNOWN, ASKS, REDIS, is_asked=False)["reason"] == "unrecorded"
+    assert fold(KNOWN, ASKS).calls is None
+    (ledger := CallLedger()).apply(FORMAT_ENTRY)
+    ledger.apply(REVIEW_ENTRY)
+    assert ledger.format == FORMAT_ENTRY["format"]
+
+
+def test_each_use_is_named_with_its_remedy():
+    found = Protection.of(fold(KNOWN, REDIS, used("b:1", repeatable=True), outside("wrote", "/a b")), HOME)
+    assert [each["name"] for each in found.as_json()["uses"]] == ["cache:6379", "/a b"]
+    redis, file, harmless = found.lines
+    assert ("@recorded" in redis, "--record-repeatable '/a b'" in file, "declared" in harmless) == (True,) * 3
+    assert "no proof" in Protection.of(fold(FRESH, SEEN), HOME).headline
+    assert in_words([("used", str(each)) for each in range(22)]).endswith("used 19, and 2 more")
+    [question] = advice("T", review(KNOWN, REDIS, used("b:1")))["questions"]
+    assert "--record-repeatable b:1,cache:6379" in question["avoid"]
+    assert "10.0.0.1:6379" in review(FRESH, SEEN)["detail"]
+
+
+def test_a_fork_inherits_even_what_an_operator_has_allowed_once():
+    record = inheritance([fold(KNOWN, REDIS, *reviewed()), fold(KNOWN)], (), HOME, asks_review=False)
+    assert review(noted(record))["places"] == ["cache:6379"]
+    assert inheritance([fold(FRESH)], (), HOME, asks_review=False) is None
+    assert review(noted(inheritance([fold(FRESH)], (), HOME, asks_review=True)))["unobserved"]
+
+
+def test_the_notice_reaches_the_task():
+    (notices := Notices({}, {})).warn_of_repeats(2, is_observed=True)
+    fold = advance(TaskFold.from_task({"id": "T", "status": {}}), Kind.BOUND, notices.of_run)
+    assert fold.metadata[UNRECORDED]["reason"] == "used"
