@@ -19,6 +19,10 @@ from bridge.lifecycle.handoff import Handoff
 
 PROTECTED, PROTECTED_EXCEPT, NOT_OBSERVED = "protected", "protected_except", "not_observed"
 OWN_SERVER: Final = "used its own server at"
+UNOBSERVED_REMEDY: Final = (
+    "if that is HTTP, send it through the recording proxy; otherwise make it safe to repeat, or give the sidecar "
+    "--unrecorded review"
+)
 _NAMED_MAX: Final = 20
 _HEADLINES: Final = {
     PROTECTED: "protected",
@@ -114,15 +118,20 @@ class Protection(NamedTuple):
     def lines(self) -> list[str]:
         """One line for each use. They hold the agent's text, unescaped."""
         return [
-            *(f"not recorded: {_named(each)} ({remedy(each)})" for each in self.uses),
+            *(f"not recorded: {_named(each)} ({self._remedy(each)})" for each in self.uses),
             *(f"not recorded: {_named(each)} (declared repeatable)" for each in self.harmless),
         ]
+
+    def _remedy(self, use: Use) -> str:
+        return UNOBSERVED_REMEDY if self.verdict == NOT_OBSERVED and use[0] == "used" else remedy(use)
 
     def as_json(self) -> Json:
         """Returns the verdict as ``show --json`` prints it."""
         return {
             "verdict": self.verdict,
-            "uses": [{"verb": verb, "name": name, "remedy": remedy((verb, name))} for verb, name in self.uses],
+            "uses": [
+                {"verb": verb, "name": name, "remedy": self._remedy((verb, name))} for verb, name in self.uses
+            ],
             "repeatable": [name for _, name in self.harmless],
         }
 

@@ -6,26 +6,39 @@ import os
 import re
 import socket
 import struct
+import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import psutil
 
 from bridge.calls.coding_agents import UNNOTICED
-from sidecar.agent.listeners import listening_processes
+from sidecar.agent.address import split_address
 from sidecar.config.options import authority, is_loopback
 
 _DNS_PORT = 53
+_LIST_EVERY_S = 2.0
+"""How long the list of processes, and what was read of their sockets, is used."""
 _HOOKED = re.compile(r"python|pypy|node")
 # linux/netlink.h, sock_diag.h and unix_diag.h
 _SOCK_DIAG, _BY_FAMILY, _REQUEST, _SHOW_NAME_AND_PEER, _NAME, _PEER = 4, 20, 1, 5, 0, 2
 _HEADERS_BYTES = 32
 
 
+class _Sockets(NamedTuple):
+    """Those of one process."""
+
+    inodes: set[int]
+    connections: list[Any]
+    may_be_hooked: bool
+
+
 class AgentSockets:
     """Finds the servers that an agent is connected to, apart from its sidecar and its own processes.
+
+    The system's tables take milliseconds to read, so they are read when a process's sockets change.
 
     Attributes:
         members: returns the processes of an agent that the sidecar has started. Any other is found by its port.
@@ -35,6 +48,8 @@ class AgentSockets:
         self.members: Callable[[], Collection[psutil.Process]] | None = None
         self._life: tuple[str, int] | None = None
         self._listeners: Collection[psutil.Process] | None = None
+        self._known: dict[psutil.Process, _Sockets | None] = {}
+        self._listed_at = 0.0
         self._served: set[int] = set()  # an accepted connection may outlast its listener
         self._sidecar: set[int] = set()
 
@@ -46,24 +61,31 @@ class AgentSockets:
             life: changes when the agent is restarted.
         """
         if (url, life) != self._life:
-            self._life, self._listeners, self._served = (url, life), None, set()
-        connections, may_be_hooked, inodes = list[Any](), False, set[int]()
-        for process in self.members() if self.members else self._by_port(url):
+            self._life, self._listeners, self._served, self._listed_at = (url, life), None, set(), 0.0
+        if time.monotonic() > self._listed_at + _LIST_EVERY_S:
+            self._known = dict.fromkeys(self.members() if self.members else self._by_port(url))
+            self._listed_at = time.monotonic()
+        found: list[_Sockets] = []
+        for process in self._known:
             with suppress(psutil.Error, OSError):
-                if not (own := {*_socket_inodes(process.pid)}):
-                    continue
-                inodes |= own
-                connections += (found := process.net_connections("inet"))
-                if ports := {each.laddr.port for each in found if each.status == psutil.CONN_LISTEN}:
-                    self._served |= ports
-                    may_be_hooked |= _may_be_hooked(process)
-        paths = {each for each in _unix_servers(inodes) if not re.fullmatch(UNNOTICED, each)}
-        return paths | {*self._servers(connections)}, may_be_hooked
+                found.append(self._sockets_of(process))
+        paths = _unix_servers({inode for each in found for inode in each.inodes})
+        servers = self._servers([connection for each in found for connection in each.connections])
+        addresses = {*servers, *(each for each in paths if not re.fullmatch(UNNOTICED, each))}
+        return addresses, any(each.may_be_hooked for each in found)
+
+    def _sockets_of(self, process: psutil.Process) -> _Sockets:
+        inodes, known = _socket_inodes(process.pid), self._known[process]
+        if known is None or known.inodes != inodes:
+            connections = process.net_connections("inet") if inodes else []
+            ports = {each.laddr.port for each in connections if each.status == psutil.CONN_LISTEN}
+            self._served |= ports
+            known = self._known[process] = _Sockets(inodes, connections, bool(ports) and _may_be_hooked(process))
+        return known
 
     def _by_port(self, url: str) -> set[psutil.Process]:
-        """A process that has started this sidecar has other connections than an agent's, so it is left out."""
         if self._listeners is None or not all(each.is_running() for each in self._listeners):
-            self._listeners = listening_processes(url) - {psutil.Process(), *psutil.Process().parents()}
+            self._listeners = {*_servers_at(url)}
         found = {*self._listeners}
         for each in self._listeners:
             with suppress(psutil.Error):
@@ -91,12 +113,32 @@ def _may_be_hooked(process: psutil.Process) -> bool:
     return has_variables and bool(_HOOKED.match(Path(process.exe()).name))
 
 
-def _socket_inodes(pid: int) -> Iterator[int]:
+def _servers_at(url: str) -> Iterator[psutil.Process]:
+    """Yields the processes that listen at a loopback URL's port, and the parents that share their sockets.
+
+    One that has started this sidecar has other connections than an agent's, so it is left out.
+    """
+    address = split_address(url)
+    port = address.port or (443 if address.scheme == "https" else 80)
+    left_out = {psutil.Process(), *psutil.Process().parents()}
+    for each in psutil.net_connections("tcp") if is_loopback(address.hostname or "") else ():
+        if each.pid and each.status == psutil.CONN_LISTEN and each.laddr and each.laddr.port == port:
+            with suppress(psutil.Error, OSError):
+                listener, inodes = psutil.Process(each.pid), _socket_inodes(each.pid)
+                for process in (listener, *listener.parents()):
+                    if process in left_out or inodes.isdisjoint(_socket_inodes(process.pid)):
+                        break
+                    yield process
+
+
+def _socket_inodes(pid: int) -> set[int]:
+    found = set()
     for each in Path(f"/proc/{pid}/fd").iterdir():
         with suppress(OSError):
             # The standard streams may be sockets to a service manager's log.
             if int(each.name) > 2 and (target := str(each.readlink())).startswith("socket:["):
-                yield int(target[8:-1])
+                found.add(int(target[8:-1]))
+    return found
 
 
 def _unix_servers(inodes: Collection[int]) -> Iterator[str]:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from bridge.a2a.turns.repeats import is_declared
 from bridge.lifecycle import answered
 from bridge.lifecycle.states import State
-from bridge.protection import remedy
+from bridge.protection import UNOBSERVED_REMEDY, remedy
 from sidecar.console import visible
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journal import OwnedJournal
@@ -26,8 +26,8 @@ log = logging.getLogger(__name__)
 LOGGED_MAX = 1000
 SEEN_MAX = 64
 """How many sampled addresses a task's journal takes."""
-PAUSE_S, CPU_SHARE = 0.05, 0.02
-"""The least pause between two samples, and the most of one core that they take."""
+PAUSE_S, CPU_SHARE, BURST_S = 0.05, 0.02, 0.1
+"""The least pause between two samples, the share of one core that they may take, and how much they may save up."""
 _LINE_MAX = 2000
 
 
@@ -102,16 +102,24 @@ class UnrecordedWatch:
             began = time.thread_time()
             return sample(), time.thread_time() - began
 
+        config, paid_at = self._env.config, 0.0  # until when the samples so far have used up their share
         while await self._has_work.wait():
+            if not (config.command or config.recording):  # it costs a search, which a short task is not worth
+                await asyncio.sleep(PAUSE_S)
             if not (before := self._at_work()):
                 self._has_work.clear()
                 continue
-            found, took_s = await asyncio.to_thread(timed)
+            try:
+                found, took_s = await asyncio.to_thread(timed)
+            except Exception:
+                log.warning("the agent's sockets cannot be read, and are no longer sampled", exc_info=True)
+                found, took_s, sample = Sample(), 0.0, Sample
             # A hook announces itself before the agent's first event.
-            awaits_hook = found.may_be_hooked and self._env.config.recording
+            awaits_hook = found.may_be_hooked and config.recording
             unhooked = (each for each in before if not _is_watched(each))
             self.note_seen(found.addresses, [each for each in unhooked if _is_named(each) or not awaits_hook])
-            await asyncio.sleep(max(PAUSE_S, took_s / CPU_SHARE))
+            paid_at = max(paid_at, now := time.monotonic()) + took_s / CPU_SHARE
+            await asyncio.sleep(max(PAUSE_S, paid_at - now - BURST_S / CPU_SHARE))
 
     def _at_work(self) -> list[OwnedJournal]:
         return [each for each in self._journals if not (_is_watched(each) or each.lost.is_set())]
@@ -120,8 +128,7 @@ class UnrecordedWatch:
         if not is_declared(address, self._repeatable) and self._is_new(address):
             text = (
                 f"the agent has a connection to {address}, which is not recorded, so a re-run may repeat what it "
-                "does there. If that is HTTP, send it through the recording proxy. Otherwise make it safe to "
-                "repeat, or give --unrecorded review. Without the hook, other connections may go unseen"
+                f"does there; {UNOBSERVED_REMEDY}. Without the hook, other connections may go unseen"
             )
             log.warning("task %s: %s", task, visible(text, _LINE_MAX), extra={"task": task, "fence": 0})
 

@@ -254,6 +254,7 @@ async def test_under_exec_only_the_run_that_outlived_its_sidecar_is_not_observed
     await stage.ready()
     lost = stage.send(sidecar, "hold()")
     await wait_for(lambda: lost.frames, SLOW_S, "it has begun")
+    sidecar.kill()
     await stage.restart(sidecar)
     assert (await review_of(local, lost.task_id))["unobserved"]
 
