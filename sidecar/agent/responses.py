@@ -21,6 +21,7 @@ from bridge.a2a.protocol.faults import error_object
 from bridge.a2a.protocol.lenient import Layout, read_events, read_result
 from bridge.errors import MalformedJson
 from bridge.jsontext import parse
+from sidecar.agent.sse import RECORD_SEPARATOR
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 
@@ -158,8 +159,8 @@ def parse_events(
         The events up to the first error or broken JSON object, and the ``RunEnd`` for that frame, if any.
     """
     events: list[Json] = []
-    for payload in payloads:
-        frame = decode(payload)
+    for each in payloads:
+        frame = decode(payload := each.removeprefix(RECORD_SEPARATOR))
         if type(frame) is dict:
             if (error := error_of(frame)) is not None:
                 return events, run_end_for_refusal(error)

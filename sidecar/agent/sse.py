@@ -11,6 +11,9 @@ from itertools import chain
 
 from sidecar.resources.limits import SizeLimits
 
+RECORD_SEPARATOR = b"\x1e"
+"""Begins each text of a JSON sequence (RFC 7464). VoltAgent also writes it into server-sent events."""
+_BLANK = b" \t\r\n" + RECORD_SEPARATOR
 _BOM = b"\xef\xbb\xbf"
 _CR = 13
 _LF = 10
@@ -151,7 +154,7 @@ class BodyParser:
             return self._sse.feed(chunk)
         self._buffer += chunk
         if self.is_sse is None:
-            start = chunk.lstrip(_BOM + b" \t\r\n")[:1]
+            start = chunk.lstrip(_BOM + _BLANK)[:1]
             if not start:
                 return []
             self.is_sse = start not in b"{[<"
@@ -166,7 +169,7 @@ class BodyParser:
 
     def _lines(self) -> list[bytes]:
         whole, _, rest = bytes(self._buffer).rpartition(b"\n")
-        lines = [stripped for line in whole.split(b"\n") if (stripped := line.strip())]
+        lines = [stripped for line in whole.split(b"\n") if (stripped := line.strip(_BLANK))]
         if self._is_lines is None and lines:
             self._is_lines = lines[0].startswith(b"{") and lines[0].endswith(b"}")
         if not self._is_lines:

@@ -87,6 +87,13 @@ def test_a_frame_that_is_not_a2a_is_skipped(payload: bytes) -> None:
     assert parse_events([EVENT, payload, EVENT]) == ([{"task": {"id": "t"}}] * 2, None)
 
 
+def test_a_frame_may_begin_with_a_record_separator() -> None:
+    events, end = parse_events([b"\x1e" + EVENT, b'\x1e{"result":{"task"'])
+    assert events == [{"task": {"id": "t"}}]
+    assert end is not None
+    assert end.kind is EndKind.MALFORMED
+
+
 def test_json_that_pythons_parser_accepts_is_read() -> None:
     loose = (
         b'\xef\xbb\xbf{"n": NaN, "half": "\\ud83d", "latin": "\xe9", "break": "a\nb", "whole": "\\ud83d\\ude00"}'

@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sidecar.agent.sse import SseParser
+from sidecar.agent.sse import BodyParser, SseParser
+from sidecar.resources.limits import SizeLimits
 
 LIMIT = 2**20
 ENDS = [b"\n", b"\r\n", b"\r"]
@@ -145,3 +146,9 @@ def test_a_long_line_in_small_chunks_costs_linear_time() -> None:
 
     small = min(cpu(500_000) for _ in range(3))
     assert cpu(4_000_000) < 8 * 4 * small + 0.05  # quadratic: 64 times
+
+
+def test_a_json_sequence_is_split_into_its_texts() -> None:
+    parser = BodyParser(SizeLimits(LIMIT, LIMIT))
+    frames = [frame for byte in b'\x1e{"n":1}\n\x1e{"n":2}\n' for frame in parser.feed(bytes([byte]))]
+    assert frames == [b'{"n":1}', b'{"n":2}']
