@@ -15,6 +15,8 @@ from typing import Any, Final, NamedTuple
 
 from bridge.jsontext import Json, write
 
+_UUID: Final = re.compile(r"[0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12}", re.IGNORECASE)
+
 Mark = Mapping[str, Any]
 
 PROGRAM: Final = "dhp-sidecar"
@@ -551,8 +553,12 @@ def avoided(call: str) -> str:
 
 
 def declared(names: Iterable[str]) -> str:
-    """Returns the argument of ``--record-repeatable`` for some paths or addresses, for a shell."""
-    return quoted(",".join(dict.fromkeys(map(_glob, names))))
+    """Returns the argument of ``--record-repeatable`` for some paths or addresses, for a shell.
+
+    A UUID stands for any other, since the next conversation's file has another name.
+    """
+    globs = (_UUID.sub(lambda found: re.sub(r"[^-]", "?", found[0]), _glob(each)) for each in names)
+    return quoted(",".join(dict.fromkeys(globs)))
 
 
 def _glob(text: str) -> str:

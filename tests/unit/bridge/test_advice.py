@@ -3,6 +3,7 @@
 import re
 import shlex
 import subprocess
+import uuid
 from pathlib import Path
 
 import pytest
@@ -121,3 +122,10 @@ def test_the_value_in_which_a_transaction_differs_is_named(path, words):
     body = {"statements": [INSERT[4:], "UPDATE t SET a = ?"], "values": [{"parameters": [1, 2]}] * 2}
     assert transaction.in_words(body, [path]).partition("differs in ")[2] == words
     assert [*map(len, map(transaction.statement_member, ("a", "a" * 81)))] == [0, 1]
+
+
+@pytest.mark.parametrize("new_id", [uuid.uuid4, lambda: uuid.uuid4().hex])
+def test_the_advice_for_a_conversations_file_covers_the_next_conversation(new_id):
+    pattern = shlex.split(repeats.in_words({("appended to", f"/history/{new_id()}.jsonl"): False}))[-1]
+    assert repeats.is_declared(f"/history/{new_id()}.jsonl", [pattern])
+    assert not repeats.is_declared("/history/payments.jsonl", [pattern])
