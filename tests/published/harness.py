@@ -33,23 +33,24 @@ class Served:
     """An agent, alone or under a sidecar, with a directory of its own and only the variables that it is given.
 
     ``{port}`` in the command or in a variable stands for the agent's port. ``options`` are the sidecar's.
+    ``card`` is the path of the agent's card, if that is not the usual one.
 
     Attributes:
         url: where clients reach the agent.
     """
 
-    def __init__(self, command, directory, *, sidecar, env=None, options=(), cwd=None, store=None):
+    def __init__(self, command, directory, *, sidecar, env=None, options=(), cwd=None, store=None, card=""):
         for name in ("home", "tmp"):
             (directory / name).mkdir(parents=True, exist_ok=True)
         port, self._log, self._store = free_port(), directory / "log", store or f"sqlite:///{directory}/journal.db"
         own = {"PATH": os.environ["PATH"], "HOME": directory / "home", "TMPDIR": directory / "tmp"}
         env = {**NO_TELEMETRY, **own, "LANG": "C.UTF-8", **(env or {})}
         self.url = f"http://127.0.0.1:{port}"
-        self._probe = self.url + CARD_PATH
+        self._probe = self.url + (card or CARD_PATH)
         if sidecar:
             front, control = free_port(), free_port()
             ports = ["--port", front, "--control-port", control, "--record-port", free_port(), "--grpc-port", 0]
-            run = [Path(sys.executable).with_name("dhp-sidecar"), "run", "--agent", self.url, *ports]
+            run = [Path(sys.executable).with_name("dhp-sidecar"), "run", "--agent", self.url + card, *ports]
             command = [*run, "--store", self._store, *options, "--", *command]
             self.url, self._probe = f"http://127.0.0.1:{front}", f"http://127.0.0.1:{control}/readyz"
         self._command = [str(each).replace("{port}", str(port)) for each in command]

@@ -78,7 +78,8 @@ def _chat(answer):
         function = {"name": answer.tool, "arguments": json.dumps(answer.arguments)}
         message["tool_calls"] = [{"id": f"call_{answer.id}", "type": "function", "function": function}]
     choice = {"index": 0, "message": message, "finish_reason": "tool_calls" if answer.tool else "stop"}
-    return {"id": answer.id, "object": "chat.completion", "created": 0, "model": "gpt-4o", "choices": [choice]}
+    head = {"id": answer.id, "object": "chat.completion", "created": 0, "model": "gpt-4o"}
+    return {**head, "choices": [choice], "usage": {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2}}
 
 
 def _chunks(completion):
@@ -112,8 +113,14 @@ def _gemini(answer):
     if answer.tool:
         parts.append({"functionCall": {"name": answer.tool, "args": answer.arguments}})
     candidate = {"content": {"role": "model", "parts": parts}, "finishReason": "STOP"}
-    yield f"data: {json.dumps({'candidates': [candidate], 'responseId': answer.id})}\r\n\r\n"
+    return {"candidates": [candidate], "responseId": answer.id}
 
 
-APIS = {"/messages": _anthropic, "/chat/completions": _chat, "/responses": _responses, "GenerateContent": _gemini}
+APIS = {
+    "/messages": _anthropic,
+    "/chat/completions": _chat,
+    "/responses": _responses,
+    ":generateContent": _gemini,
+    ":streamGenerateContent": lambda answer: [f"data: {json.dumps(_gemini(answer))}\r\n\r\n"],
+}
 """By a part of the path. Each returns a JSON answer, or the events of a stream."""

@@ -1,0 +1,37 @@
+"""Runs a published agent alone, under ``run --``, killed at every step, and under ``test --kill``.
+
+    python -m tests.published.agents agno --keep /tmp/agno
+
+The exit status is 1 if it has a fault, unless --json is given.
+"""
+
+import argparse
+import json
+import sys
+import tempfile
+from contextlib import nullcontext
+from pathlib import Path
+
+from tests.published import isolation
+from tests.published.agents.catalog import AGENTS
+from tests.published.agents.kills import examine
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("agent", choices=AGENTS)
+    parser.add_argument("--keep", type=Path, metavar="DIR", help="work in this new directory, and keep it")
+    parser.add_argument("--json", action="store_true", help="print only the result, and the rest as errors")
+    given = parser.parse_args()
+    AGENTS[given.agent].install(given.agent)
+    isolation.enter()
+    progress = sys.stderr if given.json else sys.stdout
+    progress.reconfigure(line_buffering=True)
+    with nullcontext(given.keep) if given.keep else tempfile.TemporaryDirectory() as parent:
+        row = examine(given.agent, Path(parent).resolve(), lambda text: progress.write(f"{text}\n"))
+    sys.stdout.write(json.dumps(row) + "\n")
+    return int(not given.json and bool(row["faults"]))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,80 @@
+"""The agents. Each gets its port in ``PORT``, the shop in ``SHOP``, and the model in its provider's variables."""
+
+import json
+import re
+import shutil
+from pathlib import Path
+from typing import NamedTuple
+
+from tests import runtimes
+from tests.frameworks.environments import node_modules, python_of
+from tests.published.pythons import PINS
+
+PROGRAMS = Path(__file__).parent / "programs"
+UNRECORDED = "test --kill warns that it stores its history without a record, after the last step"
+NO_TELEMETRY = {
+    "AGNO_TELEMETRY": "false",
+    "ANONYMIZED_TELEMETRY": "false",
+    "CREWAI_DISABLE_TELEMETRY": "true",
+    "HF_HUB_DISABLE_TELEMETRY": "1",
+    "MASTRA_TELEMETRY_DISABLED": "1",
+    "PRAISONAI_TELEMETRY_DISABLED": "true",
+}
+
+
+class Agent(NamedTuple):
+    """A published agent.
+
+    Attributes:
+        program: its file in ``programs/``.
+        package: the one whose version is reported.
+        card: the path of its card, if that is not the usual one.
+        python: the version that it needs, if the tests' own is too old.
+        faults: those that are known.
+    """
+
+    program: str
+    package: str
+    card: str = ""
+    python: str = ""
+    faults: tuple[str, ...] = ()
+
+    @property
+    def language(self):
+        return "Python" if self.program.endswith(".py") else "TypeScript"
+
+    def version(self, name):
+        if self.language == "Python":
+            return re.search(rf"^{self.package}==(\S+)", (PINS / f"{name}.txt").read_text(), re.MULTILINE)[1]
+        return json.loads((PINS / name / "package.json").read_text())["dependencies"][self.package]
+
+    def install(self, name):
+        """Returns its interpreter, and its ``node_modules`` or None."""
+        if self.language == "Python":
+            return python_of(name, PINS, *([runtimes.python(self.python)] if self.python else [])), None
+        return runtimes.node(22), node_modules(PINS / name)
+
+    def set_up(self, name, directory):
+        """Creates its project in a new directory, and returns its command."""
+        interpreter, modules = self.install(name)
+        directory.mkdir(parents=True)
+        for file in (self.program, "shop" + Path(self.program).suffix):
+            shutil.copy(PROGRAMS / file, directory)
+        if modules:
+            (directory / "node_modules").symlink_to(modules)
+        return [interpreter, self.program]
+
+
+AGENTS = {
+    "agno": Agent("agno_agent.py", "agno", card="/a2a/agents/clerk/.well-known/agent-card.json"),
+    "agent_framework": Agent("agent_framework_agent.py", "agent-framework-core", faults=(UNRECORDED,)),
+    "beeai": Agent("beeai_agent.py", "beeai-framework"),
+    "strands_js": Agent("strands_agent.mjs", "@strands-agents/sdk"),
+    "voltagent": Agent("voltagent_agent.mjs", "@voltagent/core", card="/.well-known/clerk/agent-card.json"),
+    "mastra": Agent("mastra_agent.mjs", "@mastra/core", card="/api/.well-known/clerk/agent-card.json"),
+    "praisonai": Agent("praisonai_agent.py", "praisonaiagents", card="/.well-known/agent.json"),
+    "smolagents": Agent("smolagents_agent.py", "smolagents"),
+    "any_agent": Agent("any_agent_agent.py", "any-agent"),
+    "adk_js": Agent("adk_agent.mjs", "@google/adk"),
+    "trpc": Agent("trpc_agent.py", "trpc-agent-py"),
+}

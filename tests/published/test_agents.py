@@ -1,0 +1,17 @@
+"""A published agent that is killed at any step pays once, remembers, and gives the same result."""
+
+import pytest
+
+from tests.published import agents, isolation
+from tests.published.agents.catalog import AGENTS
+
+
+@pytest.mark.matrix
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("name", AGENTS)
+def test_a_kill_at_any_step_costs_nothing_and_test_kill_agrees(tmp_path, name):
+    AGENTS[name].install(name)
+    row = isolation.output_of(agents.__name__, name, "--json", "--keep", tmp_path)
+    assert row["faults"] == [*AGENTS[name].faults]
+    assert row["kills"] >= 5
+    assert row["test_kill"] == bool(row["faults"])
