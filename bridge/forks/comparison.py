@@ -128,6 +128,29 @@ def result_of(entries: Sequence[Entry]) -> Json:
     }
 
 
+def with_numbered_ids(result: Json, recorded: Sequence[Entry], numbers: dict[str, int]) -> Json:
+    """Returns a result with a number for each UUID that its recording lacks, such as a tool call's id.
+
+    Args:
+        result: from ``result_of``.
+        recorded: the journal of the exported task.
+        numbers: those given so far in the conversation, so that an id must stay the same from turn to turn.
+    """
+
+    def numbered(found: re.Match[str]) -> str:
+        is_recorded = any(found[0].encode() in (each.body or b"") for each in recorded)
+        return found[0] if is_recorded else f"(id {numbers.setdefault(found[0], len(numbers) + 1)})"
+
+    def copied(value: Any) -> Any:
+        if isinstance(value, dict):
+            return {name: copied(each) for name, each in sorted(value.items())}
+        if isinstance(value, list):
+            return [*map(copied, value)]
+        return re.sub(MASKS["uuid"], numbered, value) if isinstance(value, str) else value
+
+    return {name: copied(each) for name, each in result.items()}
+
+
 def _content(holder: Mapping[str, Any]) -> list[object]:
     found: list[object] = []
     for is_text, parts in groupby(holder.get("parts") or (), lambda part: "text" in part):

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 import psutil
 
 from bridge.advice import advice
-from bridge.forks.comparison import result_of
+from bridge.forks.comparison import result_of, with_numbered_ids
 from bridge.forks.kills import Cost, Fault, Kill, faults_of, sample
 from bridge.forks.regression import Comparison
 from bridge.journal import Entry
@@ -56,6 +56,7 @@ class KillTrial(Trial):
     steps: list[int] = field(default_factory=list)
     uses: list[Use] = field(default_factory=list)
     results: dict[str, Json] = field(default_factory=dict)
+    _id_numbers: dict[str, int] = field(default_factory=dict)
 
     RESULTS = (*Trial.RESULTS, "cost", "steps", "uses", "results")
     IS_STRICT = True
@@ -93,7 +94,7 @@ class KillTrial(Trial):
         difference, task, result = (
             super()._at_end(case, comparison, entries),
             case.handoff.task_id,
-            result_of(entries),
+            with_numbered_ids(result_of(entries), case.entries, self._id_numbers),
         )
         if difference[:1] != [command.OTHER_RESULT] or result["state"] != result_of(case.entries)["state"]:
             return difference

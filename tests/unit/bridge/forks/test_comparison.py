@@ -6,8 +6,8 @@ import pytest
 
 from bridge.calls.fresh import Fresh
 from bridge.calls.requests import StoredRequest, diff
-from bridge.forks.comparison import Tolerance, result_of
-from bridge.journal import Kind
+from bridge.forks.comparison import Tolerance, result_of, with_numbered_ids
+from bridge.journal import Entry, Kind
 from tests.unit.bridge.support.journals import journal
 
 OLD, NEW, OTHER = (f"{digit * 8}-7a55-4c4e-9d0b-3f2f6a1d8e77" for digit in "123")
@@ -58,3 +58,11 @@ def test_a_result_has_no_ids_and_no_chunks():
     }  # fmt: skip
     reply = result_of(journal(*begun, (Kind.REPLY, {"event": {"message": {"parts": parts[:1]}}})))
     assert (reply["state"], reply["message"]) == ("completed", ["a"])
+
+
+def test_ids_that_the_recording_lacks_are_numbered_throughout_a_conversation():
+    blank = Entry(*[None] * len(Entry._fields))
+    recorded, numbers = [blank, blank._replace(body=f'{{"text":"order {OLD}"}}'.encode())], {}
+    first = with_numbered_ids({"message": [{"id": f"adk-{NEW}", "n": 1}, OLD]}, recorded, numbers)
+    assert first == {"message": [{"id": "adk-(id 1)", "n": 1}, OLD]}
+    assert with_numbered_ids({"message": [OTHER, NEW]}, recorded, numbers) == {"message": ["(id 2)", "(id 1)"]}
