@@ -41,7 +41,7 @@ class StatusReconciler:
             self.pending = len(shown.questions) - 1 if shown.open else None
         self.open_question = self.pending
         self._used_questions.update(dict.fromkeys(range(shown.earlier_questions, len(shown.questions))))
-        self._message_ids: set[str] = set()
+        self._by_message_id: dict[str, Json] = {}
         self._last: Json | None = None
         # Index in the shown statuses up to which the last snapshot's history was matched.
         self._walked = 0
@@ -76,14 +76,13 @@ class StatusReconciler:
         if self._fresh:
             return
         self._last = status
-        message = status.get("message")
-        if message:
-            self._message_ids.add(message.get("messageId") or "")
+        if status.get("message"):
+            self._by_message_id[_id_of(status)] = status
 
     def has_message(self, message: Json | None) -> bool:
         """Whether this run is known to have sent a message with this id."""
         message_id = message and message.get("messageId")
-        return bool(message_id) and (message_id in self._shown.message_ids or message_id in self._message_ids)
+        return bool(message_id) and (message_id in self._shown.message_ids or message_id in self._by_message_id)
 
     def repeat(self, status: Json) -> bool:
         """Returns whether to suppress a status, and advances the cursor if it repeats the shown status there.
@@ -232,7 +231,7 @@ class StatusReconciler:
 
     def _is_current(self, status: Json) -> bool:
         if self.has_message(status.get("message")):
-            return True
+            return not self._is_revised(status)
         cursor, statuses = self.cursor, self._shown.statuses
         last, own_ids = self._last, True
         if last is None and cursor > self._floor():
@@ -242,6 +241,14 @@ class StatusReconciler:
         if last is None or not same_status(last, status):
             return False
         return not (own_ids and _id_of(last) and _id_of(status))
+
+    def _is_revised(self, status: Json) -> bool:
+        """Whether a known message has come with another state or content. Some agents keep one id for a turn."""
+        shown = (each for each in reversed(self._shown.statuses) if _id_of(each) == _id_of(status))
+        before = {"state": WORKING, **(self._by_message_id.get(_id_of(status)) or next(shown, {}))}
+        if status.get("state") == WORKING and (before["state"] != WORKING or "message" not in before):
+            return False  # the snapshot may be older than the stream
+        return not same_status(before, status)
 
     def _is_watched(self, status: Json) -> bool:
         """Moves the cursor to the matching shown status; True if this run passed it or it is the current wait."""

@@ -213,3 +213,26 @@ def test_a_question_replayed_out_of_order_is_not_shown_after_a_restart() -> None
     answer = message("because", "i1", "ROLE_USER")
     history = [message("why", "n1"), answer, message("x", "n2")]
     assert see(story, task("WORKING", "y", "n3", history=history)) == ["working y"]
+
+
+@pytest.mark.parametrize("is_rerun", [False, True])
+@pytest.mark.parametrize("end", ["COMPLETED", "FAILED", "INPUT_REQUIRED"])
+def test_an_agent_may_revise_one_message_until_its_turn_ends(end: str, is_rerun: bool) -> None:
+    story = Story()
+    story.tell({"task": task()})
+    if is_rerun:
+        story.restart(fresh=False)
+
+    def revised(state: str, text: str) -> list[str]:
+        return see(story, task(state, text, "m", history=[message(text, "m")]))
+
+    assert revised("WORKING", "one") == ["working one"]
+    assert revised("WORKING", "one") == []
+    assert revised("WORKING", "one two") == ["working one two"]
+    assert revised(end, "one two")[0] == f"{end.lower()} one two"
+
+
+def test_an_older_revision_does_not_undo_a_question() -> None:
+    story = working()
+    story.tell(status("INPUT_REQUIRED", "1?", "m1"))
+    assert see(story, task("WORKING", "1", "m1")) == []
