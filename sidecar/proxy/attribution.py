@@ -235,7 +235,10 @@ class Attribution:
     def needs_reports(self, token: str) -> bool:
         """Returns whether a run must use nothing that its journal lacks, because a review depends on that."""
         if (run := self._runs.active.get(token)) is not None:
-            return run.journal is not None and run.journal.handoff.coverage.asks_review
+            handoff = run.journal.handoff if run.journal is not None else None
+            return (
+                handoff is not None and handoff.coverage.asks_review and not (handoff.terminal or handoff.cancel)
+            )
         is_given_up = self._runs.ended.get(token) is False and token not in self._runs.closed
         return is_given_up and self._env.config.reviews_unrecorded
 
