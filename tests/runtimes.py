@@ -1,4 +1,4 @@
-"""Installs the versions of Node and Python that the hook is tested on, from conda-forge.
+"""Installs the versions of Node, Python, Java and Go that agents are tested on, from conda-forge.
 
 Each is installed once, into the cache of ``tests/frameworks/environments.py``.
 """
@@ -24,6 +24,16 @@ def node(major: int) -> Path:
 def python(version: str) -> Path:
     """Returns the newest Python of a version such as ``3.9``. Skips the test if it cannot be installed."""
     return _environment("python", version) / "bin" / "python"
+
+
+def jdk(major: int) -> Path:
+    """Returns the directory with a JDK's programs. Skips the test if it cannot be installed."""
+    return _environment("openjdk", str(major)) / "bin"
+
+
+def go() -> Path:
+    """Returns the newest Go. Skips the test if it cannot be installed."""
+    return _environment("go-nocgo", "1") / "bin" / "go"
 
 
 def _environment(package: str, version: str) -> Path:

@@ -3,7 +3,7 @@
 It carries each run's token from the sidecar's message to the agent's outgoing calls, and reports the ids and clock
 readings in them. ``python/`` and ``node/`` run in the agent's process, so they import nothing of ours.
 ``relay.py`` is the process through which they start an MCP server over stdio, and ``commands`` the one
-through which they start any other program.
+through which they start any other program. ``jvm/`` is no such hook: it only leads a JVM's calls to the proxy.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from typing import Any
 
 _HERE = Path(__file__).absolute().parent
 STAND_IN = _HERE / "commands" / "__main__.py"
+JAR = _HERE / "jvm" / "recording.jar"
 
 
 def environment(env: Mapping[str, str], python: str = sys.executable) -> dict[str, str]:

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import psutil
 
@@ -19,6 +20,7 @@ from sidecar.agent import AgentSettings
 from sidecar.agent.address import without_queries
 from sidecar.config import Config, listener_name
 from sidecar.errors import AgentExited
+from sidecar.launch.advice import start_advice
 from sidecar.launch.discovery import Discovery, Located, hinted_bases
 from sidecar.launch.fingerprint import fingerprint
 from sidecar.launch.link import LaunchedLink
@@ -72,6 +74,7 @@ class Launcher:
         self._discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints)
         self._program, self._link, self._exited, self._serving = config.command[0], link, exited, serving
         self.spared: Callable[[], Collection[int]] = set
+        self._advises = config.recording and not config.offline
         self._restarts = Restarts()
         self._stopping = False
         self._has_served = False
@@ -170,6 +173,10 @@ class Launcher:
         if not self._has_served:
             self._has_served = True
             self._serving(f"the agent {located.name!r} (pid {self._process.pid}) runs at {shown}")
+            if self._advises:
+                port = urlsplit(located.url).port or 0
+                for line in await asyncio.to_thread(lambda: start_advice(self.processes(), port)):
+                    log.info("%s", line, extra=PLAIN)
         while True:
             await asyncio.sleep(WATCH_S)
             if not self._link.ready and not await self._returns():

@@ -42,6 +42,7 @@ class Client:
         direct: it is an MCP server over stdio, whose calls are part of a tool call that is recorded.
         function: the token of the ``@recorded`` function that has started it, or "".
         own_cas: it was given other CAs or a pin, so it would refuse the proxy's certificate.
+        jvm: the way that its JVM has announced for the current request, if it has.
     """
 
     def __init__(
@@ -55,6 +56,7 @@ class Client:
         self._port, self._credentials, self._processes, self._env = port, credentials, processes, env
         self.dialer, self.function = dialer, ""
         self.admitted = self.direct = self.own_cas = False
+        self.jvm: Dialer | None = None
         self._program: Program | None = None
         self._listeners: dict[int, ServerOwner] = {}
 
@@ -66,6 +68,7 @@ class Client:
         """
         user, settings = self._credentials.user_of(authorization)
         self.admitted, self.direct = bool(user), user == SERVER_USER
+        self.jvm = None
         self.function = user if FUNCTION_TOKEN.fullmatch(user) else ""
         if settings:
             changed = decode(settings, ChangedSettings)
@@ -83,8 +86,8 @@ class Client:
 
     async def program_dialer(self, scheme: str) -> Dialer:
         """Returns the dialer with the settings of the client's process, for a program without the hook."""
-        if self._processes is None:
-            return self.dialer
+        if self.jvm is not None or self._processes is None:
+            return self.jvm or self.dialer
         program = await self.program()
         proxy, dialer = self.dialer.proxies.get(scheme), self.dialer
         # curl ignores HTTP_PROXY in upper case, so only the other spelling leads loopback through that proxy.

@@ -39,6 +39,12 @@ class Connection:
         """The port from which the agent has connected."""
         return int((self._writer.get_extra_info("peername") or ("", 0))[1])
 
+    @property
+    def ends(self) -> tuple[tuple[str, int], tuple[str, int]]:
+        """The client's address and the proxy's."""
+        client, proxy = (self._writer.get_extra_info(each) or ("", 0) for each in ("peername", "sockname"))
+        return (client[0], client[1]), (proxy[0], proxy[1])
+
     def close_if_idle(self) -> None:
         """Closes the connection, unless a request has begun to arrive."""
         if self._http.their_state is not h11.IDLE or self._http.trailing_data[0] or self._writer.is_closing():

@@ -132,13 +132,14 @@ class ProxyCredentials:
         is_valid = is_known and hmac.compare_digest(secret.encode(), self.secret.encode())
         return (user, settings[1:]) if is_valid else ("", "")
 
-    def context(self, host: str) -> ssl.SSLContext:
-        """Returns a server's TLS context with a certificate for ``host``, which is renewed daily."""
-        return self._cached_context(host, datetime.now(UTC).date())
+    def context(self, host: str, subject: str = "") -> ssl.SSLContext:
+        """Returns a server's TLS context for ``host``, with the day's certificate or a new one for a subject."""
+        today = datetime.now(UTC).date()
+        return self._new_context(host, today, subject) if subject else self._cached_context(host, today)
 
-    def _new_context(self, host: str, _day: date) -> ssl.SSLContext:
+    def _new_context(self, host: str, _day: date, subject: str = "dhp-sidecar recorded host") -> ssl.SSLContext:
         assert self._authority is not None
-        pair = self._authority.issue("dhp-sidecar recorded host", [host])
+        pair = self._authority.issue(subject, [host])
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.set_alpn_protocols(["http/1.1"])
         # The ssl module reads keys only from files, so the key passes through one, encrypted.

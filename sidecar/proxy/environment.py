@@ -247,7 +247,7 @@ def proxy_variables(
     sources = {variable: ca_files(variable, env, credentials.user) for variable in TRUST_VARIABLES}
     # Node and Bun add this file to their own CAs, and a long one slows their start.
     sources[ADDED_CAS] = (env[ADDED_CAS],) if Path(env.get(ADDED_CAS, "")).is_file() else ()
-    bundles = {each: str(_trust_bundle(credentials, each)) for each in set(sources.values())}
+    bundles = {each: str(trust_bundle(credentials, each)) for each in set(sources.values())}
     found |= {variable: bundles[each] for variable, each in sources.items()}
     found["GIT_HTTP_PROXY_AUTHMETHOD"] = "basic"  # otherwise git sends the secret only after a challenge
     if offline:  # a library that the hook does not know must not get past the proxy
@@ -298,8 +298,12 @@ def _exempts(entry: str, host: RecordedHost) -> bool:
     return f".{host.name}".endswith(f".{domain}") or host.covers(domain, host.port or 0)
 
 
-def _trust_bundle(credentials: ProxyCredentials, sources: Sequence[str]) -> Path:
-    """Writes a file with the proxy's CA and the CAs in other files."""
+def trust_bundle(credentials: ProxyCredentials, sources: Sequence[str]) -> Path:
+    """Writes a file with the proxy's CA and the CAs in other files.
+
+    Raises:
+        ConfigError: a file cannot be read or written.
+    """
     try:
         text = b"".join([*map(text_files.read, sources), credentials.certificate])
         # Each client parses the file when it starts, so a CA is listed once.

@@ -17,6 +17,7 @@ from typing import NamedTuple
 from sidecar import hook
 from sidecar.config.recording import RecordOptions
 from sidecar.errors import ConfigError
+from sidecar.proxy import jvm
 from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.environment import (
     proxy_of_hook,
@@ -49,7 +50,7 @@ def launch(record: RecordOptions, command: Sequence[str], env: Mapping[str, str]
     """
     if not command:
         raise ConfigError("exec needs a command", "for example: dhp-sidecar exec -- python agent.py")
-    changed = dict(env) if record.disabled else exec_environment(*_active_options(record), env)
+    changed = dict(env) if record.disabled else exec_environment(*_active_options(record), env, command[0])
     changed.setdefault(LAUNCH, "exec")
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and the command would inherit that
         signal.signal(number, signal.SIG_DFL)
@@ -89,7 +90,7 @@ def install(record: RecordOptions, directory: str, command: Sequence[str], env: 
 
 
 def exec_environment(
-    record: RecordOptions, fingerprints: Mapping[str, str] | None, env: Mapping[str, str]
+    record: RecordOptions, fingerprints: Mapping[str, str] | None, env: Mapping[str, str], program: str = ""
 ) -> dict[str, str]:
     """Returns the whole environment of the command.
 
@@ -102,6 +103,7 @@ def exec_environment(
         **env,
         **route_variables(record, env, fingerprints),
         **(proxy_variables(routes, credentials, env) if record.hosts else {}),
+        **(jvm.variables(credentials, env, program) if record.hosts else {}),
         # For a Node that is started without the hook. ``run --`` leaves it out, because Node 22 warns of it.
         **({"NODE_USE_ENV_PROXY": "1"} if record.hosts else {}),
         **hook.environment(env),

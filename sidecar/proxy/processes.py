@@ -73,6 +73,20 @@ class AgentProcesses:
         """Returns the program that calls the proxy from a port, if it is one of the agent's."""
         return await asyncio.to_thread(self._client, client_port)
 
+    async def owner(self, ends: tuple[tuple[str, int], tuple[str, int]]) -> int | None:
+        """Returns the id of the agent's process whose TCP socket has this local and this remote address."""
+
+        def owns(process: psutil.Process) -> bool:
+            with suppress(psutil.Error):
+                return any(
+                    tuple((end.ip.removeprefix("::ffff:"), end.port) for end in (each.laddr, each.raddr)) == ends
+                    for each in process.net_connections("tcp")
+                    if each.raddr
+                )
+            return False
+
+        return await asyncio.to_thread(lambda: next((each.pid for each in self.members() if owns(each)), None))
+
     async def serves_path(self, path: str) -> bool:
         """Returns whether a Unix socket is the agent's own, and not that of a program which a task has started."""
 

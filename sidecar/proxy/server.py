@@ -31,7 +31,7 @@ from sidecar.config.agent_variables import for_agent
 from sidecar.config.options import authority, is_loopback
 from sidecar.errors import ConfigError, StoreError
 from sidecar.net.server import ClientLimits, bind
-from sidecar.proxy import environment, handshake
+from sidecar.proxy import environment, handshake, jvm
 from sidecar.proxy.addresses import Addresses
 from sidecar.proxy.client import Client
 from sidecar.proxy.commands.service import Commands
@@ -128,6 +128,7 @@ class ProxyServer:
             raise ConfigError("the agent's calls cannot be recorded through a SOCKS proxy", hint)
         self.dialer, self.addresses, self.unprotected = dialer, Addresses(self.routes), UnprotectedWarnings()
         self.tunnels = Tunnels(self.credentials, self.unprotected, discovers=self.private)
+        self.jvms = jvm.Jvms(dialer, private=self.private)
         self.commands: Commands | None = None
         if config.records(COMMANDS) and not config.observes:
             shells = Shells(self.credentials.directory / "commands", env, user, self._python)
@@ -163,6 +164,7 @@ class ProxyServer:
             **environment.restorable(others, env),
             **environment.proxy_variables(routes, credentials, env, offline=self.config.offline),
             **hook.environment(env, self._python),
+            **jvm.variables(credentials, env, self.config.command[0]),
             **environment.proxy_of_hook(routes, credentials),
             **({"DHP_PROXY_OFFLINE": "1"} if self.config.offline else {}),
         }
@@ -235,6 +237,7 @@ class _Session:
         processes = proxy.processes if proxy.private else None
         self._client = Client(connection.client_port, proxy.dialer, proxy.credentials, processes, proxy.env)
         self._command: asyncio.Task[CommandSession | None] | None = None
+        self._pid: int | None = None if proxy.private else 0
 
     @property
     def _is_hooked(self) -> bool:
@@ -307,6 +310,9 @@ class _Session:
             if method == "POST" and path in ("/.dhp/values", "/.dhp/session") and self._client.admitted:
                 await self._exchange(path, envelope)
                 return
+            if method == "POST" and path.startswith("/.dhp/jvm/") and self._client.admitted:
+                await self._hear_jvm(path, envelope)
+                return
             if (method, path) == ("POST", "/.dhp/database") and self._client.admitted:
                 body = await read_body(self._connection.body(), envelope, READS_BYTES_MAX, None)
                 await take_reads(self._proxy.config, self._recorder, json.loads(body))
@@ -317,11 +323,15 @@ class _Session:
                 await self._describe(path, headers)
                 return
             destination = self._routes.route(named, path, direct=self._client.direct)
+            is_named = destination.target in self._routes.upstreams
+            self._client.jvm = None if is_named else await self._announced(destination.origin)
         else:
+            await self._admit_jvm(named)
             destination = self._proxied(self._tunnel or named, path, envelope)
         trust = Trust.of_header(headers.get(TRUST_HEADER, "")) if self._client.admitted else None
         is_settled = destination.local_root or self._tunnel or named.scheme == "https"
         dialer = self._client.dialer if is_settled else await self._client.program_dialer("http")
+        dialer = self._client.jvm if self._client.jvm and self._tunnel is None else dialer
         await self._call(method, destination, envelope, dialer.trusting(trust))
 
     async def _answer_hooked(self, server: Origin, method: str, target: str, envelope: Envelope) -> None:
@@ -339,6 +349,40 @@ class _Session:
             return path.removeprefix(prefix)
         self._require_secret(HTTPStatus.FORBIDDEN)
         return path
+
+    async def _process_id(self) -> int | None:
+        if self._pid is None:
+            self._pid = await self._proxy.processes.owner(self._connection.ends)
+        return self._pid
+
+    async def _announced(self, server: Origin) -> Dialer | None:
+        jvms = self._proxy.jvms
+        return jvms.dialer(pid, server) if jvms.has_any and (pid := await self._process_id()) is not None else None
+
+    async def _admit_jvm(self, server: Origin) -> None:
+        """Serves a request without the secret if its process has announced it with the secret."""
+        if self._tunnel is None and not self._client.admitted:
+            self._client.jvm = await self._announced(server)
+            self._client.admitted = self._proxy.private and self._client.jvm is not None
+
+    async def _hear_jvm(self, target: str, envelope: Envelope) -> None:
+        """Takes a JVM's report. With 204, the JVM makes the call as it would alone."""
+        proxy, (path, _, query) = self._proxy, target.partition("?")
+        cas = await read_body(self._connection.body(), envelope, handshake.CA_BYTES_MAX, None)
+        report, is_taken = dict(parse_qsl(query)), True
+        if path == "/.dhp/jvm/trust":
+            proxy.jvms.note_trust(report.get("ticket", ""), cas)
+        else:
+            server = Origin.parse("https" if report.get("scheme") == "https" else "http", report.get("server", ""))
+            # The operator's exceptions pass through the proxy, as those of other programs do, and so are seen.
+            passing = proxy.record.excepted_hosts() if proxy.private else ()
+            is_taken = self._routes.records(server) or any(each.covers(*server[1:]) for each in passing)
+            if is_taken:
+                pid, obstacle = await self._process_id(), "their JVM is not among the agent's processes"
+                if obstacle := obstacle if pid is None else await proxy.jvms.announce(pid, server, report, cas):
+                    proxy.unprotected.note(server, obstacle)
+                    is_taken = proxy.config.offline
+        await self._connection.finish(200 if is_taken else 204, [], b"")
 
     def _require_secret(self, status: int) -> None:
         if self._proxy.private and not self._client.admitted:
@@ -451,6 +495,7 @@ class _Session:
     async def _connect(self, origin: Origin, headers: Mapping[str, str]) -> None:
         if self._tunnel is not None:
             raise Refusal(501, "proxy_upgrade_unsupported", "a tunnel in a tunnel cannot be recorded")
+        await self._admit_jvm(origin)
         self._require_secret(HTTPStatus.PROXY_AUTHENTICATION_REQUIRED)
         await self._connection.skip_body()
         if self._client.admitted and handshake.CONNECT_HEADER in headers:
@@ -465,13 +510,16 @@ class _Session:
         if recorded and self._client.admitted and "dhp-tunnel" in headers:
             self._proxy.unprotected.note(origin, "their client has its own certificate, CAs or pins")
         elif recorded and await self._listener(origin) not in _UNRECORDED:
+            ticket = self._proxy.jvms.new_ticket() if self._client.jvm else None
             self._tunnel = await tunnels.intercept(
                 self._connection,
                 origin,
                 self._client.dialer,
                 partial(self._note_unrecorded, origin, headers),
                 own_cas=self._client.own_cas,
+                subject=ticket.name if ticket else "",
             )
+            self._client.dialer = self._client.dialer.trusting(ticket.trust if ticket else None)
             return
         await self._note_unrecorded(origin, headers)
         try:

@@ -124,6 +124,7 @@ class Tunnels:
         before_copy: Callable[[], Awaitable[None]],
         *,
         own_cas: bool = False,
+        subject: str = "",
     ) -> Origin | None:
         """Takes the place of a recorded server, and returns it. Returns None after copying the tunnel instead.
 
@@ -133,6 +134,7 @@ class Tunnels:
             dialer: connects as this client would.
             before_copy: is awaited if the tunnel will not be recorded.
             own_cas: the client is known not to trust the proxy's CA.
+            subject: that of a certificate for this connection alone.
         """
         await connection.accept_tunnel()
         first = await connection.peek(_shows_protocol)
@@ -151,7 +153,7 @@ class Tunnels:
             return None
         assert hello is not None
         try:
-            await connection.intercept(self._credentials.context(origin.host))
+            await connection.intercept(self._credentials.context(origin.host, subject))
         except (ssl.SSLError, ConnectionResetError) as error:
             # Only an alert proves distrust. A connection also breaks when the agent is killed.
             if self._discovers and _DISTRUST.search(str(error)):

@@ -126,6 +126,11 @@ function install() {
   // The sidecar has pointed the providers' variables at its routes, which only agents without a hook need.
   const routed = Object.entries(JSON.parse(process.env.DHP_PROXY_RESTORE || '{}'));
   delete process.env.DHP_PROXY_RESTORE;
+  // A JVM prints its options, and a tool's output must be as it is alone.
+  const { DHP_JVM_OPTION: option, JAVA_TOOL_OPTIONS: options } = process.env;
+  if (option && options?.includes(option))
+    routed.push(['JAVA_TOOL_OPTIONS', options === option ? null : options.replace(`${option} `, '').replace(option, '')]);
+  delete process.env.DHP_JVM_OPTION;
   const shown = hidden.filter(([name]) => process.env[name] === ours[name]).map(([name, values]) => [name, values[1]]);
   for (const [name, value] of [...routed, ...shown]) set(process.env, name, value);
   addedFile = process.env[ADDED_CAS] && resolve(process.env[ADDED_CAS]);

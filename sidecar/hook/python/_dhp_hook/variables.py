@@ -53,6 +53,12 @@ def show_users_values() -> None:
     # The sidecar has pointed the providers' variables at its routes, which only agents without a hook need.
     for name, value in parse(env.pop("DHP_PROXY_RESTORE", "") or "{}").items():
         env.pop(name, None) if value is None else env.update({name: value})
+    # A JVM prints its options, and a tool's output must be as it is alone.
+    if (option := env.pop("DHP_JVM_OPTION", "")) and (options := env.pop("JAVA_TOOL_OPTIONS", None)) not in (
+        None,
+        option,
+    ):
+        env["JAVA_TOOL_OPTIONS"] = options.replace(f"{option} ", "").replace(option, "")
     at_start.update(parse(env.get(HIDDEN) or "{}"))
     for name, (ours, own, _) in at_start.items():
         if env._data.get(key := name.encode()) == os.fsencode(ours):
