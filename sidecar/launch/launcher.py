@@ -163,6 +163,9 @@ class Launcher:
     async def _serve(self, began: float) -> None:
         """Keeps the link attached. Returns if the server is gone for good while the command lives on."""
         located = await self._locate(began)
+        advice, port = [], urlsplit(located.url).port or 0
+        if self._advises and not self._has_served:
+            advice = await asyncio.to_thread(lambda: start_advice(self.processes(), port))
         await self._link.attach(located.url)
         self._serving_since = time.monotonic()
         took_s = self._serving_since - began
@@ -173,10 +176,8 @@ class Launcher:
         if not self._has_served:
             self._has_served = True
             self._serving(f"the agent {located.name!r} (pid {self._process.pid}) runs at {shown}")
-            if self._advises:
-                port = urlsplit(located.url).port or 0
-                for line in await asyncio.to_thread(lambda: start_advice(self.processes(), port)):
-                    log.info("%s", line, extra=PLAIN)
+            for line in advice:
+                log.info("%s", line, extra=PLAIN)
         while True:
             await asyncio.sleep(WATCH_S)
             if not self._link.ready and not await self._returns():

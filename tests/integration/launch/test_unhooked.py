@@ -1,0 +1,165 @@
+"""Agents in Java and Go: what the start says, and what a kill costs them beside a control."""
+
+import asyncio
+import json
+import os
+import shlex
+import subprocess
+import sys
+import threading
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from types import SimpleNamespace
+
+import psutil
+import pytest
+
+from sidecar import hook
+from sidecar.launch import advice
+from sidecar.net.certs import write_files
+from sidecar.testing.processes import free_port, wait_for
+from tests import runtimes
+from tests.integration.support.origin import Handler, origin
+from tests.integration.support.stage import message
+
+matrix = pytest.mark.matrix
+SOURCES = Path(__file__).with_name("unhooked")
+HOOKED = {"PATH": "/bin", "DHP_PROXY": "set", **hook.environment({})}
+
+
+@pytest.mark.parametrize(
+    ("command", "changes", "has_hook"),
+    [
+        ("python3.12 -u agent.py -S", {}, True),
+        ("python -m agent -I", {}, True),
+        ("node agent.js", {}, True),
+        ("python -uI agent.py", {}, False),
+        ("python agent.py", {"PYTHONPATH": "."}, False),
+        ("node agent.js", {"NODE_OPTIONS": ""}, False),
+        ("bun agent.ts", {}, False),
+        ("java -jar agent.jar", {}, False),
+    ],
+)
+def test_the_serving_process_shows_whether_it_has_the_hook(command, changes, has_hook):
+    assert advice.has_hook(command.split()[0], command.split(), HOOKED | changes) == has_hook
+
+
+def advised(sidecar):
+    return [each for each in (advice.JVM, advice.CONCURRENCY, advice.LOOPBACK) if sidecar.logged(each)]
+
+
+@pytest.mark.parametrize("has_hook", [False, pytest.param(True, marks=matrix)])
+async def test_only_an_agent_without_the_hook_gets_advice_whatever_wraps_it(stage, launch, agent, has_hook):
+    command = [each for each in agent if each != "-S" or not has_hook]
+    wrapper = ["sh", "-c", f"{shlex.join(command)}; exit"]
+    sidecar = launch(wrapper if has_hook else [sys.executable, "-c", f"import subprocess as s; s.run({wrapper})"])
+    await stage.ready()
+    await wait_for(lambda: sidecar.logged("clients call"))
+    assert advised(sidecar) == ([] if has_hook else [advice.CONCURRENCY, advice.LOOPBACK])
+
+
+class World(Handler):
+    """A model and a shop. The model holds its answer to a receipt until it is released."""
+
+    def answer(self):
+        if self.path == "/pay":
+            answer = {"receipt": f"receipt-{len(self.server.seen)}"}
+        else:
+            prompt = json.loads(self.body)["messages"][0]["content"]
+            if "receipt" in prompt:
+                self.server.held.append(prompt)
+                self.server.released.wait(120)
+            answer = {"model": "gpt-4o", "choices": [{"message": {"content": f"Done: {prompt}"}}]}
+        self.respond(json.dumps(answer).encode(), content_type="application/json")
+
+
+@pytest.fixture
+def world(tmp_path, monkeypatch):
+    write_files(tmp_path / "ca", ["localhost"])
+    with ExitStack() as stack:
+        model, shop = stack.enter_context(origin(World)), stack.enter_context(origin(World, tmp_path / "ca"))
+        model.held, model.released = [], threading.Event()
+        stack.callback(model.released.set)
+        monkeypatch.setenv("OPENAI_BASE_URL", f"{model.url}/v1")
+        monkeypatch.setenv("SHOP", shop.url)
+        yield SimpleNamespace(model=model, shop=shop, ca=tmp_path / "ca" / "ca.pem")
+
+
+@pytest.fixture
+def java(world, tmp_path):
+    """The Java agent's command, without its port."""
+    programs, store = runtimes.jdk(17), tmp_path / "trust store"
+    add = ["-importcert", "-noprompt", "-file", world.ca, "-keystore", store, "-storepass", "password"]
+    subprocess.run([programs / "keytool", *add], check=True, capture_output=True)
+    trust = [f"-Djavax.net.ssl.trustStore={store}", "-Djavax.net.ssl.trustStorePassword=password"]
+    return [str(programs / "java"), *trust, str(SOURCES / "Agent.java")]
+
+
+@pytest.fixture(scope="module")
+def go_program(tmp_path_factory):
+    program = tmp_path_factory.mktemp("go") / "agent"
+    env = os.environ | {"CGO_ENABLED": "0", "GOTOOLCHAIN": "local", "GOPROXY": "off"}
+    subprocess.run([runtimes.go(), "build", "-o", program, SOURCES / "agent.go"], check=True, env=env)
+    return program
+
+
+@pytest.fixture
+def go(go_program, world, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", str(world.ca))
+    return [go_program]
+
+
+async def killed(stage, sidecar, world, texts=("Buy a lamp.",), held=0):
+    """Kills the agent after its payments. Returns the number of payments and of model calls in the end."""
+    await stage.ready()
+    first = [asyncio.ensure_future(stage.rpc(sidecar, "SendMessage", message(each), 120)) for each in texts]
+    await wait_for(lambda: len(world.model.held) == (held or len(texts)), 60)
+    for each in sidecar.family():
+        with suppress(psutil.Error):
+            if each.name() in ("java", "agent"):
+                each.kill()
+    await wait_for(lambda: sidecar.logged("restarting it"))
+    world.model.released.set()
+    states = [each["task"]["status"]["state"] for each in await asyncio.gather(*first)]
+    assert states == ["TASK_STATE_COMPLETED"] * len(texts)
+    return len(world.shop.seen), len(world.model.seen)
+
+
+@matrix
+@pytest.mark.parametrize(
+    ("script", "lines", "cost"),
+    [
+        ("", [advice.CONCURRENCY, advice.LOOPBACK], (1, 3)),
+        ('"$@"; exit', [advice.CONCURRENCY, advice.LOOPBACK], (1, 3)),
+        ('JAVA_TOOL_OPTIONS=-Xss1m exec "$@"', [advice.JVM, advice.CONCURRENCY], (2, 4)),
+    ],
+    ids=["plain", "script", "replaced"],
+)
+async def test_a_killed_java_agent_pays_once_or_the_start_says_why_not(
+    stage, launch, java, world, script, lines, cost
+):
+    sidecar = launch([*(["bash", "-c", script, "start"] if script else []), *java, free_port()])
+    assert (await killed(stage, sidecar, world), advised(sidecar)) == (cost, lines)
+
+
+@matrix
+async def test_without_recording_it_pays_twice(stage, launch, java, world):
+    assert await killed(stage, launch([*java, free_port()], "--no-record"), world) == (2, 4)
+
+
+@matrix
+@pytest.mark.parametrize("has_route", [False, True])
+async def test_go_pays_once_at_loopback_only_through_a_route(stage, launch, go, world, has_route):
+    sidecar = launch([*go, free_port()], *(["--record", f"shop={world.shop.url}"] if has_route else []))
+    assert await killed(stage, sidecar, world) == ((1, 3) if has_route else (2, 4))
+    assert advised(sidecar) == [advice.CONCURRENCY, advice.LOOPBACK]
+
+
+@matrix
+@pytest.mark.parametrize("remedy", ["traceparent", "--max-running"])
+async def test_either_remedy_protects_concurrent_tasks(stage, launch, go, world, monkeypatch, remedy):
+    monkeypatch.setenv("TRACES", "1" if remedy == "traceparent" else "")
+    limit = [] if remedy == "traceparent" else [remedy, "1"]
+    sidecar = launch([*go, free_port()], "--record", f"shop={world.shop.url}", *limit)
+    cost = await killed(stage, sidecar, world, ["Buy a lamp."] * 2, held=1 if limit else 2)
+    assert cost == (2, 5 if limit else 6)
