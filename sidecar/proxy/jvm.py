@@ -63,7 +63,8 @@ def _loads_agents(program: str, env: Mapping[str, str]) -> bool:
     """Whether the JVM has the module ``java.instrument``. ``jlink`` can leave it out, and it would not start."""
     path, home = env.get("PATH"), env.get("JAVA_HOME")
     own = shutil.which(program, path=path) if Path(program).name == "java" else None
-    own = own or (os.sep in program and shutil.which(Path(program).resolve().with_name("java")))  # jlink's script
+    if not own and os.sep in program:  # jlink puts its script beside the JVM
+        own = shutil.which(Path(program).resolve().parent / "java")
     usual = (home and shutil.which(Path(home, "bin", "java")), shutil.which("java", path=path))
     libraries = (Path(each).resolve().parent.parent / "lib" for each in ((own,) if own else usual) if each)
     return not any(any(each.glob("modules")) and not any(each.glob("libinstrument.*")) for each in libraries)

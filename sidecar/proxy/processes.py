@@ -81,7 +81,7 @@ class AgentProcesses:
                 return any(
                     tuple((end.ip.removeprefix("::ffff:"), end.port) for end in (each.laddr, each.raddr)) == ends
                     for each in process.net_connections("tcp")
-                    if each.raddr
+                    if each.status == psutil.CONN_ESTABLISHED
                 )
             return False
 

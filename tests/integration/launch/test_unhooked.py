@@ -127,19 +127,19 @@ async def killed(stage, sidecar, world, texts=("Buy a lamp.",), held=0):
 
 @matrix
 @pytest.mark.parametrize(
-    ("script", "lines", "cost"),
+    ("script", "expected"),
     [
-        ("", [advice.CONCURRENCY, advice.LOOPBACK], (1, 3)),
-        ('"$@"; exit', [advice.CONCURRENCY, advice.LOOPBACK], (1, 3)),
-        ('JAVA_TOOL_OPTIONS=-Xss1m exec "$@"', [advice.JVM, advice.CONCURRENCY], (2, 4)),
+        ("", ((1, 2), [advice.CONCURRENCY, advice.LOOPBACK])),
+        ('"$@"; exit', ((1, 2), [advice.CONCURRENCY, advice.LOOPBACK])),
+        ('JAVA_TOOL_OPTIONS=-Xss1m exec "$@"', ((2, 3), [advice.JVM, advice.CONCURRENCY])),
     ],
     ids=["plain", "script", "replaced"],
 )
 async def test_a_killed_java_agent_pays_once_or_the_start_says_why_not(
-    stage, launch, java, world, script, lines, cost
+    stage, launch, java, world, script, expected
 ):
     sidecar = launch([*(["bash", "-c", script, "start"] if script else []), *java, free_port()])
-    assert (await killed(stage, sidecar, world), advised(sidecar)) == (cost, lines)
+    assert (await killed(stage, sidecar, world), advised(sidecar)) == expected
 
 
 @matrix
@@ -151,7 +151,7 @@ async def test_without_recording_it_pays_twice(stage, launch, java, world):
 @pytest.mark.parametrize("has_route", [False, True])
 async def test_go_pays_once_at_loopback_only_through_a_route(stage, launch, go, world, has_route):
     sidecar = launch([*go, free_port()], *(["--record", f"shop={world.shop.url}"] if has_route else []))
-    assert await killed(stage, sidecar, world) == ((1, 3) if has_route else (2, 4))
+    assert await killed(stage, sidecar, world) == ((1, 2) if has_route else (2, 3))
     assert advised(sidecar) == [advice.CONCURRENCY, advice.LOOPBACK]
 
 
@@ -162,4 +162,4 @@ async def test_either_remedy_protects_concurrent_tasks(stage, launch, go, world,
     limit = [] if remedy == "traceparent" else [remedy, "1"]
     sidecar = launch([*go, free_port()], "--record", f"shop={world.shop.url}", *limit)
     cost = await killed(stage, sidecar, world, ["Buy a lamp."] * 2, held=1 if limit else 2)
-    assert cost == (2, 5 if limit else 6)
+    assert cost == (2, 4)

@@ -1,4 +1,4 @@
-"""A JVM's calls reach the proxy, with the JVM's own trust and proxy. The tests with a JDK run each case alone too."""
+"""A JVM's calls reach the proxy, with the JVM's own trust and proxy. Each case also runs without it."""
 
 from __future__ import annotations
 
