@@ -137,6 +137,7 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/cli.py",
         "sidecar/config/__init__.py",
         "sidecar/config/paths.py",  # expands the variables in a path
+        "sidecar/launch/advice.py",  # that of the agent's processes
         "sidecar/launch/process.py",  # hands it on to the keeper
         "sidecar/launch/tree.py",  # that of the agent's processes
         "sidecar/main.py",

@@ -60,9 +60,9 @@ async def test_a_terminal_shows_a_few_plain_lines_although_the_default_ports_are
         )  # fmt: skip
         stack.callback(sidecar.wait)
         stack.callback(sidecar.kill)
-        await wait_for(lambda: any("record" in line for line in lines()))
+        await wait_for(lambda: any("Go never" in line for line in lines()))
         start = lines()
-        assert len(start) <= 6
+        assert len(start) <= 8  # two are for an agent without the hook
         assert all(line.startswith("dhp-sidecar: ") for line in start)
         assert f"dhp-sidecar: clients call http://127.0.0.1:{port}" in start
         [console] = re.findall(r"the console is at (\S+)", "\n".join(start))
