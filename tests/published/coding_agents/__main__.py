@@ -36,7 +36,7 @@ def parse():
         help=f"model:STEP, inside:STEP or after:STEP:MILLISECONDS; the steps are {', '.join(STEPS)}",
     )  # fmt: skip
     parser.add_argument("--clean", action="store_true", help="begin with a run without a kill")
-    parser.add_argument("--test", type=int, default=0, metavar="N", help="then have test --kill try N steps")
+    parser.add_argument("--test", type=int, default=0, metavar="N", help="test --kill the clean run N times")
     parser.add_argument("--conversations", type=int, default=1)
     parser.add_argument("--kill", choices=VICTIMS, default="agent")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="work in this new directory, and keep it")
@@ -59,7 +59,7 @@ def main():
         (directory := Path(parent).resolve()).mkdir(parents=True, exist_ok=True)
         with Rig(agent, command, directory, victim=given.kill, conversations=given.conversations) as rig:
             for point in [None] * (given.clean or not points) + points:
-                for row in rig.trial(point, given.test):
+                for row in rig.trial(point, 0 if point else given.test):
                     if not given.json:
                         shown = {**row, "seconds": f"{row['seconds']:.1f}", "faults": "; ".join(row["faults"])}
                         sys.stdout.write(

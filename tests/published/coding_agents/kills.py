@@ -122,7 +122,9 @@ class Rig:
         rows = [self._row(job, task, is_killed) for job, task in zip(jobs, tasks, strict=True)]
         if point and not is_killed:
             rows[0]["faults"].append("nothing was killed")
-        rows[0]["faults"] += self._tested(jobs[0], tasks[0], tested) if tested else []
+        if tested:
+            rows[0]["test_kill"], faults = self._tested(jobs[0], tasks[0], tested)
+            rows[0]["faults"] += faults
         for task in tasks:
             if self._state(task) not in FINAL:
                 self._call("CancelTask", "tasks/cancel", {"id": task})
@@ -131,14 +133,14 @@ class Rig:
         return [{**each, "point": str(point or "clean"), "seconds": time.monotonic() - began} for each in rows]
 
     def _tested(self, job, task, count):
-        """Returns the faults that ``test --kill`` finds in a task. It must reach neither model nor tracker."""
+        """Returns the exit status of ``test --kill``, and the faults. It must reach neither model nor tracker."""
         answer = self._call("GetTask", "tasks/get", {"id": task})
         before = len(job.paid), job.counts(), job.faults(answer)
         done = self._served.test_kills(task, "--kills", count, "--secret-key-file", self._directory / "key")
         (self._directory / "tested").write_text(done.stdout + done.stderr)
         faults = [f"test --kill exits with {done.returncode}:\n{done.stdout}{done.stderr}"] * bool(done.returncode)
         has_changed = before != (len(job.paid), job.counts(), job.faults(answer))
-        return faults + ["test --kill has changed the world"] * has_changed
+        return done.returncode, faults + ["test --kill has changed the world"] * has_changed
 
     def _new_job(self):
         name = f"job-{len(self._jobs):04}"

@@ -1,0 +1,73 @@
+"""Measures what kills cost the published agents, and writes the table of docs/reference/tried.md.
+
+python -m tests.published.table claude codex     measure these again
+python -m tests.published.table                  only write the table, from results.json
+"""
+
+import json
+import re
+import sys
+
+from tests.overlay import ROOT
+from tests.published import isolation
+
+PAGE, RESULTS = ROOT / "docs" / "reference" / "tried.md", ROOT / "tests" / "published" / "results.json"
+PLACE = re.compile(r"(<!-- agents: [^\n]* -->\n).*?(<!-- /agents -->)", re.DOTALL)
+HEAD = (
+    "| agent | version | language | kills | paid again | effects repeated | reviews | wrong results | `test --kill` |"
+    " other faults |\n" + "|---" * 10 + "|\n"
+)
+COUNTS = ("kills", "paid_again", "effects_repeated", "reviews", "wrong_results")
+KILLS, TESTED = 4, 3
+CODING = {
+    "claude": ("claude-agent-sdk", "Python, native CLI", "coding_agents.in"),
+    "codex": ("@openai/codex", "native CLI", "codex/package.json"),
+    "deepagents": ("deepagents", "Python", "coding_agents.in"),
+    "gemini": ("@google/gemini-cli-a2a-server", "TypeScript", "gemini/package.json"),
+    "mini": ("mini-swe-agent", "Python", "mini_swe_agent.in"),
+    "opencode": ("opencode-linux-x64", "native CLI", "opencode/package.json"),
+    "pi": ("@mariozechner/pi-coding-agent", "TypeScript", "pi/package.json"),
+    "qwen": ("@qwen-code/qwen-code", "TypeScript", "qwen/package.json"),
+}
+"""The package of each coding agent, its language, and the file that pins it."""
+
+
+def measure(name):
+    """Returns one agent's result."""
+    if name not in CODING:
+        return isolation.output_of("tests.published.agents", name, "--json")
+    package, language, pins = CODING[name]
+    version = re.search(rf'{package}(?:==|": ")([\w.]+)', (RESULTS.parent / "pins" / pins).read_text())[1]
+    options = ("--json", "--clean", "--test", TESTED, "--kills", KILLS, "--seed", 54)
+    clean, *killed = isolation.output_of("tests.published.coding_agents", name, *options)
+    faults = [
+        fault for each in (clean, *killed) for fault in each["faults"] if not fault.startswith("test --kill exits")
+    ]
+    return {
+        "name": package, "version": version, "language": language, "kills": len(killed),
+        "paid_again": sum(max(0, each["paid"] - clean["paid"]) for each in killed),
+        "effects_repeated": sum(max(0, each[n] - 1) for each in killed for n in ("commits", "issues", "pushes")),
+        "reviews": sum(each["state"].startswith("review") for each in killed),
+        "wrong_results": sum(any(fault.startswith(("the ", "it ")) for fault in each["faults"]) for each in killed),
+        "test_kill": clean["test_kill"], "faults": [*dict.fromkeys(faults)],
+    }  # fmt: skip
+
+
+def line(result):
+    verdict = {0: "passes", 1: "fails", 2: "refuses"}[result["test_kill"]]
+    faults = "; ".join(" ".join(each.split()) for each in result["faults"]).replace("|", r"\|")
+    cells = (result["name"], result["version"], result["language"], *map(result.get, COUNTS), verdict, faults)
+    return f"| {' | '.join(map(str, cells))} |\n".replace("  |", " |")
+
+
+def with_table(text):
+    """Returns the page with the table as it must be."""
+    table = HEAD + "".join(map(line, json.loads(RESULTS.read_text()).values()))
+    return PLACE.sub(lambda found: f"{found[1]}{table}{found[2]}", text)
+
+
+if __name__ == "__main__":
+    for agent in sys.argv[1:]:
+        measured = {agent: measure(agent)}
+        RESULTS.write_text(json.dumps(json.loads(RESULTS.read_text()) | measured, indent=2) + "\n")
+    PAGE.write_text(with_table(PAGE.read_text(encoding="utf-8")), encoding="utf-8")
