@@ -64,7 +64,7 @@ AGENTS: Final = (
     CodingAgent(["codex", "codex.js"], "@openai/codex", _CODEX),
     CodingAgent(["gemini", "a2a-server.mjs", "gemini-cli-a2a-server"], "@google/gemini-cli"),
     CodingAgent(["opencode", ".opencode"], "opencode-ai/"),
-    CodingAgent([], "/pi-coding-agent/", _PI),  # other programs are called pi too
+    CodingAgent(["pi-coding-agent"], "/pi-coding-agent/", _PI),  # other programs are called pi too
     CodingAgent(["qwen"], "@qwen-code/qwen-code"),
 )
 
@@ -120,7 +120,12 @@ class SavedSession(NamedTuple):
 
 def is_coding_agent(arguments: Sequence[str]) -> bool:
     """Returns whether a command line starts one of ``AGENTS``."""
-    return _agent_of(arguments) is not None
+    return bool(known_name(arguments))
+
+
+def known_name(arguments: Sequence[str]) -> str:
+    """Returns the name by which a coding agent is recognised without its command line, or ""."""
+    return agent.programs[0] if (agent := _agent_of(arguments)) else ""
 
 
 def _agent_of(arguments: Sequence[str]) -> CodingAgent | None:

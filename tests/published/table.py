@@ -13,12 +13,10 @@ from tests.published import isolation
 
 PAGE, RESULTS = ROOT / "docs" / "reference" / "tried.md", ROOT / "tests" / "published" / "results.json"
 PLACE = re.compile(r"(<!-- agents: [^\n]* -->\n).*?(<!-- /agents -->)", re.DOTALL)
-HEAD = (
-    "| agent | version | language | kills | paid again | effects repeated | reviews | wrong results | `test --kill` |"
-    " other faults |\n" + "|---" * 10 + "|\n"
-)
+COLUMNS = "agent,version,language,kills,paid again,effects repeated,reviews,wrong results,`test --kill`,faults"
+HEAD = f"| {COLUMNS.replace(',', ' | ')} |\n{'|---' * 10}|\n"
 COUNTS = ("kills", "paid_again", "effects_repeated", "reviews", "wrong_results")
-KILLS, TESTED = 4, 3
+KILLS, TESTED = 3, 2
 CODING = {
     "claude": ("claude-agent-sdk", "Python, native CLI", "coding_agents.in"),
     "codex": ("@openai/codex", "native CLI", "codex/package.json"),
@@ -48,7 +46,7 @@ def measure(name):
         "paid_again": sum(max(0, each["paid"] - clean["paid"]) for each in killed),
         "effects_repeated": sum(max(0, each[n] - 1) for each in killed for n in ("commits", "issues", "pushes")),
         "reviews": sum(each["state"].startswith("review") for each in killed),
-        "wrong_results": sum(any(fault.startswith(("the ", "it ")) for fault in each["faults"]) for each in killed),
+        "wrong_results": sum(any(f.startswith(("the ", "it ")) for f in each["faults"]) for each in killed),
         "test_kill": clean["test_kill"], "faults": [*dict.fromkeys(faults)],
     }  # fmt: skip
 

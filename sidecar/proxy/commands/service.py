@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psutil
 
-from bridge.calls.coding_agents import is_coding_agent
+from bridge.calls.coding_agents import is_coding_agent, known_name
 from bridge.calls.keys import COMMANDS
 from bridge.steps.kinds.command import Identity
 from bridge.steps.orders import script_of, wrapper_paths
@@ -195,7 +195,8 @@ async def _note_unrecorded(recorder: Recorder, run: Run, start: Start) -> None:
     Raises:
         CallRefused: the run is a rehearsal.
     """
-    if answer := await recorder.note_started(run.token, Path(start.arguments[0]).name):
+    name = known_name(start.resolved_arguments()) or Path(start.arguments[0]).name
+    if answer := await recorder.note_started(run.token, name):
         raise CallRefused("not_recorded", answer["refused"])
 
 
