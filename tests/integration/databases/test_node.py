@@ -5,6 +5,7 @@ import shutil
 import subprocess
 
 import psycopg
+import re
 import pytest
 
 from sidecar.testing.processes import wait_for
@@ -200,5 +201,7 @@ async def test_a_test_writes_nothing(tasks, server, run, monkeypatch):
     (file := directory / "task.jsonl").write_text(await tasks.command("export", seen.task_id))
     server.query("UPDATE accounts SET balance = 7")
     monkeypatch.setattr(commands, "ROOT", directory)  # the directory that the test copies
-    done = await commands.command("test", file, "--", "node", directory / "agent.cjs", directory)
+    agent = ("--", "node", directory / "agent.cjs", directory)
+    advice = re.search(r"only with (--allow) (\S+)", (await commands.command("test", file, *agent)).out)
+    done = await commands.command("test", file, *advice.groups() if advice else (), *agent)
     assert ("1 call, the same result" in done.out, server.items) == (True, ["tea"]), done

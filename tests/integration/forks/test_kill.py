@@ -3,6 +3,7 @@
 import asyncio
 import re
 import shutil
+import sys
 from contextlib import closing
 
 import pytest
@@ -123,3 +124,27 @@ async def test_a_program_with_its_own_environment_reaches_nothing(project, count
     export = await project.export(await project.task("Pay.", brief=1))
     monkeypatch.setitem(project.env, "CURL", f"http://127.0.0.1:{port}")
     assert ((await project.run("test", export, "--", *AGENT)).status, got) == (0, [])
+
+
+async def test_an_ordinary_user_gets_the_namespaces_with_packages_that_cannot_be_changed(contained):
+    script = """if True:
+        import os, pathlib, socket, tempfile
+        from sidecar.tools.regression.namespace import Address, Mount, is_available, run_inside
+        import encodings.idna, concurrent.futures.thread
+        if not os.geteuid():
+            os.setgid(65534), os.setuid(65534)
+            __import__("ctypes").CDLL(None).prctl(4, 1)  # dumpable again, as after an exec
+        with tempfile.TemporaryDirectory(dir="/tmp") as name, socket.create_server(("127.0.0.1", 0)) as server:
+            real, copy = (pathlib.Path(name, each) for each in ("real", "copy"))
+            (real / "packages").mkdir(parents=True), (copy / "packages").mkdir(parents=True)
+            mounts = [Mount(real / "packages", copy / "packages", True), Mount(copy, real)]
+            def work():
+                (real / "new").touch()
+                is_reached = not socket.socket().connect_ex(server.getsockname())
+                return os.access(real / "packages", os.W_OK), is_reached, socket.gethostbyname("db.test")
+            if is_available():
+                found = run_inside(work, pathlib.Path(name), mounts, [Address("db.test", server.getsockname()[1])])
+                assert (found, (real / "new").exists()) == ((False, False, "127.77.0.1"), False), found
+    """
+    process = await asyncio.create_subprocess_exec(sys.executable, "-c", script, stderr=asyncio.subprocess.PIPE)
+    assert ((await process.communicate())[1], process.returncode) == (b"", 0)
