@@ -1,11 +1,11 @@
 """Node's ``pg`` in a real agent that is killed, with a real server."""
 
 import json
+import re
 import shutil
 import subprocess
 
 import psycopg
-import re
 import pytest
 
 from sidecar.testing.processes import wait_for
