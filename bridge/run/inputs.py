@@ -242,6 +242,7 @@ class ReadError(StrEnum):
     UNSUPPORTED = "unsupported"  # the agent has no GetTask that the sidecar can use
     MISSING = "missing"  # it does not know the task whose turn it has just ended
     LAGGING = "lagging"  # its Task does not show that end yet
+    UNTOUCHED = "untouched"  # its Task is still as it was submitted
     OTHER = "other"  # a later try may succeed
 
 
@@ -252,7 +253,7 @@ class ResultUnread(Input):
     Attributes:
         completes: the turn completes the task.
         has_result: the stream carried an artifact or a message.
-        same_process: for ``MISSING``, the process that served the stream has outlived this answer.
+        same_process: for ``MISSING`` and ``UNTOUCHED``, the stream's process has outlived this answer.
     """
 
     error: ReadError

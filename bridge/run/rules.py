@@ -57,11 +57,16 @@ def reads_stored_task(turn: TurnEnding, facts: Facts) -> bool:
 def nothing_is_stored(unread: ResultUnread, run: Run, facts: Facts) -> bool:
     """Returns whether a failed read shows that the agent keeps no Task, so that its stream is all there is.
 
-    A restarted agent also answers "not found", so that answer must come from the process that ran the task.
+    A restarted agent also answers "not found", so that answer must come from the process that ran the task. Some
+    agents store a task when it is submitted, and never what they stream. A slow store looks alike at first.
     """
     if facts.stores_results or ReadError.LAGGING in run.read_errors:
         return False
-    if facts.stores_results is False and unread.error in (ReadError.MISSING, ReadError.UNAVAILABLE):
+    if unread.error is ReadError.UNTOUCHED:
+        has_stayed = run.read_errors == {unread.error} and unread.same_process and run.pause_ms >= POLL_MAX_MS
+        return unread.has_result and (has_stayed or facts.stores_results is False)
+    has_no_store = facts.stores_results is False and ReadError.UNTOUCHED not in run.read_errors
+    if has_no_store and unread.error in (ReadError.MISSING, ReadError.UNAVAILABLE):
         return True
     is_denied = (
         run.read_errors | {unread.error} == {ReadError.MISSING} and unread.same_process and run.pause_ms >= LAG_MS

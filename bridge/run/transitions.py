@@ -288,9 +288,10 @@ def result_unread(run: Run, reply: on.ResultUnread, facts: Facts) -> Step:
 
 def _finish_unread(run: Run, reply: on.ResultUnread) -> Step:
     """Ends a turn that asks or fails, after one more try. The read at a later completion makes up for this one."""
-    if reply.error in (on.ReadError.LAGGING, on.ReadError.OTHER) and not run.pause_ms:
+    lags = reply.error in (on.ReadError.LAGGING, on.ReadError.UNTOUCHED)
+    if (lags or reply.error is on.ReadError.OTHER) and not run.pause_ms:
         return run._replace(pause_ms=rules.SECOND_READ_MS), [do.FinishTurn(True, rules.SECOND_READ_MS)]
-    is_usual = reply.error in (on.ReadError.LAGGING, on.ReadError.MISSING, on.ReadError.UNSUPPORTED)
+    is_usual = lags or reply.error in (on.ReadError.MISSING, on.ReadError.UNSUPPORTED)
     warning: list[do.Action] = [] if is_usual else [do.Warn("results_unread", reply.detail)]
     return run, [*warning, do.FinishTurn(read_task=False)]
 

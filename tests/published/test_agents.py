@@ -14,4 +14,4 @@ def test_a_kill_at_any_step_costs_nothing_and_test_kill_agrees(tmp_path, name):
     row = isolation.output_of(agents.__name__, name, "--json", "--keep", tmp_path)
     assert row["faults"] == [*AGENTS[name].faults]
     assert row["kills"] >= 5
-    assert row["test_kill"] == bool(row["faults"])
+    assert bool(row["test_kill"]) == bool(row["faults"])

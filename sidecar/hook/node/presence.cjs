@@ -45,7 +45,8 @@ function install() {
   wrap(process, 'dlopen', function (original, args) {
     const result = original.apply(this, args);
     const file = String(args[1]).split('node_modules').at(-1);
-    if (DRIVER.test(file)) drivers.add(path.basename(file));
+    const name = file.split(path.sep).findLast((each) => DRIVER.test(each)); // the file may be just index.node
+    if (name) drivers.add(name);
     guarded('a driver', () => noteDrivers(runs.current()));
     return result;
   });

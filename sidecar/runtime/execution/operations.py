@@ -357,7 +357,8 @@ class AgentOperations:
         elif operation.checks and not await self._check_ending(stream.final_event or {}):
             return on.InDoubt(operation)
         reply = await stream.finish(read_task=operation.read_task)
-        if pause_ms >= LAG_MS and isinstance(reply, on.ResultUnread) and reply.error is on.ReadError.MISSING:
+        denials = (on.ReadError.MISSING, on.ReadError.UNTOUCHED)
+        if pause_ms >= LAG_MS and isinstance(reply, on.ResultUnread) and reply.error in denials:
             return replace(reply, same_process=reply.same_process or await self._listeners_predate(stream))
         return reply
 

@@ -10,6 +10,7 @@ from bridge.a2a.protocol.dialect import (
     CANCELED,
     COMPLETED,
     INPUT_REQUIRED,
+    SUBMITTED,
     TERMINAL_STATES,
     final_of,
     state_of,
@@ -222,7 +223,9 @@ class TurnStream:
             return {**stored, "status": {"state": state}}
         if not stored_state:
             return self._unread(last, on.ReadError.UNSUPPORTED, "GetTask: the answer is not a Task")
-        return self._unread(last, on.ReadError.LAGGING, f"GetTask: the Task is still {stored_state}")
+        is_untouched = stored_state == SUBMITTED and not stored.get("artifacts")
+        lag = on.ReadError.UNTOUCHED if is_untouched else on.ReadError.LAGGING
+        return self._unread(last, lag, f"GetTask: the Task is still {stored_state}")
 
     def _unread(self, last: Json, error: on.ReadError, detail: str) -> on.ResultUnread:
         if completes(last) and not self._relay.ids.agent_task:  # name the task, for clients and the next owner

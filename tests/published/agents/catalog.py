@@ -11,6 +11,7 @@ from tests.frameworks.environments import node_modules, python_of
 from tests.published.pythons import PINS
 
 PROGRAMS = Path(__file__).parent / "programs"
+REFUSED = "test --kill refuses it without --allow, since its native SQLite driver is not recorded"
 UNRECORDED = "test --kill warns that it stores its history without a record, after the last step"
 NO_TELEMETRY = {
     "AGNO_TELEMETRY": "false",
@@ -71,7 +72,9 @@ AGENTS = {
     "beeai": Agent("beeai_agent.py", "beeai-framework"),
     "strands_js": Agent("strands_agent.mjs", "@strands-agents/sdk"),
     "voltagent": Agent("voltagent_agent.mjs", "@voltagent/core", card="/.well-known/clerk/agent-card.json"),
-    "mastra": Agent("mastra_agent.mjs", "@mastra/core", card="/api/.well-known/clerk/agent-card.json"),
+    "mastra": Agent(
+        "mastra_agent.mjs", "@mastra/core", card="/api/.well-known/clerk/agent-card.json", faults=(REFUSED,)
+    ),
     "praisonai": Agent("praisonai_agent.py", "praisonaiagents", card="/.well-known/agent.json"),
     "smolagents": Agent("smolagents_agent.py", "smolagents"),
     "any_agent": Agent("any_agent_agent.py", "any-agent"),

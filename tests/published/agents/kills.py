@@ -10,7 +10,7 @@ import psutil
 
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH
-from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, UNRECORDED
+from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, REFUSED, UNRECORDED
 from tests.published.agents.client import Client
 from tests.published.agents.world import Conversation, Till
 from tests.published.coding_agents.models import Model
@@ -141,7 +141,9 @@ def examine(name, directory, say):
         model.reply = shop.pay = lambda *_: row["faults"].append("test --kill has reached the world")
         tested = rig.served.test_kills(clean.task)
     say(tested.stdout + tested.stderr)
-    if ("none cost anything" in tested.stdout) == any(row[cost] for cost in COSTS):
+    if "can neither replay nor contain" in tested.stderr:
+        row["faults"].append(REFUSED)
+    elif ("none cost anything" in tested.stdout) == any(row[cost] for cost in COSTS):
         row["faults"].append("test --kill disagrees with the real kills")
     elif "but one after the last step would" in tested.stdout:
         row["faults"].append(UNRECORDED)

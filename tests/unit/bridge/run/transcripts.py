@@ -359,7 +359,7 @@ TRANSCRIPTS = {
             (ends(Close.BROKEN), "holding"),
             REVIEWS_UNREAD,
         ]
-        for error in ("OTHER", "LAGGING", "UNAVAILABLE")
+        for error in ("OTHER", "LAGGING", "UNTOUCHED", "UNAVAILABLE")
     },
     "the wait for one turn's Task does not count for the next": [
         *FINISHING,
@@ -373,6 +373,21 @@ TRANSCRIPTS = {
         *FINISHING,
         *reads_again(unread("MISSING", same_process=True), 4),
         (unread("MISSING", same_process=True), *NO_STORE),
+    ],
+    "an agent that has lived and leaves its Task as submitted for seconds stores no results": [
+        *FINISHING,
+        *reads_again(unread("UNTOUCHED", same_process=True), 8),
+        (unread("UNTOUCHED", same_process=True), *NO_STORE),
+    ],
+    "its later tasks complete without that wait": [
+        *FINISHING,
+        {"stores_results": False},
+        (unread("UNTOUCHED"), *NO_STORE),
+    ],
+    "a Task that stays submitted is awaited if the stream had no result": [
+        *FINISHING,
+        {"stores_results": False},
+        *reads_again(on.ResultUnread(ReadError.UNTOUCHED, same_process=True), 8),
     ],
     "an agent without a store may be restarted after its last event": [
         *FINISHING,
