@@ -17,6 +17,7 @@ NO_TELEMETRY = {
     "AGNO_TELEMETRY": "false",
     "ANONYMIZED_TELEMETRY": "false",
     "CREWAI_DISABLE_TELEMETRY": "true",
+    "HAYSTACK_TELEMETRY_ENABLED": "false",
     "HF_HUB_DISABLE_TELEMETRY": "1",
     "MASTRA_TELEMETRY_DISABLED": "1",
     "PRAISONAI_TELEMETRY_DISABLED": "true",
@@ -80,4 +81,6 @@ AGENTS = {
     "any_agent": Agent("any_agent_agent.py", "any-agent"),
     "adk_js": Agent("adk_agent.mjs", "@google/adk"),
     "trpc": Agent("trpc_agent.py", "trpc-agent-py"),
+    "hayhooks": Agent("hayhooks_agent.py", "hayhooks", card="/clerk/.well-known/agent-card.json"),
+    "fast_agent": Agent("fast_agent_agent.py", "fast-agent-mcp", python="3.13"),
 }

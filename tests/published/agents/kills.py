@@ -124,6 +124,7 @@ def examine(name, directory, say):
         assert "answer 2" in alone.turns[-1][1], f"it fails alone: {alone}\n{rig.served.log()[-3000:]}"
         rig = Rig(name, directory / "inside", model, shop, sidecar=True)
         with rig.served:
+            rig.converse()  # a process that is killed has usually served others
             clean = rig.converse()
             for point in (None, *range(1, len(alone.steps) + 1), BETWEEN):
                 before, outcome = rig.kills, rig.converse(point) if point else clean
