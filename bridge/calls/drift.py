@@ -15,6 +15,7 @@ from bridge.calls.requests import StoredRequest
 from bridge.jsontext import write
 
 SHOWN_MAX: Final = 2
+LOST_TURNS: Final = "the agent has lost earlier turns"
 _CONTEXT_WORDS: Final = 3
 _QUOTE_MAX: Final = 60
 _WORD = re.compile(r"\s*(?:\w+|\S)")
@@ -62,7 +63,7 @@ def _messages(old: Sequence[Message], new: Sequence[Message]) -> Iterator[str]:
             count = longer.index(shorter[0], 1)
             earlier = "the earlier message" if count == 1 else f"the {count} earlier messages"
             yield (
-                f"the prompt lacks {earlier} that it had: the agent has lost earlier turns"
+                f"the prompt lacks {earlier} that it had: {LOST_TURNS}"
                 if shorter is turns[1]
                 else f"the prompt begins with {earlier} of a conversation that it did not have"
             )

@@ -23,6 +23,9 @@ from bridge.steps.model import Step
 from bridge.steps.records import Recording
 
 _STEADY: Final = "get that value from a function that has the decorator @recorded, and record the task again"
+_OWN_HISTORY: Final = (
+    "keep a separate history for each contextId. If those turns are of this conversation, export them too"
+)
 
 
 class Fault(NamedTuple):
@@ -98,6 +101,8 @@ class Kill(Comparison):
             self.expected = expected if self.killed_run else self.expected  # it was sent just before the kill
         elif number in self._made and not self.cost.reviews and _differs(self._made[number], now):
             self._note_miss(found, self._made[number], now)
+        elif number in self._made and number in self._all and step.is_paid:
+            self._note_lost_turns(found, self._all[number].request, now)
         if number == self.victim and not self.killed_run:
             self.killed_run, self.expected, self.cost.step = history.run, {**self._all}, found.name
             self.kill()
@@ -130,6 +135,12 @@ class Kill(Comparison):
         elif call.effect.guarded or self._is_guarded_command(found.recording):
             self.cost.note_review(Fault(cause, f"{_STEADY}. Or, if a repeat does no harm, {avoided(call.label)}"))
             self.note_difference(cause)
+
+    def _note_lost_turns(self, found: Match, recorded: StoredRequest | None, now: _Made) -> None:
+        """Both of the test's processes are new, so only the recording shows what an older process remembers."""
+        if drift.LOST_TURNS in (words := drift.in_words(recorded, now.sent, now.call.api, ())):
+            self.cost.paid += 1
+            self.cost.faults.append(Fault(f"{found.name} differs in the re-run: {words}", _OWN_HISTORY))
 
     def _is_guarded_command(self, recording: Recording) -> bool:
         text = recording.label.partition(" ")[2]

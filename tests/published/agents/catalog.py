@@ -12,6 +12,7 @@ from tests.published.pythons import PINS
 
 PROGRAMS = Path(__file__).parent / "programs"
 REFUSED = "test --kill refuses it without --allow, since its native SQLite driver is not recorded"
+ONE_HISTORY = "it keeps one history for all conversations, which a new process cannot get back"
 UNRECORDED = "test --kill warns that it stores its history without a record, after the last step"
 NO_TELEMETRY = {
     "AGNO_TELEMETRY": "false",
@@ -76,7 +77,9 @@ AGENTS = {
     "mastra": Agent(
         "mastra_agent.mjs", "@mastra/core", card="/api/.well-known/clerk/agent-card.json", faults=(REFUSED,)
     ),
-    "praisonai": Agent("praisonai_agent.py", "praisonaiagents", card="/.well-known/agent.json"),
+    "praisonai": Agent(
+        "praisonai_agent.py", "praisonaiagents", card="/.well-known/agent.json", faults=(ONE_HISTORY,)
+    ),
     "smolagents": Agent("smolagents_agent.py", "smolagents"),
     "any_agent": Agent("any_agent_agent.py", "any-agent"),
     "adk_js": Agent("adk_agent.mjs", "@google/adk"),

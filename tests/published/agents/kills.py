@@ -10,7 +10,7 @@ import psutil
 
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH
-from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, REFUSED, UNRECORDED
+from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, ONE_HISTORY, REFUSED, UNRECORDED
 from tests.published.agents.client import Client
 from tests.published.agents.world import Conversation, Till
 from tests.published.coding_agents.models import Model
@@ -20,6 +20,7 @@ from tests.published.servers import Server
 BETWEEN = "between the turns"
 DEADLINE_S = 120
 COSTS = ("paid_again", "effects_repeated", "reviews", "wrong_results")
+_WORDS = tuple(each.replace("_", " ") for each in COSTS)
 
 
 class Outcome(NamedTuple):
@@ -146,6 +147,8 @@ def examine(name, directory, say):
         row["faults"].append(REFUSED)
     elif ("none cost anything" in tested.stdout) == any(row[cost] for cost in COSTS):
         row["faults"].append("test --kill disagrees with the real kills")
+    elif "keep a separate history" in tested.stdout and not row["effects_repeated"]:
+        row["faults"] = [each for each in row["faults"] if not each.endswith(_WORDS)] + [ONE_HISTORY]
     elif "but one after the last step would" in tested.stdout:
         row["faults"].append(UNRECORDED)
     return row | {"test_kill": tested.returncode}

@@ -15,7 +15,8 @@ from bridge.steps.kinds.catalog import kind_of
 
 
 def call_of(path, value, rules=CallRules()):  # noqa: B008
-    data = json.dumps({"model": "m", "messages": [{"role": "user", "content": str(value)}]}).encode()
+    messages = [{"role": "user", "content": each} for each in str(value).split("|")]
+    data = json.dumps({"model": "m", "messages": messages}).encode()
     call = describe("h", "GET" if path == "/read" else "POST", path, {}, data, rules=rules)
     return call, path, RequestWriter().redacted(call, path, {}, data)
 
@@ -23,10 +24,10 @@ def call_of(path, value, rules=CallRules()):  # noqa: B008
 class Task:
     """An exported task with a call to each path. The last one is the victim."""
 
-    def __init__(self, *paths, **members):
+    def __init__(self, *paths, exported="exported", **members):
         self.entries, expected, self.kills = [], {}, []
         for number, path in zip(range(10, 99, 10), paths, strict=False):
-            call, _, request = call_of(path, "exported")
+            call, _, request = call_of(path, exported)
             intent = History(-1).intent("t", number, kind_of(call).describe(call), "", None)
             intent |= {"outline": outline(call)}
             self.entries += [(number, intent), (number + 1, {"phase": "answer", "call": number, "status": 200})]
@@ -97,6 +98,13 @@ def test_a_rerun_must_make_the_effects_of_the_killed_run_unless_it_has_a_checkpo
     task.run(2, 1, "/last")
     skipped = task.kill.forget_skipped(has_checkpoint=has_checkpoint)
     assert (skipped and skipped.step, task.kill.expected) == (step, {})
+
+
+def test_a_prompt_that_had_other_conversations_turns_is_paid_again():
+    task = Task("/chat/completions", exported="another caller's|mine")
+    assert all(task.run(1, "mine", "/chat/completions") + task.run(2, "mine", "/chat/completions"))
+    [fault] = task.kill.cost.faults
+    assert (task.kill.cost.paid, "contextId" in fault.fix) == (1, True)
 
 
 def test_each_unrecorded_use_has_its_own_fix():
