@@ -51,6 +51,7 @@ class Task:
         ("/pay", 1, 1, (0, 0)),  # the world answers what the export lacks
         ("/pay", 1, 2, (0, 1)),
         ("/pay", 1, "exported", (0, 1)),
+        ("/chat/completions", 1, 1, (0, 0)),
         ("/chat/completions", 1, 2, (1, 0)),
         ("/read", 1, 2, (0, 0)),
     ],
