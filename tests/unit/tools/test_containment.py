@@ -1,0 +1,22 @@
+"""A test refuses a task that has used a native driver, and accepts the flag that its refusal names."""
+
+import shlex
+from types import SimpleNamespace
+
+import pytest
+
+from bridge.calls.ledger import CallLedger
+from sidecar.config import load
+from sidecar.errors import ConfigError
+from sidecar.tools.regression.containment import Containment
+
+
+def test_a_native_driver_can_be_allowed_without_giving_up_the_namespace():
+    calls, config = CallLedger(unrecorded={"the driver @libsql"}), load({}, {}, ["agent"])
+    handoff = SimpleNamespace(task_id="t", bound={"hooked": True}, calls=calls)
+    cases = [SimpleNamespace(handoff=handoff, original=SimpleNamespace(calls={}))]
+    with pytest.raises(ConfigError) as refusal:
+        Containment().check(cases, config)
+    *_, flag, name = shlex.split(refusal.value.hint)
+    Containment([name]).check(cases, config)
+    assert (flag, Containment([name]).addresses) == ("--allow", [])
