@@ -60,6 +60,7 @@ HARMLESS = outside(OWN_SERVER, "a:1"), outside("started", "claude"), outside("wr
     [
         ((), "not_observed", False),
         ((KNOWN,), "protected", False),
+        ((KNOWN, INTENT, (Kind.CALL, {"phase": "answer", "call": 4})), "protected", False),
         ((FRESH, HOOKED, WATCHED, CLAIMED, KNOWN, *HARMLESS), "protected", False),
         ((FRESH, *UNSENT, KNOWN), "protected", False),
         ((KNOWN, FRESH, *reviewed("open_question"), KNOWN), "protected", False),
