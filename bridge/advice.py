@@ -177,7 +177,7 @@ CASES: Final[Mapping[str, Case]] = {
         _HARMLESS,
     ),
     "diverged/unused": Case(
-        "Does {call} stand?",
+        "Should {call} stay in effect?",
         "An earlier run made this effect. The re-run has ended its turn without it, so its result may not mention "
         "the effect or may contradict it. The client has not been told that the turn has ended.",
         "Look the effect up in the system that it went to{key}. Decide whether it may stay, or undo it there.",
@@ -286,7 +286,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Keep sessions in a store that lasts and keeps its history, and let one task at a time write to each.",
     ),
     "open_question": Case(
-        "Does the agent still wait for the client's last message?",
+        "Does the agent still have its question stored?",
         "The agent has asked a question, and may keep it in a place that is not recorded: {call}. A re-run sends "
         "the task's first message again, and the agent could take that for the answer.",
         "Look in that place for a pending question of this conversation.",
@@ -331,7 +331,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Draw a value that tasks share when the agent starts, and not during a task.",
     ),
     "not_recorded_here": Case(
-        "Does this sidecar now record what the task's first sidecar did?",
+        "Does every sidecar now record the targets that the task has used?",
         "The task had effects on targets that this sidecar does not record, so a re-run here would repeat them.",
         "Compare the --record-* and --workspace options of the group's sidecars. Restart those that lack one.",
         (
@@ -385,7 +385,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Should the task run again?",
         "The agent has stopped answering in two runs of this task. It hangs, or it blocks in a long step.",
         "Find out from the agent's log where it stops. Without a change, it will stop there again.",
-        (Choice("resolve", "The cause is gone, or you have raised the limit", _RUN_AGAIN),),
+        (Choice("resolve", "The cause is gone, or you have restarted with the higher limit below", _RUN_AGAIN),),
         "If it only blocks in a long step, raise DHP_SIDECAR_AGENT__HANG_LIMIT_S (default: 240).",
     ),
     "approval": Case(

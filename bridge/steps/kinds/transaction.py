@@ -36,7 +36,7 @@ FAILED_STATUS: Final = 422
 OTHER_DATABASE: Final = "an earlier run's write is missing: the database was replaced, or has lost a commit"
 NO_ROWS: Final = "an earlier run has committed the same transaction, but its rows could not be recorded"
 OTHER_PATH: Final = "a transaction began like a recorded one, and then went on differently"
-OWN_WRITES: Final = "a new query would see what an earlier run wrote to {} only later"
+OWN_WRITES: Final = "a new query would see what an earlier run wrote to {} further on in the task"
 
 _LABEL_MAX: Final = 80
 _STATEMENT_MAX: Final = 4000

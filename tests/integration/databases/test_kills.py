@@ -165,7 +165,7 @@ async def test_a_new_query_never_sees_the_runs_own_later_writes(tasks, database)
     """)  # fmt: skip
     await tasks.kill_agent(seen)
 
-    assert "wrote to accounts only later" in (await tasks.review(seen))["use"]
+    assert "wrote to accounts further on" in (await tasks.review(seen))["use"]
     assert database.rows[1] == [("ann", 90), ("bob", 90)]
 
 

@@ -114,7 +114,7 @@ def test_another_databases_writes_do_not_count():
 
 def test_a_new_query_must_not_see_a_table_that_an_unused_write_has_changed():
     recorded, history = loaded(write(1, "a"), write(3, "b", database="B"))
-    assert "orders only later" in recorded.conflict(TARGET, "A", ["select", "orders"])
+    assert "orders further on" in recorded.conflict(TARGET, "A", ["select", "orders"])
     assert (recorded.conflict(TARGET, "B", ["orders"]), recorded.conflict(TARGET, "A", [])) == (OTHER_DATABASE, "")
     recorded.give_up_others(TARGET, "B")
     assert [each.call for each in history.unused_effects()] == [3]
