@@ -1,7 +1,7 @@
 """What model calls cost. The journal holds tokens and models, and a price list turns them into money.
 
-The outcome of a paid call, and each replay of it, has a ``meter`` next to its ``usage``. A reader that does not
-know a member loses nothing. They are:
+The outcome of a paid call, and each replay of it, has a ``meter`` next to its ``usage``. Older releases ignore
+unknown members. ``meter`` has:
 
 - ``model``, and its provider's ``host``;
 - ``details``, ``terms`` and ``cached``: see ``UsageReader``. ``cached`` comes last, for ``store.overview``;
@@ -28,7 +28,10 @@ from bridge.jsontext import Json, object_at, parse_stored
 _NAME_MAX: Final = 120
 _IN_PATH = re.compile(r"/(?:models?|deployments)/([^/]+?)(?::[a-zA-Z]+\Z|/|\Z)")
 _FREE = re.compile(r"(?:(?:count|compute|input)[-_]?tokens|tokenize|moderations)\Z", re.IGNORECASE)
-_BILLED_LATER = re.compile(r"/v1(/messages)?/batches\Z|/v1/videos\Z|:(batchGenerateContent|predictLongRunning)\Z")
+_BILLED_LATER = re.compile(
+    r"(/(v1|openai)(/messages)?/batches|/v1/batch/jobs|/v1/videos|/batchPredictionJobs|/model-invocation-job"
+    r"|:(batchGenerateContent|predictLongRunning))\Z"
+)
 _JOB = re.compile(r"/responses/([^/]+?)(/cancel)?\Z")
 _SOCKET_PATH = re.compile(r"(/responses|/(v\d\w*|openai)/(realtime|live)(/\w+)?|BidiGenerate\w+)/?\Z")
 _MODEL_HOST = re.compile(
@@ -147,7 +150,7 @@ class Spend:
     """The money that a task's calls have cost over all its runs, and that its replays have saved.
 
     A try whose answer has ended early has an unknown cost. A cap then allows only its repeat, and counts the try
-    at that repeat's price. A try that is lost with its run is counted in the same way, but stops nothing.
+    at that repeat's price. A try that is lost with its run stops nothing, and counts like the next answered call.
 
     Attributes:
         position: that of the last entry given to ``apply_entries``.
@@ -161,7 +164,8 @@ class Spend:
         self.jobs: dict[str, float | None] = {}
         self._last: dict[int, Cost] = {}  # by call, while its stream may be stored again
         self._keys: dict[int, str] = {}  # by call, until it has an outcome
-        self._cut, self._lost = Counter[str](), Counter[str]()  # by key, the tries that await their repeat
+        self._cut = Counter[str]()  # by key, the tries that have ended early and await their repeat
+        self._lost = 0  # the tries that were lost with their runs, and have no price yet
         self._estimated, self._unknown = 0.0, ""
 
     @property
@@ -182,8 +186,10 @@ class Spend:
         cost = cost_of(body, at, self._prices)
         if phase == CallPhase.REPLAYED:
             self.saved = Cost.total((self.saved, cost or Cost()))
+            if cost is not None and cost.unknown and call in self._last:  # its run was lost before its usage came
+                self._spent, self._lost = Cost.total((self._spent, self._last.pop(call))), self._lost + 1
         elif phase == CallPhase.INTENT and "model" in body:
-            self._lost.update([self._keys[call]] if call in self._keys else ())
+            self._lost += call in self._keys
             self._keys[call] = body.get("masked_key", body["key"])
         elif "job" in meter and cost is None:
             self.jobs[meter["job"]] = self._prices(_metered(meter, (0, 0))._replace(is_pending=True), at)
@@ -202,10 +208,13 @@ class Spend:
             self._last[call] = cost
         else:
             self._spent = Cost.total((self._spent, cost))
-        if "cut" in meter:
-            (self._lost if meter["cut"] == "run" else self._cut)[key] += 1
+        if meter.get("cut") == "run":
+            self._lost += 1
+        elif "cut" in meter:
+            self._cut[key] += 1
         elif not cost.unknown:
-            self._estimated += cost.usd * (self._cut.pop(key, 0) + self._lost.pop(key, 0))
+            self._estimated += cost.usd * (self._cut.pop(key, 0) + self._lost)
+            self._lost = 0
         elif body.get("usage"):
             self._unknown = f"the model {meter.get('model', '')!r} has no known price"
         elif "open" not in meter:
@@ -222,7 +231,8 @@ class Spend:
         spent = Cost.total((self.spent, Cost(self._estimated)))
         if spent.usd >= cap:
             return f"The task has spent {spent}, and record.max_usd is {Cost(cap)}."
-        is_cut = self._cut.keys() - {key} or self._cut[key] > CUT_TRIES_MAX
+        unrepeated = self._cut.keys() - {each for call, each in self._keys.items() if call in streaming}
+        is_cut = self._cut[key] > CUT_TRIES_MAX if key in self._cut else bool(unrepeated)
         if is_cut or any(cost.unknown and call not in streaming for call, cost in self._last.items()):
             unknown = "an answer of a model ended before it had reported its usage"
         elif spent.usd + sum(cap if each is None else each for each in self.jobs.values()) >= cap:

@@ -1,6 +1,6 @@
 """The policy of ``dhp-sidecar test --kill``: what one kill costs, while the recordings play the outside world.
 
-The world answers a call that differs from its recording, as a real one would. Only the difference between the
+The recordings answer a call although it differs, as a real server would. Only the difference between the
 killed run and its re-run costs something, because that is what a real journal would see.
 """
 
@@ -113,7 +113,7 @@ class Kill(Comparison):
         return run == self.killed_run
 
     def _nearest(self, history: History, call: Call, path: str, sent: StoredRequest) -> Recording | None:
-        """Failing the nearest recording, returns the next one of the same operation."""
+        """If no recording is close enough, returns the next one of the same operation."""
         before, step = self.difference, kind_of(call).describe(call)
         found = super()._nearest(history, call, path, sent)
         alike = (number for number, each in self.expected.items() if each.intent["label"] == call.label)
@@ -125,7 +125,7 @@ class Kill(Comparison):
 
     def _note_miss(self, found: Match, first: _Made, now: _Made) -> None:
         call = now.call
-        paths = differences(outline(first.call), call)
+        paths = differences(outline(first.call), call) or ["(credentials)"]
         cause = f"{found.name} differs in the re-run: {drift.in_words(first.sent, now.sent, call.api, paths)}"
         if now.step.is_paid and not call.effect.guarded:
             self.cost.paid += 1
@@ -155,8 +155,12 @@ class Kill(Comparison):
 
 def _differs(first: _Made, now: _Made) -> bool:
     """Whether a re-run's call would miss the recording that the killed run has left."""
-    is_alike = first.step.masked_key in (now.step.masked_key, *now.step.other_keys)
-    return not ((first.is_exact and now.is_exact) or first.step.key == now.step.key or is_alike)
+    before, step = first.step, now.step
+    if {*before.caller_keys[:2]}.isdisjoint(step.caller_keys):  # an export's recordings accept any caller
+        return True
+    is_alike = before.key == step.key or before.masked_key in (step.masked_key, *step.other_keys)
+    has_headers = not {*before.header_keys}.isdisjoint(step.header_keys)
+    return not ((first.is_exact and now.is_exact) or (is_alike and has_headers))
 
 
 def faults_of(uses: Iterable[tuple[str, str]]) -> list[Fault]:
@@ -172,14 +176,16 @@ def faults_of(uses: Iterable[tuple[str, str]]) -> list[Fault]:
             Fault(
                 f"the agent {verb} {name}, which is not recorded, so a re-run does that again",
                 f"{protect}, and record the task again. Or, if a repeat does no harm, give the sidecar "
-                f"--record-repeatable {declared([name])}" + f", and give this test that and{allow}" * bool(allow),
+                f"--record-repeatable {declared([name])}"
+                + f", and run this test with that option and{allow}"
+                * bool(allow),
             )
         )
     return faults
 
 
 def sample(points: Collection[tuple[int, int]], count: int, seed: int) -> list[tuple[int, int]]:
-    """Returns at most ``count`` points in their order. The last is among them, since it has the most to lose."""
-    *others, last = points
-    others.sort(key=lambda each: sha256(f"{seed} {each}".encode()).digest())
-    return [*sorted(others[: count - 1]), last]
+    """Returns at most ``count`` points in order. It prefers each task's last, which has the most to lose."""
+    last = sorted(dict(points).items(), reverse=True)
+    others = sorted({*points} - {*last}, key=lambda each: sha256(f"{seed} {each}".encode()).digest())
+    return sorted([*last, *others][:count])

@@ -375,7 +375,9 @@ class Exchange:
         is_answer, capture = outcome is Outcome.ANSWERED, self._capture
         # An error is free, also as the whole body of a 200. For any other request that has left, we may be billed.
         is_error = status >= HTTPStatus.MULTIPLE_CHOICES or outcome is Outcome.FAILED
-        is_error |= not is_answer and capture is not None and capture.ended and not self._streams
+        is_error |= not is_answer and bool(
+            capture and capture.ended and not self._streams and b'"error"' in capture.content
+        )
         if (self._is_paid and not is_error) or (any(used) and (self._is_paid or self._is_of_job)):
             is_cut = not (is_error or is_answer) or (self._streams and self._is_omitted)
             cut = "" if not is_cut else "run" if self._run.halting or not self._run.is_wanted else "call"

@@ -119,7 +119,7 @@ class Containment:
     def _is_outside(self, verb: str, name: str, case: Case, config: Config) -> bool:
         """Whether a use is that of a file which is not allowed, and is in neither of the usual copies."""
         places = (each["place"] for each in case.original.calls.values() if "cwd" in each.get("place", ()))
-        copied = [Path.cwd(), *(Path(each["cwd"]) for each in places)]
+        copied = [Path.cwd(), *(Path(each["cwd"]) for each in places if not Path(each["cwd"]).exists())]
         copied += [Path(config.workspace.directory).absolute()] if config.workspace.directory else []
         is_file = name.startswith("/") and verb != "used"
         return is_file and not (is_declared(name, self.allowed) or any(map(Path(name).is_relative_to, copied)))
@@ -155,7 +155,7 @@ def _address(text: str) -> Address | None:
 
 def _uses(case: Case) -> Iterator[Use]:
     """Yields what a task has used without a recording. An agent also opens a database whose steps are replayed."""
-    for verb, name in unrecorded_uses(case.handoff.calls, (), is_hooked=True):
+    for verb, name in {**unrecorded_uses(case.handoff.calls, (), is_hooked=True), **case.handoff.coverage.further}:
         if verb != "used its own server at" and not (verb == "created" and Path(name).is_dir()):
             yield _of_database(name) if name.startswith(DATABASES) else (verb, name)
     for target in {each.get("target", "") for each in case.original.calls.values()}:

@@ -19,7 +19,7 @@ from bridge.forks.regression import Comparison
 from bridge.journal import Entry
 from bridge.jsontext import Json
 from bridge.lifecycle.handoff import Handoff
-from bridge.protection import repeated_uses
+from bridge.protection import NOT_OBSERVED, Protection, repeated_uses
 from sidecar.config import Config
 from sidecar.console import EXIT_INTERRUPTED, GREEN, RED, counted, visible
 from sidecar.errors import ConfigError
@@ -35,6 +35,10 @@ from sidecar.util.host import home
 
 BAR_WIDTH = 24
 _HEADINGS = ("killed during", "paid again", "effects repeated", "reviews", "result")
+_UNOBSERVED = (
+    "The task was not observed by the hook, so this is no proof: files that the agent writes outside its "
+    "directory are neither seen nor protected."
+)
 _UNLIKE = (
     "make the agent's result depend only on its message and its calls, or list what may vary in --record-masks"
 )
@@ -113,12 +117,16 @@ def _kill_descendants(pid: int) -> None:
     with suppress(psutil.Error):
         agent = psutil.Process(pid)
         family = [agent, *agent.children(recursive=True)]
-        for action in (psutil.Process.suspend, psutil.Process.kill):  # none may see another die
-            for each in family:
-                with suppress(psutil.Error):
-                    action(each)
+        for each in family:  # none may see another die
+            with suppress(psutil.Error):
+                each.suspend()
+        killed = []
         for each in family:
-            while are_alive([each.pid]):
+            with suppress(psutil.Error):  # one of another user lives on, as after a real kill
+                each.kill()
+                killed.append(each.pid)
+        for number in killed:
+            while are_alive([number]):
                 time.sleep(0.002)
 
 
@@ -172,6 +180,8 @@ def run(  # noqa: PLR0913
             screen.line(
                 "Without a kill, the result is not the recorded one. After a kill, either counts as the same."
             )
+        if any(Protection.of(each.handoff, home()).verdict == NOT_OBSERVED for each in cases):
+            screen.line(_UNOBSERVED)
         costs, chosen = list[Cost](), sample(points, count, seed)
         for point in chosen:
             with _progress(len(costs), len(chosen), f"kill {len(costs) + 1} of {len(chosen)}"):
@@ -237,7 +247,7 @@ def _print_no_kill(
 ) -> None:  # fmt: skip
     if any(each.difference for each in control.cases):
         command.report(screen, source, control, log, containment)
-        why = "the agent does not repeat the task even without one"
+        why = "the agent does not reproduce the task, even without a kill"
     else:
         why = "the task has no recorded step, so a re-run repeats all that it does"
     _print_faults(screen, faults)

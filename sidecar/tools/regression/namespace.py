@@ -90,12 +90,17 @@ def run_inside(work: Callable[[], T], root: Path, mounts: Sequence[Mount], allow
                     outcome = error
                 pickle.dump(outcome, result)
                 result.flush()
-            finally:
                 os._exit(0)
+            except KeyboardInterrupt:
+                os._exit(0)
+            finally:
+                os._exit(1)
         inner.close()
-        asyncio.run(_relay_until_end(child, socket.recv_fds(outer, 1, len(allowed))[1], allowed))
+        status = asyncio.run(_relay_until_end(child, socket.recv_fds(outer, 1, len(allowed))[1], allowed))
         result.seek(0)
         found: T | Exception | None = pickle.loads(data) if (data := result.read()) else None  # noqa: S301 - our own
+    if status and -status not in (signal.SIGINT, signal.SIGTERM):
+        raise ConfigError(f"the test's own process has died (status {status})", "check the machine's memory")
     if isinstance(found, Exception):
         raise found
     return found
@@ -174,7 +179,7 @@ def _is_address(host: str) -> bool:
 # --- the parent --------------------------------------------------------------------------------------------------
 
 
-async def _relay_until_end(child: int, listeners: Sequence[int], allowed: Sequence[Address]) -> None:
+async def _relay_until_end(child: int, listeners: Sequence[int], allowed: Sequence[Address]) -> int:
     loop, relays = asyncio.get_running_loop(), list[asyncio.Task[None]]()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, os.kill, child, number)
@@ -186,10 +191,11 @@ async def _relay_until_end(child: int, listeners: Sequence[int], allowed: Sequen
         await asyncio.start_server(partial(accept, address), sock=socket.socket(fileno=listener))
         for listener, address in zip(listeners, allowed, strict=False)
     ]
-    await asyncio.to_thread(os.waitpid, child, 0)
+    _, status = await asyncio.to_thread(os.waitpid, child, 0)
     for each in servers:
         each.close()
     await cancel_and_wait(*relays)
+    return os.waitstatus_to_exitcode(status)
 
 
 async def _relay(address: Address, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -148,7 +148,7 @@ class Sandbox:
                         "if the test may really change the files that the task wrote there, give --allow for them"
                     )
                     raise ConfigError(
-                        f"the directories round {source} are too large to be copied for a test", hint
+                        f"the directory that contains {source} is too large to be copied for a test", hint
                     )
                 hint = "run the test from the agent's own directory"
                 raise ConfigError(f"the working directory {Path.cwd()} is too large to be copied for a test", hint)

@@ -176,6 +176,18 @@ def test_after_an_answer_that_ended_early_only_its_repeat_is_allowed_and_prices_
     assert (repeated.spent, repeated.refusal(0.28), bool(repeated.refusal(0.27))) == (Cost(0.17, 1), "", True)
 
 
+def test_calls_that_end_early_together_may_each_be_repeated_and_hold_up_no_other_meanwhile():
+    sent = [{"phase": "intent", "model": "m", "key": key, "call": call} for call, key in ((1, "a"), (2, "b"))]
+    cut = [{"phase": "failed", "meter": METER | {"cut": "call"}, "call": call} for call in (1, 2)]
+    assert [bool(spend_of(*sent, *cut).refusal(9, key)) for key in "abc"] == [False, False, True]
+    assert spend_of(*sent, *cut, *sent).refusal(9, "c", streaming=[1, 2]) == ""
+
+
+def test_a_kill_between_an_answer_and_its_usage_stops_nothing():
+    early = {"meter": METER | {"open": True}}
+    assert spend_of(early, early | {"phase": "replayed"}).refusal(9) == ""
+
+
 def test_a_try_that_is_lost_with_its_run_stops_nothing_but_counts():
     sent = {"phase": "intent", "model": "m", "key": "k"}
     lost = [sent, sent, {"phase": "failed", "meter": METER | {"cut": "run"}}]

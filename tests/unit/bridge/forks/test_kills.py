@@ -14,10 +14,10 @@ from bridge.steps.history import History
 from bridge.steps.kinds.catalog import kind_of
 
 
-def call_of(path, value, rules=CallRules()):  # noqa: B008
+def call_of(path, value, rules=CallRules(), headers=()):  # noqa: B008
     messages = [{"role": "user", "content": each} for each in str(value).split("|")]
     data = json.dumps({"model": "m", "messages": messages}).encode()
-    call = describe("h", "GET" if path == "/read" else "POST", path, {}, data, rules=rules)
+    call = describe("h", "GET" if path == "/read" else "POST", path, dict(headers), data, rules=rules)
     return call, path, RequestWriter().redacted(call, path, {}, data)
 
 
@@ -36,12 +36,12 @@ class Task:
             "t", expected, {}, Tolerance(), victim=number, kill=lambda: self.kills.append(1), **members
         )
 
-    def run(self, number, value, *paths, rules=CallRules(), change=lambda _: None):  # noqa: B008
+    def run(self, number, value, *paths, rules=CallRules(), change=lambda _: None, headers=()):  # noqa: B008
         history = History(number)
         for position, body in self.entries:
             history.apply(position, Kind.CALL, body)
         change(history)
-        return [self.kill.match(history, *call_of(each, value, rules)) for each in paths]
+        return [self.kill.match(history, *call_of(each, value, rules, headers)) for each in paths]
 
 
 @pytest.mark.parametrize(
@@ -87,6 +87,15 @@ def test_a_command_is_an_effect_by_what_it_did_when_it_was_recorded(repeatable, 
     assert task.kill.cost.reviews == reviews
 
 
+@pytest.mark.parametrize("name", ["stripe-account", "authorization"])
+def test_a_header_or_a_credential_that_differs_in_each_process_costs_a_review(name):
+    task = Task("/pay")
+    task.entries[0][1].pop("caller_keys")  # as the test does
+    for run in (1, 2):
+        task.run(run, "exported", "/pay", headers={name: f"process-{run}"})
+    assert task.kill.cost.reviews == 1
+
+
 def test_a_call_that_the_world_cannot_answer_is_a_difference():
     task = Task("/pay")
     assert (task.run(1, 1, "/other"), bool(task.kill.difference), task.kills) == ([None], True, [])
@@ -110,11 +119,12 @@ def test_a_prompt_that_had_other_conversations_turns_is_paid_again():
 
 def test_each_unrecorded_use_has_its_own_fix():
     used, wrote, started = faults_of([("used", "db:6379"), ("wrote", "/a b"), ("started", "git")])
-    assert used.fix.endswith("--record-repeatable db:6379, and give this test that and --allow db:6379")
+    assert used.fix.endswith("--record-repeatable db:6379, and run this test with that option and --allow db:6379")
     assert ("--workspace" in wrote.fix, wrote.fix.endswith("'/a b'"), "@recorded" in started.fix) == (True,) * 3
 
 
 def test_a_sample_follows_from_its_seed_and_has_the_last_step():
     points = [(0, each) for each in range(50)]
     assert sample(points, 5, 1) == sample(points, 5, 1) != sample(points, 5, 2)
+    assert sample([*points, (1, 0), (1, 1)], 2, 1) == [(0, 49), (1, 1)]
     assert (sample(points, 1, 1), sample(points, 99, 1)) == (points[-1:], points)
