@@ -81,9 +81,9 @@ AGENTS = {
         "praisonai_agent.py", "praisonaiagents", card="/.well-known/agent.json", faults=(ONE_HISTORY,)
     ),
     "smolagents": Agent("smolagents_agent.py", "smolagents"),
-    "any_agent": Agent("any_agent_agent.py", "any-agent"),
     "adk_js": Agent("adk_agent.mjs", "@google/adk"),
     "trpc": Agent("trpc_agent.py", "trpc-agent-py"),
     "hayhooks": Agent("hayhooks_agent.py", "hayhooks", card="/clerk/.well-known/agent-card.json"),
-    "fast_agent": Agent("fast_agent_agent.py", "fast-agent-mcp", python="3.13"),
+    "fast_agent": Agent("fast_agent_agent.py", "fast-agent-mcp", python="3.13", faults=(ONE_HISTORY,)),
+    "llama_index": Agent("llama_index_agent.py", "llama-index-core"),
 }

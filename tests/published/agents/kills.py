@@ -77,8 +77,14 @@ class Rig:
             task, context = turn.task, turn.context or context
             if self._store and task:
                 stored.append(conversation.names_in(client.get(task).text))
-        task = task or next((each.task_id for each in self._views(context)), "")
-        return Outcome(conversation.steps, turns, stored, task)
+        return Outcome(conversation.steps, turns, stored, task or self._journal_of(conversation.prompts[-1]))
+
+    def _journal_of(self, prompt):
+        """Returns the id under which a turn is journalled. A client does not learn it from a Message."""
+        if not self._store:
+            return ""
+        with open_journals(self._store) as reader:
+            return next((each for each in reader.find("") if prompt.encode() in reader.entries(each)[0].body), "")
 
     def _views(self, context):
         if not self._store:
