@@ -13,6 +13,7 @@ from tests.published.pythons import PINS
 PROGRAMS = Path(__file__).parent / "programs"
 REFUSED = "test --kill refuses it without --allow, since its native SQLite driver is not recorded"
 ONE_HISTORY = "it keeps one history for all conversations, which a new process cannot get back"
+STORING = "test --kill finds that a kill while it stores its session needs a review"
 UNRECORDED = "test --kill warns that it stores its history without a record, after the last step"
 NO_TELEMETRY = {
     "AGNO_TELEMETRY": "false",
@@ -69,7 +70,9 @@ class Agent(NamedTuple):
 
 
 AGENTS = {
-    "agno": Agent("agno_agent.py", "agno", card="/a2a/agents/clerk/.well-known/agent-card.json"),
+    "agno": Agent(
+        "agno_agent.py", "agno", card="/a2a/agents/clerk/.well-known/agent-card.json", faults=(STORING,)
+    ),
     "agent_framework": Agent("agent_framework_agent.py", "agent-framework-core", faults=(UNRECORDED,)),
     "beeai": Agent("beeai_agent.py", "beeai-framework"),
     "strands_js": Agent("strands_agent.mjs", "@strands-agents/sdk"),

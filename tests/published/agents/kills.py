@@ -1,5 +1,6 @@
 """Holds one conversation with an agent alone, one under the sidecar, and one for each kill, and compares them."""
 
+import re
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -10,7 +11,7 @@ import psutil
 
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH
-from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, ONE_HISTORY, REFUSED, UNRECORDED
+from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, ONE_HISTORY, REFUSED, STORING, UNRECORDED
 from tests.published.agents.client import Client
 from tests.published.agents.world import Conversation, Till
 from tests.published.coding_agents.models import Model
@@ -149,12 +150,17 @@ def examine(name, directory, say):
         model.reply = shop.pay = lambda *_: row["faults"].append("test --kill has reached the world")
         tested = rig.served.test_kills(clean.task)
     say(tested.stdout + tested.stderr)
-    if "can neither replay nor contain" in tested.stderr:
-        row["faults"].append(REFUSED)
-    elif ("none cost anything" in tested.stdout) == any(row[cost] for cost in COSTS):
-        row["faults"].append("test --kill disagrees with the real kills")
-    elif "keep a separate history" in tested.stdout and not row["effects_repeated"]:
-        row["faults"] = [each for each in row["faults"] if not each.endswith(_WORDS)] + [ONE_HISTORY]
-    elif "but one after the last step would" in tested.stdout:
-        row["faults"].append(UNRECORDED)
-    return row | {"test_kill": tested.returncode}
+    return row | {"test_kill": tested.returncode, "faults": with_verdict(row, tested.stdout + tested.stderr)}
+
+
+def with_verdict(row, output):
+    """Returns a row's faults, given the output of ``test --kill``, which also kills during SQL steps."""
+    faults, kills = row["faults"], re.findall(r"^call-\d+ \((\w+) (.*)", output, re.MULTILINE)
+    costly = {kind for kind, rest in kills if rest.split()[-4:] != ["0", "0", "0", "same"]}
+    if "can neither replay nor contain" in output:
+        return [*faults, REFUSED]
+    if not kills or ("POST" in costly) != any(row[cost] for cost in COSTS):
+        return [*faults, "test --kill disagrees with the real kills"]
+    if "keep a separate history" in output and not row["effects_repeated"]:
+        return [*(each for each in faults if not each.endswith(_WORDS)), ONE_HISTORY]
+    return faults + [STORING] * ("SQL" in costly) + [UNRECORDED] * ("one after the last step would" in output)
