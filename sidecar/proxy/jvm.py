@@ -88,10 +88,12 @@ class Jvms:
 
     Args:
         dialer: the sidecar's own.
+        certificate: that of the proxy's CA, in PEM.
         private: the sidecar has started the agent. Otherwise its processes are not told apart, and all have id 0.
     """
 
-    def __init__(self, dialer: Dialer, *, private: bool) -> None:
+    def __init__(self, dialer: Dialer, certificate: bytes, *, private: bool) -> None:
+        self._certificate = b"".join(certificate.split())
         self._dialer, self._private = dialer, private
         self._announced = BoundedDict[tuple[int, str], Dialer](ANNOUNCED_MAX)
         self._open_proxies = BoundedDict[tuple[str, str], bool](ANNOUNCED_MAX)
@@ -160,7 +162,9 @@ class Jvms:
         found.trust = self._trust(cas)
 
     def _trust(self, cas: bytes) -> Trust:
-        return _trust_in(cas) if self._private else _trust_in(cas).with_sidecars_cas()
+        """An operator who has added the proxy's CA to a trust store leaves verifying to the sidecar's CAs too."""
+        has_ours = not self._private and self._certificate and self._certificate in b"".join(cas.split())
+        return _trust_in(cas)._replace(system=bool(has_ours))
 
 
 @lru_cache(CONTEXTS_MAX)

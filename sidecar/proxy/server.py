@@ -128,7 +128,7 @@ class ProxyServer:
             raise ConfigError("the agent's calls cannot be recorded through a SOCKS proxy", hint)
         self.dialer, self.addresses, self.unprotected = dialer, Addresses(self.routes), UnprotectedWarnings()
         self.tunnels = Tunnels(self.credentials, self.unprotected, discovers=self.private)
-        self.jvms = jvm.Jvms(dialer, private=self.private)
+        self.jvms = jvm.Jvms(dialer, self.credentials.certificate, private=self.private)
         self.commands: Commands | None = None
         if config.records(COMMANDS) and not config.observes:
             shells = Shells(self.credentials.directory / "commands", env, user, self._python)

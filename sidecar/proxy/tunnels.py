@@ -177,7 +177,10 @@ class Tunnels:
             async with asyncio.timeout(PROBE_WITHIN_S):
                 wants_certificate = await self._asks_for_certificate(origin, dialer)
         except ssl.SSLCertVerificationError:
-            return "the sidecar cannot verify the server's certificate (name its CA in SSL_CERT_FILE)"
+            return (
+                "the sidecar cannot verify the server's certificate (name its CA in SSL_CERT_FILE, or for Java "
+                "in the default trust store)"
+            )
         except ssl.SSLError:  # with TLS 1.2, this is how a server refuses a client without a certificate
             return "the server refuses the sidecar's TLS handshake"
         except (OSError, ValueError):  # a replay needs no server

@@ -182,6 +182,14 @@ def test_a_companys_ca_in_the_jdks_own_store_counts(java, servers, tmp_path):
 
 
 @matrix
+@pytest.mark.parametrize("name", ["a b 'c' \"d\"", "a=b"])
+def test_the_jar_may_be_at_any_path(java, servers, tmp_path, monkeypatch, name):
+    (tmp_path / name).mkdir()
+    monkeypatch.setattr(hook, "JAR", Path(shutil.copy(hook.JAR, tmp_path / name)))
+    assert compared(java, [f"connection={servers.plain.url}"]) == (["hello"], [servers.plain.url])
+
+
+@matrix
 def test_a_recent_jdk_is_recorded_too(java, servers):
     calls = by_both(servers.plain.url, servers.company.url, servers.other.url)
     answers, recorded = compared(java, calls, trusting(servers), program=runtimes.jdk(25) / "java")
