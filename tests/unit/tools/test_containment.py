@@ -13,7 +13,9 @@ from sidecar.tools.regression.containment import Containment
 
 def test_a_native_driver_can_be_allowed_without_giving_up_the_namespace():
     calls, config = CallLedger(unrecorded={"the driver @libsql"}), load({}, {}, ["agent"])
-    handoff = SimpleNamespace(task_id="t", bound={"hooked": True}, calls=calls)
+    handoff = SimpleNamespace(
+        task_id="t", bound={"hooked": True}, calls=calls, coverage=SimpleNamespace(further={})
+    )
     cases = [SimpleNamespace(handoff=handoff, original=SimpleNamespace(calls={}))]
     with pytest.raises(ConfigError) as refusal:
         Containment().check(cases, config)
