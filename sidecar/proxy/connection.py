@@ -55,6 +55,13 @@ class Connection:
         if not self._reader._buffer:  # type: ignore[attr-defined]  # noqa: SLF001 - no public way tells this
             self._writer.close()
 
+    def close_unanswered(self) -> None:
+        """Closes without waiting for the client's end of TLS, which Java's client sends only after ours of TCP."""
+        if (own := self._writer.get_extra_info("socket")) is not None and not self._writer.is_closing():
+            with suppress(OSError), own.dup() as duplicate:
+                self._writer.close()
+                duplicate.shutdown(socket.SHUT_RD)  # the transport then sends its buffer, and closes
+
     def reset(self) -> None:
         """Ends the connection with a TCP reset."""
         with suppress(OSError):

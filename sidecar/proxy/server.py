@@ -268,6 +268,8 @@ class _Session:
             await self._refuse(Refusal(500, "proxy_failed", "internal error; see the sidecar's log"))
         finally:
             self._upstream.close()
+            if self._client.jvm is not None:
+                self._connection.close_unanswered()
 
     async def _refuse(self, refusal: Refusal) -> None:
         """Sends an error in the shape that model clients display. A response that has begun stays cut off."""

@@ -228,6 +228,18 @@ def test_the_users_proxy_and_its_exceptions_are_kept(java, servers):
     assert (answers, len(recorded)) == (["hello"] * 2 + ["from the company's proxy"] * 2 + ["hello"] * 4, 8)
 
 
+class Closing(Tool):
+    def answer(self):
+        self.respond(b"x" * (8 << 20), connection="close")
+
+
+@matrix
+def test_a_long_answer_before_a_close_arrives_whole(java, servers):
+    with origin(Closing, servers.directory / "company") as server:
+        answers, _ = compared(java, by_both(server.url), trusting(servers))
+    assert [*map(len, answers)] == [8 << 20] * 2
+
+
 class GuardedProxy(CompanyProxy):
     def do_CONNECT(self):
         if self.headers.get("proxy-authorization") == "Basic YW5uOnAgQHNz":
