@@ -1,9 +1,10 @@
 """Holds one conversation with an agent alone, one under the sidecar, and one for each kill, and compares them."""
 
 import re
+import threading
 import time
 import uuid
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -69,7 +70,7 @@ class Rig:
         for prompt in conversation.prompts:
             if turns and kill_at == BETWEEN:
                 self._kill()
-            sending = ThreadPoolExecutor(1).submit(client.send, prompt, context)
+            sending = _in_background(client.send, prompt, context)
             if stop := self._wait_for(sending, context):
                 return Outcome(conversation.steps, [*turns, (stop, [])], stored, task)
             turn = sending.result()
@@ -109,6 +110,20 @@ class Rig:
                 if "PORT" in each.environ() and "dhp-sidecar" not in " ".join(each.cmdline()[:2]):
                     each.kill()
                     self.kills += 1
+
+
+def _in_background(function, *arguments):
+    """Returns a call's future. Its thread is a daemon, since a turn that waits for a review never ends."""
+    future = Future()
+
+    def run():
+        try:
+            future.set_result(function(*arguments))
+        except Exception as error:  # noqa: BLE001
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
 
 
 def costs(outcome, alone, clean):
