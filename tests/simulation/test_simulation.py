@@ -46,7 +46,6 @@ EXPECTED = (
 FIRED: Counter[str] = Counter()
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("first", matrix(range(0, SEEDS, SLICE), ci=range(0, SEEDS_IN_CI, SLICE)))
 def test_promises_hold_whatever_fails(first: int) -> None:
     found = run_range(first, SLICE)
