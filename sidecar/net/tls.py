@@ -5,9 +5,9 @@ Each new connection uses the files as they are at that moment. Open connections 
 
 from __future__ import annotations
 
-import os
 import re
 import ssl
+import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -147,14 +147,15 @@ def _read(file: str) -> bytes:
 
 @contextmanager
 def _for_openssl(file: str) -> Iterator[Path]:
-    """Yields the path of a PEM file. OpenSSL cannot read UTF-16, so it gets a copy of that in memory."""
+    """Yields the path of a PEM file. OpenSSL cannot read UTF-16, so it gets a copy that has no name."""
     path = Path(file).expanduser()
     if text_files.encoding_of(path.read_bytes()) == "utf-8":
         yield path
         return
-    with os.fdopen(os.memfd_create("pem"), "wb", buffering=0) as copy:
+    with tempfile.TemporaryFile(buffering=0) as copy:
         copy.write(_read(file))
-        yield Path(f"/proc/self/fd/{copy.fileno()}")
+        copy.seek(0)
+        yield Path(f"/dev/fd/{copy.fileno()}")
 
 
 def _load_context(protocol: ssl._SSLMethod, files: TlsFiles) -> ssl.SSLContext:

@@ -217,11 +217,12 @@ class Notifier:
         reach("notify.before_post")
         self._posting = id_
         problem = (await self._post(id_, write(message))).problem
-        self._env.observer.count("notify.failed" if problem else "notify.delivered")
         if problem:
+            self._env.observer.count("notify.failed")
             self._posting = ""
             self._failures[id_] += 1
         else:
+            self._env.observer.count("notify.delivered")
             reach("notify.after_post")
         return problem
 

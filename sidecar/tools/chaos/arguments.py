@@ -86,6 +86,7 @@ def add(commands: argparse._SubParsersAction[Any]) -> None:
     parser.add_argument("--undeclared", action="store_true", help="use agents that do not declare durability")
     parser.add_argument(
         "--unrecorded",
+        dest="records_nothing",  # the sidecar has an option of this name
         action="store_true",
         help="leave out the recording proxy and the tasks that call through it",
     )

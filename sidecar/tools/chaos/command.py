@@ -72,7 +72,7 @@ def plan_of(args: argparse.Namespace, topology: Topology, seed: int, *, networke
     seconds = seconds or max(SECONDS, KILL_EVERY_S * args.host_kills)
     return Plan(
         seed, seconds, args.clients, topology, declared=not args.undeclared, networked=networked,
-        host_kills=args.host_kills, clocks=clocks.library(), recorded=not args.unrecorded,
+        host_kills=args.host_kills, clocks=clocks.library(), recorded=not args.records_nothing,
         max_running=args.max_running,
     )  # fmt: skip
 

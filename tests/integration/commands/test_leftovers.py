@@ -12,6 +12,7 @@ from tests.integration.commands.conftest import observed
 pytestmark = observed
 
 
+@pytest.mark.matrix
 async def test_a_lost_package_is_installed_again_and_a_temporary_file_brought_back(bench):
     await bench.start()
     install = "mkdir -p .venv/lib; echo tool > .venv/lib/tool; date +%N | tee -a lock"

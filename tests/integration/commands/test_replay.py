@@ -82,6 +82,7 @@ async def test_an_effect_happens_once_however_its_command_is_started(bench):
     assert results[-1][-1] == f"{bench.files}/sub\n"  # the shell's last directory
 
 
+@pytest.mark.matrix
 async def test_the_calls_of_a_command_are_its_tasks_and_are_used_up_with_it(bench):
     await bench.start(directory=bench.files / "{context}")
     steps = [{"sh": f"curl -s -d x {bench.url}/issues", "model": bench.model, "how": "native"}, "hold"]
@@ -93,6 +94,7 @@ async def test_the_calls_of_a_command_are_its_tasks_and_are_used_up_with_it(benc
     assert sorted(each["results"][0][1] for each in bench.sidecar.notes("results")) == ["2", "4"]
 
 
+@pytest.mark.matrix
 async def test_a_secret_variable_in_the_output_is_not_stored_in_clear_and_large_output_not_at_all(bench):
     await bench.start()
     large = {"sh": [sys.executable, "-c", "print('x' * 9_000_000, end='')"]}

@@ -45,6 +45,7 @@ def test_the_overlay_has_the_lowest_version_that_is_allowed():
     assert PINS.stem in file
 
 
+@pytest.mark.matrix
 async def test_every_kind_of_client_sees_a_task_resume_from_its_checkpoint(stage):
     agents = [stage.agent("steady", "--offer", f"{NEW},{OLD}", "--grpc", f"127.0.0.1:{free_port()}") for _ in "ab"]
     first, _ = (stage.sidecar(each, grpc_port=free_port()) for each in agents)

@@ -33,6 +33,7 @@ def command(stage):
     return start
 
 
+@pytest.mark.matrix
 async def test_a_terminal_shows_a_few_plain_lines_although_the_default_ports_are_taken(stage, agent, tmp_path):
     port, provider, defaults = free_port(), free_port(), Config()
     model = [sys.executable, "-m", "sidecar.tools.demo.provider", f"--port={provider}", "--pace=0"]

@@ -98,6 +98,7 @@ async def test_a_race_has_the_same_winner_in_a_rerun(play):
     assert server.requests == Counter(["shop a", "shop b", "order b"])
 
 
+@pytest.mark.matrix
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", matrix(range(40), ci=[1, 3, 8]))
 async def test_a_generated_agent_ends_as_one_run_without_a_kill_or_in_review(play, seed):

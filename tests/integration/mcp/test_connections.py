@@ -101,6 +101,7 @@ async def test_clients_without_a_stream_lose_their_work_after_the_idle_timeout(s
             assert await asyncio.to_thread(server.process.wait) == 0
 
 
+@pytest.mark.matrix
 async def test_clients_without_a_session_present_their_fence(served):
     async with connect(served.url, SESSIONLESS) as old, connect(served.url, SESSIONLESS) as new:
         mine = {"handoff_id": await old.new("sessionless"), "worker_id": "w"}

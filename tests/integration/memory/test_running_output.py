@@ -233,6 +233,7 @@ async def test_hosts_finish_tasks_that_are_sent_at_once(stage: Stage, start: Cal
             check_peak(host, f"host {host.name} of a {start.__name__}")
 
 
+@pytest.mark.matrix
 async def test_the_largest_task_is_served(stage: Stage) -> None:
     script = OutputAgent(size=250 * MIB if FULL else 12 * MIB)
     script.go.set()

@@ -81,6 +81,7 @@ async def test_the_page_leads_to_a_deployment_without_gaps(stage, postgres_serve
     assert (topics(shown), topics(shown, "warning")) == (set(), {"agent"})
 
 
+@pytest.mark.matrix
 async def test_doctor_names_each_gap_of_a_default_sidecar(stage, postgres_url):
     sidecar = stage.sidecar(stage.agent("long"), store=postgres_url)
     await stage.ready()

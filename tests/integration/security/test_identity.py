@@ -59,6 +59,7 @@ async def test_a_takeover_after_the_token_has_expired(stage, more):
     await stage.verify()
 
 
+@pytest.mark.matrix
 async def test_a_gateway_vouches_for_a_certificate_and_signs_the_scheme(stage):
     mode, signing = MODES["mtls"](stage.directory), keys.make(stage.directory)
     options = {"auth__mode": "mtls", "front__card_key_file": signing / keys.PRIVATE, **mode.options}

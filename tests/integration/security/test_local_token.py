@@ -86,6 +86,7 @@ async def test_the_cluster_secret_stays_valid_beside_it(stage):
         assert [each.status for each in done] == [0, 0]
 
 
+@pytest.mark.matrix
 async def test_every_process_of_the_store_closes_its_port_and_a_terminal_gets_a_link(stage):
     async with RawAgent(Users(None)) as agent:
         other = stage.sidecar(agent.url, group="open")

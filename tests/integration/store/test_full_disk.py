@@ -100,6 +100,7 @@ async def test_a_full_disk_loses_nothing_and_still_reads_erases_and_purges(stage
     await stage.verify()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("disk", [64], indirect=True)
 async def test_the_limit_refuses_new_work_only_and_the_wal_shrinks_after_a_long_read(
     stage: Stage, disk: FullDisk

@@ -206,6 +206,7 @@ async def test_a_stream_outlives_a_pause_in_which_nothing_is_owed(stage: Stage) 
     await stage.verify()
 
 
+@pytest.mark.matrix
 @pytest.mark.slow
 async def test_many_streams_on_one_file_never_hear_of_its_locks(stage: Stage) -> None:
     """60 streams (the issue's 100) of 20 events a second through two processes, with readers beside them."""

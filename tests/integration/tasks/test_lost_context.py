@@ -32,7 +32,9 @@ async def warnings(stage, task_id):
 
     out = io.StringIO()
     await asyncio.to_thread(show)
-    return [line.split("warning")[1].strip() for line in out.getvalue().splitlines() if " warning " in line]
+    # These agents call their model unrecorded, which has a warning and tests of its own.
+    lines = out.getvalue().replace("this re-run may repeat what is not recorded.", "").splitlines()
+    return [*filter(None, (line.split("warning")[1].strip() for line in lines if " warning " in line))]
 
 
 def logged(sidecar, words):

@@ -101,6 +101,7 @@ async def test_the_event_limit_does_not_bound_a_whole_task(stage: Stage, offer: 
     assert (again.completed, len(again.text), len(agent.journal())) == (True, 240_000, 1)
 
 
+@pytest.mark.matrix
 async def test_a_grpc_client_sends_and_gets_a_large_file(stage: Stage) -> None:
     agent = stage.agent("long", "--grpc", f"127.0.0.1:{free_port()}")
     sidecar = stage.sidecar(agent, grpc_port=free_port())

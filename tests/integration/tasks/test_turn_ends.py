@@ -280,6 +280,7 @@ async def test_an_agent_that_has_shown_a_result_is_waited_for_when_it_denies_the
             assert all_text((await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["artifacts"]) == "ab"
 
 
+@pytest.mark.matrix
 async def test_a_large_output_is_compared_with_the_stored_task_too(stage):
     large = {"artifactId": "a", "parts": [{"text": "x" * (9 << 20)}]}
     play = Play(

@@ -63,6 +63,7 @@ class CuttingProxy(socketserver.ThreadingTCPServer):
                     return
 
 
+@pytest.mark.matrix
 @pytest.mark.timeout(300 + ROUNDS * 10)
 def test_every_acknowledged_checkpoint_is_on_the_peer(a, b, tmp_path):
     handoff, chance, acknowledged = dhp.dispatch(a, "count", budget={"max_attempts": 999}), random.Random(1), {}

@@ -259,3 +259,10 @@ def test_a_handoffs_identity_can_be_read_from_it() -> None:
 def test_only_a_dispatch_or_a_claim_opens_a_fence(kind: Kind) -> None:
     handoff = Handoff.fold(TASK, journal(*STARTED))
     refuses(handoff, next_entry(handoff, kind, Fence(handoff.fence.n + 1, "other")), IllegalTransition)
+
+
+@pytest.mark.parametrize(("link", "is_apart"), [({}, False), ({"task": "t"}, True), ({"test": True}, False)])
+def test_a_fork_has_its_own_context_unless_it_is_a_tests(link: dict[str, Any], is_apart: bool) -> None:
+    handoff = Handoff.absent(TASK)
+    handoff.dispatched = {"fork": link}
+    assert handoff.has_own_context is is_apart
