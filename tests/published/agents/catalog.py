@@ -12,7 +12,10 @@ from tests.published.pythons import PINS
 
 PROGRAMS = Path(__file__).parent / "programs"
 REFUSED = "test --kill refuses it without --allow, since its native SQLite driver is not recorded"
+LOCK_FILE = "test --kill refuses it without --allow, since it takes the opening of a lock file for a write"
 ONE_HISTORY = "it keeps one history for all conversations, which a new process cannot get back"
+OLD_TIME = "step 4 (answer 2): paid again"
+"""The framework writes the time into its history, and a replayed turn writes another one."""
 STORING = "test --kill finds that a kill while it stores its session needs a review"
 UNRECORDED = "test --kill warns that it stores its history without a record, after the last step"
 NO_TELEMETRY = {
@@ -89,4 +92,10 @@ AGENTS = {
     "hayhooks": Agent("hayhooks_agent.py", "hayhooks", card="/clerk/.well-known/agent-card.json"),
     "fast_agent": Agent("fast_agent_agent.py", "fast-agent-mcp", python="3.13", faults=(ONE_HISTORY,)),
     "llama_index": Agent("llama_index_agent.py", "llama-index-core"),
+    "autogen": Agent("autogen_agent.py", "autogen-agentchat"),
+    "genkit": Agent("genkit_agent.mjs", "genkit"),
+    "crewai": Agent("crewai_agent.py", "crewai", faults=(LOCK_FILE,)),
+    "semantic_kernel": Agent("semantic_kernel_agent.py", "semantic-kernel"),
+    "agent_kit": Agent("agent_kit_agent.mjs", "@inngest/agent-kit"),
+    "agentscope": Agent("agentscope_agent.py", "agentscope", faults=(OLD_TIME,)),
 }

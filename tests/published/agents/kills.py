@@ -12,7 +12,15 @@ import psutil
 
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH
-from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, ONE_HISTORY, REFUSED, STORING, UNRECORDED
+from tests.published.agents.catalog import (
+    AGENTS,
+    LOCK_FILE,
+    NO_TELEMETRY,
+    ONE_HISTORY,
+    REFUSED,
+    STORING,
+    UNRECORDED,
+)
 from tests.published.agents.client import Client
 from tests.published.agents.world import Conversation, Till
 from tests.published.coding_agents.models import Model
@@ -173,7 +181,7 @@ def with_verdict(row, output):
     faults, kills = row["faults"], re.findall(r"^call-\d+ \((\w+) (.*)", output, re.MULTILINE)
     costly = {kind for kind, rest in kills if rest.split()[-4:] != ["0", "0", "0", "same"]}
     if "can neither replay nor contain" in output:
-        return [*faults, REFUSED]
+        return [*faults, LOCK_FILE if ".lock, which the test" in output else REFUSED]
     if not kills or ("POST" in costly) != any(row[cost] for cost in COSTS):
         return [*faults, "test --kill disagrees with the real kills"]
     if "keep a separate history" in output and not row["effects_repeated"]:
