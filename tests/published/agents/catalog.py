@@ -98,4 +98,5 @@ AGENTS = {
     "semantic_kernel": Agent("semantic_kernel_agent.py", "semantic-kernel"),
     "agent_kit": Agent("agent_kit_agent.mjs", "@inngest/agent-kit"),
     "agentscope": Agent("agentscope_agent.py", "agentscope", faults=(OLD_TIME,)),
+    "mirascope": Agent("mirascope_agent.py", "mirascope"),
 }
