@@ -641,7 +641,7 @@ class _Session:
         return 0 if command is None or command.may_serve_others else command.call
 
     async def _note_unmetered(self, token: str, server: Origin, path: str) -> Json:
-        """Takes a connection that is not recorded. It matters here only if it leads to somebody else's model."""
+        """Reports an unrecorded connection to the recorder if it leads to a model outside the agent."""
         if not (server.host.isprintable() and leads_to_model(server.host, path)):
             return {}
         if is_loopback(server.host) and await self._proxy.processes.listener(server) is not ServerOwner.FOREIGN:
