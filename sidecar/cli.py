@@ -21,7 +21,6 @@ from sidecar.config import OPTIONS, Config, load, validate_for_run
 from sidecar.config.agent_variables import for_agent
 from sidecar.config.options import nearest, parse
 from sidecar.config.paths import argument as path_argument
-from sidecar.console import CommandParser, Parser, duration, ended, positive, utf8_text, whole
 from sidecar.errors import ConfigError, OrderRefused, SidecarError
 from sidecar.ops.arguments import (
     CLIENT_OPTIONS,
@@ -44,6 +43,7 @@ from sidecar.ops.helptext import PURGE, PURGE_MORE
 from sidecar.records import TaskOrder
 from sidecar.tools import completion
 from sidecar.tools.chaos import arguments as chaos
+from sidecar.util.command_line import CommandParser, Parser, duration, ended, positive, utf8_text, whole
 
 GROUPS = {
     "everyday": {
@@ -359,7 +359,7 @@ def inspect_or_order(args: argparse.Namespace, config: Config) -> int:
 
 
 def _directly(config: Config, order: TaskOrder) -> dict[str, Any]:
-    from sidecar.worker.admin import carry_out_at  # noqa: PLC0415
+    from sidecar.worker.handoffs.admin import carry_out_at  # noqa: PLC0415
 
     return carry_out_at(config.store.url, order)
 

@@ -63,7 +63,8 @@ from sidecar.ops.orders import CarryOut, ClusterEndpointDeps
 from sidecar.ops.production import ProductionCheck
 from sidecar.ops.readiness import Conditions, NotReady
 from sidecar.ops.reviews import note_control_options
-from sidecar.ops.web.mount import PEER_REQUEST, ClusterAccess, ConsoleDeps, LazyConsole
+from sidecar.ops.web.deps import PEER_REQUEST, ClusterAccess, ConsoleDeps
+from sidecar.ops.web.mount import LazyConsole
 from sidecar.ports import Store
 from sidecar.proxy.attribution import Attribution
 from sidecar.proxy.offline import OfflineRecorder
@@ -77,24 +78,27 @@ from sidecar.resources import memory
 from sidecar.routing.endpoint import RouteEndpoint
 from sidecar.routing.gateway import RoutingRegistry
 from sidecar.routing.protocol import keys_of, session_url
-from sidecar.runtime import alerts
-from sidecar.runtime.admin import OrderExecutor
-from sidecar.runtime.backlog import Backlog
-from sidecar.runtime.bindings import BindingCache
-from sidecar.runtime.cards import CardStore, group_card_key
+from sidecar.runtime.agent_state.cards import CardStore, group_card_key
+from sidecar.runtime.agent_state.inquiries import Inquiries
+from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.lookups import ContextLookup
+from sidecar.runtime.agent_state.runs import Runs
+from sidecar.runtime.agent_state.traces import TraceReservations
+from sidecar.runtime.agent_state.unrecorded import Sample
 from sidecar.runtime.concurrency import BackgroundTasks, read_with_retry
-from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment, HostClock
 from sidecar.runtime.execution.responses import unseal_response
-from sidecar.runtime.forks import Forks
-from sidecar.runtime.housekeeping import IdleTaskMonitor, Retention
-from sidecar.runtime.inquiries import Inquiries
-from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.lease import Drainer, LeaseRenewer
-from sidecar.runtime.local_agent import LocalAgent
-from sidecar.runtime.lookups import ContextLookup
+from sidecar.runtime.journals.bindings import BindingCache
+from sidecar.runtime.journals.credentials import ClientCredentials
+from sidecar.runtime.journals.journal import OwnedJournal
+from sidecar.runtime.journals.streams import StreamHub
+from sidecar.runtime.operators import alerts
+from sidecar.runtime.operators.admin import OrderExecutor
+from sidecar.runtime.operators.forks import Forks
+from sidecar.runtime.operators.housekeeping import IdleTaskMonitor, Retention
 from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.factory import OwnerFactory
+from sidecar.runtime.ownership.lease import Drainer, LeaseRenewer
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.recovery.dequeuer import Dequeuer
 from sidecar.runtime.recovery.scanner import RecoveryScanner
@@ -107,13 +111,10 @@ from sidecar.runtime.requests.intake import Intake
 from sidecar.runtime.requests.push_configs import TaskPushConfigs
 from sidecar.runtime.requests.reads import TaskQueries
 from sidecar.runtime.requirements import GroupRequirement
-from sidecar.runtime.runs import Runs
-from sidecar.runtime.scheduler import AgentSlots, RunScheduler
+from sidecar.runtime.scheduling.backlog import Backlog
+from sidecar.runtime.scheduling.scheduler import AgentSlots, RunScheduler
 from sidecar.runtime.service import RuntimeTaskService
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.runtime.streams import StreamHub
-from sidecar.runtime.traces import TraceReservations
-from sidecar.runtime.unrecorded import Sample
 from sidecar.runtime.workspace.relaunch import restore_before_launch
 from sidecar.store.backends import disk_watch, postgres_backend
 from sidecar.telemetry.context import PLAIN

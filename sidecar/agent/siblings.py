@@ -1,4 +1,4 @@
-"""The HTTP client through which a sidecar sends a question to another sidecar's agent (``runtime.inquiries``)."""
+"""The HTTP client through which a sidecar sends a question to another sidecar's agent."""
 
 from __future__ import annotations
 

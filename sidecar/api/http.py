@@ -30,12 +30,12 @@ from sidecar.ops.operators import Operators, Worker, read_body, response, retry_
 from sidecar.ops.orders import JSON, Answer, CarryOut, problem
 from sidecar.ports import EntryReader
 from sidecar.records import TaskOrder
-from sidecar.worker.routes import ERROR_FIELDS, KEY_HEADER, PREFIX, ROUTES
+from sidecar.worker.storage.routes import ERROR_FIELDS, KEY_HEADER, PREFIX, ROUTES
 from sidecar.worker.threads import run_in_thread
 
 if TYPE_CHECKING:
     from sidecar.api.service import WorkerService
-    from sidecar.worker.voter import Voter
+    from sidecar.worker.storage.voter import Voter
 
 log = logging.getLogger(__name__)
 
@@ -90,7 +90,7 @@ class WorkerApi:
 
     def order_work(self, order: TaskOrder) -> Mapping[str, Any]:
         """Carries out an operator's order about a worker's handoff. It blocks."""
-        from sidecar.worker.admin import carry_out  # noqa: PLC0415
+        from sidecar.worker.handoffs.admin import carry_out  # noqa: PLC0415
 
         return carry_out(self._get_service().store, order)
 
@@ -106,7 +106,7 @@ class WorkerApi:
 
     def _get_service(self) -> WorkerService:
         from sidecar.api.service import WorkerService  # noqa: PLC0415
-        from sidecar.worker.store import Store  # noqa: PLC0415
+        from sidecar.worker.storage.store import Store  # noqa: PLC0415
 
         with self._open_lock:
             if self._closed:

@@ -26,15 +26,15 @@ from sidecar.errors import Fenced, Held, ResultRejected, StoreError, StoreUnavai
 from sidecar.ports import BlockingStore
 from sidecar.util.caches import BoundedDict
 from sidecar.worker import validation
-from sidecar.worker.approval import expire
-from sidecar.worker.claims import CLAIM_TRIES, claim_drafts, claim_handoff
-from sidecar.worker.context import TaskContext
-from sidecar.worker.effects import Effect
-from sidecar.worker.fences import claim_request
-from sidecar.worker.journal import OwnedHandoff, ended_error
+from sidecar.worker.handoffs.approval import expire
+from sidecar.worker.handoffs.claims import CLAIM_TRIES, claim_drafts, claim_handoff
+from sidecar.worker.handoffs.context import TaskContext
+from sidecar.worker.handoffs.effects import Effect
+from sidecar.worker.handoffs.queries import inspect_fold, status_of, unknown
 from sidecar.worker.ledger import AwaitingApproval, UnknownOutcome
-from sidecar.worker.queries import inspect_fold, status_of, unknown
-from sidecar.worker.store import Store
+from sidecar.worker.storage.fences import claim_request
+from sidecar.worker.storage.journal import OwnedHandoff, ended_error
+from sidecar.worker.storage.store import Store
 
 log = logging.getLogger(__name__)
 

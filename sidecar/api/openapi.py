@@ -13,7 +13,7 @@ import sidecar
 from sidecar.api.service import LEASE_RANGE_S, LISTED_MAX, WorkerService, signature_of
 from sidecar.ops.orders import JSON, PROBLEM
 from sidecar.records import Json
-from sidecar.worker.routes import KEY_HEADER, ROUTES
+from sidecar.worker.storage.routes import KEY_HEADER, ROUTES
 from sidecar.worker.validation import NAME_MAX, REASON_MAX
 
 _NAMES: Final = ("task_kind", "worker_id", "step", "action", "request", "approver", "domain", "resource")

@@ -24,14 +24,15 @@ from sidecar.api.leases import HeldClaim, Leases
 from sidecar.errors import BadInput, Ended, StoreCorrupt
 from sidecar.ports import BlockingStore
 from sidecar.records import Json
-from sidecar.worker import approval, validation
-from sidecar.worker.claims import retry_while_held, take_back
-from sidecar.worker.effects import Effect, checkpoint_due
-from sidecar.worker.intents import DISPATCHER
+from sidecar.worker import validation
+from sidecar.worker.handoffs import approval
+from sidecar.worker.handoffs.claims import retry_while_held, take_back
+from sidecar.worker.handoffs.effects import Effect, checkpoint_due
+from sidecar.worker.handoffs.intents import DISPATCHER
+from sidecar.worker.handoffs.queries import Status, inspect_fold, status_of
 from sidecar.worker.ledger import DONE, NOT_DONE, AwaitingApproval, Receipts
-from sidecar.worker.queries import Status, inspect_fold, status_of
-from sidecar.worker.routes import ROUTES
-from sidecar.worker.store import Store
+from sidecar.worker.storage.routes import ROUTES
+from sidecar.worker.storage.store import Store
 
 Unfinished = Literal["dispatched", "claimed", "running", "orphaned", "suspended", "review"]
 Outcome = Literal["not_done", "raised", "unknown"]

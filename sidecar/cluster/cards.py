@@ -22,7 +22,7 @@ from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable, StoreError
 from sidecar.ports import KeyValue
 from sidecar.records import SessionRow
-from sidecar.runtime.cards import group_card_key
+from sidecar.runtime.agent_state.cards import group_card_key
 from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)

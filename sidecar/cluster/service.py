@@ -25,7 +25,7 @@ from sidecar.cluster.transport.handshake import Peer
 from sidecar.errors import PeerUnavailable
 from sidecar.ports import Observer
 from sidecar.records import HandoffRow, SessionCard
-from sidecar.runtime.cards import group_card_key
+from sidecar.runtime.agent_state.cards import group_card_key
 from sidecar.store.sqlite.queries import committed_handoffs_page, committed_positions
 from sidecar.store.sqlite.voter import LocalVoter
 from sidecar.util.background import failed_future

@@ -13,7 +13,7 @@ from sidecar.ports import INQUIRY_BYTES_MAX, INQUIRY_PATH
 
 
 def with_inquiries(app: App, answer: Callable[[bytes], Awaitable[bytes]]) -> App:
-    """Adds the route on which other sidecars ask this sidecar's agent about a caller (``runtime.inquiries``).
+    """Adds the route on which other sidecars ask this sidecar's agent about a caller (``Inquiries``).
 
     The shared key authenticates its requests, so callers' limits skip it.
     """

@@ -18,9 +18,9 @@ from typing import Final
 from sidecar import __version__
 from sidecar.config.paths import argument, sqlite_url, store_location
 from sidecar.config.secret_files import MAKE_ONE, SECRET_LEAST, read_tokens
-from sidecar.console import CommandParser, Parser, ended, place, port
 from sidecar.errors import BadInput, ConfigError
 from sidecar.mcp import client_config
+from sidecar.util.command_line import CommandParser, Parser, ended, place, port
 from sidecar.util.text_files import BOM
 from sidecar.util.units import duration
 

@@ -21,7 +21,7 @@ from sidecar import __version__
 from sidecar.errors import BadInput, NotNow, SidecarError
 from sidecar.mcp.connection import LEASE_S, Claim, Connection, Json
 from sidecar.worker import validation
-from sidecar.worker.contract import problem
+from sidecar.worker.handoffs.contract import problem
 from sidecar.worker.validation import REASON_MAX
 
 log = logging.getLogger(__name__)

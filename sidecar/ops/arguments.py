@@ -11,8 +11,8 @@ from typing import Any
 
 from sidecar.config import OPTIONS, paths
 from sidecar.config.options import add
-from sidecar.console import moment, port, reason, utf8_text, whole
 from sidecar.ops import helptext
+from sidecar.util.command_line import moment, port, reason, utf8_text, whole
 
 Actions = Any
 """The result of ``add_subparsers``, for which argparse has no public type."""

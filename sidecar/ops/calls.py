@@ -17,10 +17,10 @@ from bridge.calls.requests import StoredRequest
 from bridge.calls.streams import events_of
 from bridge.journal import Entry
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
-from sidecar.console import BOLD, visible
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, NoSuchTask, read_journal, resolve
 from sidecar.ops.timeline import difference
 from sidecar.telemetry.prices import list_price
+from sidecar.util.command_line import BOLD, visible
 from sidecar.util.encoding import decoded
 
 _COMPARED_PROMPTS = 8

@@ -8,9 +8,9 @@ import sys
 from pathlib import Path
 
 from sidecar.config import paths
-from sidecar.console import positive, utf8_text
 from sidecar.errors import ConfigError
 from sidecar.ops.arguments import Actions, add_command
+from sidecar.util.command_line import positive, utf8_text
 
 DAYS_MAX = 3650
 _MORE = """\

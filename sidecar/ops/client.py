@@ -18,7 +18,6 @@ import orjson
 from sidecar.config import Config, cluster_secret, local_token
 from sidecar.config.options import LOOPBACK_FOR_WILDCARD, authority, is_loopback
 from sidecar.config.secret_files import read_tokens
-from sidecar.console import RED, visible
 from sidecar.errors import ConfigError
 from sidecar.net.tls import TlsFiles, blocking_client_context
 from sidecar.ops.inspect import CommandOutput
@@ -36,6 +35,7 @@ from sidecar.ops.orders import (
     ticket,
 )
 from sidecar.records import Json
+from sidecar.util.command_line import RED, visible
 from sidecar.util.text_files import BOM
 
 TIMEOUT_S = 5.0

@@ -28,12 +28,12 @@ from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal, task_of_work
 from bridge.protection import Protection
 from bridge.workspace.steps import summary
-from sidecar.console import BOLD, CONTROL, CYAN, GREEN, RED, YELLOW, counted, harmless, paint, visible
 from sidecar.errors import ConfigError, SidecarError, StoreCorrupt
 from sidecar.ops.timeline import command_steps, day, file_steps, rows, short_state, timeline
 from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
 from sidecar.ports import StoreInspector
 from sidecar.records import Caller, ListQuery, TaskView
+from sidecar.util.command_line import BOLD, CONTROL, CYAN, GREEN, RED, YELLOW, counted, harmless, paint, visible
 from sidecar.util.host import home
 
 # -----------------------------------------------------------------------------------------------------------------

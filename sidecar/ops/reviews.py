@@ -18,10 +18,10 @@ from bridge.journal import Entry, Kind
 from bridge.jsontext import parse, parse_stored, write
 from sidecar.config import OPTIONS, Config
 from sidecar.config.options import LOOPBACK_FOR_WILDCARD
-from sidecar.console import visible
 from sidecar.errors import StoreError
 from sidecar.ports.store import KeyValue
 from sidecar.records import Json
+from sidecar.util.command_line import visible
 
 log = logging.getLogger(__name__)
 

@@ -30,7 +30,6 @@ from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import PRINCIPAL, is_worker_journal
 from bridge.review import DONE, NOT_DONE
 from sidecar.config import Config
-from sidecar.console import BOLD, GREEN, RED, visible
 from sidecar.errors import ConfigError, ErasurePending, OrderRefused, StoreCorrupt
 from sidecar.ops import inspect
 from sidecar.ops.calls import print_questioned
@@ -43,6 +42,7 @@ from sidecar.ops.timeline import day
 from sidecar.ops.verify import fold_valid_prefix
 from sidecar.records import Json, TaskOrder, TaskView
 from sidecar.store.backends import backend_for
+from sidecar.util.command_line import BOLD, GREEN, RED, visible
 
 Direct = Callable[[TaskOrder], Json]
 _ORDER_FIELDS = ("why", "to", "force", "not_done", "deadline", "step")

@@ -29,8 +29,8 @@ from bridge.lifecycle.push import PUSHES
 from bridge.workspace.history import History
 from bridge.workspace.steps import steps
 from bridge.workspace.tree import listed, unescaped
-from sidecar.console import BOLD, CYAN, DIM, GREEN, RED, YELLOW, counted, paint, visible
 from sidecar.records import Json
+from sidecar.util.command_line import BOLD, CYAN, DIM, GREEN, RED, YELLOW, counted, paint, visible
 
 FOLD_FROM = 4
 _WARNING_MAX = 200

@@ -1,6 +1,6 @@
 """Gathers the evidence with which ``bridge.steps.attribution`` finds the run that made a call.
 
-A token comes from the explicit header or from the ``traceparent``. Zombies (``runtime.runs``) count as runs.
+A token comes from the explicit header or from the ``traceparent``. Zombies (``agent_state.runs``) count as runs.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from bridge.steps.attribution import Doubt, Suspect
 from sidecar.errors import AgentError, StoreError
 from sidecar.ports import KeyValue, WorkScan
 from sidecar.recording.journal import NOTE_COMMIT_S, CallRefused, fenced
-from sidecar.runtime.credentials import ClientCredentials
+from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.runs import Run, Runs, Zombie, messages_of, token_of_run
+from sidecar.runtime.agent_state.traces import TraceReservations
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import StoredHeaders
-from sidecar.runtime.journal import entries_of
-from sidecar.runtime.local_agent import LocalAgent
-from sidecar.runtime.runs import Run, Runs, Zombie, messages_of, token_of_run
+from sidecar.runtime.journals.credentials import ClientCredentials
+from sidecar.runtime.journals.journal import entries_of
 from sidecar.runtime.sessions import OwnLease
-from sidecar.runtime.traces import TraceReservations
 
 log = logging.getLogger(__name__)
 

@@ -21,7 +21,7 @@ from bridge.calls.children import CHILD_HIDDEN, GROUP_HEADER, PARENT_HEADER, Par
 from bridge.calls.streams import decoded as parsed
 from sidecar.proxy.capture import EVENT_STREAM, Chunks
 from sidecar.proxy.messages import Request, Response, Send, UpstreamFailed, with_header
-from sidecar.runtime.runs import Run
+from sidecar.runtime.agent_state.runs import Run
 from sidecar.util.background import backoff
 from sidecar.util.caches import BoundedDict
 

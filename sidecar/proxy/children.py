@@ -55,7 +55,7 @@ from sidecar.proxy.messages import (
 )
 from sidecar.recording.journal import CallJournal, CallRefused
 from sidecar.records import Json
-from sidecar.runtime.runs import Run
+from sidecar.runtime.agent_state.runs import Run
 from sidecar.util.encoding import Decoder, Undecodable
 
 KEEP_ALIVE_S = 1.0

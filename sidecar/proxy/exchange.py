@@ -32,7 +32,7 @@ from sidecar.recording.driver import PendingStep
 from sidecar.recording.journal import CallJournal, CallRefused, fenced
 from sidecar.records import Json
 from sidecar.resources import memory
-from sidecar.runtime.runs import CALL_WAIT_S, POLL_S
+from sidecar.runtime.agent_state.runs import CALL_WAIT_S, POLL_S
 from sidecar.util.background import spawn, wait_for_event
 
 LOOK_AHEAD_S = 0.05

@@ -14,7 +14,7 @@ from bridge.steps.records import Recording
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal
 from sidecar.records import Json
-from sidecar.runtime.runs import Run
+from sidecar.runtime.agent_state.runs import Run
 from sidecar.util.background import finishes_before
 
 Headers = Sequence[tuple[str, str]]

@@ -55,8 +55,8 @@ from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallRefused, fenced, journal_unavailable
 from sidecar.recording.values import ValueJournal
 from sidecar.records import Json
+from sidecar.runtime.agent_state.runs import Run
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.runs import Run
 from sidecar.runtime.sessions import OwnLease
 from sidecar.util.caches import BoundedDict
 from sidecar.util.encoding import decoded

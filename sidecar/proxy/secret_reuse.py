@@ -14,7 +14,7 @@ from bridge.steps.kinds.secret import OVERLAP, ProcessSecrets, Replayed, User, a
 from bridge.steps.kinds.value import Report
 from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed
 from sidecar.recording.values import ValueJournal
-from sidecar.runtime.runs import Run
+from sidecar.runtime.agent_state.runs import Run
 
 log = logging.getLogger(__name__)
 

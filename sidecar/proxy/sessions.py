@@ -24,9 +24,9 @@ from sidecar.proxy.attribution import Attribution
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused, in_review
 from sidecar.records import Json
+from sidecar.runtime.agent_state.runs import HALT_S, Run
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import entries_of
-from sidecar.runtime.runs import HALT_S, Run
+from sidecar.runtime.journals.journal import entries_of
 from sidecar.util.background import wait_for_event
 
 log = logging.getLogger(__name__)

@@ -31,8 +31,8 @@ from sidecar.proxy.messages import AnswerUnusable, Reply, Request, Send, Upstrea
 from sidecar.recording.driver import PendingStep, StepDriver
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.records import Json
+from sidecar.runtime.agent_state.runs import CallFiles
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.runs import CallFiles
 from sidecar.util.encoding import decoded
 
 log = logging.getLogger(__name__)

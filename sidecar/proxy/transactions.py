@@ -56,7 +56,7 @@ from sidecar.recording.driver import StepDriver
 from sidecar.recording.journal import CallJournal, CallRefused, in_review, journal_unavailable
 from sidecar.records import Json
 from sidecar.resources import memory
-from sidecar.runtime.runs import POLL_S
+from sidecar.runtime.agent_state.runs import POLL_S
 from sidecar.util import host
 from sidecar.util.background import spawn
 

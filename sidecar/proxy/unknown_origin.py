@@ -25,9 +25,9 @@ from sidecar.proxy.steps import StepCall
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.records import Json
+from sidecar.runtime.agent_state.runs import Run
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.runs import Run
+from sidecar.runtime.journals.journal import OwnedJournal
 from sidecar.util.caches import BoundedDict
 
 POLL_S = 0.02

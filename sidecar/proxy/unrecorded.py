@@ -22,8 +22,8 @@ from sidecar.proxy.attribution import Attribution
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused
 from sidecar.records import Json
+from sidecar.runtime.agent_state.runs import Run
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.runs import Run
 from sidecar.util.host import home
 
 log = logging.getLogger(__name__)

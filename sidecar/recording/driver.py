@@ -24,8 +24,8 @@ from sidecar.errors import StoreError
 from sidecar.ports import EntryReader, Sealer
 from sidecar.recording.commands import RunCommands
 from sidecar.recording.journal import CallJournal, CallRefused
+from sidecar.runtime.agent_state.runs import Run
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.runs import Run
 from sidecar.util.caches import BoundedDict
 
 RELOAD_S = 0.5

@@ -33,8 +33,8 @@ from bridge.steps.history import READ_KINDS, History
 from sidecar.errors import SecretUnreadable, SidecarError
 from sidecar.ports import EntryReader, Sealer
 from sidecar.records import Json
-from sidecar.runtime.journal import OwnedJournal, entries_of, read_pages
-from sidecar.runtime.runs import CALL_WAIT_S, Run
+from sidecar.runtime.agent_state.runs import CALL_WAIT_S, Run
+from sidecar.runtime.journals.journal import OwnedJournal, entries_of, read_pages
 from sidecar.telemetry.prices import list_price
 
 COMMIT_S = 5.0

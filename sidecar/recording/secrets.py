@@ -12,7 +12,7 @@ from sidecar.recording.driver import RELOAD_S, StepDrivers
 from sidecar.recording.journal import CallRefused
 from sidecar.recording.values import ValueJournal
 from sidecar.records import Json
-from sidecar.runtime.runs import Run
+from sidecar.runtime.agent_state.runs import Run
 
 OUTPUT_LABEL = "an output to the client"
 

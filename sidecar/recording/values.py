@@ -16,8 +16,8 @@ from bridge.steps.kinds.value import READ_KINDS, DrawnValues, Report
 from sidecar.ports import EntryReader
 from sidecar.recording.journal import CallJournal
 from sidecar.records import Json
-from sidecar.runtime.journal import entries_of
-from sidecar.runtime.runs import HALT_S, POLL_S
+from sidecar.runtime.agent_state.runs import HALT_S, POLL_S
+from sidecar.runtime.journals.journal import entries_of
 from sidecar.util.background import wait_for_event
 
 log = logging.getLogger(__name__)

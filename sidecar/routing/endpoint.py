@@ -28,7 +28,7 @@ from sidecar.routing.protocol import (
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.registry import OwnerRegistry
-from sidecar.runtime.scheduler import RunScheduler
+from sidecar.runtime.scheduling.scheduler import RunScheduler
 from sidecar.runtime.sessions import OwnLease
 
 log = logging.getLogger(__name__)

@@ -21,12 +21,12 @@ from sidecar.responses import AgentResponse
 from sidecar.routing.owners import Candidate, OwnerPool
 from sidecar.routing.protocol import Answered, Dispatch, Reply
 from sidecar.runtime.environment import Environment
+from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.factory import OwnerFactory
 from sidecar.runtime.ownership.registry import OwnerRegistry, RegistryStore
 from sidecar.runtime.requirements import GroupRequirement
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.runtime.streams import StreamHub
 from sidecar.util.caches import BoundedDict
 
 OWNERS_TRIED = 2

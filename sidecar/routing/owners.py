@@ -28,7 +28,7 @@ from sidecar.routing.protocol import (
 )
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.lease import load_of
+from sidecar.runtime.ownership.lease import load_of
 from sidecar.runtime.sessions import PeerDirectory
 
 log = logging.getLogger(__name__)

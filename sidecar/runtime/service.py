@@ -15,9 +15,10 @@ from sidecar.errors import StoreError
 from sidecar.failpoints import reach
 from sidecar.records import AcceptedMessage, Caller, Json, ListPage, ListQuery, SendCall
 from sidecar.resources import memory
-from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.notices import retryable, task_ended_error
+from sidecar.runtime.journals.credentials import ClientCredentials
+from sidecar.runtime.journals.notices import retryable, task_ended_error
+from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requests.access import AccessControl
 from sidecar.runtime.requests.adoption import TaskAdopter
@@ -27,7 +28,6 @@ from sidecar.runtime.requests.listing import TaskLister, page_cost
 from sidecar.runtime.requests.push_configs import TaskPushConfigs
 from sidecar.runtime.requests.reads import RequestStore, TaskQueries
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.runtime.streams import StreamHub
 
 CANCEL_ELSEWHERE_S = 5.0
 MOMENT_S = 0.02

@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from sidecar.console import CommandParser, Parser, duration, ended, place, positive, print_line
 from sidecar.errors import BadInput, ConfigError, StoreError
 from sidecar.records import Json
+from sidecar.util.command_line import CommandParser, Parser, duration, ended, place, positive, print_line
 
 NAME: Final = "dhp-supervisor"
 AT_ONCE: Final = 4
@@ -87,7 +87,7 @@ def supervise(args: argparse.Namespace) -> int:
     from sidecar.supervisor.starter import WorkerLauncher  # noqa: PLC0415
     from sidecar.supervisor.watch import POLL_S, OrphanMonitor  # noqa: PLC0415
     from sidecar.worker import Store  # noqa: PLC0415
-    from sidecar.worker.store import file_of  # noqa: PLC0415
+    from sidecar.worker.storage.store import file_of  # noqa: PLC0415
     from sidecar.worker.validation import name  # noqa: PLC0415
 
     stopped = threading.Event()

@@ -15,9 +15,9 @@ from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work
 from sidecar.records import Json
 from sidecar.worker import Store
-from sidecar.worker.approval import expire, is_reserved_for_requester
-from sidecar.worker.fences import claim_and_append, claimed_draft
-from sidecar.worker.journal import DEADLINE, used_up
+from sidecar.worker.handoffs.approval import expire, is_reserved_for_requester
+from sidecar.worker.storage.fences import claim_and_append, claimed_draft
+from sidecar.worker.storage.journal import DEADLINE, used_up
 from sidecar.worker.validation import has_passed
 
 ORPHANED, DEAD_LETTER = "orphaned", "dead_letter"

@@ -18,8 +18,8 @@ from typing import Any, TextIO
 import orjson
 
 from sidecar.config import LogOptions
-from sidecar.console import DIM, paint, visible
 from sidecar.telemetry.context import PLAIN
+from sidecar.util.command_line import DIM, paint, visible
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName", "color_message"}
 _STANDARD |= PLAIN.keys()

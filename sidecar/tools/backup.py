@@ -28,7 +28,6 @@ from sidecar.config import Config, cluster_secret, fallback_secrets
 from sidecar.config.keys import KeyRing
 from sidecar.config.secret_files import read_secrets
 from sidecar.config.store_url import redacted
-from sidecar.console import visible
 from sidecar.errors import ConfigError, SchemaNewer, SecretUnreadable, StoreCorrupt
 from sidecar.ops.inspect import OK, CommandOutput, verdict_of
 from sidecar.ops.readonly import open_journals
@@ -38,6 +37,7 @@ from sidecar.store.backends import postgres_backend
 from sidecar.store.sqlite import snapshot as snapshots
 from sidecar.store.sqlite.connection import auxiliary_path, translate_errors
 from sidecar.store.sqlite.snapshot import Snapshot
+from sidecar.util.command_line import visible
 
 FORMAT: Final = 1
 MANIFEST, DATABASE = "manifest.json", "journal.db"

@@ -31,7 +31,6 @@ from sidecar.agent.listeners import runs_as_this_user
 from sidecar.agent.responses import CONNECTION_REFUSED
 from sidecar.config import Config
 from sidecar.config.options import is_loopback
-from sidecar.console import counted, visible
 from sidecar.errors import AgentError, AgentRefuses, ConfigError
 from sidecar.ops.client import WHERE, control_request
 from sidecar.ops.orders import PRODUCTION
@@ -39,6 +38,7 @@ from sidecar.ops.production import SAME_USER
 from sidecar.ops.timeline import short_state
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
+from sidecar.util.command_line import counted, visible
 
 START_WAIT_S, REPLY_WAIT_S = 20.0, 120.0
 _RETRY_S = 0.2

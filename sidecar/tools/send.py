@@ -25,12 +25,12 @@ from sidecar.agent.address import without_queries
 from sidecar.config import OPTIONS, WILDCARDS, Config
 from sidecar.config.options import authority, parse
 from sidecar.config.secret_files import read_authorization
-from sidecar.console import harmless
 from sidecar.errors import AgentError, AgentRefuses, SidecarError
 from sidecar.net.tls import TlsFiles
 from sidecar.ports import AgentRun, EndKind, RunEnd
 from sidecar.records import Json
-from sidecar.runtime.notices import NOT_BEGUN
+from sidecar.runtime.journals.notices import NOT_BEGUN
+from sidecar.util.command_line import harmless
 
 RETRY_S = 0.1
 QUIET_S = 3.0

@@ -9,10 +9,10 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from sidecar.console import CommandParser, Parser, ended, place, whole
 from sidecar.errors import BadInput, ConfigError
 from sidecar.transport.server import TransportServer
 from sidecar.transport.settings import DEFAULT_PORT
+from sidecar.util.command_line import CommandParser, Parser, ended, place, whole
 
 NAME: Final = "dhp-transport"
 

@@ -44,16 +44,11 @@ if TYPE_CHECKING:
     from sidecar.worker.adapters import FileEffect as FileEffect
     from sidecar.worker.adapters import HttpEffect as HttpEffect
     from sidecar.worker.adapters import SqlEffect as SqlEffect
-    from sidecar.worker.agent_approval import Approvals as Approvals
-    from sidecar.worker.approval import approve as approve
-    from sidecar.worker.approval import deny as deny
-    from sidecar.worker.card import declare_durable as declare_durable
-    from sidecar.worker.claims import claim as claim
-    from sidecar.worker.claims import recover as recover
-    from sidecar.worker.context import TaskContext as TaskContext
-    from sidecar.worker.decorator import recorded as recorded
-    from sidecar.worker.durable import DurableRun as DurableRun
-    from sidecar.worker.durable import durable_run as durable_run
+    from sidecar.worker.agents.agent_approval import Approvals as Approvals
+    from sidecar.worker.agents.card import declare_durable as declare_durable
+    from sidecar.worker.agents.decorator import recorded as recorded
+    from sidecar.worker.agents.durable import DurableRun as DurableRun
+    from sidecar.worker.agents.durable import durable_run as durable_run
     from sidecar.worker.errors import ApprovalRequired as ApprovalRequired
     from sidecar.worker.errors import BudgetExceeded as BudgetExceeded
     from sidecar.worker.errors import DHPError as DHPError
@@ -66,7 +61,18 @@ if TYPE_CHECKING:
     from sidecar.worker.errors import TamperError as TamperError
     from sidecar.worker.errors import TransportError as TransportError
     from sidecar.worker.errors import ValidationError as ValidationError
-    from sidecar.worker.intents import dispatch as dispatch
+    from sidecar.worker.handoffs.approval import approve as approve
+    from sidecar.worker.handoffs.approval import deny as deny
+    from sidecar.worker.handoffs.claims import claim as claim
+    from sidecar.worker.handoffs.claims import recover as recover
+    from sidecar.worker.handoffs.context import TaskContext as TaskContext
+    from sidecar.worker.handoffs.intents import dispatch as dispatch
+    from sidecar.worker.handoffs.queries import Status as Status
+    from sidecar.worker.handoffs.queries import export as export
+    from sidecar.worker.handoffs.queries import last_checkpoint as last_checkpoint
+    from sidecar.worker.handoffs.queries import status as status
+    from sidecar.worker.handoffs.transfer import receive as receive
+    from sidecar.worker.handoffs.transfer import resume as resume
     from sidecar.worker.ledger import NOT_DONE as NOT_DONE
     from sidecar.worker.ledger import NoReceipt as NoReceipt
     from sidecar.worker.ledger import RunInfo as RunInfo
@@ -74,19 +80,13 @@ if TYPE_CHECKING:
     from sidecar.worker.net import DHPConfig as DHPConfig
     from sidecar.worker.net import NetShipper as NetShipper
     from sidecar.worker.net import TransportServer as TransportServer
-    from sidecar.worker.queries import Status as Status
-    from sidecar.worker.queries import export as export
-    from sidecar.worker.queries import last_checkpoint as last_checkpoint
-    from sidecar.worker.queries import status as status
     from sidecar.worker.runner import Runner3 as Runner3
-    from sidecar.worker.store import Store as Store
-    from sidecar.worker.transfer import receive as receive
-    from sidecar.worker.transfer import resume as resume
+    from sidecar.worker.storage.store import Store as Store
+    from sidecar.worker.storage.voter import StoreBackend as StoreBackend
+    from sidecar.worker.storage.voter import Voter as Voter
     from sidecar.worker.transport import transport_ingest as transport_ingest
     from sidecar.worker.transport import transport_ship_checkpoint as transport_ship_checkpoint
     from sidecar.worker.transport import transport_ship_envelope as transport_ship_envelope
-    from sidecar.worker.voter import StoreBackend as StoreBackend
-    from sidecar.worker.voter import Voter as Voter
 
 _HOMES = {
     "sidecar.errors": (
@@ -94,18 +94,18 @@ _HOMES = {
         "ResultRejected", "SidecarError", "StoreError", "UnknownHandoff", "WorkError",
     ),
     "sidecar.worker.adapters": ("Adapter", "FileEffect", "HttpEffect", "SqlEffect"),
-    "sidecar.worker.approval": ("approve", "deny"),
-    "sidecar.worker.card": ("declare_durable",),
-    "sidecar.worker.agent_approval": ("Approvals",),
-    "sidecar.worker.context": ("TaskContext",),
-    "sidecar.worker.decorator": ("recorded",),
-    "sidecar.worker.durable": ("DurableRun", "durable_run"),
+    "sidecar.worker.handoffs.approval": ("approve", "deny"),
+    "sidecar.worker.agents.card": ("declare_durable",),
+    "sidecar.worker.agents.agent_approval": ("Approvals",),
+    "sidecar.worker.handoffs.context": ("TaskContext",),
+    "sidecar.worker.agents.decorator": ("recorded",),
+    "sidecar.worker.agents.durable": ("DurableRun", "durable_run"),
     "sidecar.worker.ledger": ("NOT_DONE", "NoReceipt", "RunInfo", "UnknownOutcome"),
-    "sidecar.worker.transfer": ("receive", "resume"),
-    "sidecar.worker.claims": ("claim", "recover"),
-    "sidecar.worker.queries": ("Status", "export", "last_checkpoint", "status"),
-    "sidecar.worker.store": ("Store",),
-    "sidecar.worker.voter": ("StoreBackend", "Voter"),
+    "sidecar.worker.handoffs.transfer": ("receive", "resume"),
+    "sidecar.worker.handoffs.claims": ("claim", "recover"),
+    "sidecar.worker.handoffs.queries": ("Status", "export", "last_checkpoint", "status"),
+    "sidecar.worker.storage.store": ("Store",),
+    "sidecar.worker.storage.voter": ("StoreBackend", "Voter"),
     "sidecar.worker.errors": (
         "ApprovalRequired", "BudgetExceeded", "DHPError", "FencingError", "LeaseLost", "OversizePayload",
         "OwnershipError", "OwnershipLost", "StateError", "TamperError", "TransportError", "ValidationError",
@@ -113,7 +113,7 @@ _HOMES = {
     "sidecar.worker.net": ("DHPConfig", "NetShipper", "TransportServer"),
     "sidecar.worker.runner": ("Runner3",),
     "sidecar.worker.transport": ("transport_ingest", "transport_ship_checkpoint", "transport_ship_envelope"),
-    "sidecar.worker.intents": ("dispatch",),
+    "sidecar.worker.handoffs.intents": ("dispatch",),
 }  # fmt: skip
 if not TYPE_CHECKING:  # a type checker cannot evaluate this, and takes the names from the imports above
     __all__ = [name for names in _HOMES.values() for name in names]

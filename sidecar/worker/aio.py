@@ -20,12 +20,12 @@ from inspect import isawaitable
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from sidecar.worker import approval, claims, intents, queries, transfer
 from sidecar.worker.adapters import SqlEffect
-from sidecar.worker.context import TaskContext
-from sidecar.worker.effects import check
+from sidecar.worker.handoffs import approval, claims, intents, queries, transfer
+from sidecar.worker.handoffs.context import TaskContext
+from sidecar.worker.handoffs.effects import check
 from sidecar.worker.ledger import NOT_DONE
-from sidecar.worker.store import Store
+from sidecar.worker.storage.store import Store
 from sidecar.worker.threads import run_in_thread
 
 P = ParamSpec("P")

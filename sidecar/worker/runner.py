@@ -6,10 +6,10 @@ import secrets
 from pathlib import Path
 from typing import Any
 
-from sidecar.worker.claims import claim, recover
-from sidecar.worker.context import TaskContext
-from sidecar.worker.queries import last_checkpoint
-from sidecar.worker.store import Store
+from sidecar.worker.handoffs.claims import claim, recover
+from sidecar.worker.handoffs.context import TaskContext
+from sidecar.worker.handoffs.queries import last_checkpoint
+from sidecar.worker.storage.store import Store
 
 
 class Runner3:

@@ -15,10 +15,10 @@ from sidecar.errors import BadInput, TamperError, TransportError
 from sidecar.transport import logs, settings
 from sidecar.transport.settings import DHPConfig
 from sidecar.worker import validation
-from sidecar.worker.contract import check_schema
+from sidecar.worker.handoffs.contract import check_schema
+from sidecar.worker.handoffs.transfer import import_entries
 from sidecar.worker.runner import Runner3
-from sidecar.worker.store import Store, check_store
-from sidecar.worker.transfer import import_entries
+from sidecar.worker.storage.store import Store, check_store
 
 log = logging.getLogger(__name__)
 

@@ -1,4 +1,4 @@
-"""The table of docs/reference/options.md, written from the one in ``sidecar/config/__init__.py``."""
+"""The table of docs/reference/options.md, written from the one in ``sidecar/config``."""
 
 from __future__ import annotations
 

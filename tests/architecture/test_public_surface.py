@@ -135,7 +135,7 @@ def test_the_environment_is_read_in_one_place() -> None:
     known = {
         "sidecar/agent/sockets.py",  # that of the agent's processes
         "sidecar/cli.py",
-        "sidecar/config/__init__.py",
+        "sidecar/config/loading.py",
         "sidecar/config/paths.py",  # expands the variables in a path
         "sidecar/launch/advice.py",  # that of the agent's processes
         "sidecar/launch/process.py",  # hands it on to the keeper
@@ -149,7 +149,7 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/ops/production.py",  # PGSSLMODE, as libpq reads it
         "sidecar/store/postgres/connection.py",  # its defaults yield to libpq's own variables
         "sidecar/store/sqlite/migrations/env.py",
-        "sidecar/worker/client.py",  # a library has no command line: its token and certificates come from there
+        "sidecar/worker/storage/client.py",  # a library has no command line for its token and certificates
         "sidecar/telemetry/tracing.py",  # OpenTelemetry's standard variables
         "sidecar/tools/demo/accountant.py",  # a program of its own
         "sidecar/tools/demo/command.py",  # sets variables for its processes
@@ -157,12 +157,12 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/transport/settings.py",  # dhp-protocol's variables
         "sidecar/util/host.py",  # DHP_PORTABLE also applies to libraries, which have no configuration
         "sidecar/util/lineage.py",  # that of other processes
-        "sidecar/worker/store.py",  # expands the variables in a path
+        "sidecar/worker/storage/store.py",  # expands the variables in a path
         "sidecar/workspace/repository.py",  # git gets it without the secrets
         "sidecar/workspace/writers.py",  # that of other processes
     }
     in_the_agent = {name for name in readers if name.startswith("sidecar/hook/")}  # it has no configuration
-    in_the_agent.add("sidecar/worker/decorator.py")
+    in_the_agent.add("sidecar/worker/agents/decorator.py")
     assert readers <= known | handed_on | in_the_agent
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from sidecar.runtime.notices import NOT_BEGUN
+from sidecar.runtime.journals.notices import NOT_BEGUN
 from sidecar.tools.chaos import clocks
 from sidecar.tools.chaos.checks import checker
 from sidecar.tools.chaos.checks.checker import damaged_tasks, effects_count_once

@@ -16,7 +16,7 @@ from bridge.lifecycle.envelope import MessageKey, digest_of_message, handoff_id,
 from bridge.lifecycle.handoff import Handoff
 from sidecar.records import Caller
 from sidecar.runtime.environment import HostClock
-from sidecar.runtime.views import row_of
+from sidecar.runtime.journals.views import row_of
 from sidecar.store.sqlite.store import SqliteStore
 
 Json = dict[str, Any]

@@ -12,7 +12,7 @@ from sidecar.errors import Overloaded
 from sidecar.resources import memory
 from sidecar.resources.memory import MIB, Reservation
 from sidecar.runtime.concurrency import KeyedLock
-from sidecar.runtime.scheduler import RerunQueue
+from sidecar.runtime.scheduling.scheduler import RerunQueue
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from sidecar.cluster.membership.members import Members
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import StoreError, StoreUnavailable
 from sidecar.records import NO_METADATA, AppendMetadata
-from sidecar.runtime.views import last_activity_ms, row_of, task_identity
+from sidecar.runtime.journals.views import last_activity_ms, row_of, task_identity
 from sidecar.store.sqlite.queries import committed_positions
 from sidecar.store.sqlite.snapshot import RESTORED
 from sidecar.store.sqlite.store import SqliteStore

@@ -14,12 +14,12 @@ from bridge.forks.copies import FORK
 from bridge.jsontext import parse
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import PRINCIPAL
-from sidecar.console import REASON_MAX, visible
 from sidecar.errors import BadInput, OrderRefused, SidecarError
+from sidecar.ops.web.deps import ConsoleDeps
 from sidecar.ops.web.index import Row
-from sidecar.ops.web.mount import ConsoleDeps
 from sidecar.ports import StoreInspector
 from sidecar.records import TaskOrder
+from sidecar.util.command_line import REASON_MAX, visible
 
 TASKS_MAX = 1000
 _AT_ONCE = 4

@@ -42,10 +42,10 @@ from sidecar.ops.operators import read_body
 from sidecar.ops.orders import Answer
 from sidecar.ops.reviews import arguments_of, control_options
 from sidecar.ops.web import actions, pages, picture
+from sidecar.ops.web.deps import PREFIX, ConsoleDeps
 from sidecar.ops.web.hosts import Hosts
 from sidecar.ops.web.index import A2A_STATES, EXAMINED_MAX, QUIET_S, VIEWS, Filter, QueryResult, Row, TaskIndex
 from sidecar.ops.web.login import Logins
-from sidecar.ops.web.mount import PREFIX, ConsoleDeps
 from sidecar.ops.web.task import Question, TaskRecord, TaskRecords
 from sidecar.store.backends import backend_for
 from sidecar.util.background import wait_for_event

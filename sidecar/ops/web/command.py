@@ -26,7 +26,8 @@ from sidecar.net.hosts import only_known_hosts
 from sidecar.net.server import bind, server
 from sidecar.ops.client import control_request, send_task_order
 from sidecar.ops.operators import Operators
-from sidecar.ops.web.mount import PREFIX, ConsoleDeps, LazyConsole
+from sidecar.ops.web.deps import PREFIX, ConsoleDeps
+from sidecar.ops.web.mount import LazyConsole
 from sidecar.records import TaskOrder
 from sidecar.runtime.requirements import READ_EVERY_S, REQUIRES, checks_of
 from sidecar.store.backends import backend_for

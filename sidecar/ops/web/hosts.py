@@ -9,7 +9,7 @@ from urllib.parse import urldefrag
 
 from bridge.consensus.placement import MEMBERS
 from bridge.lifecycle.summary import WORKING
-from sidecar.ops.web.mount import ConsoleDeps
+from sidecar.ops.web.deps import ConsoleDeps
 from sidecar.ports import StoreInspector
 
 HOSTS_MAX = 500

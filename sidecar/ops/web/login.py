@@ -17,7 +17,7 @@ from starlette.responses import Response
 
 from sidecar.ops.operators import Operators
 from sidecar.ops.orders import Answer
-from sidecar.ops.web.mount import PREFIX
+from sidecar.ops.web.deps import PREFIX
 from sidecar.util.caches import BoundedDict
 
 SESSION_S = 12 * 3600

@@ -31,9 +31,9 @@ from sidecar.ops.calls import CallView, call_log, whole_request
 from sidecar.ops.inspect import MOVING, JournalReader, NoSuchTask, protection_of, read_verified, resolve
 from sidecar.ops.verify import Verdict, fold_valid_prefix, verify
 from sidecar.ops.web.conversation import Turn, conversation_of
+from sidecar.ops.web.deps import ClusterAccess
 from sidecar.ops.web.history import UNREADABLE, History
 from sidecar.ops.web.index import Row
-from sidecar.ops.web.mount import ClusterAccess
 from sidecar.ports import StoreInspector
 from sidecar.records import Json
 

@@ -21,7 +21,7 @@ from bridge.calls.coding_agents import killing_signal
 from sidecar.hook.commands.processes import are_alive
 from sidecar.proxy.commands.frames import Start
 from sidecar.proxy.processes import COMMAND, PART
-from sidecar.runtime.runs import Run
+from sidecar.runtime.agent_state.runs import Run
 from sidecar.util.users import User
 
 log = logging.getLogger(__name__)

@@ -33,7 +33,7 @@ from sidecar.proxy.messages import Recorder
 from sidecar.proxy.processes import PART, with_socket
 from sidecar.recording.journal import CallRefused, journal_unavailable
 from sidecar.resources import memory
-from sidecar.runtime.runs import Run
+from sidecar.runtime.agent_state.runs import Run
 from sidecar.util.background import cancel_and_wait, spawn
 
 log = logging.getLogger(__name__)

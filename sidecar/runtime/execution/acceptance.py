@@ -20,13 +20,13 @@ from bridge.lifecycle.states import GIVEN_UP, State
 from bridge.principals import is_authenticated
 from sidecar.ports import AgentRun, RunEnd
 from sidecar.records import Caller, Json, KeyRow
+from sidecar.runtime.agent_state.contexts import reservation
+from sidecar.runtime.agent_state.inquiries import Question, Reply, in_tenant, query_local_agent
+from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.concurrency import BackgroundTasks
-from sidecar.runtime.contexts import reservation
-from sidecar.runtime.credentials import DIGESTS, HEADERS, ClientCredentials
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.inquiries import Question, Reply, in_tenant, query_local_agent
-from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.journals.credentials import DIGESTS, HEADERS, ClientCredentials
+from sidecar.runtime.journals.journal import OwnedJournal
 
 PROBE_WAIT_S = 0.5
 """How long the first event waits for a slow agent to say whether it is open."""

@@ -32,18 +32,18 @@ from sidecar.errors import AgentBusy, AgentError, AgentRefuses, SecretUnreadable
 from sidecar.ports import AgentRun, RunEnd
 from sidecar.records import Json
 from sidecar.responses import CALLER, QUERY
+from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.openings import Opening
+from sidecar.runtime.agent_state.runs import Run, Runs, Zombie
+from sidecar.runtime.agent_state.traces import TraceReservations
 from sidecar.runtime.concurrency import BackgroundTasks
-from sidecar.runtime.credentials import HEADERS, ClientCredentials, put_in_force
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.acceptance import Acceptance
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.execution.responses import TaskResponses, error_of, seal_response
-from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.local_agent import LocalAgent
-from sidecar.runtime.openings import Opening
-from sidecar.runtime.runs import Run, Runs, Zombie
-from sidecar.runtime.traces import TraceReservations
-from sidecar.runtime.views import ViewBuilder
+from sidecar.runtime.journals.credentials import HEADERS, ClientCredentials, put_in_force
+from sidecar.runtime.journals.journal import OwnedJournal
+from sidecar.runtime.journals.views import ViewBuilder
 
 log = logging.getLogger(__name__)
 

@@ -28,8 +28,8 @@ from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.endings import RunFinisher
 from sidecar.runtime.execution.operations import AgentOperations
 from sidecar.runtime.execution.output import OutputUnavailable
-from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.scheduler import RunScheduler
+from sidecar.runtime.journals.journal import OwnedJournal
+from sidecar.runtime.scheduling.scheduler import RunScheduler
 
 log = logging.getLogger(__name__)
 

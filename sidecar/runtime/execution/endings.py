@@ -27,15 +27,15 @@ from bridge.run.state import Request
 from sidecar.errors import StoreError
 from sidecar.ports import EntryReader
 from sidecar.records import Caller, Json
-from sidecar.runtime import notices
-from sidecar.runtime.backlog import Backlog
+from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.operations import AgentOperations
 from sidecar.runtime.execution.relay import Relay
-from sidecar.runtime.journal import READ_BYTES, READ_ENTRIES, OwnedJournal
-from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.journals import notices
+from sidecar.runtime.journals.journal import READ_BYTES, READ_ENTRIES, OwnedJournal
+from sidecar.runtime.journals.views import ViewBuilder
+from sidecar.runtime.scheduling.backlog import Backlog
 from sidecar.runtime.sessions import OwnLease
-from sidecar.runtime.views import ViewBuilder
 from sidecar.util.background import backoff
 
 log = logging.getLogger(__name__)

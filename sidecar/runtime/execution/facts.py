@@ -10,10 +10,10 @@ from bridge.a2a.turns.repeats import unrecorded_uses
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.run.state import Request, RequestKind
-from sidecar.runtime.backlog import Backlog
+from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.operations import AgentOperations
-from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.scheduling.backlog import Backlog
 from sidecar.runtime.sessions import OwnLease
 
 

@@ -22,7 +22,7 @@ from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.execution.calls import TaskAgentClient
 from sidecar.runtime.execution.output import OutputUnavailable, TaskOutput
 from sidecar.runtime.execution.relay import Relay
-from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.journals.journal import OwnedJournal
 
 LATE_EVENTS_S = 5.0
 """How long a stream is still read after its task has ended."""

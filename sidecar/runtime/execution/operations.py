@@ -28,6 +28,9 @@ from sidecar.failpoints import reach
 from sidecar.ports import AgentRun, Probe
 from sidecar.records import Json
 from sidecar.resources import memory
+from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
+from sidecar.runtime.agent_state.lookups import ContextLookup
+from sidecar.runtime.agent_state.runs import Turn
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import RequestBuilder, TaskAgentClient
@@ -36,12 +39,9 @@ from sidecar.runtime.execution.output import OutputUnavailable, TaskOutput
 from sidecar.runtime.execution.restore import ConversationRestorer, EarlierTasks
 from sidecar.runtime.execution.stream import TurnStream, read_error
 from sidecar.runtime.execution.turns import ConversationCheck
-from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.local_agent import AgentProcess, LocalAgent
-from sidecar.runtime.lookups import ContextLookup
-from sidecar.runtime.runs import Turn
+from sidecar.runtime.journals.journal import OwnedJournal
+from sidecar.runtime.journals.views import ViewBuilder
 from sidecar.runtime.sessions import PeerDirectory
-from sidecar.runtime.views import ViewBuilder
 from sidecar.runtime.workspace.turns import TaskWorkspace
 
 log = logging.getLogger(__name__)

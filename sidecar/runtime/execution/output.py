@@ -24,10 +24,10 @@ from sidecar.ports import EntryReader, ReplicaCache
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import READ_BYTES, READ_ENTRIES, RETRY_MAX_S, OwnedJournal
-from sidecar.runtime.scheduler import RerunQueue
-from sidecar.runtime.streams import StreamHub
-from sidecar.runtime.views import UNLOAD_BYTES, ViewBuilder
+from sidecar.runtime.journals.journal import READ_BYTES, READ_ENTRIES, RETRY_MAX_S, OwnedJournal
+from sidecar.runtime.journals.streams import StreamHub
+from sidecar.runtime.journals.views import UNLOAD_BYTES, ViewBuilder
+from sidecar.runtime.scheduling.scheduler import RerunQueue
 
 BYTES_PER_ITEM = 16
 """Unloading visits every status and artifact. To stay linear, it waits for this much new output for each."""

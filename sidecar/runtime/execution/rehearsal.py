@@ -30,10 +30,10 @@ from bridge.calls.attribution import tagged
 from sidecar.errors import AgentError, AgentUnavailable
 from sidecar.ports import AgentLink, EndKind
 from sidecar.records import Json
+from sidecar.runtime.agent_state.runs import Run, Runs, Zombie
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.execution.turns import AGENT_QUERY_TIMEOUT_S, TurnReader
-from sidecar.runtime.runs import Run, Runs, Zombie
 
 AFTER_MISS_S = 2.0
 """How long a hidden run may take to end by itself after a refused call, before it is cancelled."""

@@ -60,13 +60,13 @@ from bridge.protection import in_words, repeated_uses
 from bridge.review import open_question
 from bridge.run import inputs as on
 from sidecar.config import Config
-from sidecar.console import visible
 from sidecar.records import Json, KeyRow
-from sidecar.runtime.contexts import reply_row
+from sidecar.runtime.agent_state.contexts import reply_row
+from sidecar.runtime.agent_state.local_agent import AgentProcess
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.local_agent import AgentProcess
-from sidecar.runtime.views import ViewBuilder
+from sidecar.runtime.journals.journal import OwnedJournal
+from sidecar.runtime.journals.views import ViewBuilder
+from sidecar.util.command_line import visible
 from sidecar.util.host import home
 
 log = logging.getLogger(__name__)

@@ -22,9 +22,9 @@ from sidecar.errors import ConfigError, SecretUnreadable
 from sidecar.ports import RunEnd, Sealer
 from sidecar.records import Json
 from sidecar.responses import AgentResponse, CookieJar, TaskHeaders
-from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.journals.credentials import ClientCredentials
+from sidecar.runtime.journals.journal import OwnedJournal
 
 log = logging.getLogger(__name__)
 

@@ -23,23 +23,23 @@ from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.review import DONE
 from bridge.run.state import Request
-from sidecar.console import visible
 from sidecar.errors import AgentUnavailable, StoreError
 from sidecar.ports import EntryReader, KeyValue
 from sidecar.records import Caller, Json, TaskView
-from sidecar.runtime.environment import Environment
-from sidecar.runtime.execution.rehearsal import Rehearsal
-from sidecar.runtime.execution.relay import Relay
-from sidecar.runtime.journal import OwnedJournal, entries_of
-from sidecar.runtime.local_agent import LocalAgent
-from sidecar.runtime.lookups import (
+from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.lookups import (
     BINDING_LOOKUPS_MAX,
     RESTORED_TASKS_MAX,
     ContextLookup,
     has_ended,
     references_of,
 )
-from sidecar.runtime.runs import Runs
+from sidecar.runtime.agent_state.runs import Runs
+from sidecar.runtime.environment import Environment
+from sidecar.runtime.execution.rehearsal import Rehearsal
+from sidecar.runtime.execution.relay import Relay
+from sidecar.runtime.journals.journal import OwnedJournal, entries_of
+from sidecar.util.command_line import visible
 
 log = logging.getLogger(__name__)
 

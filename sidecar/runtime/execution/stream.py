@@ -41,7 +41,7 @@ from sidecar.runtime.execution.follow_ups import LATE_EVENTS_S, FollowUps
 from sidecar.runtime.execution.output import TaskOutput
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.execution.turns import ConversationCheck, TurnReader, completes
-from sidecar.runtime.views import FINISHED_BYTES_MAX
+from sidecar.runtime.journals.views import FINISHED_BYTES_MAX
 
 _CLOSES = {
     EndKind.CLEAN: Close.CLEAN,

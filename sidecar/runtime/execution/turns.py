@@ -16,11 +16,11 @@ from sidecar.errors import AgentError, StoreError
 from sidecar.ports import AgentRun, EndKind
 from sidecar.records import Json, TaskView
 from sidecar.resources import memory
-from sidecar.runtime.bindings import Binding
+from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.lookups import LOOKUP_TIMEOUT_S, ContextLookup, has_ended
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.relay import Relay
-from sidecar.runtime.local_agent import LocalAgent
-from sidecar.runtime.lookups import LOOKUP_TIMEOUT_S, ContextLookup, has_ended
+from sidecar.runtime.journals.bindings import Binding
 
 log = logging.getLogger(__name__)
 

@@ -13,7 +13,7 @@ from bridge.journal import Kind
 from bridge.jsontext import parse_stored
 from sidecar.ports import CHILD_NOT_FOUND, EntryReader, PushSender
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import entries_of
+from sidecar.runtime.journals.journal import entries_of
 
 log = logging.getLogger(__name__)
 

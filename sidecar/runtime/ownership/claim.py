@@ -24,10 +24,10 @@ from bridge.lifecycle.work import is_worker_journal
 from sidecar.failpoints import reach
 from sidecar.ports import JournalStore
 from sidecar.records import Json, KeyRow, TaskView
+from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.journals.views import ViewBuilder
 from sidecar.runtime.sessions import OwnLease
-from sidecar.runtime.views import ViewBuilder
 
 CLAIM_TRIES = 4
 

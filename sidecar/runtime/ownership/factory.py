@@ -12,9 +12,11 @@ from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.journal import Entry
 from bridge.lifecycle.handoff import Handoff
 from sidecar.ports import EntryReader, Inbox, JournalStore, KeyValue, ReplicaCache
-from sidecar.runtime.backlog import Backlog
+from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.lookups import ContextLookup, redirect_first_message
+from sidecar.runtime.agent_state.runs import Runs
+from sidecar.runtime.agent_state.traces import TraceReservations
 from sidecar.runtime.concurrency import BackgroundTasks
-from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import RequestBuilder, TaskAgentClient
 from sidecar.runtime.execution.driver import RunDriver
@@ -23,16 +25,14 @@ from sidecar.runtime.execution.facts import LiveFacts
 from sidecar.runtime.execution.operations import AgentOperations
 from sidecar.runtime.execution.output import TaskOutput
 from sidecar.runtime.execution.restore import ConversationRestorer
-from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.local_agent import LocalAgent
-from sidecar.runtime.lookups import ContextLookup, redirect_first_message
+from sidecar.runtime.journals.credentials import ClientCredentials
+from sidecar.runtime.journals.journal import OwnedJournal
+from sidecar.runtime.journals.streams import StreamHub
+from sidecar.runtime.journals.views import ViewBuilder
 from sidecar.runtime.ownership.owner import Owner
-from sidecar.runtime.runs import Runs
-from sidecar.runtime.scheduler import RunScheduler
+from sidecar.runtime.scheduling.backlog import Backlog
+from sidecar.runtime.scheduling.scheduler import RunScheduler
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.runtime.streams import StreamHub
-from sidecar.runtime.traces import TraceReservations
-from sidecar.runtime.views import ViewBuilder
 from sidecar.runtime.workspace.turns import TaskWorkspace
 
 

@@ -14,7 +14,7 @@ from bridge.lifecycle.states import State
 from bridge.run.transitions import doubts_only_output
 from sidecar.errors import Fenced
 from sidecar.records import InboxRow, Json, KeyRow
-from sidecar.runtime.lookups import InboxStore
+from sidecar.runtime.agent_state.lookups import InboxStore
 from sidecar.runtime.ownership.owner import Owner
 from sidecar.runtime.ownership.registry import FROM_CALLERS, OwnerRegistry
 from sidecar.runtime.requirements import PROOF
@@ -41,7 +41,7 @@ async def apply_order(owner: Owner, order: Json, inbox: Sequence[int] = ()) -> N
 
     Args:
         owner: the task's owner.
-        order: ``{action, by, fence, ...}``, as built by ``runtime.admin``.
+        order: ``{action, by, fence, ...}``, as built by ``runtime.operators.admin``.
         inbox: ids of the inbox rows that carried it.
     """
     handoff = owner.journal.handoff

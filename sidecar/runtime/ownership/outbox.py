@@ -21,11 +21,11 @@ from sidecar.ports import DeliveryResult, EntryReader, Notification, PushSender
 from sidecar.records import Frame
 from sidecar.resources import memory
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import OwnedJournal
+from sidecar.runtime.journals.journal import OwnedJournal
+from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.ownership.children import RemoteChildren
 from sidecar.runtime.ownership.owner import Owner, OwnerTable
 from sidecar.runtime.sessions import OwnLease
-from sidecar.runtime.streams import StreamHub
 from sidecar.util.background import backoff, cancel_all, spawn
 
 log = logging.getLogger(__name__)

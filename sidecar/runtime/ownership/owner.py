@@ -21,17 +21,17 @@ from bridge.run.state import Request, RequestKind, RunPhase
 from sidecar.errors import StoreError
 from sidecar.ports import EntryReader
 from sidecar.records import Json, KeyRow
-from sidecar.runtime import notices
-from sidecar.runtime.bindings import BindingCache
 from sidecar.runtime.concurrency import BackgroundTasks
-from sidecar.runtime.credentials import HEADERS, put_in_force
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.driver import RunDriver
 from sidecar.runtime.execution.facts import due_messages
 from sidecar.runtime.execution.operations import CANCEL_GRACE_S
-from sidecar.runtime.journal import OwnedJournal, entries_of
+from sidecar.runtime.journals import notices
+from sidecar.runtime.journals.bindings import BindingCache
+from sidecar.runtime.journals.credentials import HEADERS, put_in_force
+from sidecar.runtime.journals.journal import OwnedJournal, entries_of
+from sidecar.runtime.journals.views import ViewBuilder
 from sidecar.runtime.ownership.children import RemoteChildren
-from sidecar.runtime.views import ViewBuilder
 
 # -----------------------------------------------------------------------------------------------------------------
 # Deduplication of later messages: tells a retry from a new message that reuses a messageId.

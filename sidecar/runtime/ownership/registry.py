@@ -30,18 +30,18 @@ from sidecar.failpoints import reach
 from sidecar.ports import AgentLink, Inbox, Placement, PushSender, ReplicaCache, TaskCatalog
 from sidecar.records import AcceptedMessage, Caller, HandoffRow, Json, KeyRow, ListQuery, SendCall, TaskView
 from sidecar.resources import memory
+from sidecar.runtime.agent_state.lookups import LOOKUP_TIMEOUT_S
 from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import READ_ENTRIES
-from sidecar.runtime.lookups import LOOKUP_TIMEOUT_S
+from sidecar.runtime.journals.journal import READ_ENTRIES
+from sidecar.runtime.journals.streams import StreamHub
+from sidecar.runtime.journals.views import ViewBuilder
 from sidecar.runtime.ownership.claim import Claimer, LoadedHandoff, shown_in
 from sidecar.runtime.ownership.factory import OwnerFactory
 from sidecar.runtime.ownership.outbox import Outboxes
 from sidecar.runtime.ownership.owner import Owner, OwnerTable
 from sidecar.runtime.requirements import GroupRequirement
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
-from sidecar.runtime.streams import StreamHub
-from sidecar.runtime.views import ViewBuilder
 
 log = logging.getLogger(__name__)
 

@@ -23,10 +23,10 @@ from bridge.lifecycle.queue import (
 )
 from sidecar.errors import ConfigError, SidecarError, StoreError
 from sidecar.ports import AgentLink, QueueIndex
-from sidecar.runtime.backlog import COUNT_S, Backlog
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.recovery.survivors import Survivors
+from sidecar.runtime.scheduling.backlog import COUNT_S, Backlog
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.telemetry.context import LogThrottle
 from sidecar.util.background import wait_for_event

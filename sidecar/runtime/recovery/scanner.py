@@ -45,10 +45,11 @@ from sidecar.errors import SidecarError, StoreError
 from sidecar.ports import Inbox, JournalStore, WorkScan
 from sidecar.records import Caller, HandoffRow, SessionRow
 from sidecar.resources import memory
-from sidecar.runtime import notices
-from sidecar.runtime.cards import OF_COMMAND
+from sidecar.runtime.agent_state.cards import OF_COMMAND
+from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.runs import token_of_run
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.journals import notices
 from sidecar.runtime.ownership.claim import Claimer, LoadedHandoff
 from sidecar.runtime.ownership.inbox import InboxConsumer
 from sidecar.runtime.ownership.owner import Owner
@@ -62,7 +63,6 @@ from sidecar.runtime.recovery.reclaim import (
     reclaim_after_promise,
     release_unrunnable,
 )
-from sidecar.runtime.runs import token_of_run
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.telemetry.context import PLAIN, LogThrottle
 from sidecar.util.background import cancel_all, spawn, wait_for_event

@@ -24,14 +24,14 @@ from bridge.lifecycle.states import State
 from sidecar.errors import AgentError, AgentLacksOperation, StoreUnavailable
 from sidecar.ports import KeyValue, Readiness, WorkScan
 from sidecar.records import HandoffRow
-from sidecar.runtime.credentials import ClientCredentials
+from sidecar.runtime.agent_state.inquiries import in_tenant
+from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
+from sidecar.runtime.agent_state.openings import Opening
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import StoredHeaders
-from sidecar.runtime.inquiries import in_tenant
-from sidecar.runtime.journal import entries_of
-from sidecar.runtime.local_agent import AgentProcess, LocalAgent
-from sidecar.runtime.openings import Opening
-from sidecar.runtime.scheduler import AgentSlots
+from sidecar.runtime.journals.credentials import ClientCredentials
+from sidecar.runtime.journals.journal import entries_of
+from sidecar.runtime.scheduling.scheduler import AgentSlots
 from sidecar.runtime.sessions import OwnLease
 
 log = logging.getLogger(__name__)

@@ -12,9 +12,9 @@ import asyncio
 import logging
 
 from sidecar.ports import Probe
+from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.local_agent import LocalAgent
 from sidecar.runtime.ownership.owner import Owner, OwnerTable
 from sidecar.util.caches import BoundedDict
 

@@ -31,11 +31,11 @@ from bridge.lifecycle.handoff import Handoff
 from sidecar.errors import AgentUnavailable, StoreError, StoreUnavailable
 from sidecar.ports import AgentLink
 from sidecar.records import Caller, Json, KeyRow, TaskView, Use
+from sidecar.runtime.agent_state.inquiries import NO_REPLY, Inquiries, Question, Reply, in_tenant
 from sidecar.runtime.concurrency import ExpiringCache, KeyedLock
-from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import StoredHeaders
-from sidecar.runtime.inquiries import NO_REPLY, Inquiries, Question, Reply, in_tenant
+from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requests.owners import TaskOwners
 from sidecar.runtime.requests.reads import RequestStore, not_found

@@ -30,18 +30,18 @@ from sidecar.errors import AgentError, AgentTimeout, AgentUnavailable
 from sidecar.ports import TaskCatalog
 from sidecar.records import Caller, Json, ListQuery
 from sidecar.resources.limits import AdaptiveTimeouts
-from sidecar.runtime.bindings import was_bound
+from sidecar.runtime.agent_state.contexts import is_foreign, reservation
+from sidecar.runtime.agent_state.inquiries import Question, in_tenant, query_local_agent
+from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.concurrency import ExpiringCache, KeyedLock
-from sidecar.runtime.contexts import is_foreign, reservation
-from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.inquiries import Question, in_tenant, query_local_agent
-from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.journals.bindings import was_bound
+from sidecar.runtime.journals.credentials import ClientCredentials
+from sidecar.runtime.journals.views import row_of
 from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requests.access import agent_unreachable_error
 from sidecar.runtime.sessions import OwnLease
-from sidecar.runtime.views import row_of
 
 log = logging.getLogger(__name__)
 

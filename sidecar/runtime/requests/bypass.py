@@ -36,11 +36,11 @@ from sidecar.records import (
     SendCall,
     Use,
 )
+from sidecar.runtime.agent_state.contexts import is_foreign
 from sidecar.runtime.concurrency import ExpiringCache
-from sidecar.runtime.contexts import is_foreign
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.responses import error_of, unusable_response
-from sidecar.runtime.notices import task_ended_error
+from sidecar.runtime.journals.notices import task_ended_error
 from sidecar.runtime.requests.reads import not_found
 
 log = logging.getLogger(__name__)

@@ -33,9 +33,10 @@ from bridge.lifecycle.states import State
 from sidecar.ports import AgentLink, TaskCatalog
 from sidecar.records import AcceptedMessage, Caller, HandoffRow, Json, KeyRow, SendCall
 from sidecar.runtime.concurrency import KeyedLock
-from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.notices import retryable, task_ended_error
+from sidecar.runtime.journals.credentials import ClientCredentials
+from sidecar.runtime.journals.notices import retryable, task_ended_error
+from sidecar.runtime.journals.streams import input_label
 from sidecar.runtime.ownership import owner
 from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.registry import OwnerRegistry
@@ -43,7 +44,6 @@ from sidecar.runtime.requests.access import AccessControl
 from sidecar.runtime.requests.push_configs import TaskPushConfigs
 from sidecar.runtime.requests.reads import TaskQueries, not_found
 from sidecar.runtime.sessions import OwnLease
-from sidecar.runtime.streams import input_label
 from sidecar.telemetry.requests import request_notes
 
 DISPATCH_TRIES = 20

@@ -14,9 +14,9 @@ from bridge.a2a.auth.access import Answer, CallerRelation, TaskAccess, caller_re
 from bridge.a2a.protocol.params import PAGE_SIZE_MAX
 from sidecar.ports import TaskCatalog
 from sidecar.records import Caller, ListQuery, TaskView, ViewPage
+from sidecar.runtime.agent_state.inquiries import PAGES_MAX, Question, Reply, in_tenant
 from sidecar.runtime.concurrency import KeyedLock
-from sidecar.runtime.credentials import ClientCredentials
-from sidecar.runtime.inquiries import PAGES_MAX, Question, Reply, in_tenant
+from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.requests.access import ANONYMOUS, AccessControl
 from sidecar.runtime.requests.reads import LISTED_AT_ONCE, LISTED_AT_ONCE_BYTES
 

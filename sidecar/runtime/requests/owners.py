@@ -15,9 +15,9 @@ from bridge.lifecycle.states import TRANSITIONS
 from sidecar.errors import StoreError, StoreUnavailable
 from sidecar.records import Json
 from sidecar.runtime.concurrency import ExpiringCache, KeyedLock
-from sidecar.runtime.credentials import ClientCredentials
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import read_pages
+from sidecar.runtime.journals.credentials import ClientCredentials
+from sidecar.runtime.journals.journal import read_pages
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requests.reads import AHEAD_POLLS_MAX, AHEAD_S, READ_BYTES, RequestStore
 

@@ -25,12 +25,12 @@ from sidecar.errors import AgentError, RpcError, StoreUnavailable
 from sidecar.ports import EntryReader, PushSender
 from sidecar.records import AcceptedMessage, Caller, Json, SendCall
 from sidecar.resources import memory
+from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requests.reads import TaskQueries
-from sidecar.runtime.streams import StreamHub
 
 log = logging.getLogger(__name__)
 

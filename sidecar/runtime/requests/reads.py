@@ -30,7 +30,7 @@ from sidecar.records import Caller, Json, ListPage, ListQuery, TaskView, ViewPag
 from sidecar.resources import memory
 from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import entries_of, read_pages
+from sidecar.runtime.journals.journal import entries_of, read_pages
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.sessions import OwnLease
 

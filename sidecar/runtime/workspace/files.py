@@ -36,7 +36,7 @@ from sidecar.failpoints import reach
 from sidecar.ports import EntryReader
 from sidecar.records import Json
 from sidecar.resources import memory
-from sidecar.runtime.journal import OwnedJournal, entries_of
+from sidecar.runtime.journals.journal import OwnedJournal, entries_of
 from sidecar.util.users import User
 from sidecar.workspace import room, writers
 from sidecar.workspace.directory import Digests, Directory

@@ -20,8 +20,8 @@ from bridge.workspace.history import FIRST_TURN
 from sidecar.config import Config
 from sidecar.errors import StoreError, WorkspaceError
 from sidecar.ports import EntryReader
-from sidecar.runtime.journal import entries_of
-from sidecar.runtime.runs import Runs, token_of_run
+from sidecar.runtime.agent_state.runs import Runs, token_of_run
+from sidecar.runtime.journals.journal import entries_of
 from sidecar.runtime.workspace.files import FileSource, TaskFiles, read_history
 from sidecar.runtime.workspace.restores import Restorer
 

@@ -25,11 +25,11 @@ from sidecar.config.workspace import OWN_DIRECTORY
 from sidecar.errors import AgentError, ConfigError, FilesInDoubt, WorkspaceError
 from sidecar.ports import AgentLink, EntryReader
 from sidecar.records import Json
+from sidecar.runtime.agent_state.lookups import ContextLookup
+from sidecar.runtime.agent_state.runs import Runs, token_of_run
 from sidecar.runtime.environment import Environment
-from sidecar.runtime.journal import OwnedJournal
-from sidecar.runtime.lookups import ContextLookup
-from sidecar.runtime.runs import Runs, token_of_run
-from sidecar.runtime.views import ViewBuilder
+from sidecar.runtime.journals.journal import OwnedJournal
+from sidecar.runtime.journals.views import ViewBuilder
 from sidecar.runtime.workspace.calls import RunFiles
 from sidecar.runtime.workspace.displaced import displaced_notice, drop_spare_pins
 from sidecar.runtime.workspace.files import FileJournal, TaskFiles, read_history

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from sidecar.console import (
+from sidecar.util.command_line import (
     BOLD,
     GREEN,
     RED,

@@ -33,7 +33,7 @@ from sidecar.worker import (
     status,
 )
 from sidecar.worker import approve as approve_request
-from sidecar.worker.store import file_of
+from sidecar.worker.storage.store import file_of
 
 __all__ = [
     "BRIEF_S", "REFUSED", "altered", "approve", "claim", "dispatch", "export", "last_checkpoint", "opened",

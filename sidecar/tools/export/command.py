@@ -13,7 +13,6 @@ from bridge.journal import Entry, to_line
 from bridge.lifecycle.erasure import is_erased
 from sidecar.config import Config
 from sidecar.config.keys import KeyRing
-from sidecar.console import visible
 from sidecar.errors import ConfigError, SecretUnreadable
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, Unreadable, export, read_journal, resolve
 from sidecar.ops.readonly import open_journals
@@ -22,6 +21,7 @@ from sidecar.push.vault import Vault
 from sidecar.records import Json
 from sidecar.store.backends import postgres_backend
 from sidecar.tools.export.redaction import Redaction
+from sidecar.util.command_line import visible
 
 _PLACES_MAX, _WIDEST = 20, 300
 _DAMAGED = (BridgeError, AttributeError, TypeError, LookupError, ValueError, RecursionError)

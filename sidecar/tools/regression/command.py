@@ -28,26 +28,26 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import FINAL, State
 from sidecar.config import Config, load, validate_for_run
 from sidecar.config.agent_variables import for_agent
-from sidecar.console import (
-    EXIT_INTERRUPTED,
-    GREEN,
-    RED,
-    counted,
-    visible,
-)
 from sidecar.errors import AgentExited, ConfigError, SecretUnreadable
 from sidecar.main import Sidecar, serve
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.ports import Sealer
 from sidecar.proxy.offline import OfflineRecorder
 from sidecar.records import Json
-from sidecar.runtime.journal import entries_of
-from sidecar.runtime.views import task_identity
+from sidecar.runtime.journals.journal import entries_of
+from sidecar.runtime.journals.views import task_identity
 from sidecar.telemetry.logs import configure
 from sidecar.tools.regression import namespace
 from sidecar.tools.regression.cases import Case, cases_of
 from sidecar.tools.regression.containment import Containment
 from sidecar.tools.regression.sandbox import Sandbox, stand_in_keys
+from sidecar.util.command_line import (
+    EXIT_INTERRUPTED,
+    GREEN,
+    RED,
+    counted,
+    visible,
+)
 
 POLL_S = 0.02
 DIFF_LINES_MAX, LOG_LINES, LINE_MAX = 200, 20, 1000

@@ -21,7 +21,6 @@ from bridge.jsontext import Json
 from bridge.lifecycle.handoff import Handoff
 from bridge.protection import NOT_OBSERVED, Protection, repeated_uses
 from sidecar.config import Config
-from sidecar.console import EXIT_INTERRUPTED, GREEN, RED, counted, visible
 from sidecar.errors import ConfigError
 from sidecar.hook.commands.processes import are_alive
 from sidecar.launch.link import LaunchedLink
@@ -31,6 +30,7 @@ from sidecar.tools.regression import command
 from sidecar.tools.regression.cases import Case, cases_of
 from sidecar.tools.regression.command import Trial
 from sidecar.tools.regression.containment import Containment, Use
+from sidecar.util.command_line import EXIT_INTERRUPTED, GREEN, RED, counted, visible
 from sidecar.util.host import home
 
 BAR_WIDTH = 24

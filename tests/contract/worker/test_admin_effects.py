@@ -24,7 +24,7 @@ from sidecar.worker import (
     receive,
     status,
 )
-from sidecar.worker.admin import carry_out
+from sidecar.worker.handoffs.admin import carry_out
 from tests.contract.worker.conftest import OpenStore
 
 

@@ -191,7 +191,7 @@ def request_approval(store: Store, handoff: str, worker: str = "w1", table: str 
         raise Killed
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("sidecar.worker.context.wait", killed)
+        patch.setattr("sidecar.worker.handoffs.context.wait", killed)
         with pytest.raises(Killed):
             claim(store, handoff, worker).require_approval("drop", {"table": table}, wait_s=3600)
 

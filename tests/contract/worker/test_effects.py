@@ -38,7 +38,7 @@ from sidecar.worker import (
     export,
     status,
 )
-from sidecar.worker.admin import carry_out
+from sidecar.worker.handoffs.admin import carry_out
 from tests.contract.worker.conftest import not_remote
 from tests.contract.worker.support.memory import Killed, MemoryVoter, SharedState
 
@@ -321,7 +321,7 @@ def test_an_effect_that_hangs_is_not_waited_for_for_ever(store: Store, monkeypat
     def hangs(_: str) -> None:
         with pytest.raises(BudgetExhausted):
             work.note_step()
-        monkeypatch.setattr("sidecar.worker.journal.RECEIPT_WAIT_S", 0)
+        monkeypatch.setattr("sidecar.worker.storage.journal.RECEIPT_WAIT_S", 0)
         until = time.monotonic() + 30
         while status(store, work.handoff)["status"] != "failed":
             assert time.monotonic() < until

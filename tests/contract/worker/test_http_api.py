@@ -24,8 +24,8 @@ from schemathesis.specs.openapi.checks import (
 
 from sidecar.errors import StoreError
 from sidecar.worker import BadInput, BudgetExhausted, Fenced, Store, aio, claim, dispatch, export, recover, status
-from sidecar.worker.client import _base
-from sidecar.worker.routes import ROUTES
+from sidecar.worker.storage.client import _base
+from sidecar.worker.storage.routes import ROUTES
 from tests.contract.worker.support.remote import served, until
 
 KEYS = itertools.count()

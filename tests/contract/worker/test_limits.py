@@ -29,7 +29,7 @@ class Time:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.s = 1000.0
-        monkeypatch.setattr("sidecar.worker.journal.time", self)
+        monkeypatch.setattr("sidecar.worker.storage.journal.time", self)
 
     def monotonic(self) -> float:
         return self.s

@@ -8,7 +8,7 @@ from bridge.a2a.task.journal_fold import refold
 from bridge.consensus.quorum import Appended
 from bridge.journal import Draft, Kind, chain, genesis
 from sidecar.records import AppendMetadata, Caller
-from sidecar.runtime.views import row_of
+from sidecar.runtime.journals.views import row_of
 from tests.chaos.written import CONTEXT, Journal
 from tests.hosts.membership.test_join import joined_gateway
 from tests.hosts.support.cluster import LEASE, cluster, verify

@@ -122,4 +122,5 @@ async def test_an_operator_follows_a_kill_resolves_the_review_and_cancels_a_stuc
 
 def test_a_sidecar_starts_without_importing_the_console():
     code = "import sys, sidecar.main; print([m for m in sys.modules if 'jinja' in m or '.ops.web.' in m])"
-    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "['sidecar.ops.web.mount']\n"
+    imported = subprocess.check_output([sys.executable, "-c", code], text=True)
+    assert imported == "['sidecar.ops.web.deps', 'sidecar.ops.web.mount']\n"

@@ -18,7 +18,7 @@ from sidecar.ops.operators import Operators
 from sidecar.ops.web import index
 from sidecar.ops.web.mount import ConsoleDeps, LazyConsole
 from sidecar.records import TaskOrder
-from sidecar.worker.admin import carry_out, carry_out_at
+from sidecar.worker.handoffs.admin import carry_out, carry_out_at
 from tests.integration.support.console import HOSTILE, Visitor, dead_letter, words
 
 TOKEN = "an-operator-token-of-sufficient-length"

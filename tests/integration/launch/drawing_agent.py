@@ -17,7 +17,7 @@ from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from sidecar.worker.decorator import recorded
+from sidecar.worker.agents.decorator import recorded
 
 DIRECTORY = Path(sys.argv[1])
 PUT = "import sys, uuid, urllib.request as r; r.urlopen(sys.argv[1], str(uuid.uuid4()).encode()).read()"

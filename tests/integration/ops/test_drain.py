@@ -14,7 +14,7 @@ from sidecar.net.server import REUSE_S
 from sidecar.ops import drain
 from sidecar.ops.cluster import awaited_voters
 from sidecar.ops.operators import Operators
-from sidecar.runtime.lease import LAST_RESPONSES_S
+from sidecar.runtime.ownership.lease import LAST_RESPONSES_S
 from sidecar.testing.processes import CARD_PATH, Process
 from tests.hosts.support.cluster import cluster
 from tests.integration.support.stage import V1, message, wait_for

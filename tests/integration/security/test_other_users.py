@@ -10,7 +10,7 @@ import aiohttp
 import pytest
 
 from sidecar.cluster.rpc.client import PATH
-from sidecar.worker.routes import ROUTES
+from sidecar.worker.storage.routes import ROUTES
 from tests.integration.support.agents import free_port
 from tests.integration.support.users import NOBODY, needs_curl, needs_nobody
 

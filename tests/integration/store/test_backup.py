@@ -17,7 +17,7 @@ from bridge.lifecycle.work import task_of_work
 from sidecar import worker as dhp
 from sidecar.cli import main
 from sidecar.records import TaskOrder
-from sidecar.worker.admin import carry_out
+from sidecar.worker.handoffs.admin import carry_out
 from tests.contract.support.journals import at, events
 from tests.integration.support.commands import follow, steps
 from tests.integration.support.stage import Stage, message, wait_for

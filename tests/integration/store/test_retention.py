@@ -7,7 +7,7 @@ import asyncio
 from bridge.lifecycle.work import task_of_work
 from sidecar.records import TaskOrder
 from sidecar.worker import Store, claim, dispatch
-from sidecar.worker.admin import carry_out
+from sidecar.worker.handoffs.admin import carry_out
 from tests.integration.support.stage import Stage, message, wait_for
 
 

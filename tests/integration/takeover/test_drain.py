@@ -272,7 +272,7 @@ async def _claimed_twice(stage: Stage, seen: Recording) -> bool:
 BREAKS_IN_THE_DRAIN = """
 import asyncio
 from sidecar.runtime.recovery.watchdog import AgentWatchdog
-from sidecar.runtime.lease import Drainer
+from sidecar.runtime.ownership.lease import Drainer
 
 draining, drain = asyncio.Event(), Drainer.drain
 

@@ -25,14 +25,14 @@ from sidecar.proxy.attribution import Origin
 from sidecar.proxy.messages import AnswerUnusable, Request, Response, UpstreamFailed, single_chunk
 from sidecar.proxy.recorder import JournalRecorder
 from sidecar.recording.driver import StepDrivers
-from sidecar.runtime.runs import Run, Turn
+from sidecar.runtime.agent_state.runs import Run, Turn
 from tests.simulation.steps.programs import Agent, Targets
 
 TASK = "t"
 TIMEOUT_S = 12
 """The agent's limit for a call. A "slow" target takes longer."""
 TIMED = ("sidecar.proxy.exchange", "sidecar.proxy.unknown_origin", "sidecar.recording.driver",
-         "sidecar.recording.journal", "sidecar.runtime.runs")  # fmt: skip
+         "sidecar.recording.journal", "sidecar.runtime.agent_state.runs")  # fmt: skip
 JSON = ("content-type", "application/json")
 
 

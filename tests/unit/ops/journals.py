@@ -11,7 +11,7 @@ from bridge.journal import Draft, Entry, Fence, Kind, Tip, chain, genesis, tip_o
 from bridge.lifecycle.envelope import MessageKey, handoff_id, intent_of_message, task_id
 from bridge.lifecycle.handoff import Handoff
 from sidecar.records import Caller, TaskView
-from sidecar.runtime.views import row_of
+from sidecar.runtime.journals.views import row_of
 
 FIRST, SECOND = Fence(1, "a" * 32), Fence(2, "b" * 32)
 AT = 1_800_000_000_000

@@ -9,7 +9,6 @@ from dataclasses import replace
 import pytest
 
 from bridge.journal import Tip
-from sidecar.console import visible
 from sidecar.errors import ConfigError
 from sidecar.ops.inspect import (
     CommandOutput,
@@ -22,6 +21,7 @@ from sidecar.ops.inspect import (
     verify_store,
 )
 from sidecar.ops.timeline import describe, timeline
+from sidecar.util.command_line import visible
 from tests.unit.ops.journals import MemoryReader, killed_and_finished
 
 TASK, ENTRIES = killed_and_finished()

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from sidecar.errors import StoreError
-from sidecar.runtime.runs import Run, Runs
-from sidecar.runtime.traces import TraceReservations
+from sidecar.runtime.agent_state.runs import Run, Runs
+from sidecar.runtime.agent_state.traces import TraceReservations
 
 TRACE = "1" * 32
 HEADERS = {"traceparent": f"00-{TRACE}-{'2' * 16}-01"}

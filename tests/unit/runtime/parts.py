@@ -5,18 +5,18 @@ from dataclasses import replace
 from unittest.mock import AsyncMock, MagicMock
 
 from sidecar.config import Config
-from sidecar.runtime.backlog import Backlog
-from sidecar.runtime.bindings import BindingCache
-from sidecar.runtime.credentials import ClientCredentials
+from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.lookups import ContextLookup
+from sidecar.runtime.agent_state.runs import Runs
 from sidecar.runtime.environment import Environment, HostClock
-from sidecar.runtime.local_agent import LocalAgent
-from sidecar.runtime.lookups import ContextLookup
+from sidecar.runtime.journals.bindings import BindingCache
+from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.ownership.claim import Claimer
 from sidecar.runtime.ownership.factory import OwnerFactory
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.requirements import GroupRequirement
-from sidecar.runtime.runs import Runs
-from sidecar.runtime.scheduler import RunScheduler
+from sidecar.runtime.scheduling.backlog import Backlog
+from sidecar.runtime.scheduling.scheduler import RunScheduler
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 
 

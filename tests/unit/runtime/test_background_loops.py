@@ -13,16 +13,16 @@ from bridge.consensus.quorum import VoterView
 from bridge.journal import Fence
 from sidecar.config import Config
 from sidecar.errors import StoreUnavailable
+from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import HostClock
-from sidecar.runtime.lease import LeaseRenewer
-from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.ownership.lease import LeaseRenewer
 from sidecar.runtime.ownership.owner import OwnerTable
 from sidecar.runtime.recovery import scanner
 from sidecar.runtime.recovery.scanner import RecoveryScanner
 from sidecar.runtime.recovery.watchdog import AgentWatchdog
 from sidecar.runtime.requests import bypass
 from sidecar.runtime.requests.bypass import StoreHealthCheck
-from sidecar.runtime.scheduler import RunScheduler
+from sidecar.runtime.scheduling.scheduler import RunScheduler
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 
 

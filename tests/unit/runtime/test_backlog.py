@@ -12,9 +12,9 @@ from bridge.lifecycle.states import State
 from sidecar.config import Config
 from sidecar.errors import RpcError
 from sidecar.records import Caller
-from sidecar.runtime.backlog import CHILDREN_EXTRA
 from sidecar.runtime.recovery.dequeuer import Dequeuer
-from sidecar.runtime.scheduler import AgentSlots
+from sidecar.runtime.scheduling.backlog import CHILDREN_EXTRA
+from sidecar.runtime.scheduling.scheduler import AgentSlots
 from tests.unit.runtime.parts import Parts
 
 FULL = Config().queue.waiting_max

@@ -17,14 +17,14 @@ from bridge.jsontext import write
 from sidecar.config import load
 from sidecar.errors import RpcError
 from sidecar.records import Caller, HandoffRow, KeyRow, SendCall, TaskView
-from sidecar.runtime.lookups import redirect_first_message
+from sidecar.runtime.agent_state.lookups import redirect_first_message
+from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.ownership.owner import OwnerTable
 from sidecar.runtime.requests.access import AccessControl
 from sidecar.runtime.requests.intake import Intake
 from sidecar.runtime.requests.push_configs import TaskPushConfigs
 from sidecar.runtime.requests.reads import TaskQueries
 from sidecar.runtime.service import RuntimeTaskService
-from sidecar.runtime.streams import StreamHub
 from sidecar.store.sqlite.store import SqliteStore
 from tests.unit.runtime.parts import Parts
 

@@ -9,9 +9,9 @@ from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
 from sidecar.errors import StoreUnavailable
 from sidecar.records import Caller, TaskView
-from sidecar.runtime.bindings import CACHE_SIZE, Binding, BindingCache
-from sidecar.runtime.local_agent import AgentProcess
-from sidecar.runtime.lookups import ContextLookup
+from sidecar.runtime.agent_state.local_agent import AgentProcess
+from sidecar.runtime.agent_state.lookups import ContextLookup
+from sidecar.runtime.journals.bindings import CACHE_SIZE, Binding, BindingCache
 
 HERE, ME = "http://agent:1", Caller()
 

@@ -10,7 +10,7 @@ import pytest
 
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis
 from bridge.lifecycle.handoff import Handoff
-from sidecar.runtime import notices
+from sidecar.runtime.journals import notices
 
 FENCE = Fence(1, "a" * 32)
 Said = tuple[Kind, dict[str, Any]]

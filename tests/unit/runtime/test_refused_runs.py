@@ -10,9 +10,9 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.recovery import BoundRun, Limits
 from sidecar.proxy import attribution
 from sidecar.recording.journal import CallRefused
-from sidecar.runtime.local_agent import LocalAgent
+from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.runs import Runs, token_of_run
 from sidecar.runtime.recovery.scanner import SituationBuilder
-from sidecar.runtime.runs import Runs, token_of_run
 from tests.unit.runtime.parts import Parts
 from tests.unit.runtime.test_new_journal import BODY, TASK
 

@@ -11,8 +11,8 @@ from bridge.consensus.quorum import VoterView
 from bridge.journal import Draft, Entry, Fence, Kind, chain, genesis, tip_of
 from bridge.lifecycle.envelope import MessageKey
 from sidecar.records import HandoffRow, KeyRow
+from sidecar.runtime.journals.streams import StreamHub
 from sidecar.runtime.requests.intake import _sent
-from sidecar.runtime.streams import StreamHub
 
 FENCE = Fence(1, "s")
 QUESTION = [Draft(Kind.EVENT, b'{"event":{}}'), Draft(Kind.SUSPENDED, b"{}")]

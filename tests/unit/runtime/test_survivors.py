@@ -9,7 +9,7 @@ from bridge.journal import Fence
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from sidecar.runtime.recovery.survivors import Survivors
-from sidecar.runtime.scheduler import AgentSlots
+from sidecar.runtime.scheduling.scheduler import AgentSlots
 from tests.unit.runtime.parts import Parts
 
 

@@ -12,7 +12,7 @@ from bridge.a2a.turns.side_response import mark_working
 from bridge.a2a.turns.turn_end import TurnEnd, closing_event
 from bridge.journal import Kind
 from bridge.jsontext import parse
-from sidecar.runtime.streams import event_text
+from sidecar.runtime.journals.streams import event_text
 from tests.unit.bridge.a2a.reconcile.test_turn_end import ASKS, WORKING, said, status, task
 
 ANSWER = {"id": "m", "message": said("yes", "ROLE_USER")}

@@ -14,7 +14,7 @@ from bridge.a2a.turns.resume import unary_message
 from bridge.a2a.turns.turn_end import INTERIM, TurnEnd
 from bridge.journal import Kind
 from bridge.jsontext import parse
-from sidecar.runtime.streams import event_text
+from sidecar.runtime.journals.streams import event_text
 
 WORKING, DONE, ASKS = "TASK_STATE_WORKING", "TASK_STATE_COMPLETED", "TASK_STATE_INPUT_REQUIRED"
 

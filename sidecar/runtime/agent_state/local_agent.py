@@ -1,0 +1,116 @@
+"""The agent beside this sidecar: its connection, its address, and what the sidecar has learned about it."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from dataclasses import dataclass, field
+from urllib.parse import urlsplit
+from weakref import WeakValueDictionary
+
+from sidecar.config.options import is_loopback
+from sidecar.ports import AgentLink
+from sidecar.records import Json
+from sidecar.runtime.agent_state.activity import AgentActivity
+from sidecar.runtime.agent_state.openings import Openings
+from sidecar.runtime.agent_state.unrecorded import UnrecordedWatch
+from sidecar.runtime.environment import Environment
+from sidecar.util.caches import BoundedDict
+from sidecar.util.host import network_id
+
+REFUSED_RUNS_MAX = 10_000
+REMEMBERED_MAX = 100_000
+
+
+@dataclass(eq=False, slots=True)
+class AgentProcess:
+    """What the sidecar knows of the agent since its address last refused a connection.
+
+    Attributes:
+        since: the link's ``refused_at``.
+        id: names it in journals, if the sidecar has started it and so is certain of its end. Otherwise "".
+        is_hooked: the hook has said that it watches this process.
+        rehearsed: by public id, the agent's task and context ids of the earlier tasks that it has been sent again.
+        failures: by public context id, why a rehearsal has failed, and the agent's context id after that.
+    """
+
+    since: int
+    id: str
+    is_hooked: bool = False
+    rehearsed: dict[str, tuple[str, str]] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
+    failures: dict[str, tuple[str, str]] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
+
+
+class LocalAgent:
+    """The agent that runs this sidecar's tasks.
+
+    Attributes:
+        activity: the signs that it is at work.
+        openings: its runs that have sent no event yet.
+        unrecorded: notes what it uses without a recording.
+        keeps_tasks: it knew its last task when that ended; None until it has been asked.
+        stores_results: see ``bridge.run.state.Facts``.
+        listener_search: lets one task at a time search the host's processes for the proof that it stores none.
+        restoring: by public context id, the lock that lets one task at a time restore a conversation.
+        interrupted: by public context id, how many rehearsals in a row the agent has not survived.
+        protected_until: the monotonic time until which it counts as refusing anonymous callers.
+        refused_runs: the tokens of its runs that the proxy has refused a call for want of an owner. Such a run may
+            fail for that reason alone, so it is run again instead of being reattached to.
+    """
+
+    def __init__(self, env: Environment, link: AgentLink) -> None:
+        self._env, self.link = env, link
+        self.activity = AgentActivity(env.clock.monotonic)
+        self.openings = Openings()
+        self.unrecorded = UnrecordedWatch(env)
+        self.keeps_tasks: bool | None = None
+        self.stores_results: bool | None = None
+        self.listener_search = asyncio.Lock()
+        self.protected_until = 0.0
+        self.refused_runs = BoundedDict[str, None](REFUSED_RUNS_MAX)
+        self.restoring = WeakValueDictionary[str, asyncio.Lock]()
+        self.interrupted = BoundedDict[str, int](REFUSED_RUNS_MAX)
+        self._process: AgentProcess | None = None
+
+    @property
+    def process(self) -> AgentProcess:
+        """The process that serves the agent's address now, or will next."""
+        if self._process is None or self._process.since != self.link.refused_at:
+            self._process = AgentProcess(
+                self.link.refused_at, secrets.token_hex(8) if self._env.config.command else ""
+            )
+        return self._process
+
+    @property
+    def hook_members(self) -> Json:
+        """The members of a new run's ``bound`` entry which say that the hook is known to watch its process."""
+        outlives = {} if self._env.config.command else {"outlives": True}
+        return {"hooked": True, **outlives} if self.process.is_hooked else {}
+
+    @property
+    def late_use_key(self) -> str:
+        """Names the stored time at which the agent last did something unrecorded for a task that had ended."""
+        return f"late-use/{self._env.config.program}"
+
+    @property
+    def endpoint(self) -> str:
+        """The agent's address as recorded in journals. Sidecars with the same endpoint can reach the same run.
+
+        The same loopback address means a different agent on each host, so it is qualified. The sidecars that share
+        a SQLite file are on one host and need no qualifier.
+        """
+        config, endpoint = self._env.config, self.link.endpoint
+        one_host = not (config.peer_urls or config.store.remote)
+        return endpoint if one_host else qualified_agent_address(endpoint, self._env.clock.boot)
+
+
+def qualified_agent_address(endpoint: str, boot: str) -> str:
+    """Returns the endpoint, with the boot id and network namespace appended if it is a loopback address.
+
+    Args:
+        endpoint: the agent's base URL, or "" if there is no agent.
+        boot: the host's boot id.
+    """
+    if not is_loopback(urlsplit(endpoint).hostname or ""):
+        return endpoint
+    return f"{endpoint}#{boot}/{network_id()}"

@@ -1,0 +1,419 @@
+"""The runs at this sidecar's agent, for the recording proxy to attribute calls to.
+
+A run is *active* while a driver follows it. A run that the sidecar gave up may still be at work: it is kept as a
+*zombie*, so that its calls are refused and are not taken for another run's.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Protocol
+from uuid import uuid4
+
+from bridge.a2a.task.journal_fold import message_of
+from bridge.calls.attribution import run_token
+from bridge.calls.keys import Call
+from bridge.calls.requests import RequestWriter
+from bridge.calls.spend import Spend
+from bridge.forks.retries import RETRY
+from bridge.lifecycle.handoff import Handoff
+from bridge.lifecycle.states import State
+from bridge.steps.history import History
+from bridge.steps.kinds.secret import User
+from bridge.steps.kinds.value import DrawnValues
+from bridge.workspace.tree import Exclusions
+from sidecar.records import Json
+from sidecar.runtime.journals.journal import OwnedJournal
+from sidecar.util.background import wait_for_event
+from sidecar.util.caches import BoundedDict
+
+CALL_WAIT_S = 600.0
+"""The longest wait for the answer to a call that its agent no longer reads."""
+POLL_S = 0.05
+HALT_S = 5.0
+ZOMBIES_MAX = 1_000
+ENDED_MAX = 10_000
+
+
+class CallFiles(Protocol):
+    """Keeps a run's files in step with its calls. ``unused`` is ``History.expects``.
+
+    Methods that return members return those for the call's next entry. All but ``after_answer`` may raise
+    ``FilesInDoubt``.
+    """
+
+    def during(self, call: Call) -> AbstractContextManager[None]:
+        """Counts a call as open."""
+        ...
+
+    async def before_match(self, call: Call, recorded: int, unused: Callable[[int], bool]) -> None:
+        """Brings the files to the state that they had when a recorded call was made, if that is safe."""
+        ...
+
+    async def before_replay(self, call: Call, recorded: int) -> Json:
+        """Applies the changes of a recorded call whose answer the agent is about to get."""
+        ...
+
+    async def before_send(self, call: Call, unused: Callable[[int], bool], *, may_be_skipped: bool) -> Json:
+        """Takes a snapshot. With ``may_be_skipped``, the target may only repeat a lost run's answer."""
+        ...
+
+    async def after_answer(self, call: Call) -> Json:
+        """Takes a snapshot after a tool."""
+        ...
+
+    async def root(self) -> str:
+        """Returns the directory's path."""
+        ...
+
+    def exclusions(self) -> Exclusions:
+        """Returns the paths in it that are not saved. Call ``root`` first."""
+        ...
+
+    def left_by(self, recorded: int) -> Sequence[Sequence[Any]]:
+        """Returns what a call has written to paths that became exclusions after it began, as ``Result.left``."""
+        ...
+
+    async def newly_left(self) -> Mapping[int, Sequence[Sequence[Any]]]:
+        """Returns ``left_by`` for the run's own calls, if it has changed since this was last called."""
+        ...
+
+    def contains(self, path: str) -> bool:
+        """Returns whether a path is known to be in the directory."""
+        ...
+
+    async def are_as_before(self, recorded: int) -> bool:
+        """Returns whether the files are as they were when a recorded call was made."""
+        ...
+
+    def undoing(self) -> AbstractAsyncContextManager[None]:
+        """Takes back the changes to the saved files that are made meanwhile, unless another call is open."""
+        ...
+
+    def let_go(self) -> None:
+        """Unlocks the directory of a dead run, unless a call other than to a model is still open."""
+        ...
+
+
+class RunSteps(Protocol):
+    """The driver of a run's step machine."""
+
+    def note_output(self) -> None:
+        """Notes that the run's output is about to be journalled."""
+        ...
+
+
+class TurnGuard(Protocol):
+    """Decides whether a run may end its turn."""
+
+    async def __call__(self, run: Run, *, is_question: bool) -> bool:
+        """Returns False if the run has left effects unused. The journal then asks for their review."""
+        ...
+
+
+async def _may_always_end(run: Run, *, is_question: bool) -> bool:  # noqa: ARG001
+    return True
+
+
+class OutputGuard(Protocol):
+    """Finds replayed secrets in outputs that must not hold them."""
+
+    async def prepare(self, run: Run, life: int) -> None:
+        """Loads what ``check`` needs, before each request to the agent.
+
+        Args:
+            run: the run that the request belongs to.
+            life: changes when the agent's process is known to have ended.
+        """
+        ...
+
+    def check(self, run: Run, event: Json) -> None:
+        """Notes an event. If it must be withheld, the ledger then has a ``secret_review``."""
+        ...
+
+
+class PartCheck(Protocol):
+    """Gives a run up if a coding agent that works for it has been killed, and nothing has reported that yet."""
+
+    async def __call__(self, *, awaits_report: bool = False) -> None:
+        """With ``awaits_report``, waits briefly for the hook's word on one that is gone altogether."""
+        ...
+
+
+async def _has_no_parts(*, awaits_report: bool = False) -> None:
+    pass
+
+
+class Turn(NamedTuple):
+    """Where a run is in its task's conversation.
+
+    Attributes:
+        answers: how many of the client's answers it has been given, if more are recorded; otherwise None.
+        is_first: it began with the client's last answer.
+    """
+
+    answers: int | None = None
+    is_first: bool = False
+
+
+def token_of_run(task: str, number: int) -> str:
+    """Returns the token of a task's run."""
+    return run_token(f"{task}/{number}")
+
+
+def messages_of(handoff: Handoff) -> list[Json]:
+    """Returns the client's messages in a task."""
+    return [message_of(handoff.dispatched) or {}, *(each["message"] for each in handoff.inputs)]
+
+
+async def _needs_no_slot(_: float) -> bool:
+    return True
+
+
+@dataclass(eq=False, slots=True)
+class Run:
+    """An active run.
+
+    Attributes:
+        task: the task whose recordings answer its calls.
+        number: 0 for a rehearsal.
+        messages: returns the client's messages that it was sent.
+        journal: None for a rehearsal, which writes nothing and sends nothing.
+        halt: stops following the run, and fails the task with the given text. An empty text starts a review.
+        lose: drops the run at once, because its coding agent was killed.
+        on_children: called when ``CallLedger.waits_for`` may have changed.
+        on_deploy: called when it is given an answer to other instructions. None if it must not be.
+        note_use: see ``UnrecordedWatch.note_use``.
+        has_slot: waits some seconds for the slot of a run whose children have ended; returns whether it may go on.
+        blocks_child: returns whether a child with this group and context would wait for the run's directory.
+        turn: returns where it is in the conversation.
+        context: returns its task's context id, or "".
+        steps: None until its first call.
+        history: its unused recordings; None until its first call.
+        values: the values that it and earlier runs have drawn; None until they are needed.
+        files: its workspace, if it has one.
+        requests: encodes the requests that are stored.
+        spend: its task's cost, as far as a cap has needed it.
+        metering: by paid call that is under way, the events of the agent's hang-up and of the call's end.
+        in_flight: an event for each call that waits for its answer.
+        child_waits: the open requests in which it waits for a child that is at work.
+        waited_at: the monotonic time at which the last of those ended, or another call showed progress.
+        unrecorded: the addresses of its connections that are journalled as not recorded.
+        unmetered: those of them that lead to a model.
+        files_reported: how many files its hook has reported.
+        watched_files: the files that an earlier run has appended to, if reading one could bring a question back.
+        halting: the run is about to be given up, so no further call may be sent.
+        token_is_shared: a call of another run has carried its token, which is therefore no evidence.
+        has_diverged: it has made another call in the place of a recorded one.
+        detached: set when it is no longer active.
+        recorded_only: a call without a recording is refused, because the run is repeating an earlier turn.
+        is_played: a rehearsal has ended well, and what it has started in the background may go on.
+        missed, miss: such a call was made, and its description.
+    """
+
+    task: str
+    number: int
+    token: str
+    messages: Callable[[], Sequence[Json]]
+    journal: OwnedJournal | None = None
+    halt: Callable[[str], None] = lambda _: None
+    lose: Callable[[], None] = lambda: None
+    check_parts: PartCheck = _has_no_parts
+    on_children: Callable[[], None] = lambda: None
+    on_deploy: Callable[[], None] | None = None
+    note_use: Callable[[str, str, str], bool] = lambda _task, _verb, _name: False
+    has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
+    blocks_child: Callable[[str, str], bool] = lambda _group, _context: False
+    turn: Callable[[], Turn] = Turn
+    context: Callable[[], str] = str
+    steps: RunSteps | None = None
+    history: History | None = None
+    values: DrawnValues | None = None
+    files: CallFiles | None = None
+    requests: RequestWriter = field(default_factory=RequestWriter)
+    spend: Spend | None = None
+    metering: dict[int, tuple[asyncio.Event, asyncio.Event]] = field(default_factory=dict)
+    loading: asyncio.Lock = field(default_factory=asyncio.Lock)
+    in_flight: set[asyncio.Event] = field(default_factory=set)
+    child_waits: set[object] = field(default_factory=set)
+    waited_at: float = float("-inf")
+    unrecorded: set[str] = field(default_factory=set)
+    unmetered: set[str] = field(default_factory=set)
+    files_reported: int = 0
+    watched_files: Sequence[str] = ()
+    halting: bool = False
+    token_is_shared: bool = False
+    has_diverged: bool = False
+    detached: asyncio.Event = field(default_factory=asyncio.Event)
+    recorded_only: bool = False
+    is_played: bool = False
+    missed: asyncio.Event = field(default_factory=asyncio.Event)
+    miss: str = ""
+
+    @property
+    def has_finished(self) -> bool:
+        """Whether the agent has ended the run or its turn, as opposed to the run being lost or given up."""
+        if self.journal is None or self.halting:
+            return self.is_played
+        handoff = self.journal.handoff
+        return handoff.cancel is None and (handoff.terminal is not None or handoff.state is State.SUSPENDED)
+
+    @property
+    def user(self) -> User:
+        """Its task and conversation, as the users of a secret."""
+        if self.journal is None or not (context := self.context()):
+            return User(self.task)
+        return User(self.task, f"{self.journal.handoff.dispatched['key']['principal']}\0{context}")
+
+    @property
+    def follows_others(self) -> bool:
+        """Whether earlier runs may have left recordings: its task's own, or those of a fork's original."""
+        return self.number > 1 or (self.journal is not None and bool(self.journal.handoff.fork))
+
+    @property
+    def continues_others(self) -> bool:
+        """Whether it must catch up with earlier runs: its task's own, or those of a retried dead letter."""
+        return self.number > 1 or (self.journal is not None and RETRY in self.journal.handoff.fork)
+
+    @property
+    def may_wait_for_slot(self) -> bool:
+        """Whether ``has_slot`` can take time, because the agent's slots are limited."""
+        return self.has_slot is not _needs_no_slot
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether an answer can still be journalled, and a later run could use it."""
+        journal = self.journal
+        if journal is None or journal.lost.is_set() or self.detached.is_set():
+            return False
+        return journal.handoff.cancel is None and journal.handoff.terminal is None
+
+    def end_child_wait(self, request: object) -> None:
+        """Takes a request out of ``child_waits``, if it is there."""
+        if request in self.child_waits:
+            self.child_waits.remove(request)
+            self.waited_at = time.monotonic()
+
+    async def stop(self, failure: str = "") -> None:
+        """Calls ``halt`` once. Returns when the agent's reaction to a refusal can no longer end the task."""
+        first = not self.halting
+        await self.hold_calls()
+        if first and not self.detached.is_set():
+            self.halt(failure)
+        await wait_for_event(self.detached, HALT_S)
+
+    async def hold_calls(self) -> None:
+        """Lets no further call be sent, and waits for the calls in flight, so that a re-run gets their answers.
+
+        A cancel or the loss of the fence ends the wait.
+        """
+        self.halting = True
+        deadline = time.monotonic() + CALL_WAIT_S
+        while self.in_flight and self.is_wanted and time.monotonic() < deadline:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_S):
+                    for each in [*self.in_flight]:
+                        await each.wait()
+
+    def note_miss(self, text: str) -> None:
+        """Notes that a call was refused because of ``recorded_only``."""
+        self.miss = self.miss or text
+        self.missed.set()
+
+
+@dataclass(eq=False, slots=True)
+class Zombie:
+    """A run that no driver follows, and that may still be at work.
+
+    Attributes:
+        agent_task, headers, tenant: for asking the agent about it.
+        seen_at: the monotonic time at which it was last known to be at work.
+        ended: the agent has said that it has ended. Some agents say so and go on for a while.
+    """
+
+    task: str
+    token: str
+    messages: Sequence[Json]
+    agent_task: str
+    headers: Mapping[str, str]
+    tenant: str
+    seen_at: float = field(default_factory=time.monotonic)
+    ended: bool = False
+
+
+class Runs:
+    """The table of runs, by token. It stays empty unless ``Config.recording`` is set.
+
+    Attributes:
+        ended: for recent runs that are not active, whether they finished by themselves.
+        closed: those of them whose tasks have ended or are canceled, and so never run again.
+        waiting: those of them that have ended a turn, and whose tasks may therefore run again.
+        reserving: the slots in which ``traces.reserve_trace`` is at work.
+        passes_state: whether the agent's calls carry their run's ``tracestate``; None before the first one.
+    """
+
+    def __init__(self, may_end_turn: TurnGuard = _may_always_end, outputs: OutputGuard | None = None) -> None:
+        self.may_end_turn, self.outputs = may_end_turn, outputs
+        self.active: dict[str, Run] = {}
+        self.zombies = BoundedDict[str, Zombie](ZOMBIES_MAX)
+        self.ended = BoundedDict[str, bool](ENDED_MAX)
+        self.closed = BoundedDict[str, None](ENDED_MAX)
+        self.waiting = BoundedDict[str, Run](ENDED_MAX)
+        self.reserving: set[str] = set()
+        self.passes_state: bool | None = None
+
+    def attach(self, journal: OwnedJournal, halt: Callable[[str], None]) -> Run:
+        """Makes the newest run of a handoff active."""
+        handoff = journal.handoff
+        task, number = handoff.task_id, handoff.attempts
+        run = Run(task, number, token_of_run(task, number), lambda: messages_of(handoff), journal, halt)
+        if handoff.calls is None or not handoff.calls.has_calls:
+            run.history = History(number)
+        self.active[run.token] = run
+        self.zombies.pop(run.token, None)
+        self.waiting.pop(run.token, None)
+        return run
+
+    def detach(self, run: Run, zombie: Zombie | None = None) -> None:
+        """Ends a run's activity, unless a newer owner in this process has attached to it since."""
+        run.detached.set()
+        if self.active.get(run.token) is not run:
+            return
+        del self.active[run.token]
+        self.ended[run.token] = zombie is None and run.has_finished
+        if run.journal is not None and (run.journal.handoff.cancel or run.journal.handoff.terminal):
+            self.closed[run.token] = None
+        if zombie is not None:
+            self.add_zombie(zombie)
+        elif run.journal is not None and run.journal.handoff.state is State.SUSPENDED:
+            self.waiting[run.token] = Run(
+                run.task, run.number, run.token, list, note_use=run.note_use, detached=run.detached
+            )
+
+    async def hold_calls(self, task: str) -> None:
+        """Calls ``Run.hold_calls`` for a task's active run, if it has one."""
+        for run in [each for each in self.active.values() if each.task == task and each.journal is not None]:
+            await run.hold_calls()
+
+    def add_zombie(self, zombie: Zombie) -> None:
+        """Notes a run that may still be at work."""
+        self.zombies[zombie.token] = zombie
+
+    @asynccontextmanager
+    async def rehearsal(self, task: str, messages: Sequence[Json]) -> AsyncIterator[Run]:
+        """Makes a hidden run active, whose calls are answered from a task's recordings and are never sent.
+
+        Args:
+            task: the earlier task. The caller must have checked that it has the same creator.
+            messages: the messages that the hidden run will be sent.
+        """
+        run = Run(task, 0, run_token(uuid4().hex), lambda: messages, recorded_only=True)
+        self.active[run.token] = run
+        try:
+            yield run
+        finally:
+            self.detach(run)

@@ -1,0 +1,148 @@
+"""Logs what the agent uses without a recording, and journals what the sockets of an agent without the hook show.
+
+Sockets are sampled, so a short connection may be missed, and an idle one counts for every task at work. The result
+only informs: ``bridge.protection`` never takes it for proof.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cached_property
+from typing import NamedTuple
+
+from bridge.a2a.turns.repeats import is_declared
+from bridge.lifecycle import answered
+from bridge.lifecycle.states import State
+from bridge.protection import UNOBSERVED_REMEDY, remedy
+from sidecar.runtime.environment import Environment
+from sidecar.runtime.journals.journal import OwnedJournal
+from sidecar.util.command_line import visible
+
+log = logging.getLogger(__name__)
+
+LOGGED_MAX = 1000
+SEEN_MAX = 64
+"""How many sampled addresses a task's journal takes."""
+PAUSE_S, CPU_SHARE, BURST_S = 0.05, 0.02, 0.1
+"""The least pause between two samples, the share of one core that they may take, and how much they may save up."""
+_LINE_MAX = 2000
+
+
+class Sample(NamedTuple):
+    """The agent's outgoing connections at one moment. With ``may_be_hooked``, its server may load the hook."""
+
+    addresses: Collection[str] = ()
+    may_be_hooked: bool = False
+
+
+class UnrecordedWatch:
+    """Knows which runs are at work without the hook's word."""
+
+    def __init__(self, env: Environment) -> None:
+        self._env = env
+        self._logged: set[str] = set()
+        self._journals: dict[OwnedJournal, None] = {}
+        self._has_work = asyncio.Event()
+        self._has_explained = False
+
+    @cached_property
+    def _repeatable(self) -> Sequence[str]:
+        return self._env.config.record.rules().repeatable
+
+    def note_use(self, task: str, verb: str, name: str) -> bool:
+        """Logs the first use of an address or a driver. Returns whether it is declared repeatable."""
+        is_harmless = is_declared(name, self._repeatable)
+        if verb == "used" and not is_harmless and self._is_new(name):
+            then = "waits for a review" if self._env.config.reviews_unrecorded else "uses it again"
+            text = f"{name} is not recorded, so a re-run {then}. To protect it, {remedy((verb, name))}"
+            log.warning("task %s: %s", task, visible(text, _LINE_MAX), extra={"task": task, "fence": 0})
+        return is_harmless
+
+    def note_sent(self, journal: OwnedJournal) -> None:
+        """Notes that the agent has a run, or is about to."""
+        if not _is_watched(journal):
+            self._journals[journal] = None
+            self._has_work.set()
+
+    def note_detached(self, journal: OwnedJournal) -> None:
+        """Notes that a run is no longer followed."""
+        self._journals.pop(journal, None)
+        config = self._env.config
+        is_unhooked = journal.handoff.accepted and not journal.handoff.coverage.is_hooked
+        if is_unhooked and config.recording and not self._has_explained:
+            self._has_explained = True
+            log.info("the hook does not watch this agent, so its tasks count as not observed")
+
+    def note_hooked(self, journal: OwnedJournal) -> int:
+        """Journals that the hook watches a new run, unless that is known. Returns the entry's position, or 0."""
+        handoff = journal.handoff
+        if not (handoff.coverage.is_unconfirmed and handoff.state is State.RUNNING):
+            return 0
+        return journal.write([answered.draft(answered.Hooked(outlives=not self._env.config.command))])
+
+    def note_seen(self, addresses: Collection[str], journals: Iterable[OwnedJournal] | None = None) -> None:
+        """Logs and journals the addresses that some runs may have used; by default, all without the hook."""
+        for journal in self._at_work() if journals is None else journals:
+            known = journal.handoff.coverage.unreviewed
+            new = sorted(each for each in addresses if ("used", each) not in known)[
+                : max(0, SEEN_MAX - len(known))
+            ]
+            if new and journal.handoff.state is State.RUNNING:
+                journal.write([answered.draft(answered.Unobserved(tuple(new)))])
+            for each in new:
+                self._log_seen(journal.task_id, each)
+
+    async def run_forever(self, sample: Callable[[], Sample]) -> None:
+        """Samples the agent's sockets while a run without the hook is at work. ``sample`` blocks."""
+
+        def timed() -> tuple[Sample, float]:
+            began = time.thread_time()
+            return sample(), time.thread_time() - began
+
+        config, paid_at = self._env.config, 0.0  # until when the samples so far have used up their share
+        while await self._has_work.wait():
+            if not (config.command or config.recording):  # it costs a search, which a short task is not worth
+                await asyncio.sleep(PAUSE_S)
+            if not (before := self._at_work()):
+                self._has_work.clear()
+                continue
+            try:
+                found, took_s = await asyncio.to_thread(timed)
+            except Exception:
+                log.warning("the agent's sockets cannot be read, and are no longer sampled", exc_info=True)
+                found, took_s, sample = Sample(), 0.0, Sample
+            # A hook announces itself before the agent's first event.
+            awaits_hook = found.may_be_hooked and config.recording
+            unhooked = (each for each in before if not _is_watched(each))
+            self.note_seen(found.addresses, [each for each in unhooked if _is_named(each) or not awaits_hook])
+            paid_at = max(paid_at, now := time.monotonic()) + took_s / CPU_SHARE
+            await asyncio.sleep(max(PAUSE_S, paid_at - now - BURST_S / CPU_SHARE))
+
+    def _at_work(self) -> list[OwnedJournal]:
+        return [each for each in self._journals if not (_is_watched(each) or each.lost.is_set())]
+
+    def _log_seen(self, task: str, address: str) -> None:
+        if not is_declared(address, self._repeatable) and self._is_new(address):
+            text = (
+                f"the agent has a connection to {address}, which is not recorded, so a re-run may repeat what it "
+                f"does there; {UNOBSERVED_REMEDY}. Without the hook, other connections may go unseen"
+            )
+            log.warning("task %s: %s", task, visible(text, _LINE_MAX), extra={"task": task, "fence": 0})
+
+    def _is_new(self, name: str) -> bool:
+        if is_new := name not in self._logged and len(self._logged) < LOGGED_MAX:
+            self._logged.add(name)
+        return is_new
+
+
+def _is_watched(journal: OwnedJournal) -> bool:
+    """Whether the hook watches a task's newest run."""
+    handoff = journal.handoff
+    return "hooked" in (handoff.bound or ()) or not (_is_named(journal) or handoff.coverage.is_unconfirmed)
+
+
+def _is_named(journal: OwnedJournal) -> bool:
+    return bool((journal.handoff.bound or {}).get("task"))

@@ -1,0 +1,91 @@
+"""Lookup of a task's latest binding: the agent that ran it, and that agent's task and context ids.
+
+Bindings are read from the journal. Those of finished tasks never change and are cached, so that a conversation
+does not read whole journals for every message.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from bridge.journal import Kind
+from bridge.jsontext import parse_stored
+from bridge.lifecycle.handoff import Handoff
+from sidecar.ports import EntryReader
+from sidecar.records import Json
+from sidecar.runtime.journals.journal import read_pages
+from sidecar.util.caches import BoundedDict
+
+CACHE_SIZE = 1_000
+
+
+class Binding(NamedTuple):
+    """A task's identity at the agent that ran it.
+
+    Attributes:
+        endpoint: the agent's address, "" if no run ever started.
+        task: the agent's task id, "" while unknown.
+        context: the agent's context id, "" while unknown.
+        at: a time at which that agent had the task, in milliseconds since 1970 UTC.
+        forgotten: why that agent had not seen the earlier turns of the context; "" if it had.
+        process: the launched process that had its last message, or "".
+    """
+
+    endpoint: str = ""
+    task: str = ""
+    context: str = ""
+    at: int = 0
+    forgotten: str = ""
+    process: str = ""
+
+
+class BindingCache:
+    """Cache of the bindings of finished tasks."""
+
+    def __init__(self, store: EntryReader) -> None:
+        self._store = store
+        self._ended = BoundedDict[str, Binding](CACHE_SIZE)
+
+    def note(self, handoff: Handoff, at: int = 0) -> None:
+        """Caches the binding of a task that ended at time ``at``. The terminal entry must be committed."""
+        self._ended[handoff.task_id] = _binding(handoff.bound or {}, at)
+
+    async def of(self, task: str, *, ended: bool) -> Binding:
+        """Returns the latest binding of a task.
+
+        Args:
+            task: the public task id.
+            ended: the task's end is committed, so the result may be cached.
+
+        Raises:
+            StoreError: the journal cannot be read.
+        """
+        if (cached := self._ended.get(task)) is not None:
+            return cached
+        found = Binding()
+        async for entries in read_pages(self._store, task):
+            bound = ((each.body, each.at) for each in reversed(entries) if each.kind is Kind.BOUND and each.body)
+            if (last := next(bound, None)) is not None:
+                found = _binding(parse_stored(last[0]), last[1])
+        if ended:
+            self._ended[task] = found
+        return found
+
+
+async def was_bound(store: EntryReader, task: str, agent_task: str) -> bool:
+    """Returns whether any run of the task had the agent-side id ``agent_task``.
+
+    Raises:
+        StoreError: its journal cannot be read.
+    """
+    async for entries in read_pages(store, task):
+        bound = (parse_stored(each.body) for each in entries if each.kind is Kind.BOUND and each.body)
+        if any(_binding(each).task == agent_task for each in bound):
+            return True
+    return False
+
+
+def _binding(bound: Json, at: int = 0) -> Binding:
+    forgotten = bound.get("forgotten", {}).get("reason", "")
+    endpoint, task, context, process = (bound.get(each, "") for each in ("endpoint", "task", "context", "process"))
+    return Binding(endpoint, task, context, at, forgotten, process)

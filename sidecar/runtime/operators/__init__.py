@@ -1,0 +1,1 @@
+"""Work for operators: their orders, forks and retries, alerts about stopped tasks, and periodic purges."""

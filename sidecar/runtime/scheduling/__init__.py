@@ -1,0 +1,1 @@
+"""When a task may run: the slots at the agent, and the durable queue for tasks that find none."""
