@@ -68,7 +68,7 @@ USER 10001:10001
 FROM bare AS sidecar
 LABEL org.opencontainers.image.title="dhp-sidecar" \
       org.opencontainers.image.description="A sidecar that makes A2A tasks outlive their agents" \
-      org.opencontainers.image.version="0.3.0" \
+      org.opencontainers.image.version="0.4.0" \
       org.opencontainers.image.licenses="MIT"
 COPY --from=builder /opt/dhp /opt/dhp
 RUN python -c 'import sidecar.cli, sidecar.main, sidecar.ops.inspect, sidecar.ops.probe, alembic.command, sidecar.ops.client, httpx, httpcore' \

@@ -8,7 +8,6 @@ from __future__ import annotations
 import argparse
 import ast
 import re
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -134,7 +133,13 @@ def test_help_names_every_option_and_command() -> None:
 
 
 def test_the_release_is_named_alike_everywhere() -> None:
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    assert project["version"] == sidecar.__version__
-    assert f'image.version="{sidecar.__version__}"' in (ROOT / "Dockerfile").read_text(encoding="utf-8")
+    """The package takes its version from ``sidecar.__version__``. Other files repeat it."""
+    places = [ROOT / "Dockerfile", *ROOT.glob("*.yml"), *ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
+    places += (each for each in ROOT.glob("deploy/**/*") if each.is_file())
+    mention = re.compile(
+        r'(?:dhp[-_]sidecar(?::|==|-)|image\.version="|^(?:appV|v)ersion: "?)(\d+\.\d+\.\d+)', re.MULTILINE
+    )
+    found = {(each.name, v) for each in places for v in mention.findall(each.read_text(encoding="utf-8"))}
+    assert {name for name, _ in found} >= {"Dockerfile", "Chart.yaml", "hook.yaml", "sidecar.yaml", "agent.yaml"}
+    assert not [each for each in found if each[1] != sidecar.__version__]
     assert f"## [{sidecar.__version__}]" in (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")

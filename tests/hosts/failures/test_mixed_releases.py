@@ -8,8 +8,8 @@ from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happen
 
 
 @pytest.mark.parametrize("old", ["a", "bc"], ids=["old to new", "new to old"])
-async def test_a_host_of_the_other_release_finishes_a_killed_hosts_task(stage, release, monkeypatch, old):
-    run_from(release, old, monkeypatch)
+async def test_a_host_of_the_other_release_finishes_a_killed_hosts_task(stage, release_0_1, monkeypatch, old):
+    run_from(release_0_1, old, monkeypatch)
     agents = [stage.agent("long") for _ in range(3)]
     a, b, c = hosts = cluster(stage, agents)
     await stage.ready()
@@ -39,8 +39,8 @@ async def test_a_host_of_the_other_release_finishes_a_killed_hosts_task(stage, r
 
 
 @pytest.mark.parametrize("old", ["a", "g"], ids=["old owner", "old gateway"])
-async def test_a_gateway_and_an_owner_of_different_releases_share_a_store(stage, release, monkeypatch, old):
-    run_from(release, old, monkeypatch)
+async def test_a_gateway_and_an_owner_of_different_releases_share_a_store(stage, release_0_1, monkeypatch, old):
+    run_from(release_0_1, old, monkeypatch)
     stage.sidecar(stage.agent("long"), "a")
     gateway = stage.gateway("g")
     await stage.ready()

@@ -10,6 +10,7 @@ from tests.integration.support.puppet import Upstream, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import COMPLETED, WORKING
 from tests.integration.support.stage import wait_for
+from tests.matrix import matrix
 
 MCP = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "pay"}}
 
@@ -31,8 +32,9 @@ async def calls(run):
 
 
 @pytest.mark.parametrize("old", ["a", "b"])
-async def test_ordinary_recordings_replay_across_releases(stage, upstream, last_release, monkeypatch, old):
-    run_from(last_release, old, monkeypatch)
+@pytest.mark.parametrize("release", matrix(["release_0_2", "release_0_3"], ci=["release_0_3"]))
+async def test_ordinary_recordings_replay_across_releases(stage, upstream, request, monkeypatch, old, release):
+    run_from(request.getfixturevalue(release), old, monkeypatch)
     async with (
         puppet_behind_sidecar(stage, upstream.url, name="a") as (first, owner),
         puppet_behind_sidecar(stage, upstream.url, name="b") as (second, _),
@@ -47,12 +49,12 @@ async def test_ordinary_recordings_replay_across_releases(stage, upstream, last_
         assert len(upstream.calls) == 3
 
 
-async def test_the_last_release_leaves_a_task_that_it_would_misread(stage, upstream, last_release, monkeypatch):
+async def test_release_0_2_leaves_a_task_that_it_would_misread(stage, upstream, release_0_2, monkeypatch):
     async def pay(run):
         headers = {"dhp-run": run.headers["dhp-run"], "stripe-account": "a"}
         return (await run.call("/shop/pay", {}, headers=headers)).content
 
-    run_from(last_release, "b", monkeypatch)
+    run_from(release_0_2, "b", monkeypatch)
     async with (
         puppet_behind_sidecar(stage, upstream.url, name="a") as (first, owner),
         puppet_behind_sidecar(stage, upstream.url, name="b") as (second, old),
@@ -93,10 +95,10 @@ async def test_a_standby_that_does_not_record_asks_before_it_repeats_an_effect(s
 
 
 @pytest.mark.parametrize("on_postgres", [False, True])
-async def test_the_last_release_leaves_a_task_that_has_a_workspace(
-    stage, upstream, last_release, monkeypatch, request, on_postgres
+async def test_release_0_2_leaves_a_task_that_has_a_workspace(
+    stage, upstream, release_0_2, monkeypatch, request, on_postgres
 ):
-    run_from(last_release, "b", monkeypatch)
+    run_from(release_0_2, "b", monkeypatch)
     if on_postgres:
         stage.store_url = request.getfixturevalue("postgres_url")
     files = {"workspace": stage.directory / "files", "workspace__state_directory": stage.directory / "state"}

@@ -1,4 +1,4 @@
-"""The steps of docs/reference/upgrades.md, from 0.1.0 and 0.2.0 to this checkout, while clients keep working.
+"""The steps of docs/reference/upgrades.md, from each release to this checkout, while clients keep working.
 
 ``DHP_UPGRADE_CLIENTS=40`` raises the load, and adds a cluster with gateways.
 """
@@ -115,12 +115,12 @@ def three_hosts_with_gateways(stage):
 ON_DEMAND = [three_hosts_with_gateways] if "DHP_UPGRADE_CLIENTS" in os.environ else []
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("deployment", [one_store_with_gateways, three_hosts, *ON_DEMAND])
 @pytest.mark.parametrize(
-    "release_fixture", matrix(["release", "last_release"], ci=["last_release"]), ids=["0.1.0", "0.2.0"]
+    "deployment", matrix([one_store_with_gateways, three_hosts, *ON_DEMAND], ci=[one_store_with_gateways])
 )
-@pytest.mark.sampled
+@pytest.mark.parametrize(
+    "release_fixture", matrix(["release_0_1", "release_0_2", "release_0_3"], ci=["release_0_3"])
+)
 async def test_sidecars_are_replaced_one_by_one_without_a_client_error(
     stage, request, monkeypatch, deployment, release_fixture
 ):

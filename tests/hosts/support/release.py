@@ -14,30 +14,30 @@ from sidecar.testing import nursery
 from tests.integration.support.forking import PRELOADED, server_with
 from tests.integration.support.processes import ROOT, Process
 
-RELEASE = "5b6cee1"
-LAST_RELEASE = "e70910f1"
+RELEASES = {"0.1.0": "5b6cee1", "0.2.0": "e70910f1", "0.3.0": "de954d72"}
 IMPORTED = ("sidecar.cli", "sidecar.main", "alembic.command", "alembic.autogenerate", "alembic.config")
 
 
 @pytest.fixture(scope="session")
-def release(tmp_path_factory):
+def release_0_1(tmp_path_factory):
     """A directory with the packages of 0.1.0."""
-    return _checked_out(RELEASE, tmp_path_factory)
+    return checked_out("0.1.0", tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
-def last_release(tmp_path_factory):
+def release_0_2(tmp_path_factory):
     """A directory with the packages of 0.2.0."""
-    return _checked_out(LAST_RELEASE, tmp_path_factory)
+    return checked_out("0.2.0", tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
-def last_manifests(tmp_path_factory):
-    """The folder ``deploy`` of 0.2.0."""
-    return _checked_out(LAST_RELEASE, tmp_path_factory, ["deploy"]) / "deploy"
+def release_0_3(tmp_path_factory):
+    """A directory with the packages of 0.3.0."""
+    return checked_out("0.3.0", tmp_path_factory)
 
 
-def _checked_out(commit, tmp_path_factory, parts=("sidecar", "bridge")):
+def checked_out(version, tmp_path_factory, parts=("sidecar", "bridge")):
+    commit = RELEASES[version]
     archive = subprocess.run(["git", "archive", commit, *parts], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip(f"commit {commit} is not in this checkout's history")

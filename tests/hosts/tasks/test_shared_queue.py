@@ -49,8 +49,8 @@ async def test_every_host_takes_from_the_queue_which_outlives_the_host_that_fill
 
 
 @pytest.mark.parametrize("has_peers", [False, True])
-async def test_the_last_release_leaves_queued_tasks_alone(stage, last_release, monkeypatch, has_peers):
-    run_from(last_release, "bc", monkeypatch)
+async def test_release_0_2_leaves_queued_tasks_alone(stage, release_0_2, monkeypatch, has_peers):
+    run_from(release_0_2, "bc", monkeypatch)
     async with BusyAgent() as new, BusyAgent(0.02) as old:
         if has_peers:
             a, b, _ = cluster(stage, [new.url, old.url, None], **LEASE)

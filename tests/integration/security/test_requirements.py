@@ -6,7 +6,7 @@ import sys
 import httpx
 import pytest
 
-from tests.hosts.support.release import last_release, run_from  # noqa: F401 - a fixture
+from tests.hosts.support.release import release_0_2, run_from  # noqa: F401 - a fixture
 from tests.integration.security.test_agent_decides import ALICE, NOT_FOUND, Client, tokens
 from tests.integration.security.test_scoping import BY_HEADER, last_message, named
 from tests.integration.support.agents import free_port
@@ -85,8 +85,8 @@ async def test_a_group_without_authentication_does_not_show_another_groups_tasks
 
 
 @pytest.mark.matrix
-async def test_an_owner_does_not_trust_an_older_gateway(stage, last_release, monkeypatch):  # noqa: F811
-    run_from(last_release, "g", monkeypatch)
+async def test_an_owner_does_not_trust_an_older_gateway(stage, release_0_2, monkeypatch):  # noqa: F811
+    run_from(release_0_2, "g", monkeypatch)
     users = Users(None)
     async with RawAgent(users) as agent:
         before, gateway = stage.sidecar(agent.url), stage.gateway("g", secret_key_file=key_file(stage, "x"))
@@ -114,8 +114,8 @@ async def test_an_owner_does_not_trust_an_older_gateway(stage, last_release, mon
 
 
 @pytest.mark.matrix
-async def test_gateways_are_upgraded_first_and_still_need_the_options(stage, last_release, monkeypatch):  # noqa: F811
-    run_from(last_release, "a", monkeypatch)
+async def test_gateways_are_upgraded_first_and_still_need_the_options(stage, release_0_2, monkeypatch):  # noqa: F811
+    run_from(release_0_2, "a", monkeypatch)
     async with RawAgent(Users(None)) as agent:
         stage.sidecar(agent.url, "a", **BY_HEADER)
         gateway = stage.gateway(**BY_HEADER)

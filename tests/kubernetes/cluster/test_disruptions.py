@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.hosts.support.release import last_manifests  # noqa: F401
+from tests.hosts.support.release import checked_out
 from tests.kubernetes.cluster.deployments import LONG, NAME, Component, Load, Release, database
 from tests.kubernetes.cluster.namespace import setting, until
 
@@ -143,19 +143,21 @@ class Disruptions(Loaded):
 
 
 class Upgrades:
-    """From 0.2.0 and back. Its gateways keep no client from reusing a connection, so these clients do not."""
+    """From a release and back. Clients reuse no connection to a gateway of 0.2.0, which may cut it."""
 
-    def test_an_upgrade_from_the_last_release_and_a_rollback(self, deployment, last_manifests):  # noqa: F811
+    def test_an_upgrade_from_an_earlier_release_and_a_rollback(self, deployment, tmp_path_factory):
         namespace, old_image = deployment.namespace, setting("OLD_IMAGE")
+        version = old_image.rpartition(":")[2]
+        manifests = checked_out(version, tmp_path_factory, ["deploy"]) / "deploy"
         is_chart, deployment.pace = isinstance(deployment, Release), LONG
-        deployment.apply(old_image, last_manifests / ("helm/dhp-sidecar" if is_chart else ""))
+        deployment.apply(old_image, manifests / ("helm/dhp-sidecar" if is_chart else ""))
         namespace.settle()
-        if is_chart and deployment.has_peers:
+        if is_chart and deployment.has_peers and version == "0.2.0":
             with voter_down(namespace, f"{NAME}-0", old_image):
                 assert "would stop a second voter" in deployment.apply(check=False)
             until(lambda: sidecar_runs(namespace.get("pod", f"{NAME}-0")), "the voter is back")
             namespace.settle()
-        load = Load(deployment, RECONNECT="1")
+        load = Load(deployment, RECONNECT="1" * (version == "0.2.0"))
         with one_voter_at_a_time(deployment):
             deployment.apply()
         load.assert_unharmed("the upgrade")
