@@ -11,15 +11,14 @@ from tests.conformance.requirements import REQUIREMENTS
 
 
 def shown() -> dict[str, list[str]]:
-    """Per requirement, the tests that are marked with it, with their files."""
+    """Per requirement, the names of the files whose tests are marked with it."""
     found: dict[str, list[str]] = defaultdict(list)
     for source in sources("tests/conformance"):
         for test in functions(source):
             for mark in test.decorator_list:
                 if isinstance(mark, ast.Call) and getattr(mark.func, "id", "") == "shows":
-                    said = test.name.removeprefix("test_").replace("_", " ")
                     for each in mark.args:
-                        found[ast.literal_eval(each)].append(f"{said} (`{source.name}`)")
+                        found[ast.literal_eval(each)].append(f"`{source.name.rpartition('/')[2]}`")
     return found
 
 
@@ -33,10 +32,10 @@ def requirements() -> str:
     proofs = shown()
     rows = [
         f"| {name.partition(' ')[0]} | {REQUIREMENTS[name].level} | {REQUIREMENTS[name].says} | "
-        f"{'; '.join(proofs[name])} |"
+        f"{', '.join(dict.fromkeys(proofs[name]))} |"
         for name in sorted(REQUIREMENTS, key=_section)
     ]
-    return "\n".join(["| section | level | what a server does | shown by |", "|---|---|---|---|", *rows])
+    return "\n".join(["| section | level | what a server does | tested in |", "|---|---|---|---|", *rows])
 
 
 def known() -> str:

@@ -30,19 +30,12 @@ def kinds_in(text: str) -> list[str]:
 
 
 def shown() -> dict[str, list[str]]:
-    """Per kind, the tests that name it, with their files; whole files where no test of theirs does."""
+    """Per kind, the files that name it, in their own docstring or in a test's."""
     found: dict[str, list[str]] = defaultdict(list)
     for source in sources("tests"):
-        told = set[str]()
-        for test in functions(source):
-            if test.name.startswith("test_"):
-                for kind in kinds_in(ast.get_docstring(test) or ""):
-                    said = test.name.removeprefix("test_").replace("_", " ")
-                    found[kind].append(f"{said} (`{source.name}`)")
-                    told.add(kind)
-        for kind in kinds_in(ast.get_docstring(source.tree) or ""):
-            if kind not in told:
-                found[kind].append(f"`{source.name}`")
+        tests = [each for each in functions(source) if each.name.startswith("test_")]
+        for kind in {kind for each in (source.tree, *tests) for kind in kinds_in(ast.get_docstring(each) or "")}:
+            found[kind].append(f"`{source.name}`")
     return found
 
 
@@ -50,12 +43,12 @@ def guarantees() -> str:
     """All kinds, in the order of their table."""
     tests, measured = shown(), json.loads(MEASURED.read_text("utf-8"))["predecessor"]
     rows = [
-        f"| {number} | {kind.promise} | {'; '.join(tests[number])} | {_format_verdict(measured.get(number))} |"
+        f"| {number} | {kind.promise} | {', '.join(tests[number])} | {_format_verdict(measured.get(number))} |"
         for number, kind in KINDS.items()
     ]
     failed = sum(each["result"] == "failed" for each in measured.values())
     told = f"Of {len(measured)} that were tried at dhp-protocol 1.3.0, {failed} failed. Here none does.\n"
-    head = "| | what is promised | also shown by | dhp-protocol 1.3.0 |\n|---|---|---|---|"
+    head = "| | what is promised | also tested in | dhp-protocol 1.3.0 |\n|---|---|---|---|"
     return "\n".join([told, head, *rows])
 
 

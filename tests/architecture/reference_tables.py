@@ -7,7 +7,7 @@ import asyncio
 import io
 import re
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from functools import cache
 from pathlib import Path
@@ -18,16 +18,34 @@ from sidecar.cli import GROUPS, build
 from sidecar.telemetry.metrics import COUNTERS, PREFIX, prometheus_name
 from sidecar.testing import Stage, free_port, wait_for
 
+SHARED = {
+    "task argument": ("TASK",),
+    "store arguments": ("--store", "--config", "--json"),
+    "control port arguments": (
+        "--host", "--control-port", "--operator-token-file", "--cluster-secret-file",
+        "--tls-cert-file", "--tls-key-file", "--tls-ca-file",
+    ),
+}  # fmt: skip
+"""The arguments that many commands have. The page lists them once, as ``fork`` describes them."""
+
+Rows = list[tuple[str, str]]
+
 
 def commands() -> str:
     """Every command by purpose, with its arguments."""
     parsers = _subcommands(build())
+    shared = {
+        name: [row for row in _rows(parsers["fork"]) if row[0].strip("`").split()[0] in flags]
+        for name, flags in SHARED.items()
+    }
     parts = []
+    for name, rows in shared.items():
+        parts += [f"## {name.capitalize()}", _table(("argument", "meaning"), rows)]
     for title, group in GROUPS.items():
         parts.append(f"## {title.capitalize()}")
         for name, text in group.items():
             parts += [f"### {name}", _sentence(text)]
-            parts += ["See [Options](options.md)."] if name == "run" else _arguments(name, parsers[name])
+            parts += ["See [Options](options.md)."] if name == "run" else _arguments(name, parsers[name], shared)
     return "\n\n".join(parts)
 
 
@@ -36,20 +54,29 @@ def _subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.Argument
     return {name: child for action in actions for name, child in action.choices.items()}
 
 
-def _arguments(name: str, parser: argparse.ArgumentParser) -> Iterator[str]:
-    rows = [
+def _rows(parser: argparse.ArgumentParser) -> Rows:
+    return [
         (f"`{_spelling(each)}`", _text(each.help % vars(each)))
         for each in parser._actions
         if each.help not in {None, argparse.SUPPRESS}
         and not isinstance(each, argparse._HelpAction | argparse._SubParsersAction)
     ]
+
+
+def _arguments(name: str, parser: argparse.ArgumentParser, shared: Mapping[str, Rows]) -> Iterator[str]:
+    rows = _rows(parser)
+    groups = [title for title, group in shared.items() if {*group} <= {*rows}]
+    rows = [row for row in rows if not any(row in shared[title] for title in groups)]
+    if groups:
+        links = (f"[{title}](#{title.replace(' ', '-')})" for title in groups)
+        yield f"Takes: {', '.join(links)}."
     if rows:
         yield _table(("argument", "meaning"), rows)
     for verb, child in _subcommands(parser).items():
         yield f"#### {name} {verb}"
         if child.description:
             yield _sentence(child.description)
-        yield from _arguments(f"{name} {verb}", child)
+        yield from _arguments(f"{name} {verb}", child, shared)
 
 
 def _spelling(action: argparse.Action) -> str:

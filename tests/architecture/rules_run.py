@@ -1,4 +1,4 @@
-"""Draw what the simulator is made of: its own files, and the modules of ``bridge/`` that its worlds run."""
+"""Draw the modules of ``bridge/`` that the simulator's worlds run."""
 
 from __future__ import annotations
 
@@ -17,17 +17,6 @@ def shell() -> list[Source]:
     """The simulator's own files: what breaks rules, judges them or tests the worlds lies deeper, or is a test."""
     own = re.compile(r"tests/simulation/(?!test_)\w+\.py")
     return [each for each in sources("tests/simulation") if own.fullmatch(each.name)]
-
-
-def files() -> str:
-    """Each of them in the first sentence of its docstring."""
-    rows = []
-    for source in shell():
-        says = (ast.get_docstring(source.tree) or "").split("\n\n")[0].replace("\n", " ").replace("``", "`")
-        rows.append(
-            f"| `{source.name.rpartition('/')[2].removesuffix('.py')}` | {says.partition('. ')[0].rstrip('.')} |"
-        )
-    return "\n".join(["| file | what it is |", "|---|---|", *rows])
 
 
 def _modules_in(source: Source) -> set[str]:

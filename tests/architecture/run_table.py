@@ -29,16 +29,6 @@ def diagram():
     return "\n".join(["```mermaid", "stateDiagram-v2", "    direction LR", *lines, "```"])
 
 
-def named(phases):
-    """States in words, with whole groups by their names."""
-    names, left = [], set(phases)
-    for name, group in sorted(GROUPS.items(), key=lambda item: -len(item[1])):
-        if group <= left:
-            names.append(f"*{name}*")
-            left -= group
-    return ", ".join([*names, *(each.name for each in RunPhase if each in left)])
-
-
 def groups():
     rows = [
         f"| *{name}* | {', '.join(each.name for each in RunPhase if each in GROUPS[name])} |"
@@ -49,13 +39,3 @@ def groups():
         parts = [f"*{part}*" for part in (*DRAWN_AS_ONE, "CONCLUDING") if GROUPS[part] <= GROUPS[name]]
         rows.append(f"| *{name}* | {', '.join(parts)} |")
     return "\n".join(["| group | states |", "|---|---|", *rows])
-
-
-def table():
-    """Every row, with the summary of its handler."""
-    lines = ["| in | input | effect | may lead to |", "|---|---|---|---|"]
-    for row in TABLE:
-        names = ", ".join(f"`{each.__name__}`" for each in row.inputs)
-        effect = row.handler.__doc__.splitlines()[0].replace("``", "`")
-        lines.append(f"| {named(row.states)} | {names} | {effect} | {named(row.targets)} |")
-    return "\n".join(lines)
