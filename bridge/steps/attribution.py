@@ -2,6 +2,10 @@
 
 A token names the run. Without one, a call belongs to the only run at the agent, or to the only run whose message
 it holds. The text of a call may put its token in doubt, but never gives the call to another run.
+
+A run that the sidecar has given up may still be at work, and its calls are refused. It counts as a run until the
+agent says that it has ended, for at most ten minutes after its last call. If the sidecar gets that task back, it
+runs it again, because a refusal may have made the run fail.
 """
 
 from __future__ import annotations

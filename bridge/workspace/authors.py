@@ -1,6 +1,9 @@
 """Finds the changes that a lost run cannot have made. A restore must not undo them without a review.
 
 A file does not show who changed it, but its status time shows when, and no program can set that time.
+
+The time is compared with the run's last sign of life: the end of the agent's last process under ``run --``, or
+else the end of its stream, or the sidecar's last heartbeat. A missing path has the time of its directory.
 """
 
 from __future__ import annotations

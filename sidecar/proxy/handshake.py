@@ -2,7 +2,17 @@
 
 A client with the hook opens each connection with ``CONNECT`` and a ``DHP-Connect`` header. The proxy connects to
 the server at once, with the client's CAs and through the client's proxy. So a failure reaches the client while it
-connects, as it does alone. ``docs/internals/hook.md`` describes the exchange.
+connects, as it does alone.
+
+The header is unpadded base64url of JSON. The proxy answers:
+
+- 200 with ``DHP-Connected``: the client speaks plain HTTP, and the proxy speaks TLS. For Node, ``DHP-Certificate``
+  has the server's certificate. If a replay may answer, the proxy has not connected yet.
+- 421: the server belongs to the client's own command, so the client connects directly.
+- 428: the client sends its CAs as PEM to ``POST /.dhp/cas``, and asks again.
+- 502: the client connects itself, and so raises its own error. If that succeeds, it asks once more, and then goes
+  on unrecorded.
+- 504: the client raises its connect timeout.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The hook waits for each answer. With ``refused``, the operation fails. With ``more``, the hook also reports the
 run's further files, except those ``within`` a directory.
+
+An address comes to ``GET /.dhp/unrecorded?address=``. A request that goes round the proxy, such as a WebSocket's
+handshake, is first named to ``GET /.dhp/direct?url=``, so that a cap can refuse a model's.
 """
 
 from __future__ import annotations

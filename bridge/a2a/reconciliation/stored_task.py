@@ -3,6 +3,10 @@
 Some agents put their result, their history or their metadata only into the stored Task. Missing artifacts become
 events. The rest becomes a patch, which is journalled with the last event of the turn and changes what GetTask
 returns without appearing in any stream, just as at the agent.
+
+A task completes without its stored Task only if the agent has never shown a completed one, and either lacks
+``GetTask`` or its living process denies the task. Messages from before the checkpoint at which a run began stay in
+the history, and so do all of earlier runs if this one is canceled or fails.
 """
 
 from __future__ import annotations

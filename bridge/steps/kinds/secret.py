@@ -3,6 +3,9 @@
 A secret is recognised by its *marks*: the first characters of the texts in which the hook saw it go out.
 ``ShownSecrets`` compares a re-run's outputs with those of earlier runs. ``ProcessSecrets`` keeps a secret from
 other tasks, wherever the agent's process has stored it.
+
+Outputs are compared without their ids, their division into chunks, metadata that holds no secret, and the UUIDs
+and timestamps in data parts. A call that holds a secret and belongs to no task fails without a review.
 """
 
 from __future__ import annotations

@@ -14,6 +14,10 @@ The hook gives each draw a key, and reports it with the run's next call or befor
 
 An entry with none of them says that a process of this run has taken that process's values. A process is named
 ``SCOPE.START``: equal commands have one scope, and take the earlier processes' values in starting order.
+
+Reports travel in a call's ``DHP-Fresh`` header: ``drawn``, the ``secrets`` to redact, and ``exact`` if clock
+readings count in effects. The rest go to ``POST /.dhp/values`` before the agent writes a response or starts a
+program. Each id in a call is also stored under a key with line numbers, which older hooks use.
 """
 
 from __future__ import annotations

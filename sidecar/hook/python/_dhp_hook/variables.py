@@ -2,6 +2,9 @@
 
 ``os.environ`` is Python's copy of the environment. The hook changes only that copy. So ``.env`` files, clients and
 tests see what they see alone, and native libraries and child processes still reach the proxy.
+
+``DHP_PROXY_HIDDEN`` holds both sets. The sidecar's values return if a client cannot be patched, such as niquests.
+Under ``dhp-sidecar test`` nothing is hidden, so that no library can get past the proxy.
 """
 
 import os
