@@ -6,6 +6,9 @@ tasks: first the tasks that wait here, in order, and then the interrupted ones t
 A parent that waits for a child in its own group *lends* its slot to any task. One that waits for another group
 *offers* it only to tasks that are deeper in their trees. So the deepest task that waits can always start, and no
 trees block each other, while a batch of equal tasks still opens no more turns than there are slots.
+
+A slot never waits for another sidecar, which may itself be waiting for one. After a restart, the sidecar first
+counts the runs that its agent still has, also those of tasks that another sidecar has taken over.
 """
 
 from __future__ import annotations
