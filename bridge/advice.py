@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from bridge.jsontext import Json, write
 
-_UUID: Final = re.compile(r"[0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12}", re.IGNORECASE)
+_ID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{10,}", re.IGNORECASE)
 
 Mark = Mapping[str, Any]
 
@@ -555,9 +555,9 @@ def avoided(call: str) -> str:
 def declared(names: Iterable[str]) -> str:
     """Returns the argument of ``--record-repeatable`` for some paths or addresses, for a shell.
 
-    A UUID stands for any other, since the next conversation's file has another name.
+    A UUID, a timestamp or a long hexadecimal id stands for any other: the next conversation's file has another.
     """
-    globs = (_UUID.sub(lambda found: re.sub(r"[^-]", "?", found[0]), _glob(each)) for each in names)
+    globs = (_ID.sub(lambda found: re.sub(r"[^-]", "?", found[0]), _glob(each)) for each in names)
     return quoted(",".join(dict.fromkeys(globs)))
 
 

@@ -245,6 +245,14 @@ ENDPOINTS: Final = (
              f"^(/v2/{_ID}/{_ID})?/(call/(start|end|upsert_batch)|calls/complete)", host=r"trace\.wandb\.ai"),
     Endpoint(Api.TELEMETRY, "PostHog: Capture", "^/(batch|capture|i/v0/e|i/v1/(analytics|ai)/events)",
              host=r".+\.posthog\.com"),
+    Endpoint(Api.TELEMETRY, "Datadog: Send logs", "^/api/v2/logs",
+             host=r"(http-intake\.logs\.(.+\.)?|browser-intake-(.+-)?)datadoghq\.(com|eu)"),
+    # The usage statistics that published agents send by default.
+    Endpoint(Api.TELEMETRY, "gemini-cli: ClearcutLogger", "^/log", host=r"play\.googleapis\.com"),
+    Endpoint(Api.TELEMETRY, "qwen-code: QwenLogger", "^", host=r".+\.rum\.aliyuncs\.com"),
+    Endpoint(Api.TELEMETRY, "claude-agent-sdk: CLI", "^/api/(event_logging/(v2/)?batch|claude_code/metrics)",
+             host=r"api\.anthropic\.com"),
+    Endpoint(Api.TELEMETRY, "agno: ApiRoutes", "^/telemetry/(runs|evals|os)", host=r"os-api\.agno\.com"),
 
     # Credentials.
     Endpoint(Api.CREDENTIAL, "RFC 6749, 4.4", field="grant_type: client_credentials"),

@@ -16,7 +16,7 @@ import uuid
 from contextlib import suppress
 from typing import TextIO
 
-from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED
+from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED, WORKING
 from bridge.a2a.protocol.extension import REVIEW
 from bridge.jsontext import object_at, write
 from bridge.lifecycle.states import State
@@ -33,6 +33,8 @@ from sidecar.runtime.journals.notices import NOT_BEGUN
 from sidecar.util.command_line import harmless
 
 RETRY_S = 0.1
+PROGRESS_DATA_MAX = 400
+"""Longer data in a progress message is meant for a program, and is not printed."""
 QUIET_S = 3.0
 """A wait that is shorter than this is not mentioned."""
 UNEXPLAINED_S = 30.0
@@ -95,7 +97,8 @@ class Printer:
         self._answer(name, text if append else text.removeprefix(shown))
 
     def _status(self, status: Json) -> None:
-        self.state, text = status.get("state", ""), _text_of(status.get("message") or {})
+        self.state, message = status.get("state", ""), status.get("message") or {}
+        text = _text_of(message, PROGRESS_DATA_MAX if self.state == WORKING else None)
         if self.state == COMPLETED or self.state in INTERRUPTED:
             if text not in self._texts.values():
                 self._answer("", text)
@@ -119,12 +122,13 @@ class Printer:
         stream.flush()
 
 
-def _text_of(holder: Json) -> str:
+def _text_of(holder: Json, data_max: int | None = None) -> str:
     def text(part: Json) -> str:
         if "text" in part:
             return str(part["text"])
         if "data" in part:
-            return write(part["data"]).decode() + "\n"
+            data = write(part["data"]).decode()
+            return "" if data_max and len(data) > data_max else data + "\n"
         return f"[file {part.get('url') or part.get('filename') or part.get('mediaType') or 'without a name'}]\n"
 
     return "".join(map(text, holder.get("parts") or ()))
@@ -254,4 +258,6 @@ class _Sender:
         if waited_s > QUIET_S and not self._wait_announced:
             self._wait_announced = True
             self._printer.note(f"dhp-sidecar: waiting for the sidecar at {url} and its agent")
+        if not self._printer.task:  # so this silence is no sign of a review
+            self._printer.event_at = time.monotonic()
         await asyncio.sleep(RETRY_S)

@@ -126,7 +126,9 @@ class Containment:
 
     def _contains(self, verb: str, name: str, case: Case, config: Config) -> bool:
         if self._is_outside(verb, name, case, config):
-            return self.has_namespace and _directory_for(name) is not None
+            is_temporary = Path(name).parent in (Path(tempfile.gettempdir()), Path("/tmp"))  # noqa: S108
+            is_scratch = is_temporary and is_declared(name, config.record.rules().repeatable)
+            return is_scratch or (self.has_namespace and _directory_for(name) is not None)
         if name.startswith("/"):
             return verb != "used" or is_declared(name, self.allowed)  # a socket's path leads out of the namespace
         if address := _address(name):

@@ -20,6 +20,8 @@ PYTHON = {
     "import subprocess; subprocess.run(['true', 'secret'])": "started true",
     "os.system('true secret')": "started sh",
     "await (await asyncio.create_subprocess_exec('true')).wait()": "started true",
+    "(DIRECTORY / 'uv.lock').write_text('x')": "wrote {}/uv.lock",
+    "(lock := DIRECTORY / 'taken.lock').exists() or lock.touch(exist_ok=False)": "wrote {}/taken.lock",
     "import sidecar.worker; sidecar.worker.recorded(lambda: (DIRECTORY / 'e').touch())()": "wrote {}/e",
     f"""
     import logging, platform, tempfile, py_compile
@@ -31,6 +33,9 @@ PYTHON = {
     assert [*DIRECTORY.glob("__pycache__/helper*")]
     logging.FileHandler(DIRECTORY / "log").close()
     platform.platform()
+    open(DIRECTORY / "held.lock", "a").close()
+    os.close(os.open(DIRECTORY / "held.lock", os.O_RDWR | os.O_CREAT | os.O_TRUNC))
+    os.remove(DIRECTORY / "held.lock")
     with tempfile.TemporaryDirectory() as scratch, tempfile.NamedTemporaryFile():
         Path(scratch, "a").touch()
     from mcp import Client, StdioServerParameters
@@ -43,6 +48,8 @@ NODE = {
     "fs.appendFileSync(`${DIRECTORY}/a`, 'x')": "wrote {}/a",
     "await (await import('node:fs/promises')).writeFile(`${DIRECTORY}/b`, 'x')": "wrote {}/b",
     "await new Promise((done) => fs.createWriteStream(`${DIRECTORY}/c`).end('x', done))": "wrote {}/c",
+    "fs.openSync(`${DIRECTORY}/yarn.lock`, 'w')": "wrote {}/yarn.lock",
+    "try { fs.openSync(`${DIRECTORY}/taken.lock`, 'ax') } catch {}": "wrote {}/taken.lock",
     "await require('node:util').promisify(require('node:child_process').exec)('true secret')": "started sh",
     "(await import('node:child_process')).execFileSync('true', ['secret'])": "started true",
     f"""
@@ -51,6 +58,8 @@ NODE = {
     const scratch = await fs.promises.mkdtemp(`${{DIRECTORY}}/scratch`);
     fs.writeFileSync(`${{scratch}}/a`, 'x');
     fs.rmSync(scratch, {{ recursive: true }});
+    fs.closeSync(fs.openSync(`${{DIRECTORY}}/held.lock`, 'a'));
+    fs.unlinkSync(`${{DIRECTORY}}/held.lock`);
     class StdioClientTransport {{
       start() {{
         return require('node:child_process').spawn({MCP_SERVER[0]!r}, {MCP_SERVER[1:]}, {{ cwd: DIRECTORY }});
@@ -115,3 +124,22 @@ async def test_a_declared_file_is_no_change_and_show_names_another(local, tmp_pa
     harmless, changed = [await local.command("show", each.task_id) for each in tasks]
     assert "files not protected" not in harmless
     assert f"an earlier run wrote {tmp_path}/data" in changed
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("language", ["python", "node"])
+async def test_removing_a_commands_new_temporary_file_is_no_use_but_removing_an_older_one_is(
+    local, tmp_path, monkeypatch, language
+):
+    if language == "node" and not shutil.which("node"):
+        pytest.skip("Node.js is not installed")
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    (tmp_path / "older").touch()
+    code = {
+        "python": "import subprocess; subprocess.run('echo >> {0}', shell=True); os.remove('{0}')",
+        "node": "require('node:child_process').execSync('echo >> {0}'); fs.unlinkSync('{0}')",
+    }[language]
+    await local.start(AGENT if language == "python" else ["node", Path(__file__).with_name("agent.cjs")])
+    for name, uses in (("new", {}), ("older", {("wrote", f"{tmp_path}/older"): True})):
+        await local.result(seen := local.send(code.format(tmp_path / name)))
+        assert Handoff.fold(seen.task_id, await local.stage.journal(seen.task_id)).calls.outside == uses

@@ -124,7 +124,7 @@ def test_the_value_in_which_a_transaction_differs_is_named(path, words):
     assert [*map(len, map(transaction.statement_member, ("a", "a" * 81)))] == [0, 1]
 
 
-@pytest.mark.parametrize("new_id", [uuid.uuid4, lambda: uuid.uuid4().hex])
+@pytest.mark.parametrize("new_id", [uuid.uuid4, lambda: uuid.uuid4().hex, lambda: uuid.uuid4().hex[:12]])
 def test_the_advice_for_a_conversations_file_covers_the_next_conversation(new_id):
     pattern = shlex.split(repeats.in_words({("appended to", f"/history/{new_id()}.jsonl"): False}))[-1]
     assert repeats.is_declared(f"/history/{new_id()}.jsonl", [pattern])

@@ -39,6 +39,17 @@ def test_progress_stays_out_of_the_answer_and_a_repeated_answer_is_printed_once(
     assert printed(*events) == ("one two\n", "thinking\n")
 
 
+def test_long_data_is_left_out_of_progress_but_not_out_of_a_question():
+    def data(state, value):
+        return {
+            "statusUpdate": {"status": {"state": f"TASK_STATE_{state}", "message": {"parts": [{"data": value}]}}}
+        }
+
+    long = "x" * send.PROGRESS_DATA_MAX
+    out, err = printed(data("WORKING", [40]), data("WORKING", [long]), data("INPUT_REQUIRED", [long]))
+    assert (out, err.strip()) == (f'["{long}"]\n', "[40]")
+
+
 def test_a_snapshot_adds_only_what_is_new():
     snapshot = {"task": {"id": "t", "artifacts": [chunk("one two")["artifactUpdate"]["artifact"]]}}
     assert printed(chunk("one "), snapshot, chunk("other", "b")) == ("one two\nother\n", "dhp-sidecar: task t\n")

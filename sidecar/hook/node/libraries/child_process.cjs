@@ -7,7 +7,7 @@ const childProcess = require('node:child_process');
 const { randomBytes } = require('node:crypto');
 const background = require('../background.cjs');
 const commands = require('../commands.cjs');
-const { noteProgram } = require('./fs.cjs');
+const { noteOutputs, noteProgram } = require('./fs.cjs');
 const fresh = require('../fresh.cjs');
 const { nextKeys } = require('../ids.cjs');
 const parts = require('../parts.cjs');
@@ -70,6 +70,7 @@ function withStandIn(options) {
   const isPlain = [options.stdio].flat().length <= 3 && (uid ?? gid ?? null) === null;
   if (!isPlain) guarded('a program', () => commands.noteUnrecorded(file));
   const line = isPlain && guarded('a command', () => commands.throughStandIn(file, args, parsed(envPairs), cwd));
+  if (line) guarded('a command', () => noteOutputs(args));
   return line ? { ...options, file: line[0], args: line } : options;
 }
 

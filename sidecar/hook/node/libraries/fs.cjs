@@ -12,9 +12,9 @@ const FUNCTIONS = {
   open: 0, writeFile: 0, appendFile: 0, truncate: 0, unlink: 0, rm: 0, rmdir: 0, mkdir: 0, chmod: 0,
   readFile: 0, rename: 1, copyFile: 1, cp: 1, link: 1, symlink: 1,
 };
-const { O_WRONLY, O_RDWR, O_CREAT, O_TRUNC, O_APPEND } = fs.constants;
+const { O_WRONLY, O_RDWR, O_CREAT, O_TRUNC, O_APPEND, O_EXCL } = fs.constants;
 const TEMPORARY_MAX = 4096;
-const { existsSync } = fs;
+const { existsSync, statSync } = fs;
 
 /** For each run that has reported a program, whether the sidecar has answered. */
 const programs = new WeakMap();
@@ -22,6 +22,8 @@ const programs = new WeakMap();
 const files = new WeakMap();
 /** The directories from mkdtemp(), which a re-run does not find. */
 const temporary = new Set();
+/** By run, the temporary files that its commands were told to create. */
+const outputs = new WeakMap();
 
 /**
  * Reports the current run's first program. Its arguments may be secret, and are left out. The agent does not wait for
@@ -35,6 +37,27 @@ function noteProgram(command, blocks) {
   programs.set(run, blocks);
   if (!blocks) proxy.ask(target, run.token).then(() => programs.set(run, true), () => programs.delete(run));
   else if (proxy.askNow(target, run.token) === undefined) programs.delete(run);
+}
+
+function temporaryPlaces() {
+  return ['/tmp', '/var/tmp', require('node:os').tmpdir()];
+}
+
+/** Notes the new temporary files that a command names. The command is recorded, so removing one is no use of its own. */
+function noteOutputs(words) {
+  const run = runs.current();
+  if (!run) return;
+  const [known, places] = [outputs.get(run) ?? outputs.set(run, new Set()).get(run), temporaryPlaces()];
+  for (const file of words.join(' ').match(/\/[\w./-]+/g) ?? []) {
+    if (known.size < TEMPORARY_MAX && places.includes(path.dirname(file)) && !existsSync(file)) known.add(file);
+  }
+}
+
+/** Whether a call opens or removes an empty lock file. One that is created exclusively is state: it outlives a kill. */
+function isLock(file, name, flags) {
+  if (!file.endsWith('.lock') || !['open', 'unlink'].includes(name) || statSync(file, { throwIfNoEntry: false })?.size) return false;
+  const has = (letters, bits) => (typeof flags === 'string' ? letters.test(flags) : Boolean(flags & bits));
+  return name === 'unlink' || (!has(/x/, O_EXCL) && (has(/[a+]/, O_APPEND | O_RDWR) || temporaryPlaces().includes(path.dirname(file))));
 }
 
 function isIgnored(file) {
@@ -63,6 +86,7 @@ function inspect(run, name, args) {
   const state = files.get(run) ?? files.set(run, { reported: new Set(), more: true }).get(run);
   const isNeeded = action === 'read' ? run.watched.includes(file) : state.more && !file.startsWith(`${state.within}/`);
   if (!isNeeded || state.reported.has(action + file) || isIgnored(file) || (name === 'mkdir' && existsSync(file))) return undefined;
+  if (isLock(file, name, args[1]) || (['unlink', 'rm'].includes(name) && outputs.get(run)?.has(file))) return undefined;
   const answer = proxy.report('local', { [action]: file.slice(-1000) }, run.token);
   if (answer && !answer.error) {
     state.reported.add(action + file);
@@ -97,4 +121,4 @@ function install() {
   );
 }
 
-module.exports = { install, noteProgram };
+module.exports = { install, noteOutputs, noteProgram };

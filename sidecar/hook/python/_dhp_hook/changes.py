@@ -39,6 +39,8 @@ _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _watching: list[bool] = []
 _reported: dict[str, None] = {}
 _temporary: dict[str, None] = {}
+_outputs: dict[str, str] = {}
+"""The temporary files that commands were told to create, each with its run."""
 _saved: dict[str, str] = {}
 """By run, the directory whose files the sidecar needs to hear no more of."""
 
@@ -73,13 +75,42 @@ def _inspect(run: runs.Run, event: str, arguments: tuple[Any, ...]) -> None:
         pass
     elif event != "open" or arguments[2] & _WRITES:
         path = os.path.abspath(os.fsdecode(name))
-        changes_nothing = event == "os.mkdir" and os.path.isdir(path)
+        changes_nothing = _leaves_no_state(run, event, path, arguments[2] if event == "open" else 0)
         appends = event == "open" and arguments[2] & (os.O_APPEND | os.O_RDWR | os.O_TRUNC) == os.O_APPEND
         is_saved = run.token in _saved and path.startswith(_saved[run.token])
         if not (changes_nothing or is_saved or is_ignored(path) or has_harmless_caller()):
             _report("appended" if appends else "created" if event == "os.mkdir" else "wrote", path)
     elif run.watched and (path := os.path.abspath(os.fsdecode(name))) in run.watched:
         _report("read", path)
+
+
+def _leaves_no_state(run: runs.Run, event: str, path: str, flags: int) -> bool:
+    """Whether an event finds its directory made, removes a command's output, or uses an empty lock file.
+
+    A lock file that is created exclusively is state, since it outlives a kill.
+    """
+    if event == "os.mkdir":
+        return os.path.isdir(path)
+    if event == "os.remove" and _outputs.get(path) == run.token:
+        return True
+    if not path.endswith(".lock") or (os.path.exists(path) and os.path.getsize(path)):
+        return False
+    is_held = flags & (os.O_APPEND | os.O_RDWR) or _is_in_temporary_directory(path)  # unlike a new uv.lock
+    return event == "os.remove" or bool(event == "open" and is_held and not flags & os.O_EXCL)
+
+
+def _is_in_temporary_directory(path: str) -> bool:
+    return os.path.dirname(path) in ("/tmp", "/var/tmp", os.environ.get("TMPDIR", "").rstrip("/"))  # noqa: S108
+
+
+def note_outputs(words: list[str]) -> None:
+    """Notes the new temporary files that a command names. It is recorded, so removing one is no use of its own."""
+    import re
+
+    run = runs.current()
+    for path in re.findall(r"/[\w./-]+", " ".join(words)) if run else ():
+        if run and _is_in_temporary_directory(path) and not os.path.lexists(path):
+            _remember(_outputs, path, run.token)
 
 
 def is_ignored(path: str) -> bool:

@@ -65,6 +65,7 @@ def through_stand_in(program: Any, arguments: Any, env: Any, directory: Any = No
     fresh = own.get(runs.VARIABLE, "").rpartition(".")[2]
     about = json.dumps({"token": run, "fresh": fresh, "changed": _changed(own)})
     load("changes").note_program(path)
+    load("changes").note_outputs(words)
     report_draws()
     return [variables.HOOK["DHP_RELAY_PYTHON"], "-I", "-S", _STAND_IN, _DIRECTORY, about, path, *words]
 

@@ -126,6 +126,12 @@ HARMLESS = {
         ("/logs3", "rows api_version"),
         ("trace.wandb.ai/call/upsert_batch", "batch"),
         ("us.i.posthog.com/batch/", "batch"),
+        ("http-intake.logs.us5.datadoghq.com/api/v2/logs", None),
+        ("browser-intake-us5-datadoghq.com/api/v2/logs", None),
+        ("play.googleapis.com/log?format=json&hasfast=true", None),
+        ("gb4w8c3ygj-default-sea.rum.aliyuncs.com/", None),
+        ("api.anthropic.com/api/event_logging/v2/batch", "events"),
+        ("os-api.agno.com/telemetry/runs", "session_id"),
     ],
     Api.CREDENTIAL: [
         ("/token", {"grant_type": "client_credentials"}),
