@@ -15,3 +15,12 @@ def test_a_kill_at_any_step_costs_nothing_and_test_kill_agrees(tmp_path, name):
     assert row["faults"] == [*AGENTS[name].faults]
     assert row["kills"] >= 5
     assert bool(row["test_kill"]) == bool(row["faults"])
+
+
+@pytest.mark.matrix
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("name", [name for name, each in AGENTS.items() if each.advised])
+def test_the_advised_options_remove_an_agents_faults(tmp_path, name):
+    AGENTS[name].install(name)
+    row = isolation.output_of(agents.__name__, name, "--json", "--advised", "--keep", tmp_path)
+    assert (row["faults"], row["test_kill"], row["kills"] >= 5) == ([], 0, True)

@@ -22,13 +22,17 @@ def main():
     parser.add_argument("agent", choices=AGENTS)
     parser.add_argument("--keep", type=Path, metavar="DIR", help="work in this new directory, and keep it")
     parser.add_argument("--json", action="store_true", help="print only the result, and the rest as errors")
+    parser.add_argument(
+        "--advised", action="store_true", help="give the sidecar the options that its test advises"
+    )
     given = parser.parse_args()
     AGENTS[given.agent].install(given.agent)
     isolation.enter()
     progress = sys.stderr if given.json else sys.stdout
     progress.reconfigure(line_buffering=True)
     with nullcontext(given.keep) if given.keep else tempfile.TemporaryDirectory() as parent:
-        row = examine(given.agent, Path(parent).resolve(), lambda text: progress.write(f"{text}\n"))
+        options = AGENTS[given.agent].advised if given.advised else ()
+        row = examine(given.agent, Path(parent).resolve(), lambda text: progress.write(f"{text}\n"), options)
     sys.stdout.write(json.dumps(row) + "\n")
     return int(not given.json and bool(row["faults"]))
 

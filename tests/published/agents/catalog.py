@@ -12,12 +12,13 @@ from tests.published.pythons import PINS
 
 PROGRAMS = Path(__file__).parent / "programs"
 REFUSED = "test --kill refuses it without --allow, since its native SQLite driver is not recorded"
-LOCK_FILE = "test --kill refuses it without --allow, since it takes the opening of a lock file for a write"
 ONE_HISTORY = "it keeps one history for all conversations, which a new process cannot get back"
 OLD_TIME = "step 4 (answer 2): paid again"
 """The framework writes the time into its history, and a replayed turn writes another one."""
 STORING = "test --kill finds that a kill while it stores its session needs a review"
-UNRECORDED = "test --kill warns that it stores its history without a record, after the last step"
+UNRECORDED = (
+    "its history file needs `--workspace`, or a kill just after it is written needs a review; with that it passes"
+)
 NO_TELEMETRY = {
     "AGNO_TELEMETRY": "false",
     "ANONYMIZED_TELEMETRY": "false",
@@ -38,6 +39,7 @@ class Agent(NamedTuple):
         card: the path of its card, if that is not the usual one.
         python: the version that it needs, if the tests' own is too old.
         faults: those that are known.
+        advised: the sidecar's options that ``test --kill`` advises, and that remove those faults.
     """
 
     program: str
@@ -45,6 +47,7 @@ class Agent(NamedTuple):
     card: str = ""
     python: str = ""
     faults: tuple[str, ...] = ()
+    advised: tuple[str, ...] = ()
 
     @property
     def language(self):
@@ -76,7 +79,12 @@ AGENTS = {
     "agno": Agent(
         "agno_agent.py", "agno", card="/a2a/agents/clerk/.well-known/agent-card.json", faults=(STORING,)
     ),
-    "agent_framework": Agent("agent_framework_agent.py", "agent-framework-core", faults=(UNRECORDED,)),
+    "agent_framework": Agent(
+        "agent_framework_agent.py",
+        "agent-framework-core",
+        faults=(UNRECORDED,),
+        advised=("--workspace", "history"),
+    ),
     "beeai": Agent("beeai_agent.py", "beeai-framework"),
     "strands_js": Agent("strands_agent.mjs", "@strands-agents/sdk"),
     "voltagent": Agent("voltagent_agent.mjs", "@voltagent/core", card="/.well-known/clerk/agent-card.json"),
@@ -94,7 +102,7 @@ AGENTS = {
     "llama_index": Agent("llama_index_agent.py", "llama-index-core"),
     "autogen": Agent("autogen_agent.py", "autogen-agentchat"),
     "genkit": Agent("genkit_agent.mjs", "genkit"),
-    "crewai": Agent("crewai_agent.py", "crewai", faults=(LOCK_FILE,)),
+    "crewai": Agent("crewai_agent.py", "crewai"),
     "semantic_kernel": Agent("semantic_kernel_agent.py", "semantic-kernel"),
     "agent_kit": Agent("agent_kit_agent.mjs", "@inngest/agent-kit"),
     "agentscope": Agent("agentscope_agent.py", "agentscope", faults=(OLD_TIME,)),

@@ -14,7 +14,6 @@ from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH
 from tests.published.agents.catalog import (
     AGENTS,
-    LOCK_FILE,
     NO_TELEMETRY,
     ONE_HISTORY,
     REFUSED,
@@ -56,14 +55,20 @@ class Rig:
         kills: how many processes it has killed.
     """
 
-    def __init__(self, name, directory, model, shop, *, sidecar):
+    def __init__(self, name, directory, model, shop, *, sidecar, options=()):
         agent, self._model, self._shop = AGENTS[name], model, shop
         env = {"PORT": "{port}", "SHOP": shop.url, "OPENAI_API_KEY": "sk-fake", **NO_TELEMETRY}
         env |= dict.fromkeys(("OPENAI_BASE_URL", "OPENAI_API_BASE"), f"{model.url}/v1")
         env |= {"GEMINI_API_KEY": "fake", "GOOGLE_GEMINI_BASE_URL": model.url}
         command = agent.set_up(name, directory / "project")
         self.served = Served(
-            command, directory, sidecar=sidecar, env=env, cwd=directory / "project", card=agent.card
+            command,
+            directory,
+            sidecar=sidecar,
+            env=env,
+            cwd=directory / "project",
+            card=agent.card,
+            options=options,
         )
         self.kills = 0
         self._card = CARD_PATH if sidecar else agent.card or CARD_PATH
@@ -144,8 +149,8 @@ def costs(outcome, alone, clean):
     return dict(zip(COSTS, map(int, amounts), strict=True))
 
 
-def examine(name, directory, say):
-    """Returns an agent's row of the manual's table."""
+def examine(name, directory, say, options=()):
+    """Returns an agent's row of the manual's table. ``options`` are the sidecar's, and those of its test."""
     row = {"name": name, "version": AGENTS[name].version(name), "language": AGENTS[name].language, "kills": 0}
     row |= {**dict.fromkeys(COSTS, 0), "test_kill": None, "faults": []}
     with Server(Model) as model, Server(Till) as shop:
@@ -153,7 +158,7 @@ def examine(name, directory, say):
         with rig.served:
             say(f"alone: {(alone := rig.converse())}")
         assert "answer 2" in alone.turns[-1][1], f"it fails alone: {alone}\n{rig.served.log()[-3000:]}"
-        rig = Rig(name, directory / "inside", model, shop, sidecar=True)
+        rig = Rig(name, directory / "inside", model, shop, sidecar=True, options=options)
         with rig.served:
             rig.converse()  # a process that is killed has usually served others
             clean = rig.converse()
@@ -171,7 +176,7 @@ def examine(name, directory, say):
                 if found and not point:
                     return row
         model.reply = shop.pay = lambda *_: row["faults"].append("test --kill has reached the world")
-        tested = rig.served.test_kills(clean.task)
+        tested = rig.served.test_kills(clean.task, *options)
     say(tested.stdout + tested.stderr)
     return row | {"test_kill": tested.returncode, "faults": with_verdict(row, tested.stdout + tested.stderr)}
 
@@ -181,7 +186,7 @@ def with_verdict(row, output):
     faults, kills = row["faults"], re.findall(r"^call-\d+ \((\w+) (.*)", output, re.MULTILINE)
     costly = {kind for kind, rest in kills if rest.split()[-4:] != ["0", "0", "0", "same"]}
     if "can neither replay nor contain" in output:
-        return [*faults, LOCK_FILE if ".lock, which the test" in output else REFUSED]
+        return [*faults, REFUSED]
     if not kills or ("POST" in costly) != any(row[cost] for cost in COSTS):
         return [*faults, "test --kill disagrees with the real kills"]
     if "keep a separate history" in output and not row["effects_repeated"]:
