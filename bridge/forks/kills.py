@@ -163,13 +163,14 @@ def _differs(first: _Made, now: _Made) -> bool:
     return not ((first.is_exact and now.is_exact) or (is_alike and has_headers))
 
 
-def faults_of(uses: Iterable[tuple[str, str]]) -> list[Fault]:
+def faults_of(uses: Iterable[tuple[str, str]], *, is_hooked: bool = True) -> list[Fault]:
     """Returns the faults for uses that are not recorded, each a verb and an object."""
     faults = []
     for verb, name in uses:
         is_file = verb not in ("used", "started")
         protect = "give --workspace a directory that holds it" if is_file else (
-            "do that in a function that has the decorator @recorded"
+            "do that in a Python function that has the decorator @recorded" if is_hooked else
+            f"if that is HTTP, give the sidecar --record NAME=http://{name}, call it at $DHP_RECORD_NAME_URL"
         )  # fmt: skip
         allow = f" --allow {declared([name])}" * (verb == "used")
         faults.append(

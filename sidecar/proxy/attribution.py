@@ -260,9 +260,10 @@ class Attribution:
             self._warned = True
             log.warning(
                 "a call was forwarded unrecorded, because its task is not known (%s). A re-run pays again for "
-                "such a call, and needs a review after such an effect. Start the agent with dhp-sidecar run -- or "
-                "exec, or copy each A2A request's DHP-Run header to the calls made for it. This is logged once",
+                "such a call, and needs a review after such an effect. %s each A2A request's DHP-Run header to "
+                "the calls made for it. This is logged once",
                 reason,
+                "Copy" if self._env.config.command else "Start the agent with dhp-sidecar run -- or exec, or copy",
             )
         return Origin(runs)
 

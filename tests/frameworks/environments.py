@@ -42,7 +42,7 @@ def node_modules(pins=PINS / "node"):
     return cached(pins.name, (pins / "package-lock.json").read_bytes(), build) / "node_modules"
 
 
-def _uv():
+def uv_program():
     pins = PINS / "uv.txt"
     pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
     return (
@@ -55,7 +55,7 @@ def _uv():
 
 
 def _install(pins, target, interpreter):
-    uv = _uv()
+    uv = uv_program()
     install(uv, "venv", "--quiet", "--python", interpreter, target)
     install(uv, "pip", "install", "--quiet", "--python", target, "--no-deps", "-r", pins)
 
@@ -74,12 +74,17 @@ def cached(name, pins, build):
     return target
 
 
+def installers_variables():
+    """Returns this process's variables, with the package index for uv, which does not read pip's settings."""
+    index = {"UV_DEFAULT_INDEX": url} if (url := os.environ.get("PIP_INDEX_URL")) else {}
+    return {"UV_SYSTEM_CERTS": "true", **index, **os.environ}
+
+
 def install(*command, cwd=None):
     """Runs an installer. Skips the test if it fails."""
-    environment = {"UV_SYSTEM_CERTS": "true", **os.environ}
-    if index := os.environ.get("PIP_INDEX_URL"):  # uv does not read pip's settings
-        environment.setdefault("UV_DEFAULT_INDEX", index)
-    done = subprocess.run(command, capture_output=True, text=True, env=environment, cwd=cwd, check=False)
+    done = subprocess.run(
+        command, capture_output=True, text=True, env=installers_variables(), cwd=cwd, check=False
+    )
     if done.returncode:
         pytest.skip(f"cannot install {command[-1]}; is the package index reachable? {done.stderr[-500:]}")
 
@@ -94,7 +99,8 @@ def resolve(names):
         options += ["--override", PINS / "overrides.txt"]
         header = ["--custom-compile-command", "python -m tests.frameworks.environments"]
         subprocess.run(
-            [_uv(), "pip", "compile", source, *options, *header, "-o", source.with_suffix(".txt")], check=True
+            [uv_program(), "pip", "compile", source, *options, *header, "-o", source.with_suffix(".txt")],
+            check=True,
         )
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import shlex
 import shutil
 import signal
 import subprocess
@@ -21,13 +20,16 @@ import psutil
 import pytest
 
 from sidecar.testing import free_port, wait_for
-from sidecar.tools.demo.slow_writer import STORY
+from tests.frameworks.environments import installers_variables, uv_program
+from tests.integration.support.puppet import Upstream
+from tests.integration.support.raw_agent import RawAgent
+from tests.published import readme
 
 pytestmark = pytest.mark.timeout(900)  # it includes downloads
 
 ROOT = Path(__file__).resolve().parents[2]
 STRAYS = ("notes.txt", "cluster.secret", "certs/ca.key", "sidecar/journal.db", "examples/node_modules/a.js")
-INSTALL = "python3 -m venv .venv && .venv/bin/pip install ."
+PIPX = "pipx==1.21.8"
 
 
 def run(command, directory, **options):
@@ -44,26 +46,27 @@ def run(command, directory, **options):
     return done.stdout
 
 
-def readme_commands(heading):
-    """Returns the commands of one section of the README, without their comments."""
-    section = (ROOT / "README.md").read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    return [re.sub(r" +# .*", "", each) for each in re.findall(r"^\$ (.*(?:\n  .*)*)", section, re.MULTILINE)]
-
-
 class User:
     """A directory in which a user has followed the README's first command, with a source other than a clone."""
 
-    def __init__(self, home, source):
+    def __init__(self, home, source, installer="uv"):
         self.home, self.temporary = home, home / "tmp"
         self.temporary.mkdir()
-        assert readme_commands("Quick start")[:2] == [INSTALL, ".venv/bin/dhp-sidecar demo"]
+        assert readme.commands("Quick start")[:2] == ["uv tool install .", "dhp-sidecar demo"]
         # The locked versions, so that a new release of a library cannot fail this test.
         pins = re.findall(r"^[\w-]+==[^\\\n]+", (ROOT / "requirements-runtime.lock").read_text(), re.MULTILINE)
-        (home / "pins").write_text("\n".join(pins))
-        self.env = {name: value for name, value in os.environ.items() if not name.startswith(("DHP_", "PYTHON"))}
-        install = INSTALL.replace("python3", sys.executable).removesuffix(".")
-        # Compiling every file would take most of the time; Python compiles those that it imports.
-        run(f"{install} --no-compile -c pins {shlex.quote(str(source))}", home, env=self.env)
+        (constraints := home / "pins").write_text("\n".join(pins))
+        inherited = installers_variables().items()
+        self.env = {name: value for name, value in inherited if not name.startswith(("DHP_", "PYTHON"))}
+        self.env |= dict.fromkeys(("UV_TOOL_DIR", "PIPX_HOME", "PIPX_MAN_DIR"), str(home / "tools"))
+        self.env |= dict.fromkeys(("UV_TOOL_BIN_DIR", "PIPX_BIN_DIR"), str(home / "bin"))
+        self.env["PATH"] = os.pathsep.join(map(str, (home / "bin", Path(sys.executable).parent, self.env["PATH"])))
+        tool = {
+            "uv": ["install", "-c", constraints],
+            "pipx": ["run", PIPX, "install", f"--pip-args=-c {constraints}"],
+        }
+        self.run([uv_program(), "tool", *tool[installer], "--python", sys.executable, source])
+        assert shutil.which("dhp-sidecar", path=self.env["PATH"]) == str(home / "bin" / "dhp-sidecar")
         self.env |= {"TMPDIR": str(self.temporary), "XDG_STATE_HOME": str(home / "state")}
 
     def run(self, command):
@@ -120,7 +123,7 @@ def user(wheel, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def git_user(clone, tmp_path_factory):
-    return User(tmp_path_factory.mktemp("git_user"), f"git+file://{clone}")
+    return User(tmp_path_factory.mktemp("git_user"), f"git+file://{clone}", "pipx")
 
 
 def test_the_sdist_has_the_sources_and_no_stray_file(clone, sdist):
@@ -138,12 +141,12 @@ def test_the_wheel_has_every_file_of_the_packages_and_nothing_else(clone, wheel)
 
 def test_every_command_explains_itself_without_extras(user):
     for script in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]:
-        assert f"usage: {script}" in user.run(f".venv/bin/{script} --help")
+        assert f"usage: {script}" in user.run(f"{script} --help")
 
 
 @pytest.mark.matrix
 def test_the_demo_runs_from_a_git_url(git_user):
-    said = git_user.run(".venv/bin/dhp-sidecar demo")
+    said = git_user.run("dhp-sidecar demo")
     assert "SIGKILL" in said
     assert "Rescued" in said
     assert re.search(r"invoices sent +1\n", said)
@@ -153,7 +156,7 @@ def test_the_demo_runs_from_a_git_url(git_user):
 @pytest.mark.matrix
 async def test_the_demo_serves_its_console_until_ctrl_c_whatever_the_shell_has_set(git_user):
     unrelated = {"HTTP_PROXY": f"http://127.0.0.1:{free_port()}", "DHP_SIDECAR_PORT": "not a port"}
-    with git_user.started(".venv/bin/dhp-sidecar", "demo", "--console", **unrelated) as (demo, said):
+    with git_user.started("dhp-sidecar", "demo", "--console", **unrelated) as (demo, said):
         await wait_for(lambda: "Ctrl-C" in said() or demo.poll() is not None, 180)
         assert demo.poll() is None, said()
         [url], [task] = re.findall(r"http://\S+", said()), re.findall(r"completed task ([\w-]+)", said())
@@ -168,7 +171,7 @@ async def test_the_demo_serves_its_console_until_ctrl_c_whatever_the_shell_has_s
 
 @pytest.mark.matrix
 async def test_a_demo_that_is_stopped_while_it_starts_leaves_nothing(user):
-    with user.started(".venv/bin/dhp-sidecar", "demo") as (demo, said):
+    with user.started("dhp-sidecar", "demo") as (demo, said):
         children = await wait_for(psutil.Process(demo.pid).children, 60)
         demo.terminate()
         assert demo.wait(60) == 130
@@ -177,15 +180,19 @@ async def test_a_demo_that_is_stopped_while_it_starts_leaves_nothing(user):
         assert not [*user.temporary.iterdir()]
 
 
-async def test_the_readme_leads_to_a_rescue_beside_an_own_agent(user):
-    """Types the section into one shell. Only the ports, the pid file's directory and the kill's timer differ."""
-    ports = {f"DHP_SIDECAR_{name}PORT": str(free_port()) for name in ("", "CONTROL_", "GRPC_", "RECORD_")}
-    commands = "\n".join(readme_commands("Beside your own agent")).replace("/tmp/", "")
-    commands = commands.replace("--pace", f"--port {free_port()} --pace").replace('"a story"', '"a story" >story')
-    commands = commands.replace("sleep 8", "until test -s story; do sleep 0.1; done")
-    with user.started("bash", "-e", **ports) as (shell, said):
-        shell.stdin.write(f"{commands}\nwait $sidecar\n")
-        shell.stdin.close()
-        assert await asyncio.to_thread(shell.wait, 180) == 0, said()
-        assert "taken over as run 2" in said()
-    assert (user.home / "story").read_text().split() == STORY.split()
+async def test_the_readme_leads_to_a_proof_for_an_own_agent(user):
+    """Types the section into one shell. Only the ports and the task's id differ."""
+    shutil.copy(ROOT / "tests" / "integration" / "forks" / "agent.py", user.home)
+    (user.home / "behaviour.json").write_text('{"brief": true}')
+    env = {f"DHP_SIDECAR_{name}PORT": str(free_port()) for name in ("", "CONTROL_", "GRPC_", "RECORD_")}
+    start, send, *later = readme.commands("Prove it for your own agent")
+    async with RawAgent(upstream := Upstream()) as server:
+        with user.started("bash", "-e", **env, UPSTREAM=server.url, OPENAI_API_KEY="key") as (shell, said):
+            print(start, send, sep="\n", file=shell.stdin, flush=True)
+            task = (await wait_for(lambda: re.search(r": task (\w{4})", said()), 120))[1]
+            shell.stdin.write("\n".join([*later, "wait %1\n"]).replace("0f3a", task))
+            shell.stdin.close()
+            assert await asyncio.to_thread(shell.wait, 180) == 0, said()
+    assert "verdict: protected\n" in said()
+    assert "3 kills: none cost anything" in said()
+    assert len(upstream.calls) == 3

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass, field, replace
@@ -160,7 +160,8 @@ def run(  # noqa: PLR0913
             return each, command.carry_out(each, config, containment)
 
         repeatable = config.record.rules().repeatable
-        faults = faults_of(dict.fromkeys(use for each in cases for use in uses_of(each.handoff, repeatable)))
+        uses = dict.fromkeys(use for each in cases for use in uses_of(each.handoff, repeatable))
+        faults = _faults_of(uses, cases)
         try:
             containment.check(cases, config)
         except ConfigError:
@@ -170,7 +171,7 @@ def run(  # noqa: PLR0913
             control, log = trial(None, {})
         if not control.has_ended:
             return EXIT_INTERRUPTED
-        faults += faults_of(control.uses)
+        faults += _faults_of(control.uses, cases)
         points = [(at, step) for at, steps in enumerate(control.steps) for step in range(steps)]
         if any(each.difference for each in control.cases) or not points:
             _print_no_kill(screen, source, control, log, containment, faults)
@@ -195,9 +196,13 @@ def run(  # noqa: PLR0913
     return status
 
 
+def _faults_of(uses: Iterable[Use], cases: Sequence[Case]) -> list[Fault]:
+    return faults_of(uses, is_hooked=any(each.handoff.coverage.is_hooked for each in cases))
+
+
 def _cost_of(trial: KillTrial) -> Cost:
     cost = trial.cost
-    cost.repeated, cost.faults = len(trial.uses), [*faults_of(trial.uses), *cost.faults]
+    cost.repeated, cost.faults = len(trial.uses), [*_faults_of(trial.uses, trial.cases), *cost.faults]
     heading, *lines = next((each.difference for each in trial.cases if each.difference), None) or [""]
     if heading and not cost.reviews:
         cost.is_same = False

@@ -12,6 +12,7 @@ from tests.published.pythons import PINS
 
 PROGRAMS = Path(__file__).parent / "programs"
 REFUSED = "test --kill refuses it without --allow, since its native SQLite driver is not recorded"
+LIBSQL = "the driver @libsql"
 ONE_HISTORY = "it keeps one history for all conversations, which a new process cannot get back"
 OLD_TIME = "step 4 (answer 2): paid again"
 """The framework writes the time into its history, and a replayed turn writes another one."""
@@ -40,6 +41,7 @@ class Agent(NamedTuple):
         python: the version that it needs, if the tests' own is too old.
         faults: those that are known.
         advised: the sidecar's options that ``test --kill`` advises, and that remove those faults.
+        allowed: the further options that the test then needs.
     """
 
     program: str
@@ -48,6 +50,7 @@ class Agent(NamedTuple):
     python: str = ""
     faults: tuple[str, ...] = ()
     advised: tuple[str, ...] = ()
+    allowed: tuple[str, ...] = ()
 
     @property
     def language(self):
@@ -89,7 +92,12 @@ AGENTS = {
     "strands_js": Agent("strands_agent.mjs", "@strands-agents/sdk"),
     "voltagent": Agent("voltagent_agent.mjs", "@voltagent/core", card="/.well-known/clerk/agent-card.json"),
     "mastra": Agent(
-        "mastra_agent.mjs", "@mastra/core", card="/api/.well-known/clerk/agent-card.json", faults=(REFUSED,)
+        "mastra_agent.mjs",
+        "@mastra/core",
+        card="/api/.well-known/clerk/agent-card.json",
+        faults=(REFUSED,),
+        advised=("--record-repeatable", LIBSQL),
+        allowed=("--allow", LIBSQL),
     ),
     "praisonai": Agent(
         "praisonai_agent.py", "praisonaiagents", card="/.well-known/agent.json", faults=(ONE_HISTORY,)

@@ -176,7 +176,7 @@ def examine(name, directory, say, options=()):
                 if found and not point:
                     return row
         model.reply = shop.pay = lambda *_: row["faults"].append("test --kill has reached the world")
-        tested = rig.served.test_kills(clean.task, *options)
+        tested = rig.served.test_kills(clean.task, *options, *AGENTS[name].allowed * bool(options))
     say(tested.stdout + tested.stderr)
     return row | {"test_kill": tested.returncode, "faults": with_verdict(row, tested.stdout + tested.stderr)}
 

@@ -128,3 +128,8 @@ def test_a_sample_follows_from_its_seed_and_has_the_last_step():
     assert sample(points, 5, 1) == sample(points, 5, 1) != sample(points, 5, 2)
     assert sample([*points, (1, 0), (1, 1)], 2, 1) == [(0, 49), (1, 1)]
     assert (sample(points, 1, 1), sample(points, 99, 1)) == (points[-1:], points)
+
+
+def test_an_agent_without_the_hook_is_advised_a_route():
+    (fault,) = faults_of([("used", "127.0.0.1:8080")], is_hooked=False)
+    assert ("--record NAME=http://127.0.0.1:8080" in fault.fix, "@recorded" in fault.fix) == (True, False)
