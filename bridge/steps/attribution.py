@@ -10,7 +10,7 @@ runs it again, because a refusal may have made the run fail.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, NamedTuple
 
@@ -66,13 +66,16 @@ def doubt_of_unknown(token: str) -> Doubt:
     return Doubt.FINISHED if is_run_token(token) else Doubt.INVALID
 
 
-def contradicts_token(call: Call, run: Suspect, active: Sequence[Suspect]) -> bool:
-    """Returns whether a call with a run's token holds only another run's message."""
+def contradicts_token(call: Call, run: Suspect, active: Iterable[Suspect]) -> bool:
+    """Returns whether a call with a run's token holds only another run's message.
+
+    ``active`` is read only if the call lacks its own run's message, so most calls cost the same beside many runs.
+    """
     is_evidence = call.api in MODELS or (call.effect.guarded and call.child is None)
-    return is_evidence and len(active) > 1 and not _quoted(call, [run]) and _quoted(call, active) is not None
+    return is_evidence and not _quoted(call, [run]) and _quoted(call, [*active]) is not None
 
 
-def confirms_token(call: Call, run: Suspect, candidates: Sequence[Suspect]) -> bool:
+def confirms_token(call: Call, run: Suspect, candidates: Iterable[Suspect]) -> bool:
     """Returns whether a call with a doubtful token holds its run's message. An effect must hold no other's."""
     found = _quoted(call, [run, *(candidates if call.effect.guarded else ())])
     return found is not None and found.token == run.token

@@ -103,11 +103,11 @@ class Attribution:
         run = await (self._with_doubtful_token(token) if is_doubtful else self.with_token(token))
         if run is None:
             return await self._without_token(call, token, rules.doubt_of_unknown(token))
-        suspect, active = _suspect(run), [*map(_suspect, self._runs.active.values())]
-        run.token_is_shared |= rules.contradicts_token(call, suspect, active)
+        suspect, active = _suspect(run), self._runs.active.values()
+        run.token_is_shared |= len(active) > 1 and rules.contradicts_token(call, suspect, map(_suspect, active))
         if run.token_is_shared:
             return await self._without_token(call, token, Doubt.AMBIGUOUS, only="" if is_doubtful else token)
-        if is_doubtful and not rules.confirms_token(call, suspect, [*map(_suspect, await self.candidates())]):
+        if is_doubtful and not rules.confirms_token(call, suspect, map(_suspect, await self.candidates())):
             return (await self._without_token(call, token, Doubt.AMBIGUOUS))._replace(likely=run)
         return Origin([run], is_certain=True)
 

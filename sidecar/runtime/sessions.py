@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Sequence
 
-from bridge.consensus.lease import Lease, may_write
+from bridge.consensus.lease import Lease, may_write, renewed
 from sidecar.ports import Leases
 from sidecar.records import SessionRow
 from sidecar.runtime.environment import Environment
+from sidecar.util.background import wait_for_event
 
 RECENT_S = 0.5
 
@@ -35,11 +36,22 @@ class OwnLease:
         self.term = Lease(session, self.now_ms(), config.lease.ttl_ms, config.lease.margin_ms)
         self.draining = self.superseded = False
         self.claims_possible_until = 0.0
+        self._renewed = asyncio.Event()
 
     @property
     def lapsed(self) -> bool:
         """Whether the lease has run out, so that another sidecar may have taken over."""
         return not may_write(self.term, self.now_ms())
+
+    def extend(self, sent_ms: int) -> None:
+        """Applies a successful renewal that was sent at this time."""
+        self.term = renewed(self.term, sent_ms)
+        self._renewed.set()
+        self._renewed.clear()
+
+    async def next_renewal(self, timeout_s: float) -> None:
+        """Waits until the next successful renewal, or for so long."""
+        await wait_for_event(self._renewed, timeout_s)
 
     def now_ms(self) -> int:
         """Returns the monotonic time in the unit of leases."""

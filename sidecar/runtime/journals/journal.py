@@ -44,6 +44,8 @@ RETRY_FIRST_S = 0.05
 LOG_END_AFTER_S = 0.001
 RETRY_MAX_S = 1.0
 PROOF_POLL_S = 0.02
+LAPSED_POLL_S = 0.5
+"""A renewal ends this wait early. Hundreds of tasks that polled more often would starve the renewal."""
 
 READ_ENTRIES, READ_BYTES = 2000, 1 << 20
 """The size of one page when a journal is read."""
@@ -192,7 +194,10 @@ class OwnedJournal:
                 return False
             if not self._store.holds(self.task_id):
                 self.abandon()
-            await asyncio.sleep(PROOF_POLL_S)
+            if self._lease.lapsed and not self.lost.is_set():
+                await self._lease.next_renewal(LAPSED_POLL_S)
+            else:
+                await asyncio.sleep(PROOF_POLL_S)
         return not self.lost.is_set()
 
     async def room(self) -> None:

@@ -7,7 +7,6 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 
-from bridge.consensus.lease import renewed
 from sidecar.errors import StoreError
 from sidecar.ports import AgentLink, Leases
 from sidecar.records import RenewalResult, Session, SessionRow
@@ -139,7 +138,7 @@ class LeaseRenewer:
         self.problem = ""
         self._log_state(None)
         if answer is RenewalResult.RENEWED:
-            self._lease.term = renewed(self._lease.term, sent_ms)
+            self._lease.extend(sent_ms)
             self._lapse_counted = self._lease.lapsed  # the reply may be too late to end the lapse
             return
         self._lease.superseded = True

@@ -283,11 +283,20 @@ class OwnerRegistry:
                 owner.free_memory()
 
     async def yield_claimed(self) -> None:
-        """Abandons handoffs claimed by another session, which an owner that writes nothing would not notice."""
-        for task, owner in list(self.owners.items()):
+        """Abandons handoffs claimed by another session, which an owner that writes nothing would not notice.
+
+        The rows are read together. A lapsed lease is renewed only after this, and in a busy process, reads that
+        take turns would outlast the new term too.
+        """
+
+        async def check(task: str, owner: Owner) -> None:
             row = await self._store.handoff_row(task)
             if row is not None and self._store.is_outbid(row, owner.journal.fence):
                 owner.journal.abandon()
+
+        checks = [check(task, owner) for task, owner in self.owners.items()]
+        for failure in filter(None, await asyncio.gather(*checks, return_exceptions=True)):
+            raise failure
 
     async def release_all(self, reason: str) -> None:
         """Hands over every handoff, for a drain."""
