@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache, partial
 from itertools import islice
 
 import psutil
@@ -31,10 +31,10 @@ def listening_processes(url: str, born_before: float | None = None) -> frozenset
     A process that shuts down closes this socket first, and one that reuses its pid is not equal to it. With
     ``born_before`` (see ``process_clock``) only the youngest is returned, and only if it started before then.
     """
-    address = split_address(url)  # a gRPC address has no scheme
-    if not is_loopback(address.hostname or ""):
+    if (port := _loopback_port(url)) is None:
         return frozenset()
-    found = _youngest_first(address.port or (443 if address.scheme == "https" else 80))
+    births = _births()
+    found = (each for each in sorted(births, key=births.__getitem__, reverse=True) if _listens(each, port))
     if born_before is not None:
         return frozenset(each for each in islice(found, 1) if each.create_time() < born_before)
     return frozenset(found)
@@ -44,29 +44,43 @@ def has_young_child(url: str, born_after: float) -> bool:
     """Returns whether a listener at a loopback URL's port may be waiting for a command that it has started.
 
     A stopped listener waits for nothing, and a child that listens at the port itself is a worker of the server.
+    Only young processes and their parents are asked for their sockets: a busy agent gets this check often.
     """
-    listeners = listening_processes(url)
-    for listener in listeners:
+    if (port := _loopback_port(url)) is None:
+        return False
+    listens = cache(partial(_listens, port=port))
+    for child in (each for each, born in _births().items() if born >= born_after - _TICK_S):
         with suppress(psutil.Error):
-            for child in () if listener.status() == psutil.STATUS_STOPPED else listener.children():
-                is_young = child.create_time() >= born_after - _TICK_S and child not in listeners
-                if is_young and child.status() != psutil.STATUS_ZOMBIE:
-                    return True
+            parent = child.parent()
+            if parent is None or parent.status() == psutil.STATUS_STOPPED or not listens(parent):
+                continue
+            if not listens(child) and child.status() != psutil.STATUS_ZOMBIE:
+                return True
     return False
 
 
-def _youngest_first(port: int) -> Iterator[psutil.Process]:
-    """Yields the listeners at a port. Each process that has a socket costs a read of the host's socket table."""
+def _loopback_port(url: str) -> int | None:
+    address = split_address(url)  # a gRPC address has no scheme
+    if not is_loopback(address.hostname or ""):
+        return None
+    return address.port or (443 if address.scheme == "https" else 80)
+
+
+def _births() -> dict[psutil.Process, float]:
     births: dict[psutil.Process, float] = {}
     for pid in psutil.pids():
         with suppress(psutil.Error):
             process = psutil.Process(pid)
             births[process] = process.create_time()
-    for process in sorted(births, key=births.__getitem__, reverse=True):
-        with suppress(psutil.Error):
-            sockets = process.net_connections("tcp")
-            if any(each.status == psutil.CONN_LISTEN and each.laddr.port == port for each in sockets):
-                yield process
+    return births
+
+
+def _listens(process: psutil.Process, port: int) -> bool:
+    """Each process that has a socket costs a read of the host's socket table, which grows with the tasks."""
+    with suppress(psutil.Error):
+        sockets = process.net_connections("tcp")
+        return any(each.status == psutil.CONN_LISTEN and each.laddr.port == port for each in sockets)
+    return False
 
 
 def process_clock() -> float:

@@ -14,6 +14,7 @@ import psutil
 from bridge.calls.coding_agents import is_coding_agent
 from bridge.steps.orders import script_of
 from sidecar.proxy.routes import Origin
+from sidecar.util.background import spawn
 
 COMMAND, RUN = "DHP_HOOK_COMMAND", "DHP_HOOK_RUN"
 """The hook sets the first for each program that a task starts, and the second unless it can get work later."""
@@ -39,6 +40,14 @@ class Program(NamedTuple):
     env: Mapping[str, str]
 
 
+class _Search(NamedTuple):
+    """The agent's processes, the one of them that listens at an address, and whether that is no command's."""
+
+    members: Collection[psutil.Process]
+    server: psutil.Process | None
+    is_agents: bool
+
+
 class AgentProcesses:
     """Looks sockets up among the agent's processes. That takes milliseconds, so it runs in a thread.
 
@@ -49,6 +58,8 @@ class AgentProcesses:
     def __init__(self) -> None:
         self.members: Callable[[], Collection[psutil.Process]] = tuple
         self._foreign_ports: set[int] = set()
+        self._searching = asyncio.Lock()
+        self._next_searches: dict[Origin, asyncio.Task[_Search]] = {}
 
     async def listener(self, server: Origin, client_port: int = 0, *, is_open: bool = False) -> ServerOwner:
         """Returns whose server is at an address, as seen from the proxy's client at ``client_port``.
@@ -60,10 +71,18 @@ class AgentProcesses:
         """
         if server.port in self._foreign_ports:
             return ServerOwner.FOREIGN
-        found = await asyncio.to_thread(self._listener, server, client_port)
-        if is_open and found is ServerOwner.FOREIGN:
-            self._foreign_ports.add(server.port)
-        return found
+        # A search reads every socket of the agent, so all clients that wait for one share it.
+        if server not in self._next_searches:
+            self._next_searches[server] = spawn(self._search(server))
+        members, process, is_agents = await asyncio.shield(self._next_searches[server])
+        if process is None:
+            if is_open:
+                self._foreign_ports.add(server.port)
+            return ServerOwner.FOREIGN
+        if is_agents:
+            return ServerOwner.AGENT
+        is_shared = await asyncio.to_thread(_serves_own_command, members, process, client_port)
+        return ServerOwner.SAME_COMMAND if is_shared else ServerOwner.OTHER_COMMAND
 
     def note_closed(self, port: int) -> None:
         """Notes that a port has no server, so that the next one may be the agent's."""
@@ -103,17 +122,22 @@ class AgentProcesses:
                 return Program(process.name(), process.cmdline(), process.environ())
         return None
 
-    def _listener(self, address: Origin, client_port: int) -> ServerOwner:
-        members = self.members()
-        if (server := with_socket(members, address.port, psutil.CONN_LISTEN, address.host)) is None:
-            return ServerOwner.FOREIGN
-        if _is_agents(server):
-            return ServerOwner.AGENT
-        with suppress(psutil.Error, OSError):
-            client = with_socket(members, client_port, psutil.CONN_ESTABLISHED)
-            if client is not None and _share_command(client, server):
-                return ServerOwner.SAME_COMMAND
-        return ServerOwner.OTHER_COMMAND
+    async def _search(self, address: Origin) -> _Search:
+        def search() -> _Search:
+            members = self.members()
+            server = with_socket(members, address.port, psutil.CONN_LISTEN, address.host)
+            return _Search(members, server, server is not None and _is_agents(server))
+
+        async with self._searching:
+            del self._next_searches[address]  # a later client's server may be newer than this search
+            return await asyncio.to_thread(search)
+
+
+def _serves_own_command(members: Collection[psutil.Process], server: psutil.Process, client_port: int) -> bool:
+    with suppress(psutil.Error, OSError):
+        client = with_socket(members, client_port, psutil.CONN_ESTABLISHED)
+        return client is not None and _share_command(client, server)
+    return False
 
 
 def _is_agents(process: psutil.Process) -> bool:

@@ -1,0 +1,29 @@
+"""The search for a command that a local agent waits for."""
+
+import os
+import socket
+import subprocess
+
+import psutil
+import pytest
+
+from sidecar.agent import listeners
+
+
+@pytest.mark.parametrize(("is_young", "shares_port"), [(True, False), (True, True), (False, False)])
+def test_only_young_processes_and_their_parents_are_asked_for_sockets(monkeypatch, is_young, shares_port):
+    asked, connections = [], psutil.Process.net_connections
+
+    def counted(process, kind):
+        asked.append(process.pid)
+        return connections(process, kind)
+
+    monkeypatch.setattr(psutil.Process, "net_connections", counted)
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=[server.fileno()] * shares_port) as child,
+    ):
+        births = {psutil.Process(1): 0, psutil.Process(): 0, psutil.Process(child.pid): 200 * is_young}
+        monkeypatch.setattr(listeners, "_births", lambda: births)
+        found = listeners.has_young_child(f"http://127.0.0.1:{server.getsockname()[1]}", 100)
+    assert (found, asked) == (is_young and not shares_port, [os.getpid(), child.pid] * is_young)

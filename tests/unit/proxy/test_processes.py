@@ -1,0 +1,37 @@
+"""The search for the process that serves a loopback port."""
+
+import asyncio
+import socket
+import threading
+from unittest.mock import Mock
+
+import psutil
+
+from sidecar.proxy.processes import AgentProcesses, ServerOwner
+from sidecar.proxy.routes import Origin
+
+
+async def test_clients_that_connect_together_share_one_search() -> None:
+    processes = AgentProcesses()
+    processes.members = Mock(return_value=[])
+    found = await asyncio.gather(*(processes.listener(Origin("http", "127.0.0.1", 1), each) for each in range(20)))
+    assert (set(found), processes.members.call_count) == ({ServerOwner.FOREIGN}, 1)
+
+
+async def test_a_client_does_not_share_a_search_that_began_before_it_came() -> None:
+    processes, began, may_end = AgentProcesses(), threading.Event(), threading.Event()
+
+    def without_the_server():
+        began.set()
+        may_end.wait(30)
+        return []
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        origin, processes.members = Origin("http", *server.getsockname()), without_the_server
+        early = asyncio.ensure_future(processes.listener(origin))
+        await asyncio.to_thread(began.wait, 30)
+        processes.members = lambda: [psutil.Process()]
+        late = asyncio.ensure_future(processes.listener(origin))
+        await asyncio.sleep(0)
+        may_end.set()
+        assert (await early, await late) == (ServerOwner.FOREIGN, ServerOwner.AGENT)
