@@ -37,6 +37,7 @@ class _Link:
         self.expiry: asyncio.Task[None] | None = None
         self.used_at: float | None = None
         self.was_reset = False
+        self._reads = 0
 
     def write(self, *events: h11.Event) -> None:
         if self.writer.is_closing():
@@ -64,8 +65,13 @@ class _Link:
         raise ConnectionResetError("the server has closed the connection")
 
     async def body(self, name: str) -> AsyncIterator[bytes]:
+        reads = -1
         try:
             while isinstance(event := await self._next_event(), h11.Data):
+                # Streams take turns. If each worked off its backlog at once, hundreds would hold up the lease.
+                if reads == self._reads:
+                    await asyncio.sleep(0)
+                reads = self._reads
                 yield bytes(event.data)
         except (OSError, h11.RemoteProtocolError) as error:
             text = f"the upstream {name} cut its answer off: {type(error).__name__}"
@@ -73,12 +79,22 @@ class _Link:
 
     async def _next_event(self) -> object:
         while (event := self.http.next_event()) is h11.NEED_DATA:
-            try:
-                self.http.receive_data(await self.reader.read(READ_BYTES))
-            except ConnectionResetError:
-                self.was_reset = True
-                raise
+            self.http.receive_data(await self._read())
+            self._reads += 1
         return event
+
+    async def _read(self) -> bytes:
+        try:
+            return await self.reader.read(READ_BYTES)
+        except OSError as error:
+            # The reader raises at once, although it may hold bytes that came before the failure.
+            unread = self.reader._buffer  # type: ignore[attr-defined]  # noqa: SLF001 - no public way gives them
+            if not unread:
+                self.was_reset |= isinstance(error, ConnectionResetError)
+                raise
+            rest = bytes(unread)
+            unread.clear()
+            return rest
 
 
 class UpstreamClient:
