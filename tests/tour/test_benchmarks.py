@@ -9,7 +9,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from benchmarks import database, page, stand
+from benchmarks import crowd, database, page, stand
 from benchmarks.__main__ import ONE_HOST, arguments, measure, run
 from benchmarks.budgets import BUDGETS
 from benchmarks.figures import Figures
@@ -137,3 +137,10 @@ def test_an_unknown_part_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         arguments(["--only", "nothing"])
     assert "fairness" in capsys.readouterr().err
+
+
+@pytest.mark.matrix
+async def test_a_crowd_recovers_whole_from_a_kill_and_pays_nothing_again() -> None:
+    got = await crowd.measure("killed", 3, crowd.Task(tokens=50, chunk=1))
+    assert (got.whole, got.paid_again) == (3, 0)
+    assert 0 < got.sent_again_s < got.recovered_s
