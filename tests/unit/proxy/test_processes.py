@@ -2,12 +2,13 @@
 
 import asyncio
 import socket
+import subprocess
 import threading
 from unittest.mock import Mock
 
 import psutil
 
-from sidecar.proxy.processes import AgentProcesses, ServerOwner
+from sidecar.proxy.processes import COMMAND, RUN, AgentProcesses, ServerOwner
 from sidecar.proxy.routes import Origin
 
 
@@ -35,3 +36,21 @@ async def test_a_client_does_not_share_a_search_that_began_before_it_came() -> N
         await asyncio.sleep(0)
         may_end.set()
         assert (await early, await late) == (ServerOwner.FOREIGN, ServerOwner.AGENT)
+
+
+async def test_clients_that_share_a_search_each_learn_whether_the_server_is_their_commands() -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as own,
+        socket.create_connection(server.getsockname()) as other,
+        subprocess.Popen(
+            ["/bin/cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0, env={COMMAND: "1", RUN: "1"},
+            pass_fds=[server.fileno(), own.fileno()],
+        ) as command,
+    ):  # fmt: skip
+        command.stdin.write(b"\n")
+        command.stdout.readline()  # it has started, so its variables can be read
+        processes, origin = AgentProcesses(), Origin("http", *server.getsockname())
+        processes.members = lambda: [psutil.Process(command.pid)]
+        found = await asyncio.gather(*(processes.listener(origin, each.getsockname()[1]) for each in (own, other)))
+    assert found == [ServerOwner.SAME_COMMAND, ServerOwner.OTHER_COMMAND]
