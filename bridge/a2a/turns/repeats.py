@@ -28,6 +28,7 @@ UNRECORDED: Final = (
 )
 """Clients read this, so it names no address and no path. ``in_words`` does, for operators."""
 _NAMED_MAX: Final = 5
+DRIVER: Final = "the driver "
 _PROGRAM: Final = "the program "
 _READ: Final = TERMINAL | {Kind.DISPATCHED, Kind.INPUT, Kind.BOUND, Kind.CALL, Kind.SUSPENDED, Kind.RESOLVED}
 
@@ -193,6 +194,8 @@ def _obstacle(task: TaskRecord, repeatable: Sequence[str], late_ms: int, *, need
         return "was stored by a newer release"
     if unrecorded_uses(task.calls, repeatable, is_hooked=task.is_hooked):
         return UNRECORDED
+    if any(name.startswith(DRIVER) for _, name in unrecorded_uses(task.calls, (), is_hooked=task.is_hooked)):
+        return "has used a native driver, whose database may hold the conversation and would get that turn twice"
     if needs_hook and not task.is_hooked:
         return "was not watched by the hook, so it may have had effects that are not recorded"
     if needs_hook and task.was_stopped:

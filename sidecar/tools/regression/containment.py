@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bridge.a2a.turns.repeats import is_declared, unrecorded_uses
+from bridge.a2a.turns.repeats import DRIVER, is_declared, unrecorded_uses
 from bridge.advice import quoted
 from bridge.calls.coding_agents import is_coding_agent
 from bridge.calls.keys import DATABASES
@@ -24,7 +24,6 @@ from sidecar.util.host import home
 
 Use = tuple[str, str]
 """A verb, and the address, path or program that it was done to."""
-_DRIVER = "the driver "
 
 
 @dataclass(frozen=True)
@@ -51,7 +50,7 @@ class Containment:
         Raises:
             ConfigError: an item is neither an address nor an absolute path.
         """
-        found = {each: _address(each) for each in self.allowed if not each.startswith(("/", _DRIVER))}
+        found = {each: _address(each) for each in self.allowed if not each.startswith(("/", DRIVER))}
         if wrong := next((text for text, address in found.items() if address is None), None):
             raise ConfigError(f"--allow takes HOST:PORT or an absolute path, not {wrong!r}")
         return [*dict.fromkeys(filter(None, found.values()))]
@@ -86,7 +85,7 @@ class Containment:
                     text = (
                         f"task {case.handoff.task_id} {verb} {name}, which the test can neither replay nor contain"
                     )
-                    is_named = name.startswith(("/", _DRIVER)) or _address(name)
+                    is_named = name.startswith(("/", DRIVER)) or _address(name)
                     flag = f"--allow {quoted(name)}" if is_named else "--uncontained"
                     raise ConfigError(text, f"if the test may really do that, again and again, give {flag}")
 
@@ -133,7 +132,7 @@ class Containment:
             return verb != "used" or is_declared(name, self.allowed)  # a socket's path leads out of the namespace
         if address := _address(name):
             return self.has_namespace or address in self.addresses
-        if name.startswith(_DRIVER):
+        if name.startswith(DRIVER):
             return is_declared(name, self.allowed)  # its files may be anywhere
         # A program without a network can still change files outside the copy.
         return verb == "started" and is_coding_agent([name])

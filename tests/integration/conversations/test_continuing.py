@@ -87,6 +87,7 @@ async def test_a_turn_with_an_unrecorded_effect_is_not_sent_again(talk, tmp_path
         [
             ("no hook", "", (), "not watched by the hook"),
             ("python", "import:lmdb", (), "the driver lmdb"),
+            ("python", "import:lmdb", ("--record-repeatable", "the driver lmdb"), "a native driver"),
             ("node", "import:sqlite", (), "the driver node:sqlite"),
             ("python", "run:a", ("--record-commands", "off"), "started sh"),
             ("python", "write:a", ("--workspace", "work"), "appended to"),

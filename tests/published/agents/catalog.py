@@ -11,7 +11,7 @@ from tests.frameworks.environments import node_modules, python_of
 from tests.published.pythons import PINS
 
 PROGRAMS = Path(__file__).parent / "programs"
-REFUSED = "test --kill refuses it without --allow, since its native SQLite driver is not recorded"
+REFUSED = "its native SQLite driver is not recorded; it passes once that is declared repeatable and allowed"
 LIBSQL = "the driver @libsql"
 ONE_HISTORY = "it keeps one history for all conversations, which a new process cannot get back"
 OLD_TIME = "step 4 (answer 2): paid again"

@@ -77,6 +77,11 @@ def test_without_a_launched_agent_only_what_the_journal_shows_is_an_obstacle():
     assert replay_obstacle([record(UNHOOKED, REDIS)], (), 0, needs_hook=False)
 
 
+def test_a_declared_driver_is_still_an_obstacle():
+    driver = (Kind.CALL, {"phase": "outside", "call": 0, "use": ["used", "the driver lmdb"]})
+    assert "twice" in replay_obstacle([record(HOOKED, driver)], ["the driver lmdb"], 0, needs_hook=True)
+
+
 def test_a_late_effect_may_be_that_of_any_task_before_it():
     assert [bool(replay_obstacle([record(HOOKED)], (), at, needs_hook=True)) for at in (9, 10)] == [False, True]
 
