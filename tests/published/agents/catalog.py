@@ -18,7 +18,7 @@ OLD_TIME = "step 4 (answer 2): paid again"
 """The framework writes the time into its history, and a replayed turn writes another one."""
 STORING = "test --kill finds that a kill while it stores its session needs a review"
 UNRECORDED = (
-    "its history file needs `--workspace`, or a kill just after it is written needs a review; with that it passes"
+    "its history file is not protected without `--workspace`; with that it passes"
 )
 NO_TELEMETRY = {
     "AGNO_TELEMETRY": "false",
