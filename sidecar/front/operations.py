@@ -382,12 +382,12 @@ class Operations:
         configuration = check.section(call.params, "configuration")
         immediately = check.flag(configuration, "returnImmediately")
         length = check.history_length(configuration)
-        message, task_id = await self._wait(sent, call, immediately=immediately)
+        message, task_id, seen = await self._wait(sent, call, immediately=immediately)
         if message is not None or not immediately:
             call.quota.remove_task(sent.task_id)
         if message is not None:
             return message
-        task = await self._tasks.get(task_id, sent.caller or call.caller, length)
+        task = await self._tasks.get(task_id, sent.caller or call.caller, length, 0 if immediately else seen)
         return b"%b%b}" % (TASK, await TaskStreamer(self._tasks, task_id, call.extensions).task(task))
 
     async def subscribe(self, call: Call) -> AsyncGenerator[list[Frame], None]:
@@ -476,12 +476,15 @@ class Operations:
             task_id, call, Use.PUSH, lambda caller: operation(params, caller, call.headers)
         )
 
-    async def _wait(self, sent: AcceptedMessage, call: Call, *, immediately: bool) -> tuple[bytes | None, str]:
-        """Waits until a blocking send can return. Returns the Message (None for a Task) and the task's id."""
+    async def _wait(
+        self, sent: AcceptedMessage, call: Call, *, immediately: bool
+    ) -> tuple[bytes | None, str, int]:
+        """Waits until a blocking send can return: the Message, or else the task's id and its last position."""
         messages: list[bytes] = []
         tail = self._tasks.tail(sent.task_id, sent.after, since=sent.since)
-        with suppress(TimeoutError):
-            async with aclosing(tail), asyncio.timeout(None) as silence:
+        silence = asyncio.timeout(None)
+        try:
+            async with aclosing(tail), silence:
                 async for batch in tail:
                     if batch[0].headers:
                         call.response_headers.relayed = batch[0].headers
@@ -490,11 +493,14 @@ class Operations:
                         if is_message(frame.event):
                             messages.append(frame.event)
                         elif immediately or frame.ends or interrupts(frame.event):
-                            return None, task_of(frame.event, sent.task_id)
+                            return None, task_of(frame.event, sent.task_id), frame.seq
                         else:
                             messages.clear()
                     silence.reschedule(asyncio.get_running_loop().time() + NEXT_MESSAGE_S if messages else None)
-        return merge_messages(messages) if messages else None, sent.task_id
+        except TimeoutError:
+            if not silence.expired():  # a read has timed out, and the task is still at work
+                raise
+        return merge_messages(messages) if messages else None, sent.task_id, 0
 
     async def _run_detached(self, work: Coroutine[Any, Any, T]) -> T:
         """Awaits work that continues even if the caller is cancelled."""

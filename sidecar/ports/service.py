@@ -71,8 +71,8 @@ class TaskService(Protocol):
         """Records that the response to this message was sent. The client does not wait for this write."""
         ...
 
-    async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:
-        """Returns the Task as JSON text."""
+    async def get(self, task_id: str, caller: Caller, history_length: int | None = None, seen: int = 0) -> bytes:
+        """Returns the Task as JSON text. It is no older than the event at the position ``seen``."""
         ...
 
     async def snapshot(self, task_id: str, caller: Caller) -> tuple[int, bytes]:

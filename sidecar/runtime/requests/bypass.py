@@ -269,8 +269,9 @@ class UnjournalledTaskService:
     async def answered(self, sent: AcceptedMessage) -> None:
         """Does nothing, since there is no journal to record it in."""
 
-    async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:
-        """Returns the agent's Task."""
+    async def get(self, task_id: str, caller: Caller, history_length: int | None = None, seen: int = 0) -> bytes:
+        """Returns the agent's Task, which is always current."""
+        del seen
         task = await self._link.get(task_id, self._headers, tenant=caller.tenant)
         if task is None:
             raise not_found(task_id)

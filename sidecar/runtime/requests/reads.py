@@ -39,6 +39,7 @@ STALE_S = 0.5
 """How long responses are marked after an unconfirmed read. It covers the time until its response starts."""
 
 AHEAD_S, AHEAD_POLLS_MAX = 0.02, 50
+BEHIND_S, BEHIND_POLLS_MAX = 0.1, 100
 FINISHED_BYTES_MAX = 32 << 20
 FINISHED_TTL_S = 10.0
 """Cache lifetime of a finished Task. It does not change, but it may be purged or erased."""
@@ -91,15 +92,22 @@ class TaskQueries:
     def _mark_stale(self) -> None:
         self._stale_until = self._env.clock.monotonic() + STALE_S
 
-    async def get(self, task: str, caller: Caller, history_length: int | None = None) -> bytes:
+    async def get(self, task: str, caller: Caller, history_length: int | None = None, seen: int = 0) -> bytes:
         """Returns the Task as JSON text; see ``ports.TaskService.get``."""
         cached = self._finished.get(task)
         if cached is not None and cached[0] == caller and self._env.clock.monotonic() < cached[2]:
             await memory.reserve(memory.json_cost(cached[1], memory.ANSWER_COPIES))
             return _with_history(cached[1], history_length)
-        _, text, _ = await self.snapshot(task, caller, history_length=history_length)
-        await memory.reserve(memory.json_cost(text, memory.ANSWER_COPIES))
-        return text
+        for _ in range(BEHIND_POLLS_MAX):
+            seq, text, state = await self.snapshot(task, caller, history_length=history_length)
+            if seq >= seen or state in TERMINAL_STATES:
+                await memory.reserve(memory.json_cost(text, memory.ANSWER_COPIES))
+                return text
+            del text  # the event came from the owner, and this read from a voter that has not learned of it
+            await asyncio.sleep(BEHIND_S)
+        raise StoreUnavailable(
+            f"task {task}: the reachable replicas are behind its owner", "ask again in a moment"
+        )
 
     async def snapshot(
         self,

@@ -17,9 +17,7 @@ ONE_HISTORY = "it keeps one history for all conversations, which a new process c
 OLD_TIME = "step 4 (answer 2): paid again"
 """The framework writes the time into its history, and a replayed turn writes another one."""
 STORING = "test --kill finds that a kill while it stores its session needs a review"
-UNRECORDED = (
-    "its history file is not protected without `--workspace`; with that it passes"
-)
+UNRECORDED = "its history file is not protected without `--workspace`; with that it passes"
 NO_TELEMETRY = {
     "AGNO_TELEMETRY": "false",
     "ANONYMIZED_TELEMETRY": "false",

@@ -193,7 +193,7 @@ class FakeTasks:
     async def answered(self, sent: AcceptedMessage) -> None:
         self.answers.append(sent)
 
-    async def get(self, task_id: str, caller: Caller, history_length: int | None = None) -> bytes:
+    async def get(self, task_id: str, caller: Caller, history_length: int | None = None, seen: int = 0) -> bytes:
         return jsontext.write(with_history(self._find(task_id).fold.task(), history_length))
 
     async def snapshot(self, task_id: str, caller: Caller) -> tuple[int, bytes]:

@@ -174,3 +174,16 @@ async def test_a_snapshot_waits_a_moment_for_a_journal_that_is_behind_the_row(
     monkeypatch.setattr(reads, "AHEAD_POLLS_MAX", 2)
     with pytest.raises(StoreUnavailable):
         await reading_of(Torn("running", -1)).snapshot("t", ME)
+
+
+async def test_a_task_is_no_older_than_an_event_that_its_client_has_waited_for(monkeypatch) -> None:
+    class CatchingUp(Behind):
+        async def view(self, task: str) -> TaskView:
+            self.chunks = min(self.chunks + 1, 2)
+            return TaskView(task, "", ME.principal, "c", "running", "TASK_STATE_WORKING", 1, True)
+
+    monkeypatch.setattr(reads, "BEHIND_S", 0)
+    last = journal("t", 2)[-1].seq
+    assert b'"a1"' in await reading_of(CatchingUp("running", -1)).get("t", ME, None, last)
+    with pytest.raises(StoreUnavailable):
+        await reading_of(CatchingUp("running", -1)).get("t", ME, None, last + 1)
