@@ -363,3 +363,45 @@ async def test_a_fork_and_a_test_write_nothing(tasks, file, monkeypatch):
     done = await commands.command("test", export, "--", *AGENT, tasks.stage.directory)
     assert "the same result" in done.out, done
     assert (file.items, file.rows[1][0]) == (["tea"], ("ann", 90))
+
+
+TIMED = """
+    import json
+    library = {}
+    exec(compile("import time\\ndef now(): return int(time.time())", "site-packages/a.py", "exec"), library)
+    db, began, now = connect(), time.perf_counter(), library["now"]()
+    def run(text, *values):
+        db.execute(text if driver.__name__ == "sqlite3" else text.replace("?", "%s"), values)
+        db.commit()
+    def store(**more):
+        item = json.dumps({"created_at": now, "duration": time.perf_counter() - began, **more})
+        run("INSERT INTO orders (item, amount) VALUES (?, ?)", item, now)
+        while library["now"]() == now:
+            time.sleep(0.05)
+        hold()
+"""
+
+
+@both
+async def test_a_write_is_replayed_although_it_has_a_duration_and_a_librarys_second(tasks, database):
+    await tasks.start()
+    seen = tasks.run(database, TIMED, "store(); run('UPDATE accounts SET balance = ? WHERE name = ?', now, 'bob')")
+    await tasks.kill_agent(seen)
+    await tasks.result(seen)
+    assert len(database.items) == 1
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("code", "words"),
+    [
+        ("store(price=0.123456789 + IS_RESTARTED)", "the column item"),
+        ("store(due=1700000000 + IS_RESTARTED)", "the column item"),
+        ("store(); run('UPDATE orders SET item = ? WHERE amount = ?', 'paid', now)", "selects rows by a time"),
+    ],
+)
+async def test_other_numbers_count_and_a_new_time_selects_no_old_row(tasks, file, code, words):
+    await tasks.start()
+    seen = tasks.run(file, TIMED, code)
+    await tasks.kill_agent(seen)
+    assert (words in str(await tasks.review(seen)), len(file.items)) == (True, 1)

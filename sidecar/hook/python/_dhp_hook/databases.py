@@ -153,6 +153,7 @@ class RunDatabases:
         writes: how many transactions the run has committed, or replayed as committed.
         aliases: by an id that a re-run cannot make again, such as its task's, the one that the rows have for it.
             It is "" where that is not known.
+        unstored: the run's timings in whose place the rows may have an earlier run's; see ``timings``.
     """
 
     def __init__(self, token: str) -> None:
@@ -160,6 +161,7 @@ class RunDatabases:
         self.opened: dict[tuple[str, str], Database | None] = {}
         self.writes = self._size = 0
         self.aliases: dict[str, str] = {}
+        self.unstored: set[str] = set()
         self._reads: list[tuple[dict[str, Any], list[str]]] = []
 
     @classmethod

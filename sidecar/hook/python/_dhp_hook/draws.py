@@ -25,6 +25,8 @@ HEADER_BYTES_MAX = 6000
 """A longer report is sent by itself."""
 TRIES_MAX = 3
 IDS_KEPT = 16
+LEFT_CALLS, LEFT_MAX = 8, 48
+"""How many of a run's calls are searched for the previous turn's draws, and how many of those are reported."""
 
 _urandom, _time_ns = runs.ORIGINALS
 
@@ -54,7 +56,7 @@ class Draws:
         self._counters: dict[str, int] = {}
         self._repeats: dict[object, int] = {}
         self._streams: dict[object, list[Any]] = {}
-        self._follows, self._may_have_left, self._tries = True, False, 0
+        self._follows, self._may_have_left, self._tries, self._calls = True, False, 0, 0
 
     # --- keys -------------------------------------------------------------------------------------------------
 
@@ -68,7 +70,8 @@ class Draws:
         self._process = self._process or f"{self._scope()}.{self._started}"
         return self._process
 
-    def _counted(self, place: str) -> str:
+    def counted(self, place: str) -> str:
+        """Returns the key of the next draw at a place."""
         with self._lock:
             count = self._counters[place] = self._counters.get(place, -1) + 1
         return f"{place}-{count}"
@@ -76,7 +79,7 @@ class Draws:
     def line_key(self, frame: "Any", kind: str) -> str:
         """Returns a key that costs little: by line and by order."""
         code = frame.f_code
-        return self._counted(f"{frame.f_globals.get('__name__')}:{code.co_name}:{frame.f_lineno}:{kind}")
+        return self.counted(f"{frame.f_globals.get('__name__')}:{code.co_name}:{frame.f_lineno}:{kind}")
 
     def own_key(self, frame: "Any", kind: str, *, is_clock: bool = False) -> str:
         """Returns the key of a draw of the agent's, by its site and variables.
@@ -85,7 +88,7 @@ class Draws:
         """
         if runs.IS_COMMAND:  # a test suite draws much, and sends nothing
             return self.line_key(frame, kind)
-        return " ".join(map(self._counted, load("ids").places(frame, kind)[: 1 + is_clock]))
+        return " ".join(map(self.counted, load("ids").places(frame, kind)[: 1 + is_clock]))
 
     def is_repeated(self, frame: "Any") -> bool:
         """Counts a draw, and returns whether its line has drawn too often since the run's last call."""
@@ -193,10 +196,18 @@ class Draws:
         reached = occurrences.sources_of(self.sources, varying) if occurrences else {}
         if len(json.dumps(self._report())) > HEADER_BYTES_MAX:
             self.flush()
-        report = self._report(**secrets, reached=reached)
+        report = self._report(**secrets, reached=reached, left=self._left_in(text))
         if len(json.dumps([report, texts])) > 2 * HEADER_BYTES_MAX:  # these draws are not replayed
             report, texts = self._report() if self.flush() else {}, texts[:16]
         return ({"drawn": report} if report else {}) | ({"secrets": texts} if texts else {})
+
+    def _left_in(self, text: str) -> "dict[str, Any]":
+        """Returns the libraries' draws that the previous turn has left in memory, and that a call now has."""
+        previous, self._calls = self._run.previous, self._calls + 1
+        if previous is None or previous.drawn is None or self._calls > LEFT_CALLS:
+            return {}
+        found = load("occurrences").in_question(previous, previous.drawn.sources, text)
+        return dict([each for each in found.items() if each[0] not in previous.sent][:LEFT_MAX])
 
     def before_output(self, output: "Any") -> None:
         """Reports the draws that an ``occurrences.Output`` may depend on."""

@@ -44,6 +44,7 @@ class Run:
         recorded: the ids of earlier runs, by key. None until they are fetched.
         own_ids: the ids that the agent's own code has asked for.
         is_command: the process was started for this run, so its arguments tell it from its siblings.
+        previous: the run of the turn before it, whose values the agent may remember.
         drawn: its ``draws.Draws``, once it has any.
         databases: its ``databases.RunDatabases``, once it has used one.
         sessions: the stored sessions that it has used; see ``sessions``.
@@ -57,6 +58,7 @@ class Run:
         watched: the files that it must not read without the sidecar's word.
         dates: the objects that hold a clock reading, by ``id``.
         seconds: the readings of ``time.time()``, each with whether a library took it.
+        ticks: those of ``time.perf_counter()``, which are not replayed; see ``timings``.
     """
 
     def __init__(self, token: str, scope: str = "", *, rerun: bool = False) -> None:
@@ -72,8 +74,10 @@ class Run:
         self.watched: list[str] = []
         self.dates: dict[int, object] = {}
         self.seconds: dict[float, bool] = {}
+        self.ticks: dict[float, None] = {}
         self.own_ids: dict[str, None] = {}
         self.is_command = False
+        self.previous: Run | None = None
         self.drawn: Any = None
         self.databases: Any = None
         self.sessions: Any = None
@@ -267,8 +271,8 @@ def after_fork() -> None:
     enter_process("")
 
 
-def of_message(token: "str | None", rerun: "str | None") -> "Run | None":
-    """Returns the run that a request's ``DHP-Run`` and ``DHP-Rerun`` headers name."""
+def of_message(token: "str | None", rerun: "str | None", after: "str | None" = None) -> "Run | None":
+    """Returns the run that a request's ``DHP-Run``, ``DHP-Rerun`` and ``DHP-After`` headers describe."""
     global _known  # noqa: PLW0603 - importing weakref at the start would slow every process down
     if type(token) is not str or len(token) > 128 or not (token.isascii() and token.isalnum()):
         return None
@@ -280,6 +284,8 @@ def of_message(token: "str | None", rerun: "str | None") -> "Run | None":
         run: Run | None = _known.get(token)
         if run is None:
             run = _known[token] = Run(token)
+            if (previous := _known.get(after)) not in (None, run):
+                run.previous, previous.previous = previous, None
             _recent[:] = [*_recent[1 - RECENT_MAX :], run]
     if is_first:
         _of_process.run, _of_process.starts = None, ()

@@ -12,7 +12,7 @@ import re
 from _thread import RLock
 from contextlib import ExitStack, suppress
 
-from . import postgres, runs, sql
+from . import postgres, runs, sql, timings
 from .databases import Channel, Database, RunDatabases, finish, refusal, report
 from .drivers import (
     Driver,
@@ -204,13 +204,17 @@ class Link:
         return part
 
     def _aliased_entry(self, run: runs.Run, statement: sql.Statement, operation: Operation) -> Entry:
-        """Like ``_entry``, after the ids of other tasks are swapped for those that the rows have."""
+        """Like ``_entry``, after the ids of other tasks are swapped for those that the rows have.
+
+        A write's key also gets the timings that were recorded.
+        """
         entry = self._entry(run, statement, operation)
         if _aliases and (remembered := _aliases.keys() & _UUID.findall(entry.text)):
             for own in remembered:
                 operation.swap(own, run.databases.aliases.setdefault(own, _aliases[own]))
             entry = self._entry(run, statement, operation)
-        return entry
+        text = timings.as_recorded(run, entry.text) if statement.kind in (sql.WRITE, sql.MAY_WRITE) else entry.text
+        return entry if text == entry.text else Entry(statement, operation, text, entry.ids)
 
     def _entry(self, run: runs.Run, statement: sql.Statement, operation: Operation) -> Entry:
         """The A2A server gives a re-run's task another id, so that id does not count; see ``aliases``."""
@@ -314,7 +318,8 @@ class Link:
 
     async def _check_state(self, part: Part, entry: Entry, operation: Operation) -> None:
         """Asks for a review before a live statement that needs what a replay has not brought back."""
-        if not (self._lost or entry.ids):
+        unstored = part.run.databases.unstored
+        if not (self._lost or entry.ids or unstored):
             return
         statement, aliases = entry.statement, part.run.databases.aliases
         self._lost.difference_update(statement.tables if statement.makes_temporary else ())
@@ -324,6 +329,8 @@ class Link:
             aliases.get(each, each) != each for each in self._entry(part.run, statement, operation).ids
         ):
             reason = "a statement has this run's id of the task, and would miss the rows with an earlier run's"
+        elif unstored and unstored & timings.in_condition(operation.text, operation.parameters()):
+            reason = "a statement selects rows by a time of this run, and would miss those with an earlier run's"
         else:
             return
         await part.ask(operation, "hold", reason=reason, summary=statement.shown)

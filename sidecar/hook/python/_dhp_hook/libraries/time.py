@@ -1,4 +1,4 @@
-"""Covers the wall clocks of ``time``."""
+"""Covers the wall clocks of ``time``, and notes the readings of ``perf_counter``."""
 
 from .. import runs
 from ..clocks import (
@@ -42,9 +42,10 @@ def patch(module: "Any") -> None:
         "time": note_seconds, "time_ns": note_seconds, "localtime": split, "gmtime": split, "ctime": ctime,
         "asctime": asctime, "strftime": lambda run, text, args, _: asctime(run, text, args[1:], _),
     }  # fmt: skip
+    if not runs.IS_COMMAND:  # it may be a benchmark
+        observers["perf_counter"] = lambda run, value, *_: run.remember(run.ticks, value, None)
     before_import["_time_machine"] = restore
     for name, observer in () if is_left_alone() else observers.items():
         if type(original := getattr(module, name)) is type(len):
-            replace_entry(
-                vars(module), name, StandIn(original, observed(original, observer, name, name == "strftime"))
-            )
+            call = observed(original, observer, name * (name != "perf_counter"), name == "strftime")
+            replace_entry(vars(module), name, StandIn(original, call))
