@@ -285,6 +285,19 @@ CASES: Final[Mapping[str, Case]] = {
         ),
         "Keep sessions in a store that lasts and keeps its history, and let one task at a time write to each.",
     ),
+    "stored_session/shared": Case(
+        "May the task run without the agent's earlier turns?",
+        "The agent was restarted, and {call}. Its answer may be wrong without those turns.",
+        "Read the task's message, and decide whether it depends on anything that the agent was told before.",
+        (
+            Choice("done", "It needs no earlier turn", "The task runs without them, and is flagged as forgotten."),
+            Choice(
+                "not_done", "Only the new process's own tasks stood in the way, and you have restarted the agent",
+                "The next run tries again to rebuild the history. If it cannot, the review comes back.",
+            ),
+        ),
+        "Keep a separate history for each contextId.",
+    ),
     "open_question": Case(
         "Does the agent still have its question stored?",
         "The agent has asked a question, and may keep it in a place that is not recorded: {call}. A re-run sends "
@@ -423,6 +436,7 @@ def case_of(review: Mark, mark: Mark) -> Case:
         "sql_replay": is_sql and "use" in mark,
         "sql": is_sql,
         "command": "use" in mark or call.startswith(_RUN),
+        "shared": "shared" in mark,
         "fork": "fork" in review,
         "hung": "hung" in review,
         "unobserved": "unobserved" in review,

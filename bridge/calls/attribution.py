@@ -15,6 +15,8 @@ from bridge.jsontext import object_at
 Run = TypeVar("Run")
 
 RUN_HEADER: Final = "dhp-run"
+AFTER_HEADER: Final = "dhp-after"
+"""The token of the run that has had the turn before a message."""
 RERUN_HEADER: Final = "dhp-rerun"
 """Tells the hook in the agent to fetch the ids that earlier runs sent out."""
 
@@ -105,7 +107,7 @@ def tagged(
     if in_state or _STATED.search(state):
         others = [each for each in state.split(",") if each.strip() and not _STATED.match(each)]
         state = ",".join([f"dhp={token}", *others[: _STATE_MEMBERS_MAX - 1]])
-    dropped = {*ours, "tracestate", RERUN_HEADER}
+    dropped = {*ours, "tracestate", RERUN_HEADER, AFTER_HEADER}
     kept = {name: value for name, value in headers.items() if name.lower() not in dropped}
     return kept | ours | ({"tracestate": state} if state else {})
 

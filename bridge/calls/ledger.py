@@ -32,7 +32,7 @@ may hold a secret are encrypted together in ``sealed``.
 - ``question``: a re-run waits for an operator, because the agent may still hold a question. About no call.
 - ``session``: a coding agent is about to use a session that it saves by itself. About no call.
 - ``mark``: a framework is about to use a session in a store that outlives its process; see ``sessions``. A
-  ``doubt`` that is ``of`` such a session asks for its review. Both are about no call.
+  ``doubt`` that is ``of`` such a session, or of a shared ``history``, asks for its review. Both are about no call.
 - ``memory``: a framework keeps a session in its process's memory. About no call, and needs no newer format.
 - ``reads``: transactions that wrote nothing; see ``bridge.steps.kinds.transaction``. It is about no call.
 - ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
@@ -266,7 +266,9 @@ class CallLedger:
             self.unsettled[reason] = _mark(reason, {"label": body["refused"], "reason": reason})
         elif phase == CallPhase.DOUBT:
             reason = STORED_SESSION if "of" in body else WORKSPACE
-            self.unsettled[reason] = {"step": reason, "call": body["reason"], "key": "", "reason": reason}
+            self.unsettled[reason] = {"step": reason, "call": body["reason"], "key": "", "reason": reason} | (
+                {"shared": True} if body.get("of") == "history" else {}
+            )
         elif phase == CallPhase.CHILD:
             self.children[step] |= {"task": body["task"], "state": body["state"]}
         elif phase == CallPhase.REPLAYED:

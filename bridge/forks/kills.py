@@ -24,7 +24,8 @@ from bridge.steps.records import Recording
 
 _STEADY: Final = "get that value from a function that has the decorator @recorded, and record the task again"
 _OWN_HISTORY: Final = (
-    "keep a separate history for each contextId. If those turns are of this conversation, export them too"
+    "keep a separate history for each contextId, since a shared one is rebuilt only for one caller's first tasks. "
+    "If you test an export, export the earlier tasks too"
 )
 
 

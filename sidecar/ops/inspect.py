@@ -129,6 +129,10 @@ class JournalReader:
         """Returns a stored value, or None."""
         return self._runner.run(self._reads.get_value(name))
 
+    def value_names(self, prefix: str) -> set[str]:
+        """Returns the names of the stored values that start with a prefix, without it."""
+        return self._runner.run(self._reads.value_names(prefix))
+
     def view(self, task: str) -> TaskView | None:
         """Returns a task's view, or None."""
         return self._runner.run(self._reads.view(task))

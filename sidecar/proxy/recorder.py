@@ -351,6 +351,7 @@ class JournalRecorder:
             journal = self.steps.journal(runs[0], request.hung_up)
             try:
                 driver = await self.steps.of(journal)
+                await runs[0].note_call(call, has_read=driver.transactions is not None)
                 self._unattributed.note_taken(driver.history, runs[0].task, call)
                 call, send, reply = self._guarded(runs[0], call, request, send, reply)
                 values = ValueJournal(journal, self._store, self.steps.secrets)

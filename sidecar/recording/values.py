@@ -45,6 +45,8 @@ class ValueJournal:
         """Returns the name and the values of the earlier process whose place a process of this scope takes."""
         await self.load()
         process, values = self._values.take(scope, id_keys)
+        for body in () if scope else self._run.left:
+            values |= self._journal.opened(body).get("left", {})
         self._secrets.add(self._run.user, self._run.token, self._values.given_marks())
         if process and self._run.journal is not None:  # so that a restarted sidecar gives them to no other
             self._append(self._values.body(process))
@@ -52,7 +54,8 @@ class ValueJournal:
 
     def record(self, report: Report, call: Call | None = None) -> None:
         """Appends a report's entries. The commit of the intent or the output that follows covers them."""
-        for body, private in self._values.record(report, call) if self._run.journal is not None else ():
+        run = self._run
+        for body, private in self._values.record(report, call, run.previous) if run.journal is not None else ():
             self._append(body, private)
 
     async def record_call(self, report: Report, call: Call) -> bool:

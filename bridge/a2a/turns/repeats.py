@@ -16,10 +16,11 @@ from typing import Final
 from bridge.a2a.protocol.dialect import INPUT_REQUIRED, state_of
 from bridge.a2a.task.journal_fold import message_of
 from bridge.advice import declared
-from bridge.calls.ledger import OPEN_QUESTION, STORES_FORMAT, CallLedger, CallPhase
+from bridge.calls.ledger import OPEN_QUESTION, STORED_SESSION, STORES_FORMAT, CallLedger, CallPhase
 from bridge.errors import FormatNewer
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json, parse_stored
+from bridge.review import DONE
 
 APPENDED: Final = "appended to"
 UNRECORDED: Final = (
@@ -83,6 +84,8 @@ class TaskRecord:
         names_context: one of its recorded calls has the context's id.
         answered: ``calls`` as far as they are not recorded, at the client's last answer; None without one.
         decision: an operator's word on ``OPEN_QUESTION`` for the run that is about to begin, or "".
+        left: its ``values`` entries that have the draws of the task before it.
+        may_forget: an operator has let it run without a shared history.
     """
 
     task_id: str
@@ -101,6 +104,8 @@ class TaskRecord:
     names_context: bool = False
     answered: CallLedger | None = None
     decision: str = ""
+    left: list[Json] = field(default_factory=list)
+    may_forget: bool = False
 
     @property
     def is_hooked(self) -> bool:
@@ -127,8 +132,10 @@ class TaskRecord:
 
     def _call(self, data: bytes) -> None:
         self.names_context |= _names(data.decode(errors="replace"), self.context)
+        body = parse_stored(data)
+        self.left += [body] if body.get("phase") == CallPhase.VALUES and "after" in body else []
         try:
-            self.calls.apply(parse_stored(data))
+            self.calls.apply(body)
         except FormatNewer:
             self.is_readable = False
 
@@ -148,8 +155,9 @@ class TaskRecord:
         elif kind is Kind.SUSPENDED:
             self.is_asking = body.get("state") == INPUT_REQUIRED
         elif kind is Kind.RESOLVED:
-            phases = (each["phase"] for each in body.get("effects") or () if each["step"] == OPEN_QUESTION)
-            self.decision = next(phases, self.decision)
+            phases = {each["step"]: each["phase"] for each in body.get("effects") or ()}
+            self.decision = phases.get(OPEN_QUESTION, self.decision)
+            self.may_forget |= phases.get(STORED_SESSION) == DONE
         else:
             self.was_stopped |= "reason" in body and not self.is_asking
             self.is_asking &= "reason" in body or kind is Kind.CANCELED

@@ -7,6 +7,8 @@ The hook gives each draw a key, and reports it with the run's next call or befor
 - ``drawn``: other values by key, encrypted. With ``secret``, they come from a source of keys and nonces, and
   ``content`` identifies the call in which they occurred. ``null`` withdraws a value.
 - ``texts``: by key, how those secrets begin where they occurred; encrypted.
+- ``left``: the libraries' draws in this call that were made for the task that it is ``after``; encrypted. They are
+  for that task's rehearsal.
 - ``misused``: the keys of replayed secrets that have occurred in another call or output than before.
 - ``cleared``: the keys of replayed secrets whose outputs this run has repeated.
 - ``refused``: the label of a call or an output that was not sent. With ``shared``, it held another task's secrets,
@@ -26,6 +28,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from bridge.calls.apis import MODELS
 from bridge.calls.keys import Call
 from bridge.calls.ledger import SECRET_SHARED, CallPhase
 from bridge.journal import TERMINAL, Kind
@@ -50,8 +53,10 @@ class Report(NamedTuple):
     Attributes:
         clocks, values: those of the agent's own code, and the ids that a library has put into a question.
         secrets: the secret draws that occur in this call or output.
-        reached: the clock readings of libraries that occur in this call. Only an effect needs them again.
+        reached: the clock readings of libraries that occur in this call. An effect needs them again. So does
+            a prompt: it may stay in the conversation, where a later turn does not know it for a reading.
         texts: how the secrets begin where they occur.
+        left: the libraries' draws of the previous turn that occur in this call.
     """
 
     process: str
@@ -60,6 +65,7 @@ class Report(NamedTuple):
     secrets: Json
     reached: Json
     texts: Json
+    left: Json
 
     @classmethod
     def parse(cls, found: object) -> Report | None:
@@ -248,11 +254,11 @@ class DrawnValues:
         """Returns the body of an entry about a process."""
         return {"phase": CallPhase.VALUES, "call": 0, "run": self.run, "process": process, **members}
 
-    def record(self, report: Report, call: Call | None) -> list[NewEntry]:
+    def record(self, report: Report, call: Call | None, previous: str = "") -> list[NewEntry]:
         """Returns the entries for the new part of a report, which came with a call or before an output."""
         process, content = report.process, _content(call)
         misused = [] if call is None else self.misused(report, call)
-        reached = report.reached if call is not None and call.effect else {}
+        reached = report.reached if call is not None and (call.effect or call.api in MODELS) else {}
         clocks, values = self._new(report.clocks | reached, process), self._new(report.values, process)
         secrets = {key: each for key, each in report.secrets.items() if key not in misused}
         (self._announced if call is None else self._in_place).update((process, key) for key in secrets)
@@ -264,6 +270,8 @@ class DrawnValues:
             texts = {key: each for key, each in report.texts.items() if key in secrets}
             private = {"drawn": secrets, "content": content, "texts": texts}
             entries.append(NewEntry(self.body(process, secret=True), private))
+        if previous and (left := self._new(report.left, process, "left")):
+            entries.append(NewEntry(self.body(process, after=previous), {"left": left}))
         if misused:
             entries.append(NewEntry(self.body(process, misused=misused), {}))
         return entries

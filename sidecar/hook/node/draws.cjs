@@ -20,6 +20,8 @@ const STACKS_MAX = proxy.COMMAND ? 2000 : 50_000;
 /** A longer report is sent by itself. */
 const HEADER_BYTES_MAX = 6000;
 const TRIES_MAX = 3;
+/** How many of a run's calls are searched for the previous turn's draws, and how many of those are reported. */
+const [LEFT_CALLS, LEFT_MAX] = [8, 48];
 const IDS_KEPT = 16;
 const UNSTABLE = /[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d[\d:.]*|\d{10}[\d.]*|\/tmp\/\S+/gi;
 
@@ -61,6 +63,7 @@ class Draws {
   #follows = true;
   #mayHaveLeft = false;
   #tries = 0;
+  #calls = 0;
 
   constructor(run) {
     this.#run = run;
@@ -192,11 +195,19 @@ class Draws {
     this.#reported = new Set(this.ids.values());
     const [secrets, texts] = occurrences.secretsIn(this.secrets, text, headers, body);
     if (JSON.stringify(this.#report() ?? 0).length > HEADER_BYTES_MAX) this.flush();
-    const drawn = this.#report({ ...secrets, reached: occurrences.sourcesOf(this.sources, varying) });
+    const drawn = this.#report({ ...secrets, reached: occurrences.sourcesOf(this.sources, varying), left: this.#leftIn(text) });
     // Otherwise these draws are not replayed.
     const fits = JSON.stringify([drawn, texts]).length <= 2 * HEADER_BYTES_MAX;
     if (!fits) this.flush();
     return { ...(drawn && fits && { drawn }), ...(texts.length && { secrets: fits ? texts : texts.slice(0, 16) }) };
+  }
+
+  /** Returns the libraries' draws that the previous turn has left in memory, and that a call now has. */
+  #leftIn(text) {
+    const { previous } = this.#run;
+    this.#calls += 1;
+    const found = previous?.draws && this.#calls <= LEFT_CALLS ? occurrences.inQuestion(previous, previous.draws.sources, text) : [];
+    return new Map(found.filter(([key]) => !previous.sent.has(key)).slice(0, LEFT_MAX));
   }
 
   /** Reports the draws that an output may depend on. */

@@ -23,6 +23,8 @@ class Run {
   given = new Set();
   /** The ids that the agent's own code has asked for. */
   ownIds = new Map();
+  /** The run of the turn before it, whose values the agent may remember. */
+  previous;
   /** Its `Draws`, once it has any. */
   draws;
   /** Its `RunDatabases`, once it has used one. */
@@ -120,11 +122,13 @@ function beforeFirstMessage(action) {
   onFirstMessage = action;
 }
 
-/** Returns the run that a request's DHP-Run header names, or null. */
-function ofMessage(token) {
+/** Returns the run that a request's DHP-Run header names, or null. `after` is its DHP-After. */
+function ofMessage(token, after) {
   if (typeof token !== 'string' || !/^[0-9a-z]{1,128}$/i.test(token)) return null;
   if (!hasServed()) onFirstMessage?.();
   const run = known.get(token) ?? new Run(token);
+  const previous = known.get(after);
+  if (previous && !known.has(token)) [run.previous, previous.previous] = [previous, undefined];
   known.delete(token);
   if (known.set(token, run).size > RUNS_MAX) known.delete(known.keys().next().value);
   return run;

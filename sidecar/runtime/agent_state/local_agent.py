@@ -13,6 +13,7 @@ from sidecar.ports import AgentLink
 from sidecar.records import Json
 from sidecar.runtime.agent_state.activity import AgentActivity
 from sidecar.runtime.agent_state.openings import Openings
+from sidecar.runtime.agent_state.shared_history import ProcessHistory
 from sidecar.runtime.agent_state.unrecorded import UnrecordedWatch
 from sidecar.runtime.environment import Environment
 from sidecar.util.caches import BoundedDict
@@ -32,6 +33,8 @@ class AgentProcess:
         is_hooked: the hook has said that it watches this process.
         rehearsed: by public id, the agent's task and context ids of the earlier tasks that it has been sent again.
         failures: by public context id, why a rehearsal has failed, and the agent's context id after that.
+        tokens: by public task id, the token of its last run or rehearsal.
+        history: the order of its tasks, in case its conversations share one history.
     """
 
     since: int
@@ -39,6 +42,8 @@ class AgentProcess:
     is_hooked: bool = False
     rehearsed: dict[str, tuple[str, str]] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
     failures: dict[str, tuple[str, str]] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
+    tokens: dict[str, str] = field(default_factory=lambda: BoundedDict(REFUSED_RUNS_MAX))
+    history: ProcessHistory = field(default_factory=ProcessHistory)
 
 
 class LocalAgent:

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Protocol
 from uuid import uuid4
 
 from bridge.a2a.task.journal_fold import message_of
+from bridge.calls.apis import MODELS
 from bridge.calls.attribution import run_token
 from bridge.calls.keys import Call
 from bridge.calls.requests import RequestWriter
@@ -187,6 +188,7 @@ class Run:
         lose: drops the run at once, because its coding agent was killed.
         on_children: called when ``CallLedger.waits_for`` may have changed.
         on_deploy: called when it is given an answer to other instructions. None if it must not be.
+        on_prompt: is given the body of its first call, if that is a model's and it has opened no database.
         note_use: see ``UnrecordedWatch.note_use``.
         has_slot: waits some seconds for the slot of a run whose children have ended; returns whether it may go on.
         blocks_child: returns whether a child with this group and context would wait for the run's directory.
@@ -195,6 +197,8 @@ class Run:
         steps: None until its first call.
         history: its unused recordings; None until its first call.
         values: the values that it and earlier runs have drawn; None until they are needed.
+        previous: the task before it in the agent's memory, or "".
+        left: for a rehearsal, the entries in which the next task has noted its draws.
         files: its workspace, if it has one.
         requests: encodes the requests that are stored.
         spend: its task's cost, as far as a cap has needed it.
@@ -225,6 +229,7 @@ class Run:
     check_parts: PartCheck = _has_no_parts
     on_children: Callable[[], None] = lambda: None
     on_deploy: Callable[[], None] | None = None
+    on_prompt: Callable[[object], Awaitable[None]] | None = None
     note_use: Callable[[str, str, str], bool] = lambda _task, _verb, _name: False
     has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
     blocks_child: Callable[[str, str], bool] = lambda _group, _context: False
@@ -233,6 +238,8 @@ class Run:
     steps: RunSteps | None = None
     history: History | None = None
     values: DrawnValues | None = None
+    previous: str = ""
+    left: Sequence[Json] = ()
     files: CallFiles | None = None
     requests: RequestWriter = field(default_factory=RequestWriter)
     spend: Spend | None = None
@@ -291,6 +298,13 @@ class Run:
         if journal is None or journal.lost.is_set() or self.detached.is_set():
             return False
         return journal.handoff.cancel is None and journal.handoff.terminal is None
+
+    async def note_call(self, call: Call, *, has_read: bool) -> None:
+        """Calls ``on_prompt`` if it is due."""
+        if self.on_prompt is not None and not call.is_optional:
+            on_prompt, self.on_prompt = self.on_prompt, None
+            if call.api in MODELS and not has_read:
+                await on_prompt(call.body)
 
     def end_child_wait(self, request: object) -> None:
         """Takes a request out of ``child_waits``, if it is there."""

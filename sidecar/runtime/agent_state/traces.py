@@ -16,7 +16,7 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import NamedTuple, Protocol
 
-from bridge.calls.attribution import client_trace, tagged
+from bridge.calls.attribution import AFTER_HEADER, client_trace, tagged
 from bridge.jsontext import parse_stored, write
 from sidecar.errors import StoreError
 from sidecar.ports import EntryReader, KeyValue
@@ -60,7 +60,9 @@ class TraceReservations:
         """Returns the headers of a message to the agent, with the evidence that ties its calls to the run."""
         traced = self._env.tracing is not None
         keep = await self.reserve_trace(run, headers) or (traced and await self._passes_state())
-        return tagged(headers, run.token, keep_trace=keep, in_state=traced, rerun=run.follows_others)
+        found = tagged(headers, run.token, keep_trace=keep, in_state=traced, rerun=run.follows_others)
+        after = self._agent.process.tokens.get(run.previous)
+        return found | {AFTER_HEADER: after} if after else found
 
     async def note_state(self, *, passed: bool) -> None:
         """Notes whether a call passed ``tracestate`` on. One that did not outweighs the others until a restart."""

@@ -36,7 +36,7 @@ from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import RequestBuilder, TaskAgentClient
 from sidecar.runtime.execution.follow_ups import FollowUps
 from sidecar.runtime.execution.output import OutputUnavailable, TaskOutput
-from sidecar.runtime.execution.restore import ConversationRestorer, EarlierTasks
+from sidecar.runtime.execution.restore import ConversationRestorer, EarlierTasks, HistoryLost
 from sidecar.runtime.execution.stream import TurnStream, read_error
 from sidecar.runtime.execution.turns import ConversationCheck
 from sidecar.runtime.journals.journal import OwnedJournal
@@ -162,7 +162,8 @@ class AgentOperations:
             self._env, self._agent, self._lookup, self.relay, request.headers or self.client.headers()
         )
         reason = await check.before_run(context.views, rerun=request.kind is RequestKind.RESUME)
-        return EarlierTasks(reason, check.is_inherited)
+        previous = next((each.task_id for each in context.views or () if each.task_id != handoff.task_id), "")
+        return EarlierTasks(reason, check.is_inherited, previous=None if context.views is None else previous)
 
     def _adopt_rehearsal(self) -> None:
         """Continues a waiting task where the agent has run it again for a later one."""
@@ -193,6 +194,8 @@ class AgentOperations:
                         self.relay, earlier, lambda: request.headers or self.client.headers()
                     )
             await self._restore_files(was_rehearsed=was_rehearsed)
+        except HistoryLost:
+            return on.InDoubt(do.Restore(request))
         except AgentUnavailable:
             self._process = None
         except ConfigError as error:
@@ -283,6 +286,10 @@ class AgentOperations:
                 return on.Fenced()
         self._listeners = await self._agent.link.listeners() if watch_server else frozenset()
         message = await self._message(request)
+        if request.starts_run:
+            await self.restorer.before_send(self._process, self.client.recorded_run)
+        else:
+            await self.restorer.before_send(self._agent.process, None)
         if self._close_requested:
             return on.StreamEnded(StreamEnd(Close.FAILED))
         process = self._agent.process

@@ -7,7 +7,7 @@ proxy refuses every call that it cannot answer from the task's journal.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from bridge.a2a.protocol.dialect import (
@@ -62,10 +62,10 @@ class Rehearsal:
         self._on_deploy = None if relay.journal.handoff.fork else relay.note_redeployed
         self.missed = self.has_played = False
 
-    async def play(self, task: TaskTurns, context: IdMap) -> str:
+    async def play(self, task: TaskTurns, context: IdMap, prepare: Callable[[Run], None]) -> str:
         """Plays all turns of a task. Returns why the agent's memory may now differ from the original's, or "".
 
-        ``context`` is given the agent's ids for the context and for the hidden task.
+        ``context`` is given the agent's ids for the context and for the hidden task. ``prepare`` gets its run.
 
         Raises:
             AgentUnavailable: a launched agent has ended. Its next process has had none of this.
@@ -77,6 +77,7 @@ class Rehearsal:
         ids.others, self.has_played = context.others, True
         async with self._runs.rehearsal(task.task_id, [turn.params["message"] for turn in task.turns]) as run:
             run.on_deploy = self._on_deploy
+            prepare(run)
             playing = asyncio.ensure_future(self._send_turns(task, ids, run))
             missed = asyncio.ensure_future(_after_miss(run))
             try:

@@ -3,6 +3,7 @@
 Earlier turns are those of the caller's earlier tasks in the context, and the task's own up to its last answer. A
 transcript puts all of them before the message. A replay rehearses each earlier task (see ``rehearsal``); the
 task's own turns are repeated by the ordinary re-run. ``bridge.a2a.turns.repeats`` decides what may be sent again.
+An agent whose conversations share one history is first given all tasks of its lost process.
 """
 
 from __future__ import annotations
@@ -10,15 +11,18 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple, Protocol
 from uuid import uuid4
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, INPUT_REQUIRED
 from bridge.a2a.reconciliation.notices import AGENT_RESTARTED, AUTO, OTHER_AGENT, REPLAY, TRANSCRIPT
 from bridge.a2a.task.ids import IdMap
-from bridge.a2a.turns import repeats
+from bridge.a2a.turns import repeats, shared_history
 from bridge.a2a.turns.conversation import TaskTurns, Transcript, with_transcript
 from bridge.a2a.turns.repeats import TaskRecord
+from bridge.a2a.turns.shared_history import Served
+from bridge.calls.ledger import FORMAT_ENTRY, STORES_FORMAT
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.review import DONE
@@ -26,7 +30,7 @@ from bridge.run.state import Request
 from sidecar.errors import AgentUnavailable, StoreError
 from sidecar.ports import EntryReader, KeyValue
 from sidecar.records import Caller, Json, TaskView
-from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.agent_state.lookups import (
     BINDING_LOOKUPS_MAX,
     RESTORED_TASKS_MAX,
@@ -34,7 +38,8 @@ from sidecar.runtime.agent_state.lookups import (
     has_ended,
     references_of,
 )
-from sidecar.runtime.agent_state.runs import Runs
+from sidecar.runtime.agent_state.runs import Run, Runs
+from sidecar.runtime.agent_state.shared_history import find
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.rehearsal import Rehearsal
 from sidecar.runtime.execution.relay import Relay
@@ -49,6 +54,10 @@ TRIES_MAX = 3
 """How many processes in a row are sent a conversation. Its replay may be what ends them."""
 
 
+class HistoryLost(Exception):
+    """A run must not begin, because its agent lacks a shared history. The journal asks for a review."""
+
+
 class EarlierTasks(NamedTuple):
     """The loss of a context's other tasks.
 
@@ -56,11 +65,13 @@ class EarlierTasks(NamedTuple):
         lost: why the agent lacks them, for the ``/forgotten`` notice; "" if it has them.
         is_inherited: see ``ConversationCheck``.
         before_ms: a fork, which has a context of its own, gets only the tasks that began before this time.
+        previous: the newest of them; "" if there is none, and None if that is not known.
     """
 
     lost: str = ""
     is_inherited: bool = False
     before_ms: int = 0
+    previous: str | None = ""
 
 
 class _Conversation(NamedTuple):
@@ -110,6 +121,9 @@ class ConversationRestorer:
         self._failure = ""  # why a replay has failed after the agent was sent some of its turns
         self._own_obstacle = ""  # why the task's own earlier turns must not be replayed
         self.watched_files: Sequence[str] = ()
+        self._is_first, self._previous = False, ""  # in its conversation
+        self._left: dict[str, dict[str, Json]] = {}  # see ``Run.left``: by task and by encrypted content
+        self._has_read_own = False
 
     @property
     def _repeatable(self) -> Sequence[str]:
@@ -173,24 +187,33 @@ class ConversationRestorer:
 
         Raises:
             AgentUnavailable: see ``Rehearsal.play``.
+            HistoryLost: the run needs a review.
         """
-        self._transcript, references = "", references_of(self._journal.handoff)
+        self._transcript, self._has_read_own, references = "", False, references_of(self._journal.handoff)
         if self._decision == DONE and relay.run.shown.last_answer is not None:
             relay.run.begin_at_turn()
         is_needed = self.may_rehearse(earlier) if self._mode == AUTO else earlier.lost or self._last_answer(relay)
-        if not (self._env.config.restores and (is_needed or references)):
+        may_share = self._watches_history and (self._journal.handoff.attempts > 1 or bool(is_needed))
+        self._is_first, self._previous = earlier.previous == "" and not references, earlier.previous or ""
+        if not (self._env.config.restores and (is_needed or references or may_share)):
             if earlier.lost:
                 relay.note_forgotten(earlier.lost)
             return False
         rehearsal = Rehearsal(self._env, self._agent.link, self._runs, relay, headers())
         try:
+            shared = await self._replay_shared(relay.ids, earlier, rehearsal) if may_share else _Replayed()
+            if shared.obstacle:
+                await self._ask_to_forget(shared.obstacle)
+                relay.note_forgotten(earlier.lost or AGENT_RESTARTED, shared.obstacle)
+                return rehearsal.has_played
             referenced = await self._replay_referenced(references, relay.ids, rehearsal)
+            turns = shared.turns + referenced.turns
             if is_needed:
-                await self._restore(relay, earlier, rehearsal, referenced.turns)
+                await self._restore(relay, earlier, rehearsal, turns)
             elif earlier.lost:
                 relay.note_forgotten(earlier.lost)
-            elif referenced.turns:
-                relay.note_restored({"mode": REPLAY, "turns": referenced.turns})
+            elif turns:
+                relay.note_restored({"mode": REPLAY, "turns": turns})
             if referenced.obstacle:
                 relay.note_forgotten(earlier.lost or AGENT_RESTARTED, referenced.obstacle)
         except StoreError as error:
@@ -230,6 +253,8 @@ class ConversationRestorer:
             if turns and not replayed.obstacle:
                 relay.note_restored({"mode": REPLAY, "turns": turns})
         if mode == AUTO:
+            if replayed.failed and self._agent.process.history.name:
+                await self._ask_to_forget(replayed.obstacle)
             later = next((each.task_id for each in lost.later if not self._holds(each)), "")
             if replayed.obstacle or later or not (turns or self._were_rehearsed(lost.tasks)):
                 relay.note_forgotten(earlier.lost, replayed.obstacle or (later and f"task {later} began after it"))
@@ -343,7 +368,7 @@ class ConversationRestorer:
         self, tasks: Sequence[TaskRecord], lacking: Sequence[TaskRecord], ids: IdMap, rehearsal: Rehearsal
     ) -> tuple[int, str]:
         agent_has_turns = bool(ids.others)
-        turns, failure = await self._rehearse(lacking, ids, rehearsal)
+        turns, failure = await self._rehearse(lacking, ids, rehearsal, None if tasks[0].references else tasks[0])
         if failure and self._mode == REPLAY and rehearsal.missed and (agent_has_turns or not turns):
             # The agent may already have turns in this context: from before a takeover, or in a shared store.
             obstacle = repeats.replay_obstacle(tasks, self._repeatable, 0, needs_hook=self._needs_hook)
@@ -352,8 +377,12 @@ class ConversationRestorer:
                 return await self._rehearse(tasks, ids, rehearsal)
         return turns, failure
 
-    async def _rehearse(self, tasks: Sequence[TaskRecord], ids: IdMap, rehearsal: Rehearsal) -> tuple[int, str]:
+    async def _rehearse(
+        self, tasks: Sequence[TaskRecord], ids: IdMap, rehearsal: Rehearsal, first: TaskRecord | None = None
+    ) -> tuple[int, str]:
         played, process = 0, self._agent.process
+        if not self._has_read_own:  # for the draws that it has noted
+            await self._record(self._journal.task_id, "")
         for task in tasks:
             turns = await self._turns(task.task_id)
             ids.others |= {
@@ -361,12 +390,18 @@ class ConversationRestorer:
             }
             if process.id and process is not self._agent.process:
                 raise AgentUnavailable("it has been restarted")
-            if failure := await rehearsal.play(turns, ids):
+            prepare = partial(self._prepare_rehearsal, ids.public_context, is_first=task is first)
+            if failure := await rehearsal.play(turns, ids, prepare):
                 return played, f"task {task.task_id}: {failure}"
+            process.history.served.add(task.task_id)
             if process.id and not self._journal.handoff.has_own_context:
                 process.rehearsed[task.task_id] = ids.others.get(task.task_id, ""), ids.agent_context
             played += len(turns.turns)
         return played, ""
+
+    def _prepare_rehearsal(self, context: str, run: Run, *, is_first: bool) -> None:
+        run.left = [*self._left.get(run.task, {}).values()]
+        self._watch(self._agent.process, run, lambda: context, is_first=is_first)
 
     async def _write_transcript(self, relay: Relay, tasks: Sequence[str], *, complete: bool) -> Json | None:
         transcript, answer = Transcript(self._options.transcript_bytes_max), self._last_answer(relay)
@@ -393,6 +428,119 @@ class ConversationRestorer:
         is_plain = self._agent.link.durable or handoff.has_own_context or lasts or self._decision
         return None if is_plain or self._mode not in (TRANSCRIPT, REPLAY) else relay.run.shown.last_answer
 
+    # --- One history for all conversations. ----------------------------------------------------------------------
+
+    @property
+    def _watches_history(self) -> bool:
+        """Whether a shared history is looked for. With a workspace, the files may be what the agent remembers."""
+        config = self._env.config
+        return self._mode == AUTO and bool(config.command) and not config.saves_files
+
+    async def before_send(self, process: AgentProcess | None, new_run: Run | None) -> None:
+        """Notes a message of the task, once the process for which it was prepared may get it."""
+        if process is None or not process.id:
+            return
+        history = process.history
+        async with history.restoring:
+            history.served.add(self._journal.task_id)
+        if new_run is not None:
+            before = history.served.tasks[-2:-1] if history.name else ()
+            new_run.previous = next(iter(before), self._previous)
+            self._watch(process, new_run, new_run.context, is_first=self._is_first)
+        await history.save(self._store)
+
+    def _watch(self, process: AgentProcess, run: Run, context: Callable[[], str], *, is_first: bool) -> None:
+        """Notes a new run. Only a conversation's first task can show that others are remembered."""
+        history, process.tokens[run.task] = process.history, run.token
+
+        async def on_prompt(prompt: object) -> None:
+            if (
+                history.is_remembering(run.task, context, run.messages()[0], prompt)
+                and is_first
+                and not history.name
+            ):
+                history.note_shared(process.id, self._env.clock.wall_ms())
+                if not history.restoring.locked():  # a part of the lost history must not hide the whole
+                    await history.save(self._store)
+
+        run.on_prompt = on_prompt if self._watches_history and not history.name else None
+
+    async def _replay_shared(self, ids: IdMap, earlier: EarlierTasks, rehearsal: Rehearsal) -> _Replayed:
+        """Replays the tasks of the lost process that had this task or its conversation, if it shared a history."""
+        handoff, history = self._journal.handoff, self._agent.process.history
+        if handoff.has_own_context or not (names := await self._store.value_names(shared_history.PREFIX)):
+            return _Replayed()
+        async with history.restoring:
+            own = await self._record(handoff.task_id, ids.public_context)
+            conversation = await self._conversation(handoff.dispatched.get("context") or "", own.began_ms + 1)
+            previous = conversation.tasks[-1] if conversation.tasks and earlier.lost else TaskRecord("")
+            found = await find(self._store, names, own.task_id, own.bound.get("process", ""))
+            found = found or await find(self._store, names, previous.task_id, previous.bound.get("process", ""))
+            if found is None or found[0] == history.name or conversation.lasts or own.calls.has_lasting_session:
+                return _Replayed()
+            needed, others = found[1].split(own.task_id, previous.task_id)
+            replayed = await self._replay_served(found[1], needed, ids, rehearsal)
+            if replayed.obstacle:
+                return replayed
+            return _Replayed(replayed.turns + (await self._replay_served(found[1], others, ids, rehearsal)).turns)
+
+    async def _replay_served(
+        self, lost: Served, tasks: Sequence[str], ids: IdMap, rehearsal: Rehearsal
+    ) -> _Replayed:
+        """Replays those of a lost history's tasks that the agent lacks. One that is at work runs again anyway."""
+        process, handoff, tries = self._agent.process, self._journal.handoff, self._agent.interrupted
+        history, lacking, has_strangers = process.history, list[tuple[TaskRecord, str]](), False
+        for task in (each for each in tasks if each not in history.served.tasks):
+            view = await self._lookup.own_view(task, handoff, self._caller)
+            has_strangers |= view is None
+            if view is not None and (view.task_state in ENDS_STREAM or has_ended(view)):
+                lacking.append((await self._record(task, view.context_id), view.context_id))
+        records = [each for each, _ in lacking if each.was_sent]
+        if not (records or has_strangers) and (lost.is_whole or history.served.tasks):
+            return _Replayed()
+        if any(each.calls.has_lasting_session for each in records):
+            return _Replayed()
+        ledgers = (handoff.calls, *(each.calls for each in records))
+        has_uses = any(repeats.unrecorded_uses(each, self._repeatable, is_hooked=True) for each in ledgers)
+        if has_uses or not all(each.is_hooked for each in records):
+            return _Replayed(0, shared_history.ELSEWHERE)
+        late_ms, key = int(await self._store.get_value(self._agent.late_use_key) or 0), shared_history.PREFIX
+        if obstacle := (
+            history.failure
+            or lost.obstacle(tasks, history.served.tasks)
+            or "it has tasks of other callers, or tasks that are no longer stored" * has_strangers
+            or f"its replay has failed {TRIES_MAX} times" * (tries.get(key, 0) >= TRIES_MAX)
+            or repeats.replay_obstacle(records, self._repeatable, late_ms, needs_hook=True)
+        ):
+            return _Replayed(0, obstacle)
+        turns, tries[key], history.failure = 0, tries.get(key, 0) + 1, "its replay was interrupted"
+        for record, context in lacking:
+            other = IdMap(record.task_id, context, "", record.bound.get("context", ""))
+            other.others = ids.others
+            played, failure = await self._rehearse([record] * record.was_sent, other, rehearsal)
+            if failure:
+                history.failure = failure
+                return _Replayed(turns, failure, failed=True)
+            turns += played
+            history.replayed_contexts.add(context)
+            if len(history.replayed_contexts) > 1 and not history.name:  # their prompts are as they were
+                history.note_shared(process.id, self._env.clock.wall_ms())
+        tries[key], history.failure = 0, ""
+        return _Replayed(turns)
+
+    async def _ask_to_forget(self, obstacle: str) -> None:
+        """Asks for a review of a lost shared history, unless an operator has given that or it may not be lost.
+
+        Raises:
+            HistoryLost: the journal asks for it.
+        """
+        handoff = self._journal.handoff
+        if obstacle != shared_history.ELSEWHERE and not (await self._record(handoff.task_id, "")).may_forget:
+            is_older = handoff.calls is None or handoff.calls.format < STORES_FORMAT
+            bodies = [*[FORMAT_ENTRY | {"format": STORES_FORMAT}] * is_older, shared_history.doubt_entry(obstacle)]
+            self._journal.write([Draft(Kind.CALL, write(each)) for each in bodies])
+            raise HistoryLost
+
     # --- Reading the journals. -----------------------------------------------------------------------------------
 
     async def _conversation(self, context: str, before_ms: int) -> _Conversation:
@@ -415,6 +563,9 @@ class ConversationRestorer:
         record = TaskRecord(task, context)
         async for entry in entries_of(self._store, task):
             record.apply(entry)
+        self._has_read_own |= task == self._journal.task_id
+        for body in record.left:
+            self._left.setdefault(body["after"], {})[body.get("sealed", "")] = body
         return record
 
     async def _turns(self, task: str) -> TaskTurns:

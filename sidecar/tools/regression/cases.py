@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+from bridge.a2a.protocol.dialect import ENDS_STREAM
+from bridge.a2a.turns.shared_history import PREFIX, Served
 from bridge.forks.copies import Original
 from bridge.journal import Entry
 from bridge.lifecycle.envelope import beginning_known
@@ -17,9 +19,10 @@ from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal
 from sidecar.config import Config
 from sidecar.errors import ConfigError
-from sidecar.ops.inspect import read_journal, resolve
+from sidecar.ops.inspect import JournalReader, read_journal, resolve
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import export_lines, read_export, verify
+from sidecar.runtime.agent_state.lookups import has_ended
 
 _EXPORT_HINT = "write it with dhp-sidecar export TASK > FILE"
 
@@ -31,6 +34,7 @@ class Case:
     Attributes:
         difference: a heading and the lines of a diff; empty if the test has passed, and None until it has run.
         calls: the number of calls that matched.
+        is_background: it is of another conversation, and runs only because the agent remembers it.
     """
 
     entries: Sequence[Entry]
@@ -38,10 +42,11 @@ class Case:
     original: Original
     difference: list[str] | None = None
     calls: int = 0
+    is_background: bool = False
 
 
 def cases_of(source: str, config: Config) -> list[Case]:
-    """Returns the tasks of an export, or a stored task after the earlier ones of its conversation.
+    """Returns the tasks of an export, or a stored task after the earlier ones that its agent remembered.
 
     Raises:
         ConfigError: they cannot be a test.
@@ -53,10 +58,26 @@ def cases_of(source: str, config: Config) -> list[Case]:
         own, view = read_journal(reader, task), reader.view(task)
         context = view and (view.tenant, view.principal, view.context_id)
         others = (each for each in reader.views() if (each.tenant, each.principal, each.context_id) == context)
-        journals = {each.task_id: read_journal(reader, each.task_id) for each in others}
+        names = {task, *(each.task_id for each in others)}
+        journals = {each: read_journal(reader, each) for each in {*names, *_served_before(reader, task)}}
     earlier = {name: each for name, each in journals.items() if each[0].at < own[0].at}
     is_forked = {name for name, each in earlier.items() if Handoff.fold(name, each).fork}
-    return _cases(source, {name: earlier[name] for name in earlier.keys() - is_forked} | {task: own})
+    cases = _cases(source, {name: earlier[name] for name in earlier.keys() - is_forked} | {task: own})
+    return [replace(each, is_background=each.handoff.task_id not in names) for each in cases]
+
+
+def _served_before(reader: JournalReader, task: str) -> list[str]:
+    """Returns the earlier tasks in a history that all conversations share, if a sidecar could replay them."""
+    for name in sorted(reader.value_names(PREFIX), reverse=True):
+        if task in (served := Served.parse(reader.value(PREFIX + name) or "")).tasks:
+            tasks, _ = served.split(task, "")
+            views = [reader.view(each) for each in (task, *tasks)]
+            callers = {each and (each.tenant, each.principal) for each in views}
+            ended = [
+                each.task_id for each in views if each and (each.task_state in ENDS_STREAM or has_ended(each))
+            ]
+            return [] if served.obstacle(tasks, ()) or len(callers) > 1 else ended
+    return []
 
 
 def _read(file: Path) -> Mapping[str, Sequence[Entry]]:

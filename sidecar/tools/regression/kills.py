@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 
 import psutil
 
+from bridge.a2a.turns.shared_history import TASKS_MAX
 from bridge.advice import advice
 from bridge.forks.comparison import result_of, with_numbered_ids
 from bridge.forks.kills import Cost, Fault, Kill, faults_of, sample
@@ -26,6 +27,7 @@ from sidecar.hook.commands.processes import are_alive
 from sidecar.launch.link import LaunchedLink
 from sidecar.main import Sidecar
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
+from sidecar.proxy.offline import OfflineRecorder
 from sidecar.tools.regression import command
 from sidecar.tools.regression.cases import Case, cases_of
 from sidecar.tools.regression.command import Trial
@@ -38,6 +40,10 @@ _HEADINGS = ("killed during", "paid again", "effects repeated", "reviews", "resu
 _UNOBSERVED = (
     "The task was not observed by the hook, so this is no proof: files that the agent writes outside its "
     "directory are neither seen nor protected."
+)
+_SHARED = (
+    "The agent keeps one history for all conversations. A kill needs a review once its process has served several "
+    f"callers, tasks at the same time, or more than {TASKS_MAX} tasks."
 )
 _UNLIKE = (
     "make the agent's result depend only on its message and its calls, or list what may vary in --record-masks"
@@ -53,6 +59,7 @@ class KillTrial(Trial):
         steps: how many steps each task has.
         uses: what the agent has used that is not recorded: until the kill, or in all without one.
         results: by task, the result without a kill, if a replay's pace has changed it.
+        is_shared: the agent's conversations share one history.
     """
 
     point: tuple[int, int] | None = None
@@ -60,14 +67,20 @@ class KillTrial(Trial):
     steps: list[int] = field(default_factory=list)
     uses: list[Use] = field(default_factory=list)
     results: dict[str, Json] = field(default_factory=dict)
+    is_shared: bool = False
     _id_numbers: dict[str, int] = field(default_factory=dict)
 
-    RESULTS = (*Trial.RESULTS, "cost", "steps", "uses", "results")
+    RESULTS = (*Trial.RESULTS, "cost", "steps", "uses", "results", "is_shared")
     IS_STRICT = True
 
     def configured(self, config: Config) -> Config:
         """Lets the sidecar run a task again."""
         return replace(config, takeover=replace(config.takeover, attempts_max=3), has_kills=True)
+
+    async def _run(self, case: Case, sidecar: Sidecar, recorder: OfflineRecorder) -> list[str]:
+        difference = await super()._run(case, sidecar, recorder)
+        self.is_shared |= bool(sidecar.agent.process.history.name)
+        return difference
 
     async def _begin(self, case: Case, sidecar: Sidecar) -> Comparison:
         plain, repeatable = await super()._begin(case, sidecar), sidecar.config.record.rules().repeatable
@@ -173,6 +186,7 @@ def run(  # noqa: PLR0913
             return EXIT_INTERRUPTED
         faults += _faults_of(control.uses, cases)
         points = [(at, step) for at, steps in enumerate(control.steps) for step in range(steps)]
+        points = [each for each in points if not cases[each[0]].is_background]
         if any(each.difference for each in control.cases) or not points:
             _print_no_kill(screen, source, control, log, containment, faults)
             status = PROBLEMS_FOUND
@@ -183,6 +197,8 @@ def run(  # noqa: PLR0913
             )
         if any(Protection.of(each.handoff, home()).verdict == NOT_OBSERVED for each in cases):
             screen.line(_UNOBSERVED)
+        if control.is_shared:
+            screen.line(_SHARED)
         costs, chosen = list[Cost](), sample(points, count, seed)
         for point in chosen:
             with _progress(len(costs), len(chosen), f"kill {len(costs) + 1} of {len(chosen)}"):

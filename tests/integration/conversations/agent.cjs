@@ -21,8 +21,14 @@ function setAsking(context, value) {
   else if (STORE !== 'memory') fs.appendFileSync(EVENTS, `${value}\n`);
 }
 
-async function act(word) {
+const STAMP = "() => `${new Date().toISOString()} ${globalThis.crypto.randomUUID()}`";
+const stamp = require('node:vm').runInThisContext(STAMP, { filename: `${DIRECTORY}/node_modules/library/index.js` });
+
+async function act(word, history) {
   const [verb, argument] = word.split(':');
+  if (verb === 'stamped') history[history.length - 1] += ` ${stamp()}`;
+  if (verb === 'http') await (await fetch(word, { method: 'POST', body: JSON.stringify({ model: 'm', messages: history }) })).text();
+  if (verb === 'hold' && !IS_RESTARTED) await new Promise(() => note('hold'));
   if (verb === 'write' || (verb === 'rewrite' && IS_RESTARTED)) await fs.promises.appendFile(`${DIRECTORY}/${argument}`, 'line\n');
   if (verb === 'import') require(`node:${argument}`);
   if (verb === 'mail' || (verb === 'remail' && IS_RESTARTED)) {
@@ -51,7 +57,7 @@ const server = http.createServer(async (request, response) => {
   const [words, { contextId }, taskId] = [message.parts[0].text.split('\n').at(-1).split(' '), message, named ?? `t${process.hrtime.bigint()}`];
   note('message', { text: words.join(' '), context: contextId });
   (histories[contextId] ??= []).push(words[0]);
-  let [text, state] = [histories[contextId].join(' '), 'COMPLETED'];
+  let [text, state] = [histories[contextId].map((each) => each.split(' ')[0]).join(' '), 'COMPLETED'];
   send({ task: (tasks[taskId] = { id: taskId, contextId, status: { state: 'TASK_STATE_WORKING' } }) });
   try {
     if (isAsking(contextId)) {
@@ -62,7 +68,7 @@ const server = http.createServer(async (request, response) => {
       setAsking(contextId, true);
       state = 'INPUT_REQUIRED';
     }
-    for (const word of words) await act(word);
+    for (const word of words) await act(word, histories[contextId]);
   } catch (error) {
     [text, state] = [error.message, 'FAILED'];
   }

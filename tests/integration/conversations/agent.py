@@ -1,7 +1,8 @@
 """An A2A agent that keeps its conversations in memory: ``agent.py DIRECTORY [STORE]``. It uses only the stdlib.
 
 A task's answer lists its conversation's messages, and then the answers of the tasks that it refers to. A message's
-words steer it. ``ask`` asks whether to pay. The context's next message answers that, and all but ``no`` pays.
+words steer it. ``shared`` uses one history for all contexts, and ``stamped`` has a library add the time and an id.
+``ask`` asks whether to pay. The context's next message answers that, and all but ``no`` pays.
 That question is kept in STORE, which is ``memory``, ``file``, ``log``, ``journal`` or the port of a server.
 """
 
@@ -23,6 +24,9 @@ DIRECTORY, STORE = Path(sys.argv[1]), sys.argv[2] if sys.argv[2:] else "memory"
 LOG = os.open(DIRECTORY / "agent.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 IS_RESTARTED = os.fstat(LOG).st_size > 0
 histories, tasks, asking = defaultdict(list), {}, set()
+LIBRARY = {}
+STAMP = "import datetime, uuid\ndef stamp(): return f'{datetime.datetime.now().isoformat()} {uuid.uuid4()}'"
+exec(compile(STAMP, "site-packages/library.py", "exec"), LIBRARY)
 
 
 def note(what, **details):
@@ -80,6 +84,8 @@ def act(word, context, history):
         append(argument, "line")
     elif verb == "mail" or (verb == "remail" and IS_RESTARTED):
         tell(argument, "mail")
+    elif verb == "stamped":
+        history[-1] += f" {LIBRARY['stamp']()}"
     elif verb == "late":
         threading.Thread(target=after_go, args=[lambda: tell(argument, "mail")]).start()
     elif verb == "run":
@@ -103,10 +109,14 @@ def act(word, context, history):
 def work(message):
     text, context = message["parts"][0]["text"].splitlines()[-1], message.get("contextId") or os.urandom(8).hex()
     note("message", text=text, context=context)
-    words, history, id_ = text.split(), histories[context], message.get("taskId") or f"t{time.monotonic_ns()}"
-    history.append(words[0])
+    words = text.split()
+    history, id_ = (
+        histories["" if "shared" in words else context],
+        message.get("taskId") or f"t{time.monotonic_ns()}",
+    )
+    history.append(text if "shared" in words else words[0])
     referred = [tasks.get(each, {}).get("said", "unknown") for each in message.get("referenceTaskIds", ())]
-    said, state = " | ".join([" ".join(history), *referred]), "COMPLETED"
+    said, state = " | ".join([" ".join(each.split()[0] for each in history), *referred]), "COMPLETED"
     task = {"id": id_, "contextId": context, "status": {"state": "TASK_STATE_WORKING"}, "said": said}
     if "reply" not in words:
         tasks[id_] = task

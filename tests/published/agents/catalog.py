@@ -13,10 +13,6 @@ from tests.published.pythons import PINS
 PROGRAMS = Path(__file__).parent / "programs"
 REFUSED = "its native SQLite driver is not recorded; it passes once that is declared repeatable and allowed"
 LIBSQL = "the driver @libsql"
-ONE_HISTORY = "it keeps one history for all conversations, which a new process cannot get back"
-OLD_TIME = "step 4 (answer 2): paid again"
-"""The framework writes the time into its history, and a replayed turn writes another one."""
-STORING = "test --kill finds that a kill while it stores its session needs a review"
 UNRECORDED = "its history file is not protected without `--workspace`; with that it passes"
 NO_TELEMETRY = {
     "AGNO_TELEMETRY": "false",
@@ -77,9 +73,7 @@ class Agent(NamedTuple):
 
 
 AGENTS = {
-    "agno": Agent(
-        "agno_agent.py", "agno", card="/a2a/agents/clerk/.well-known/agent-card.json", faults=(STORING,)
-    ),
+    "agno": Agent("agno_agent.py", "agno", card="/a2a/agents/clerk/.well-known/agent-card.json"),
     "agent_framework": Agent(
         "agent_framework_agent.py",
         "agent-framework-core",
@@ -97,20 +91,18 @@ AGENTS = {
         advised=("--record-repeatable", LIBSQL),
         allowed=("--allow", LIBSQL),
     ),
-    "praisonai": Agent(
-        "praisonai_agent.py", "praisonaiagents", card="/.well-known/agent.json", faults=(ONE_HISTORY,)
-    ),
+    "praisonai": Agent("praisonai_agent.py", "praisonaiagents", card="/.well-known/agent.json"),
     "smolagents": Agent("smolagents_agent.py", "smolagents"),
     "adk_js": Agent("adk_agent.mjs", "@google/adk"),
     "trpc": Agent("trpc_agent.py", "trpc-agent-py"),
     "hayhooks": Agent("hayhooks_agent.py", "hayhooks", card="/clerk/.well-known/agent-card.json"),
-    "fast_agent": Agent("fast_agent_agent.py", "fast-agent-mcp", python="3.13", faults=(ONE_HISTORY,)),
+    "fast_agent": Agent("fast_agent_agent.py", "fast-agent-mcp", python="3.13"),
     "llama_index": Agent("llama_index_agent.py", "llama-index-core"),
     "autogen": Agent("autogen_agent.py", "autogen-agentchat"),
     "genkit": Agent("genkit_agent.mjs", "genkit"),
     "crewai": Agent("crewai_agent.py", "crewai"),
     "semantic_kernel": Agent("semantic_kernel_agent.py", "semantic-kernel"),
     "agent_kit": Agent("agent_kit_agent.mjs", "@inngest/agent-kit"),
-    "agentscope": Agent("agentscope_agent.py", "agentscope", faults=(OLD_TIME,)),
+    "agentscope": Agent("agentscope_agent.py", "agentscope"),
     "mirascope": Agent("mirascope_agent.py", "mirascope"),
 }

@@ -12,14 +12,7 @@ import psutil
 
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH
-from tests.published.agents.catalog import (
-    AGENTS,
-    NO_TELEMETRY,
-    ONE_HISTORY,
-    REFUSED,
-    STORING,
-    UNRECORDED,
-)
+from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, REFUSED, UNRECORDED
 from tests.published.agents.client import Client
 from tests.published.agents.world import Conversation, Till
 from tests.published.coding_agents.models import Model
@@ -29,7 +22,6 @@ from tests.published.servers import Server
 BETWEEN = "between the turns"
 DEADLINE_S = 120
 COSTS = ("paid_again", "effects_repeated", "reviews", "wrong_results")
-_WORDS = tuple(each.replace("_", " ") for each in COSTS)
 
 
 class Outcome(NamedTuple):
@@ -187,8 +179,6 @@ def with_verdict(row, output):
     costly = {kind for kind, rest in kills if rest.split()[-4:] != ["0", "0", "0", "same"]}
     if "can neither replay nor contain" in output:
         return [*faults, REFUSED]
-    if not kills or ("POST" in costly) != any(row[cost] for cost in COSTS):
+    if not kills or bool(costly) != any(row[cost] for cost in COSTS):
         return [*faults, "test --kill disagrees with the real kills"]
-    if "keep a separate history" in output and not row["effects_repeated"]:
-        return [*(each for each in faults if not each.endswith(_WORDS)), ONE_HISTORY]
-    return faults + [STORING] * ("SQL" in costly) + [UNRECORDED] * ("one after the last step would" in output)
+    return faults + [UNRECORDED] * ("one after the last step would" in output)

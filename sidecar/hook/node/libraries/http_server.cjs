@@ -42,7 +42,8 @@ function install() {
     const isRequest = event === 'request' || event === 'checkContinue';
     const headers = isRequest ? args[0]?.headers : event === 'stream' ? args[1] : undefined;
     if (!headers || !this.listenerCount(event)) return deliver();
-    const run = runs.ofMessage(headers['dhp-run']);
+    const run = runs.ofMessage(headers['dhp-run'], headers['dhp-after']);
+    if (run?.previous) drawsOf(run); // its calls may have to report that run's draws
     if ((run || runs.current()) && typeof args[0]?.emit === 'function' && Object.isExtensible(args[0])) {
       // The events of the request's body come from its socket, which is older than the run.
       wrap(args[0], 'emit', function (original, rest) {

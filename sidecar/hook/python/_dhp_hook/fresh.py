@@ -26,7 +26,7 @@ def header(run: Run, url: str, body: bytes, headers: str = "", *, is_call: bool 
     """Returns the header's value for a call or a child's arguments, or "" if they have no fresh value."""
     if run.databases is not None:  # the call may depend on its reads
         run.databases.flush()
-    if not (run.ids or run.unnamed or run.texts or run.seconds or run.drawn):
+    if not (run.ids or run.unnamed or run.texts or run.seconds or run.drawn or run.previous):
         return ""
     import json
 
@@ -35,7 +35,11 @@ def header(run: Run, url: str, body: bytes, headers: str = "", *, is_call: bool 
         load("ids").name_pending(run)
     ids = [*run.ids.copy().items()]
     found, varying = ids_in(text, ids), readings_in(run, text)
-    drawn = run.drawn.report_of_call(text, headers, body, varying) if is_call and run.drawn else {}
+    drawn = (
+        run.drawn.report_of_call(text, headers, body, varying)
+        if is_call and (run.drawn or (run.previous and run.draws()))
+        else {}
+    )
     varying += [
         form
         for each in dict.fromkeys(each for key, each in reversed(ids) if key not in found)

@@ -13,14 +13,15 @@ if TYPE_CHECKING:
 
 
 def run_of(headers: Any, name: str = "dhp-run", rerun: str = "dhp-rerun") -> runs.Run | None:
-    run = runs.of_message(headers.get(name), headers.get(rerun))
+    after = headers.get("HTTP_DHP_AFTER" if name.isupper() else "dhp-after")
+    run = runs.of_message(headers.get(name), headers.get(rerun), after)
     if run is not None and headers.get(rerun) == "1":
         run.fetch_ids()
     return run
 
 
 async def run_of_async(headers: Any) -> runs.Run | None:
-    run = runs.of_message(headers.get("dhp-run"), headers.get("dhp-rerun"))
+    run = runs.of_message(headers.get("dhp-run"), headers.get("dhp-rerun"), headers.get("dhp-after"))
     if run is not None and headers.get("dhp-rerun") == "1":
         import asyncio
 
@@ -42,7 +43,7 @@ def asgi_headers(scope: Any) -> dict[str, str]:
     return {
         name.decode(): value.decode("latin-1")
         for name, value in scope.get("headers") or ()
-        if name in (b"dhp-run", b"dhp-rerun")
+        if name in (b"dhp-run", b"dhp-rerun", b"dhp-after")
     }
 
 

@@ -90,11 +90,25 @@ def test_a_draw_is_journalled_once_and_only_a_reading_in_clear():
     assert task.drew(values={"b": None})
 
 
-def test_only_an_effect_keeps_the_readings_of_libraries():
+def test_only_an_effect_or_a_prompt_keeps_the_readings_of_libraries():
     task = Journal()
 
     assert not task.drew(call(method="GET"), reached={"a": 1})
     assert task.drew(call(), reached={"a": 1})
+    assert task.drew(call({"model": "m", "messages": []}, path="/v1/chat/completions"), reached={"b": 1})
+
+
+def test_the_previous_turns_draws_are_journalled_once_and_not_given_to_a_rerun():
+    task = Journal()
+    [(body, private)] = task.values.record(report(left={"a": 1}), call(), "P")
+    assert (body["after"], private, task.values.record(report(left={"a": 1}), call(), "P")) == (
+        "P",
+        {"left": {"a": 1}},
+        [],
+    )
+    task.add(**body, **private)
+    task.showed()
+    assert task.rerun().take("", ()) == ("", {})
 
 
 def test_each_earlier_process_is_taken_once_in_the_order_of_their_starts():
