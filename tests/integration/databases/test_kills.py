@@ -374,7 +374,8 @@ TIMED = """
         db.execute(text if driver.__name__ == "sqlite3" else text.replace("?", "%s"), values)
         db.commit()
     def store(**more):
-        item = json.dumps({"created_at": now, "duration": time.perf_counter() - began, **more})
+        took = time.perf_counter() - began
+        item = json.dumps({"created_at": now, "duration": took, "log": f"done in {took:.6f}s.", **more})
         run("INSERT INTO orders (item, amount) VALUES (?, ?)", item, now)
         while library["now"]() == now:
             time.sleep(0.05)

@@ -7,6 +7,7 @@ the statement. A re-run's key gets the recorded numbers, but only where both run
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Mapping
 from hashlib import sha256
 
@@ -19,19 +20,22 @@ if TYPE_CHECKING:
     from .runs import Run
 
 NUMBERS_MAX = 500
-_NUMBER = re.compile(r"(?<![\w.-])(\d{10}|\d+\.\d{7,}(?:e-\d+)?|\d(?:\.\d+)?e-\d+)(?![\w.-])")
+_EXACT = r"\d{10}(?:\.\d+)?|\d+\.\d{7,}(?:e-\d+)?|\d(?:\.\d+)?e-\d+"
+_ROUNDED = r"\d{1,9}(?:\.\d{1,6})?"
+_NUMBER = re.compile(rf"(?<![\w.-])({_EXACT})(?![\w.-])")
+_TIMING = re.compile(rf"(?<![\w.-])((?:{_EXACT})(?![\w.-])|{_ROUNDED}(?= ?(?:m?s|secs?|seconds)\b))")
 
 
 def as_recorded(run: Run, text: str) -> str:
     """Returns the text of a write with an earlier run's timings, and notes its own if there are none."""
-    pieces = _NUMBER.split(text, NUMBERS_MAX)
+    pieces = _TIMING.split(text, NUMBERS_MAX)
     if len(pieces) == 1 or (draws := run.draws()) is None:
         return text
-    seconds, ticks = run.seconds.copy(), run.ticks.copy()
-    whole = {str(cut(each)) for each in seconds for cut in (int, round)}
+    clocks = sorted(run.seconds.copy()), sorted(run.ticks.copy())
+    times = {str(cut(each)) for each in clocks[0] for cut in (int, round, float)}
     own = [
-        each if each in whole or _is_span(each, ticks) or _is_span(each, seconds) else None
-        for each in pieces[1::2]
+        number if number in times or any(_is_span(number, after, each) for each in clocks) else None
+        for number, after in zip(pieces[1::2], pieces[2::2])
     ]
     if not any(own):
         return text
@@ -46,10 +50,18 @@ def as_recorded(run: Run, text: str) -> str:
     return "".join(pieces)
 
 
-def _is_span(number: str, readings: Mapping[float, Any]) -> bool:
-    """Returns whether a number is exactly the difference of two readings."""
-    span = 0 if number.isdigit() else float(number)
-    return span > 0 and any(each + span in readings and each + span - each == span for each in readings)
+def _is_span(number: str, after: str, readings: list[float]) -> bool:
+    """Returns whether a number is the difference of two readings. Only one with a unit may be rounded."""
+    unit = 1000 if after.lstrip().startswith("ms") else 1
+    step = 0 if _NUMBER.fullmatch(number) else 10.0 ** -len(number.partition(".")[2]) / unit
+    span = float(number) / unit
+    for at, start in enumerate(readings):
+        end = bisect_left(readings, start + span - step, at + 1)
+        if end == len(readings):
+            break
+        if abs(readings[end] - start - span) <= step:
+            return True
+    return False
 
 
 def in_condition(text: str, parameters: Any) -> set[str]:
