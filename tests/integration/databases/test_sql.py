@@ -61,3 +61,8 @@ def test_a_write_names_its_tables_and_shows_no_literal():
     )
     assert found.tables == ("orders",)
     assert found.shown == "INSERT INTO shop.Orders VALUES (?, ?, $1) ON CONFLICT DO UPDATE SET a = ?"
+
+
+def test_a_foreign_key_empties_no_table():
+    assert not sql.parse("CREATE TABLE a (b REFERENCES c (d) ON DELETE CASCADE)", False).empties
+    assert sql.parse("DELETE FROM a", False).empties

@@ -93,8 +93,9 @@ class Statement(NamedTuple):
 
     @property
     def empties(self) -> bool:
-        """Whether it removes all rows of its tables."""
-        return "where" not in self.words and not self.words.isdisjoint(("drop", "truncate", "delete"))
+        """Whether it removes all rows of its tables. A foreign key's ``ON DELETE`` does not."""
+        deletes = {"delete", "from"} <= self.words or not self.words.isdisjoint(("drop", "truncate"))
+        return deletes and "where" not in self.words
 
 
 def parse(text: str, is_postgres: bool) -> Statement:

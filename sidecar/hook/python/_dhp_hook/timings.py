@@ -10,6 +10,7 @@ import re
 from bisect import bisect_left
 from collections.abc import Mapping
 from hashlib import sha256
+from math import ulp
 
 from .draws import REPEATS_MAX
 
@@ -24,17 +25,21 @@ _EXACT = r"\d{10}(?:\.\d+)?|\d+\.\d{7,}(?:e-\d+)?|\d(?:\.\d+)?e-\d+"
 _ROUNDED = r"\d{1,9}(?:\.\d{1,6})?"
 _NUMBER = re.compile(rf"(?<![\w.-])({_EXACT})(?![\w.-])")
 _TIMING = re.compile(rf"(?<![\w.-])((?:{_EXACT})(?![\w.-])|{_ROUNDED}(?= ?(?:m?s|secs?|seconds)\b))")
+_VECTOR = re.compile(r"\[(?:-?\d\.\d+(?:e-\d+)?, ?){16}")
+"""An embedding has no timings, and would take long to search."""
 
 
 def as_recorded(run: Run, text: str) -> str:
     """Returns the text of a write with an earlier run's timings, and notes its own if there are none."""
     pieces = _TIMING.split(text, NUMBERS_MAX)
-    if len(pieces) == 1 or (draws := run.draws()) is None:
+    if len(pieces) == 1 or _VECTOR.search(text) or (draws := run.draws()) is None:
         return text
     clocks = sorted(run.seconds.copy()), sorted(run.ticks.copy())
-    times = {str(cut(each)) for each in clocks[0] for cut in (int, round, float)}
+    whole = {str(cut(each)) for each in clocks[0] for cut in (int, round)}
     own = [
-        number if number in times or any(_is_span(number, after, each) for each in clocks) else None
+        number
+        if number in whole or _is_moment(number, *clocks) or any(_is_span(number, after, each) for each in clocks)
+        else None
         for number, after in zip(pieces[1::2], pieces[2::2])
     ]
     if not any(own):
@@ -50,18 +55,24 @@ def as_recorded(run: Run, text: str) -> str:
     return "".join(pieces)
 
 
+def _is_moment(number: str, seconds: list[float], ticks: list[float]) -> bool:
+    """Returns whether a precise time is within the run. It may be a reading less a duration."""
+    length = ticks[-1] - ticks[0] if ticks else 0
+    return bool(seconds) and "." in number and seconds[0] - length <= float(number) <= seconds[-1] + length
+
+
 def _is_span(number: str, after: str, readings: list[float]) -> bool:
     """Returns whether a number is the difference of two readings. Only one with a unit may be rounded."""
+    span = float(number)
+    if not readings or span > 1000 * (readings[-1] - readings[0]) + 1:
+        return False
+    if _NUMBER.fullmatch(number):
+        is_possible = span > 0 and (span / ulp(readings[0])).is_integer()
+        return is_possible and not {*readings}.isdisjoint(map(span.__add__, readings))
     unit = 1000 if after.lstrip().startswith("ms") else 1
-    step = 0 if _NUMBER.fullmatch(number) else 10.0 ** -len(number.partition(".")[2]) / unit
-    span = float(number) / unit
-    for at, start in enumerate(readings):
-        end = bisect_left(readings, start + span - step, at + 1)
-        if end == len(readings):
-            break
-        if abs(readings[end] - start - span) <= step:
-            return True
-    return False
+    span, step = span / unit, 10.0 ** -len(number.partition(".")[2]) / unit
+    ends = ((start, bisect_left(readings, start + span - step, at + 1)) for at, start in enumerate(readings))
+    return any(end < len(readings) and readings[end] - start <= span + step for start, end in ends)
 
 
 def in_condition(text: str, parameters: Any) -> set[str]:
