@@ -50,7 +50,7 @@ async def test_no_row_is_inserted_again_and_a_lasting_session_gets_no_turn_twice
 
 
 @pytest.mark.parametrize("agent", matrix(["python", "node"]))
-async def test_a_turn_that_is_killed_goes_on_with_its_conversation_and_the_times_and_ids_in_it(talk, agent):
+async def test_a_turn_that_is_killed_goes_on_with_its_conversation(talk, agent):
     await talk.begin(agent=agent)
     await talk.say(f"one stamped {talk.url}/v1/chat/completions stamped")
     seen = talk.stage.send(talk.sidecar, f"two {talk.url}/v1/chat/completions hold", contextId="c")
