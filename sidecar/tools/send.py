@@ -253,7 +253,10 @@ class _Sender:
     async def _wait(self, reason: str) -> None:
         waited_s, url = time.monotonic() - self._waiting_since, without_queries(self._url)
         if waited_s > self._args.wait:
-            hint = "start it with dhp-sidecar run -- COMMAND, or give --port, --url or a longer --wait"
+            hint = (
+                "start it with dhp-sidecar run -- COMMAND, or give --port, --url or a longer --wait; if you have "
+                "started it, its output says what went wrong"
+            )
             raise SidecarError(f"no sidecar with an agent at {url}: {reason}", hint)
         if waited_s > QUIET_S and not self._wait_announced:
             self._wait_announced = True

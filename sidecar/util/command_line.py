@@ -51,7 +51,10 @@ def ended(name: str, command: Callable[[], int]) -> int:
         command: runs the command and returns its exit code.
     """
     try:
-        return command()
+        status = command()
+        if sys.stdout and not sys.stdout.closed:
+            sys.stdout.flush()  # now, so that a closed pipe is handled below
+        return status  # noqa: TRY300
     except BrokenPipeError:
         # The reader closed the pipe. Redirect stdout so that Python's flush at exit does not fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

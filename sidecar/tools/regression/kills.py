@@ -231,11 +231,11 @@ def _cost_of(trial: KillTrial) -> Cost:
 
 @contextmanager
 def _progress(done: int, total: int, text: str) -> Iterator[None]:
-    """Shows a bar while a trial runs, if there is a terminal."""
+    """Shows a bar while a trial runs. Without a terminal, it prints a line."""
     filled = BAR_WIDTH * done // total
     bar = f"[{'#' * filled}{'.' * (BAR_WIDTH - filled)}] {text}"[: shutil.get_terminal_size().columns - 1]
     shown = bar * sys.stderr.isatty()
-    sys.stderr.write(shown)
+    sys.stderr.write(shown or f"{text}\n")
     sys.stderr.flush()
     try:
         yield
