@@ -22,6 +22,10 @@ SEARCHED_MAX: Final = 32
 ELSEWHERE: Final = (
     "the agent shares one history among its conversations, and may keep it where nothing is recorded"
 )
+NOT_KEPT: Final = (
+    "its tasks have used a file, a connection or a program that is not recorded. dhp-sidecar show of such a task "
+    "names it; if a repeat does no harm, list it in --record-repeatable"
+)
 
 _TEXT_MIN, _TEXT_MAX = 8, 1000
 

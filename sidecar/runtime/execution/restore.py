@@ -21,7 +21,7 @@ from bridge.a2a.task.ids import IdMap
 from bridge.a2a.turns import repeats, shared_history
 from bridge.a2a.turns.conversation import TaskTurns, Transcript, with_transcript
 from bridge.a2a.turns.repeats import TaskRecord
-from bridge.a2a.turns.shared_history import Served
+from bridge.a2a.turns.shared_history import Sample, Served
 from bridge.calls.ledger import FORMAT_ENTRY, STORES_FORMAT
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
@@ -124,6 +124,7 @@ class ConversationRestorer:
         self._is_first, self._previous = False, ""  # in its conversation
         self._left: dict[str, dict[str, Json]] = {}  # see ``Run.left``: by task and by encrypted content
         self._has_read_own = False
+        self._expected: Sample | None = None  # of a history that the agent may have kept by itself
 
     @property
     def _repeatable(self) -> Sequence[str]:
@@ -194,6 +195,7 @@ class ConversationRestorer:
             relay.run.begin_at_turn()
         is_needed = self.may_rehearse(earlier) if self._mode == AUTO else earlier.lost or self._last_answer(relay)
         may_share = self._watches_history and (self._journal.handoff.attempts > 1 or bool(is_needed))
+        self._expected = None
         self._is_first, self._previous = earlier.previous == "" and not references, earlier.previous or ""
         if not (self._env.config.restores and (is_needed or references or may_share)):
             if earlier.lost:
@@ -452,8 +454,13 @@ class ConversationRestorer:
     def _watch(self, process: AgentProcess, run: Run, context: Callable[[], str], *, is_first: bool) -> None:
         """Notes a new run. Only a conversation's first task can show that others are remembered."""
         history, process.tokens[run.task] = process.history, run.token
+        expected = self._expected if run.journal is not None else None
 
         async def on_prompt(prompt: object) -> None:
+            is_lost = expected is not None and not expected.is_remembered(run.messages()[0], prompt)
+            if is_lost and await self._may_need_review() and run.is_wanted:
+                self._write_doubt(shared_history.NOT_KEPT)
+                await run.stop()
             if (
                 history.is_remembering(run.task, context, run.messages()[0], prompt)
                 and is_first
@@ -463,7 +470,7 @@ class ConversationRestorer:
                 if not history.restoring.locked():  # a part of the lost history must not hide the whole
                     await history.save(self._store)
 
-        run.on_prompt = on_prompt if self._watches_history and not history.name else None
+        run.on_prompt = on_prompt if self._watches_history and (expected or not history.name) else None
 
     async def _replay_shared(self, ids: IdMap, earlier: EarlierTasks, rehearsal: Rehearsal) -> _Replayed:
         """Replays the tasks of the lost process that had this task or its conversation, if it shared a history."""
@@ -482,7 +489,8 @@ class ConversationRestorer:
             replayed = await self._replay_served(found[1], needed, ids, rehearsal)
             if replayed.obstacle:
                 return replayed
-            return _Replayed(replayed.turns + (await self._replay_served(found[1], others, ids, rehearsal)).turns)
+            more, self._expected = await self._replay_served(found[1], others, ids, rehearsal), None
+            return _Replayed(replayed.turns + more.turns)
 
     async def _replay_served(
         self, lost: Served, tasks: Sequence[str], ids: IdMap, rehearsal: Rehearsal
@@ -503,6 +511,8 @@ class ConversationRestorer:
         ledgers = (handoff.calls, *(each.calls for each in records))
         has_uses = any(repeats.unrecorded_uses(each, self._repeatable, is_hooked=True) for each in ledgers)
         if has_uses or not all(each.is_hooked for each in records):
+            last = (await self._turns(records[-1].task_id)).turns[-1].params["message"] if records else {}
+            self._expected = Sample.of(last, last.get("parts"))
             return _Replayed(0, shared_history.ELSEWHERE)
         late_ms, key = int(await self._store.get_value(self._agent.late_use_key) or 0), shared_history.PREFIX
         if obstacle := (
@@ -531,15 +541,23 @@ class ConversationRestorer:
     async def _ask_to_forget(self, obstacle: str) -> None:
         """Asks for a review of a lost shared history, unless an operator has given that or it may not be lost.
 
+        The run's first prompt then shows whether it is.
+
         Raises:
             HistoryLost: the journal asks for it.
         """
-        handoff = self._journal.handoff
-        if obstacle != shared_history.ELSEWHERE and not (await self._record(handoff.task_id, "")).may_forget:
-            is_older = handoff.calls is None or handoff.calls.format < STORES_FORMAT
-            bodies = [*[FORMAT_ENTRY | {"format": STORES_FORMAT}] * is_older, shared_history.doubt_entry(obstacle)]
-            self._journal.write([Draft(Kind.CALL, write(each)) for each in bodies])
+        if obstacle != shared_history.ELSEWHERE and await self._may_need_review():
+            self._write_doubt(obstacle)
             raise HistoryLost
+
+    async def _may_need_review(self) -> bool:
+        return not (await self._record(self._journal.task_id, "")).may_forget
+
+    def _write_doubt(self, obstacle: str) -> None:
+        calls = self._journal.handoff.calls
+        is_older = calls is None or calls.format < STORES_FORMAT
+        bodies = [*[FORMAT_ENTRY | {"format": STORES_FORMAT}] * is_older, shared_history.doubt_entry(obstacle)]
+        self._journal.write([Draft(Kind.CALL, write(each)) for each in bodies])
 
     # --- Reading the journals. -----------------------------------------------------------------------------------
 

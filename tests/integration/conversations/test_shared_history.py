@@ -72,13 +72,14 @@ async def test_a_history_that_shows_only_in_the_new_process_needs_a_review(talk)
 
 
 @matrix
-async def test_a_history_that_may_be_in_a_file_is_only_flagged(talk):
+async def test_a_history_that_may_be_in_a_file_needs_a_review_if_the_prompt_lacks_it(talk):
     await talk.begin()
     for context in "ab":
         await talk.say(turn(talk, context, "write:memory"), context=context)
     await talk.kill()
-    answer = await talk.say(turn(talk, "two"), context="b")
-    assert ("where nothing is recorded" in notices(answer)[1]["obstacle"], talk.heard()) == (True, ["two"])
+    seen = talk.stage.send(talk.sidecar, turn(talk, "two"), contextId="b")
+    assert "--record-repeatable" in await accepted_without_history(talk, seen)
+    assert ({*talk.heard()}, len(talk.calls)) == ({"two"}, 6)
 
 
 @matrix

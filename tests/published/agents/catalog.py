@@ -14,6 +14,9 @@ PROGRAMS = Path(__file__).parent / "programs"
 REFUSED = "its native SQLite driver is not recorded; it passes once that is declared repeatable and allowed"
 LIBSQL = "the driver @libsql"
 UNRECORDED = "its history file is not protected without `--workspace`; with that it passes"
+SESSION_FILES = (
+    "its one history for all conversations is rebuilt only if its session files are declared repeatable"
+)
 NO_TELEMETRY = {
     "AGNO_TELEMETRY": "false",
     "ANONYMIZED_TELEMETRY": "false",
@@ -96,7 +99,13 @@ AGENTS = {
     "adk_js": Agent("adk_agent.mjs", "@google/adk"),
     "trpc": Agent("trpc_agent.py", "trpc-agent-py"),
     "hayhooks": Agent("hayhooks_agent.py", "hayhooks", card="/clerk/.well-known/agent-card.json"),
-    "fast_agent": Agent("fast_agent_agent.py", "fast-agent-mcp", python="3.13"),
+    "fast_agent": Agent(
+        "fast_agent_agent.py",
+        "fast-agent-mcp",
+        python="3.13",
+        faults=(SESSION_FILES,),
+        advised=("--record-repeatable", "*/.fast-agent"),
+    ),
     "llama_index": Agent("llama_index_agent.py", "llama-index-core"),
     "autogen": Agent("autogen_agent.py", "autogen-agentchat"),
     "genkit": Agent("genkit_agent.mjs", "genkit"),

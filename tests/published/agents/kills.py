@@ -12,7 +12,7 @@ import psutil
 
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH
-from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, REFUSED, UNRECORDED
+from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, REFUSED, SESSION_FILES, UNRECORDED
 from tests.published.agents.client import Client
 from tests.published.agents.world import Conversation, Till
 from tests.published.coding_agents.models import Model
@@ -181,4 +181,6 @@ def with_verdict(row, output):
         return [*faults, REFUSED]
     if not kills or bool(costly) != any(row[cost] for cost in COSTS):
         return [*faults, "test --kill disagrees with the real kills"]
+    if row["reviews"] and "keeps one history" in output:
+        return [*(each for each in faults if not each.endswith("reviews")), SESSION_FILES]
     return faults + [UNRECORDED] * ("one after the last step would" in output)
