@@ -14,6 +14,7 @@ import psutil
 
 from bridge.a2a.turns.shared_history import TASKS_MAX
 from bridge.advice import advice
+from bridge.calls.keys import DATABASES
 from bridge.forks.comparison import result_of, with_numbered_ids
 from bridge.forks.kills import Cost, Fault, Kill, faults_of, sample
 from bridge.forks.regression import Comparison
@@ -45,6 +46,7 @@ _SHARED = (
     "The agent keeps one history for all conversations. A kill needs a review once its process has served several "
     f"callers, tasks at the same time, or more than {TASKS_MAX} tasks."
 )
+_SQLITE = "Not tried: a kill in the instant of a SQLite COMMIT. It needs a review, which Postgres would not."
 _UNLIKE = (
     "make the agent's result depend only on its message and its calls, or list what may vary in --record-masks"
 )
@@ -197,8 +199,7 @@ def run(  # noqa: PLR0913
             )
         if any(Protection.of(each.handoff, home()).verdict == NOT_OBSERVED for each in cases):
             screen.line(_UNOBSERVED)
-        if control.is_shared:
-            screen.line(_SHARED)
+        _print_limits(screen, control)
         costs, chosen = list[Cost](), sample(points, count, seed)
         for point in chosen:
             with _progress(len(costs), len(chosen), f"kill {len(costs) + 1} of {len(chosen)}"):
@@ -214,6 +215,14 @@ def run(  # noqa: PLR0913
 
 def _faults_of(uses: Iterable[Use], cases: Sequence[Case]) -> list[Fault]:
     return faults_of(uses, is_hooked=any(each.handoff.coverage.is_hooked for each in cases))
+
+
+def _print_limits(screen: CommandOutput, control: KillTrial) -> None:
+    calls = (body for each in control.cases for body in each.original.calls.values())
+    if any(each.get("target", "").startswith(f"{DATABASES}/") and each.get("effect") == "once" for each in calls):
+        screen.line(_SQLITE)
+    if control.is_shared:
+        screen.line(_SHARED)
 
 
 def _cost_of(trial: KillTrial) -> Cost:
