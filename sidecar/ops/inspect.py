@@ -33,6 +33,7 @@ from sidecar.ops.timeline import command_steps, day, file_steps, rows, short_sta
 from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
 from sidecar.ports import StoreInspector
 from sidecar.records import Caller, ListQuery, TaskView
+from sidecar.runtime.agent_state.contexts import reply_key
 from sidecar.util.command_line import BOLD, CONTROL, CYAN, GREEN, RED, YELLOW, counted, harmless, paint, visible
 from sidecar.util.host import home
 
@@ -81,10 +82,12 @@ class JournalReader:
         view = self.view(task)
         if view is None or not view.context_id:
             return []
-        views = self._list_views(Caller(view.tenant, view.principal), view.context_id)
+        caller = Caller(view.tenant, view.principal)
+        views = self._list_views(caller, view.context_id)
+        replies = self._runner.run(self._reads.keys(reply_key(caller, view.context_id)))  # no list has these
         began = {
             each: entry.at
-            for each in {task, *(each.task_id for each in views)}
+            for each in {task, *(each.task_id for each in views), *(each.task_id for each in replies)}
             if (entry := self.first_entry(each))
         }
         return sorted(

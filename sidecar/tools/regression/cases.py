@@ -55,10 +55,7 @@ def cases_of(source: str, config: Config) -> list[Case]:
         return _cases(source, _read(Path(source)))
     with open_journals(config.store.url) as reader:
         task = resolve(reader, source)
-        own, view = read_journal(reader, task), reader.view(task)
-        context = view and (view.tenant, view.principal, view.context_id)
-        others = (each for each in reader.views() if (each.tenant, each.principal, each.context_id) == context)
-        names = {task, *(each.task_id for each in others)}
+        own, names = read_journal(reader, task), {task, *reader.earlier_in_context(task)}
         journals = {each: read_journal(reader, each) for each in {*names, *_served_before(reader, task)}}
     earlier = {name: each for name, each in journals.items() if each[0].at < own[0].at}
     is_forked = {name for name, each in earlier.items() if Handoff.fold(name, each).fork}

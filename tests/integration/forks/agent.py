@@ -111,6 +111,9 @@ class Handler(BaseHTTPRequestHandler):
         except OSError as error:
             said = {"messageId": str(uuid.uuid4()), "role": "ROLE_AGENT", "parts": [{"text": str(error)}]}
             task["status"] = {"state": "TASK_STATE_FAILED", "message": said}
+        if json.loads(Path("behaviour.json").read_text()).get("replies"):
+            reply = {"messageId": task["id"], "contextId": task["contextId"], "role": "ROLE_AGENT"}
+            return self.answer(frame | {"result": {"message": reply | {"parts": task["artifacts"][0]["parts"]}}})
         TASKS[task["id"]] = task
         return self.answer(frame | {"result": {"task": task}})
 

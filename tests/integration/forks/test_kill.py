@@ -9,11 +9,12 @@ from contextlib import closing
 import pytest
 import pytest_asyncio
 
+from sidecar.ops.readonly import open_journals
 from sidecar.tools.regression import namespace
 from tests.integration.forks.project import AGENT, Project
 from tests.integration.support.puppet import Upstream
 from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.stage import staged
+from tests.integration.support.stage import message, staged
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 matrix = pytest.mark.matrix
@@ -114,6 +115,24 @@ async def test_a_stored_task_is_tested_with_the_earlier_tasks_of_its_conversatio
             for text in ("One.", "Two."):
                 task = await project.task(text, {"contextId": "talk"}, brief=1, remembers=1)
             status, rows, out = await killed(project, task)
+    assert (status, rows) == (0, ["0 0 0 same"] * 6), out
+
+
+@matrix
+async def test_so_is_a_turn_of_an_agent_that_answers_with_messages(tmp_path):
+    async with staged(tmp_path) as stage, RawAgent(upstream := Upstream()) as server:
+        with closing((project := Project(stage, upstream, server.url)).forks):
+            await stage.ready()
+            project.edit(brief=1, remembers=1, replies=1)
+            for text in ("One.", "Two."):
+                await stage.rpc(project.sidecar, "SendMessage", message(text, contextId="talk"), 60)
+            project.sent()
+
+            def last():
+                with open_journals(stage.store_url) as reader:
+                    return max(reader.find(""), key=lambda each: reader.first_entry(each).at)
+
+            status, rows, out = await killed(project, await asyncio.to_thread(last))
     assert (status, rows) == (0, ["0 0 0 same"] * 6), out
 
 
