@@ -292,7 +292,7 @@ CASES: Final[Mapping[str, Case]] = {
         (
             Choice("done", "It needs no earlier turn", "The task runs without them, and is flagged as forgotten."),
             Choice(
-                "not_done", "Only the new process's own tasks stood in the way, and you have restarted the agent",
+                "not_done", "It failed only for the agent's new tasks, and you have restarted the agent since",
                 "The next run tries again to rebuild the history. If it cannot, the review comes back.",
             ),
         ),
@@ -569,9 +569,12 @@ def avoided(call: str) -> str:
 def declared(names: Iterable[str]) -> str:
     """Returns the argument of ``--record-repeatable`` for some paths or addresses, for a shell.
 
-    A UUID, a timestamp or a long hexadecimal id stands for any other: the next conversation's file has another.
+    In a path, a UUID or a long hexadecimal id stands for any other: the next conversation's file has another.
     """
-    globs = (_ID.sub(lambda found: re.sub(r"[^-]", "?", found[0]), _glob(each)) for each in names)
+    globs = (
+        _ID.sub(lambda found: re.sub(r"[^-]", "?", found[0]), _glob(each)) if each.startswith("/") else _glob(each)
+        for each in names
+    )
     return quoted(",".join(dict.fromkeys(globs)))
 
 

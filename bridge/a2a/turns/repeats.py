@@ -85,6 +85,7 @@ class TaskRecord:
         answered: ``calls`` as far as they are not recorded, at the client's last answer; None without one.
         decision: an operator's word on ``OPEN_QUESTION`` for the run that is about to begin, or "".
         left: its ``values`` entries that have the draws of the task before it.
+        doubts_history: it has asked for a review of a shared history.
         may_forget: an operator has let it run without a shared history.
     """
 
@@ -105,6 +106,7 @@ class TaskRecord:
     answered: CallLedger | None = None
     decision: str = ""
     left: list[Json] = field(default_factory=list)
+    doubts_history: bool = False
     may_forget: bool = False
 
     @property
@@ -133,6 +135,7 @@ class TaskRecord:
     def _call(self, data: bytes) -> None:
         self.names_context |= _names(data.decode(errors="replace"), self.context)
         body = parse_stored(data)
+        self.doubts_history |= body.get("of") == "history"
         self.left += [body] if body.get("phase") == CallPhase.VALUES and "after" in body else []
         try:
             self.calls.apply(body)
@@ -157,7 +160,7 @@ class TaskRecord:
         elif kind is Kind.RESOLVED:
             phases = {each["step"]: each["phase"] for each in body.get("effects") or ()}
             self.decision = phases.get(OPEN_QUESTION, self.decision)
-            self.may_forget |= phases.get(STORED_SESSION) == DONE
+            self.may_forget |= self.doubts_history and phases.get(STORED_SESSION) == DONE
         else:
             self.was_stopped |= "reason" in body and not self.is_asking
             self.is_asking &= "reason" in body or kind is Kind.CANCELED

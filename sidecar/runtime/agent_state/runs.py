@@ -188,7 +188,7 @@ class Run:
         lose: drops the run at once, because its coding agent was killed.
         on_children: called when ``CallLedger.waits_for`` may have changed.
         on_deploy: called when it is given an answer to other instructions. None if it must not be.
-        on_prompt: is given the body of its first call, if that is a model's and it has opened no database.
+        on_prompt: is given its first model call's body, and whether it may have read anything before that.
         note_use: see ``UnrecordedWatch.note_use``.
         has_slot: waits some seconds for the slot of a run whose children have ended; returns whether it may go on.
         blocks_child: returns whether a child with this group and context would wait for the run's directory.
@@ -229,7 +229,8 @@ class Run:
     check_parts: PartCheck = _has_no_parts
     on_children: Callable[[], None] = lambda: None
     on_deploy: Callable[[], None] | None = None
-    on_prompt: Callable[[object], Awaitable[None]] | None = None
+    on_prompt: Callable[[object, bool], Awaitable[None]] | None = None
+    _has_called: bool = False
     note_use: Callable[[str, str, str], bool] = lambda _task, _verb, _name: False
     has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
     blocks_child: Callable[[str, str], bool] = lambda _group, _context: False
@@ -302,9 +303,10 @@ class Run:
     async def note_call(self, call: Call, *, has_read: bool) -> None:
         """Calls ``on_prompt`` if it is due."""
         if self.on_prompt is not None and not call.is_optional:
-            on_prompt, self.on_prompt = self.on_prompt, None
-            if call.api in MODELS and not has_read:
-                await on_prompt(call.body)
+            has_read, self._has_called = has_read or self._has_called, True
+            if call.api in MODELS:
+                on_prompt, self.on_prompt = self.on_prompt, None
+                await on_prompt(call.body, has_read)
 
     def end_child_wait(self, request: object) -> None:
         """Takes a request out of ``child_waits``, if it is there."""

@@ -46,7 +46,7 @@ class ProcessHistory:
         """Notes that the process shares one history."""
         self.name = name_of(process, at_ms)
         log.warning(
-            "the agent keeps one history for all conversations, so each caller's messages reach the others' "
+            "the agent keeps one history for all conversations, so a caller's messages may reach others' "
             "prompts, and a restart may need a review; give each contextId its own history"
         )
 
@@ -71,6 +71,6 @@ async def find(store: KeyValue, names: set[str], task: str, process: str) -> tup
     """
     for name in to_search(names, process):
         served = Served.parse(await store.get_value(PREFIX + name) or Served().written())
-        if task in served.tasks or (name.endswith(f"-{process}") and not served.is_whole):
+        if task in served.tasks or name.endswith(f"-{process}"):  # its own list may have missed a write
             return name, served
     return None

@@ -287,9 +287,11 @@ class AgentOperations:
         self._listeners = await self._agent.link.listeners() if watch_server else frozenset()
         message = await self._message(request)
         if request.starts_run:
-            await self.restorer.before_send(self._process, self.client.recorded_run)
+            has_waited = await self.restorer.before_send(self._process, self.client.recorded_run)
         else:
-            await self.restorer.before_send(self._agent.process, None)
+            has_waited = await self.restorer.before_send(self._agent.process, None)
+        if has_waited and not await self._journal.may_act():
+            return on.Fenced()
         if self._close_requested:
             return on.StreamEnded(StreamEnd(Close.FAILED))
         process = self._agent.process

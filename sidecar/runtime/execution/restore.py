@@ -22,6 +22,7 @@ from bridge.a2a.turns import repeats, shared_history
 from bridge.a2a.turns.conversation import TaskTurns, Transcript, with_transcript
 from bridge.a2a.turns.repeats import TaskRecord
 from bridge.a2a.turns.shared_history import Sample, Served
+from bridge.calls.keys import DATABASES
 from bridge.calls.ledger import FORMAT_ENTRY, STORES_FORMAT
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
@@ -205,7 +206,7 @@ class ConversationRestorer:
         try:
             shared = await self._replay_shared(relay.ids, earlier, rehearsal) if may_share else _Replayed()
             if shared.obstacle:
-                await self._ask_to_forget(shared.obstacle)
+                await self._require_history_review(shared.obstacle)
                 relay.note_forgotten(earlier.lost or AGENT_RESTARTED, shared.obstacle)
                 return rehearsal.has_played
             referenced = await self._replay_referenced(references, relay.ids, rehearsal)
@@ -256,7 +257,7 @@ class ConversationRestorer:
                 relay.note_restored({"mode": REPLAY, "turns": turns})
         if mode == AUTO:
             if replayed.failed and self._agent.process.history.name:
-                await self._ask_to_forget(replayed.obstacle)
+                await self._require_history_review(replayed.obstacle)
             later = next((each.task_id for each in lost.later if not self._holds(each)), "")
             if replayed.obstacle or later or not (turns or self._were_rehearsed(lost.tasks)):
                 relay.note_forgotten(earlier.lost, replayed.obstacle or (later and f"task {later} began after it"))
@@ -438,11 +439,12 @@ class ConversationRestorer:
         config = self._env.config
         return self._mode == AUTO and bool(config.command) and not config.saves_files
 
-    async def before_send(self, process: AgentProcess | None, new_run: Run | None) -> None:
-        """Notes a message of the task, once the process for which it was prepared may get it."""
+    async def before_send(self, process: AgentProcess | None, new_run: Run | None) -> bool:
+        """Notes a message of the task, once its process may get it. Returns whether that may have taken long."""
         if process is None or not process.id:
-            return
+            return False
         history = process.history
+        must_wait = history.restoring.locked()
         async with history.restoring:
             history.served.add(self._journal.task_id)
         if new_run is not None:
@@ -450,24 +452,26 @@ class ConversationRestorer:
             new_run.previous = next(iter(before), self._previous)
             self._watch(process, new_run, new_run.context, is_first=self._is_first)
         await history.save(self._store)
+        return must_wait or bool(history.name)
 
     def _watch(self, process: AgentProcess, run: Run, context: Callable[[], str], *, is_first: bool) -> None:
         """Notes a new run. Only a conversation's first task can show that others are remembered."""
         history, process.tokens[run.task] = process.history, run.token
         expected = self._expected if run.journal is not None else None
 
-        async def on_prompt(prompt: object) -> None:
+        async def on_prompt(prompt: object, has_read: bool) -> None:
             is_lost = expected is not None and not expected.is_remembered(run.messages()[0], prompt)
             if is_lost and await self._may_need_review() and run.is_wanted:
                 self._write_doubt(shared_history.NOT_KEPT)
                 await run.stop()
             if (
-                history.is_remembering(run.task, context, run.messages()[0], prompt)
+                not has_read
+                and history.is_remembering(run.task, context, run.messages()[0], prompt)
                 and is_first
                 and not history.name
             ):
                 history.note_shared(process.id, self._env.clock.wall_ms())
-                if not history.restoring.locked():  # a part of the lost history must not hide the whole
+                if not history.restoring.locked():  # ``find`` would prefer this partial list to the lost one
                     await history.save(self._store)
 
         run.on_prompt = on_prompt if self._watches_history and (expected or not history.name) else None
@@ -477,7 +481,7 @@ class ConversationRestorer:
         handoff, history = self._journal.handoff, self._agent.process.history
         if handoff.has_own_context or not (names := await self._store.value_names(shared_history.PREFIX)):
             return _Replayed()
-        async with history.restoring:
+        try:
             own = await self._record(handoff.task_id, ids.public_context)
             conversation = await self._conversation(handoff.dispatched.get("context") or "", own.began_ms + 1)
             previous = conversation.tasks[-1] if conversation.tasks and earlier.lost else TaskRecord("")
@@ -486,31 +490,39 @@ class ConversationRestorer:
             if found is None or found[0] == history.name or conversation.lasts or own.calls.has_lasting_session:
                 return _Replayed()
             needed, others = found[1].split(own.task_id, previous.task_id)
-            replayed = await self._replay_served(found[1], needed, ids, rehearsal)
-            if replayed.obstacle:
-                return replayed
-            more, self._expected = await self._replay_served(found[1], others, ids, rehearsal), None
-            return _Replayed(replayed.turns + more.turns)
+            async with history.restoring:
+                replayed = await self._replay_served(found[1], needed, ids, rehearsal)
+                if replayed.obstacle:
+                    return replayed
+                more, self._expected = await self._replay_served(found[1], others, ids, rehearsal), None
+        except StoreError as error:
+            self._write_doubt("the store could not be read")
+            raise HistoryLost from error
+        if more.failed:  # half a turn is left in the history
+            return more
+        self._agent.interrupted.pop(shared_history.PREFIX, None)
+        return _Replayed(replayed.turns + more.turns)
 
     async def _replay_served(
         self, lost: Served, tasks: Sequence[str], ids: IdMap, rehearsal: Rehearsal
     ) -> _Replayed:
         """Replays those of a lost history's tasks that the agent lacks. One that is at work runs again anyway."""
         process, handoff, tries = self._agent.process, self._journal.handoff, self._agent.interrupted
-        history, lacking, has_strangers = process.history, list[tuple[TaskRecord, str]](), False
+        history, lacking, has_foreign_tasks = process.history, list[tuple[TaskRecord, str]](), False
         for task in (each for each in tasks if each not in history.served.tasks):
             view = await self._lookup.own_view(task, handoff, self._caller)
-            has_strangers |= view is None
+            has_foreign_tasks |= view is None
             if view is not None and (view.task_state in ENDS_STREAM or has_ended(view)):
                 lacking.append((await self._record(task, view.context_id), view.context_id))
         records = [each for each, _ in lacking if each.was_sent]
-        if not (records or has_strangers) and (lost.is_whole or history.served.tasks):
+        if not (records or has_foreign_tasks) and (lost.is_whole or history.served.tasks):
             return _Replayed()
         if any(each.calls.has_lasting_session for each in records):
             return _Replayed()
         ledgers = (handoff.calls, *(each.calls for each in records))
         has_uses = any(repeats.unrecorded_uses(each, self._repeatable, is_hooked=True) for each in ledgers)
-        if has_uses or not all(each.is_hooked for each in records):
+        has_rows = any(target.startswith(DATABASES) for each in records for target in each.calls.affected)
+        if has_uses or has_rows or not all(each.is_hooked for each in records):
             last = (await self._turns(records[-1].task_id)).turns[-1].params["message"] if records else {}
             self._expected = Sample.of(last, last.get("parts"))
             return _Replayed(0, shared_history.ELSEWHERE)
@@ -518,7 +530,7 @@ class ConversationRestorer:
         if obstacle := (
             history.failure
             or lost.obstacle(tasks, history.served.tasks)
-            or "it has tasks of other callers, or tasks that are no longer stored" * has_strangers
+            or "it has tasks of other callers, or tasks that are no longer stored" * has_foreign_tasks
             or f"its replay has failed {TRIES_MAX} times" * (tries.get(key, 0) >= TRIES_MAX)
             or repeats.replay_obstacle(records, self._repeatable, late_ms, needs_hook=True)
         ):
@@ -535,10 +547,10 @@ class ConversationRestorer:
             history.replayed_contexts.add(context)
             if len(history.replayed_contexts) > 1 and not history.name:  # their prompts are as they were
                 history.note_shared(process.id, self._env.clock.wall_ms())
-        tries[key], history.failure = 0, ""
+        history.failure = ""
         return _Replayed(turns)
 
-    async def _ask_to_forget(self, obstacle: str) -> None:
+    async def _require_history_review(self, obstacle: str) -> None:
         """Asks for a review of a lost shared history, unless an operator has given that or it may not be lost.
 
         The run's first prompt then shows whether it is.

@@ -386,7 +386,11 @@ TIMED = """
 @both
 async def test_a_write_is_replayed_although_it_has_a_duration_and_a_librarys_second(tasks, database):
     await tasks.start()
-    seen = tasks.run(database, TIMED, "store(); run('UPDATE accounts SET balance = ? WHERE name = ?', now, 'bob')")
+    seen = tasks.run(
+        database,
+        TIMED,
+        "store(); run('UPDATE accounts SET name = ? WHERE name = ?', json.dumps({'at': now}), 'bob')",
+    )
     await tasks.kill_agent(seen)
     await tasks.result(seen)
     assert len(database.items) == 1
@@ -399,6 +403,8 @@ async def test_a_write_is_replayed_although_it_has_a_duration_and_a_librarys_sec
         ("store(price=0.123456789 + IS_RESTARTED)", "the column item"),
         ("store(due=1700000000 + IS_RESTARTED)", "the column item"),
         ("store(); run('UPDATE orders SET item = ? WHERE amount = ?', 'paid', now)", "selects rows by a time"),
+        ("store(); run('UPDATE accounts SET balance = ? WHERE name = ?', now, 'bob')", "refer to a row by a time"),
+        ("store(note=f'retry after {int(IS_RESTARTED)} seconds')", "the column item"),
     ],
 )
 async def test_other_numbers_count_and_a_new_time_selects_no_old_row(tasks, file, code, words):

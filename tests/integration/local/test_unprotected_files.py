@@ -22,6 +22,7 @@ PYTHON = {
     "await (await asyncio.create_subprocess_exec('true')).wait()": "started true",
     "(DIRECTORY / 'uv.lock').write_text('x')": "wrote {}/uv.lock",
     "(lock := DIRECTORY / 'taken.lock').exists() or lock.touch(exist_ok=False)": "wrote {}/taken.lock",
+    "(DIRECTORY / 'index.lock').unlink(True)": "wrote {}/index.lock",
     "import sidecar.worker; sidecar.worker.recorded(lambda: (DIRECTORY / 'e').touch())()": "wrote {}/e",
     f"""
     import logging, platform, tempfile, py_compile

@@ -130,3 +130,4 @@ def test_the_advice_for_a_conversations_file_covers_the_next_conversation(new_id
     pattern = shlex.split(repeats.in_words({("appended to", f"/history/{new_id()}.jsonl"): False}))[-1]
     assert repeats.is_declared(f"/history/{new_id()}.jsonl", [pattern])
     assert not repeats.is_declared("/history/payments.jsonl", [pattern])
+    assert repeats.in_words({("used", (host := f"{new_id()}:6379")): True}).endswith(host)

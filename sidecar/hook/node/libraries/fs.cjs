@@ -24,6 +24,7 @@ const files = new WeakMap();
 const temporary = new Set();
 /** By run, the temporary files that its commands were told to create. */
 const outputs = new WeakMap();
+const locks = new Set();
 
 /**
  * Reports the current run's first program. Its arguments may be secret, and are left out. The agent does not wait for
@@ -39,25 +40,24 @@ function noteProgram(command, blocks) {
   else if (proxy.askNow(target, run.token) === undefined) programs.delete(run);
 }
 
-function temporaryPlaces() {
-  return ['/tmp', '/var/tmp', require('node:os').tmpdir()];
-}
-
-/** Notes the new temporary files that a command names. The command is recorded, so removing one is no use of its own. */
+/** Notes the new temporary files that a recorded command names, so that their removal is not reported. */
 function noteOutputs(words) {
   const run = runs.current();
   if (!run) return;
-  const [known, places] = [outputs.get(run) ?? outputs.set(run, new Set()).get(run), temporaryPlaces()];
+  const [known, places] = [outputs.get(run) ?? outputs.set(run, new Set()).get(run), ['/tmp', '/var/tmp', require('node:os').tmpdir()]];
   for (const file of words.join(' ').match(/\/[\w./-]+/g) ?? []) {
     if (known.size < TEMPORARY_MAX && places.includes(path.dirname(file)) && !existsSync(file)) known.add(file);
   }
 }
 
-/** Whether a call opens or removes an empty lock file. One that is created exclusively is state: it outlives a kill. */
+/** Whether a call opens an empty lock file, or removes one that it has opened. A marker that outlives a kill is none. */
 function isLock(file, name, flags) {
   if (!file.endsWith('.lock') || !['open', 'unlink'].includes(name) || statSync(file, { throwIfNoEntry: false })?.size) return false;
   const has = (letters, bits) => (typeof flags === 'string' ? letters.test(flags) : Boolean(flags & bits));
-  return name === 'unlink' || (!has(/x/, O_EXCL) && (has(/[a+]/, O_APPEND | O_RDWR) || temporaryPlaces().includes(path.dirname(file))));
+  if (name === 'unlink') return locks.has(file);
+  const isHeld = has(/[a+]/, O_APPEND | O_RDWR) && !has(/x/, O_EXCL);
+  if (isHeld && locks.size < TEMPORARY_MAX) locks.add(file);
+  return isHeld;
 }
 
 function isIgnored(file) {

@@ -39,6 +39,7 @@ _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _watching: list[bool] = []
 _reported: dict[str, None] = {}
 _temporary: dict[str, None] = {}
+_locks: dict[str, None] = {}
 _outputs: dict[str, str] = {}
 """The temporary files that commands were told to create, each with its run."""
 _saved: dict[str, str] = {}
@@ -87,7 +88,7 @@ def _inspect(run: runs.Run, event: str, arguments: tuple[Any, ...]) -> None:
 def _leaves_no_state(run: runs.Run, event: str, path: str, flags: int) -> bool:
     """Whether an event finds its directory made, removes a command's output, or uses an empty lock file.
 
-    A lock file that is created exclusively is state, since it outlives a kill.
+    A lock file that is only written, or is created exclusively, may be a marker that outlives a kill.
     """
     if event == "os.mkdir":
         return os.path.isdir(path)
@@ -95,8 +96,10 @@ def _leaves_no_state(run: runs.Run, event: str, path: str, flags: int) -> bool:
         return True
     if not path.endswith(".lock") or (os.path.exists(path) and os.path.getsize(path)):
         return False
-    is_held = flags & (os.O_APPEND | os.O_RDWR) or _is_in_temporary_directory(path)  # unlike a new uv.lock
-    return event == "os.remove" or bool(event == "open" and is_held and not flags & os.O_EXCL)
+    if event == "open" and flags & (os.O_APPEND | os.O_RDWR) and not flags & os.O_EXCL:
+        _remember(_locks, path)
+        return True
+    return event == "os.remove" and path in _locks
 
 
 def _is_in_temporary_directory(path: str) -> bool:
@@ -104,7 +107,7 @@ def _is_in_temporary_directory(path: str) -> bool:
 
 
 def note_outputs(words: list[str]) -> None:
-    """Notes the new temporary files that a command names. It is recorded, so removing one is no use of its own."""
+    """Notes the new temporary files that a recorded command names, so that their removal is not reported."""
     import re
 
     run = runs.current()

@@ -153,7 +153,7 @@ class RunDatabases:
         writes: how many transactions the run has committed, or replayed as committed.
         aliases: by an id that a re-run cannot make again, such as its task's, the one that the rows have for it.
             It is "" where that is not known.
-        unstored: the run's timings in whose place the rows may have an earlier run's; see ``timings``.
+        unstored: timings of this run that the rows lack, because their write was replayed; see ``timings``.
     """
 
     def __init__(self, token: str) -> None:

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from .runs import Run
 
 NUMBERS_MAX = 500
+_STEP_MAX_S = 0.011
+"""A coarser number, as in "retry after 30 seconds", would be near some duration by chance."""
 _EXACT = r"\d{10}(?:\.\d+)?|\d+\.\d{7,}(?:e-\d+)?|\d(?:\.\d+)?e-\d+"
 _ROUNDED = r"\d{1,9}(?:\.\d{1,6})?"
 _NUMBER = re.compile(rf"(?<![\w.-])({_EXACT})(?![\w.-])")
@@ -37,9 +39,7 @@ def as_recorded(run: Run, text: str) -> str:
     clocks = sorted(run.seconds.copy()), sorted(run.ticks.copy())
     whole = {str(cut(each)) for each in clocks[0] for cut in (int, round)}
     own = [
-        number
-        if number in whole or _is_moment(number, *clocks) or any(_is_span(number, after, each) for each in clocks)
-        else None
+        number if number in whole or _is_moment(number, *clocks) or _is_measured(number, after, *clocks) else None
         for number, after in zip(pieces[1::2], pieces[2::2])
     ]
     if not any(own):
@@ -61,6 +61,10 @@ def _is_moment(number: str, seconds: list[float], ticks: list[float]) -> bool:
     return bool(seconds) and "." in number and seconds[0] - length <= float(number) <= seconds[-1] + length
 
 
+def _is_measured(number: str, after: str, seconds: list[float], ticks: list[float]) -> bool:
+    return _is_span(number, after, ticks) or bool(_NUMBER.fullmatch(number) and _is_span(number, after, seconds))
+
+
 def _is_span(number: str, after: str, readings: list[float]) -> bool:
     """Returns whether a number is the difference of two readings. Only one with a unit may be rounded."""
     span = float(number)
@@ -71,6 +75,8 @@ def _is_span(number: str, after: str, readings: list[float]) -> bool:
         return is_possible and not {*readings}.isdisjoint(map(span.__add__, readings))
     unit = 1000 if after.lstrip().startswith("ms") else 1
     span, step = span / unit, 10.0 ** -len(number.partition(".")[2]) / unit
+    if step > _STEP_MAX_S:
+        return False
     ends = ((start, bisect_left(readings, start + span - step, at + 1)) for at, start in enumerate(readings))
     return any(end < len(readings) and readings[end] - start <= span + step for start, end in ends)
 
@@ -88,3 +94,9 @@ def in_condition(text: str, parameters: Any) -> set[str]:
         numbered = [int(each) - 1 for each in re.findall(r"[$?](\d+)", rest[0])]
         parameters = parameters[min(numbered, default=len(re.findall(r"\?|%s|\$\d", before))) :]
     return {*_NUMBER.findall(f"{rest[0]} {parameters}")}
+
+
+def may_be_key(text: str, parameters: Any, replaced: set[str]) -> bool:
+    """Returns whether a statement has more such times, outside JSON, than it has columns like ``created_at``."""
+    values = _NUMBER.findall(re.sub(r'": ?[\d.e-]+', "", f"{text} {parameters}"))
+    return sum(each in replaced for each in values) > len(re.findall(r"(?i)_at\b|time", re.sub("'.*?'", "", text)))
