@@ -96,7 +96,12 @@ def in_condition(text: str, parameters: Any) -> set[str]:
     return {*_NUMBER.findall(f"{rest[0]} {parameters}")}
 
 
-def may_be_key(text: str, parameters: Any, replaced: set[str]) -> bool:
-    """Returns whether a statement has more such times, outside JSON, than it has columns like ``created_at``."""
+def may_be_key(keyed: str, text: str, parameters: Any, replaced: set[str]) -> bool:
+    """Returns whether a statement has more such times, outside JSON, than it has columns like ``created_at``.
+
+    ``keyed`` is its result of ``as_recorded``. A time that this lacks belongs to a recorded write, which
+    the commit compares.
+    """
+    replaced = {each for each in replaced if each in keyed}
     values = _NUMBER.findall(re.sub(r'": ?[\d.e-]+', "", f"{text} {parameters}"))
     return sum(each in replaced for each in values) > len(re.findall(r"(?i)_at\b|time", re.sub("'.*?'", "", text)))

@@ -331,7 +331,7 @@ class Link:
             reason = "a statement has this run's id of the task, and would miss the rows with an earlier run's"
         elif unstored and unstored & timings.in_condition(operation.text, operation.parameters()):
             reason = "a statement selects rows by a time of this run, and would miss those with an earlier run's"
-        elif unstored and timings.may_be_key(operation.text, operation.parameters(), unstored):
+        elif unstored and timings.may_be_key(entry.text, operation.text, operation.parameters(), unstored):
             reason = "a statement may refer to a row by a time of this run, but the row has an earlier run's"
         else:
             return
