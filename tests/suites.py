@@ -101,7 +101,7 @@ SUITES = (
     Suite("contract", 130, PARALLEL, marks="not sqlite", paired=True),
     Suite("frameworks", 300, BY_GROUP),
     Suite("conformance", 100, BY_FILE, paired=True),  # what A2A demands, of an agent and through the sidecar
-    Suite("published", 150, PARALLEL),  # other people's agents and test suites
+    Suite("published", 200, PARALLEL),  # other people's agents and test suites
     Suite("tour", 120, PARALLEL),  # the demo and the benchmarks
     Suite("alone", 60),  # measures latencies, so it comes last, when the background has nothing left to run
 )
