@@ -108,7 +108,7 @@ async def test_of_three_that_dispatch_one_message_at_most_one_begins_it(cluster:
 
 
 async def test_a_voter_that_dies_while_its_journal_is_read_is_replaced_by_another(cluster: Cluster) -> None:
-    first, second = cluster.sidecar("aa"), cluster.sidecar("bb", 1)
+    first, second = cluster.sidecar("aa", answer_s=5), cluster.sidecar("bb", 1)
     await first.dispatch()
     for _ in range(20):  # one after the other: a slow machine has time for each
         await first.write(count=100)
