@@ -64,6 +64,13 @@ def test_growth_across_many_short_lived_processes_is_detected(more: tuple[int, i
     assert set(samples.figures()["thirds"]) == {"sidecar-a"}
 
 
+@pytest.mark.parametrize(("files", "found"), [((48, 47, 55, 68), 0), ((48, 47, 70, 90), 1)])
+def test_the_streams_of_all_clients_at_one_host_are_no_leak(files: tuple[int, ...], found: int) -> None:
+    samples = Samples()
+    samples.by_process["sidecar-a", 1] = [Sample(second, 80_000, files[second // 16], 9) for second in range(64)]
+    assert len(samples.problems(clients=20)) == found
+
+
 def test_bytes_a_task_are_compared_where_there_are_enough_tasks() -> None:
     samples = Samples()
     samples.disk = [(float(second), second * 1000) for second in range(301)]

@@ -126,8 +126,11 @@ class Samples:
         more = bool(two) and two[1] > two[0] * DISK_MORE
         return [f"the hosts' files grow: {two} bytes per task in the first and last third"] if more else []
 
-    def problems(self) -> list[str]:
-        """Returns a description of every resource that grew beyond its limit."""
+    def problems(self, clients: int = 0) -> list[str]:
+        """Returns a description of every resource that grew beyond its limit.
+
+        A process may gain one open file for each of the ``clients``: the last healthy host gets all their streams.
+        """
         found: list[str] = []
         figures = self.figures()
         compared = [
@@ -140,7 +143,7 @@ class Samples:
             memory, files, threads = samples["memory_kb"], samples["files"], samples["threads"]
             if memory[b] > memory[a] * MEMORY_MORE + MEMORY_MORE_KB:
                 found.append(f"{name}: memory grows: {memory} KiB {detail}")
-            if files[b] > files[a] + FILES_MORE:
+            if files[b] > files[a] + FILES_MORE + clients:
                 found.append(f"{name}: open files grow: {files} {detail}")
             if threads[b] > threads[a] + THREADS_MORE:
                 found.append(f"{name}: threads grow: {threads} {detail}")
