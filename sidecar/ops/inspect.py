@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shutil
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -362,6 +363,12 @@ def _print_commands(screen: CommandOutput, commands: Iterable[Json], *, everythi
             screen.quote("\n".join(shown), longest=sys.maxsize if everything else 200)
 
 
+def _print_verdict(screen: CommandOutput, protection: Protection) -> None:
+    screen.line(f"verdict: {protection.headline}")
+    for text in protection.lines:
+        screen.line(f"  {visible(text, 2000)}")
+
+
 def show(
     reader: JournalReader,
     screen: CommandOutput,
@@ -415,9 +422,7 @@ def show(
             f"{calls.missed:,} missed; tokens: {calls.tokens:,} spent, {calls.saved_tokens:,} saved"
         )
     if protection is not None:
-        screen.line(f"verdict: {protection.headline}")
-        for text in protection.lines:
-            screen.line(f"  {visible(text, 2000)}")
+        _print_verdict(screen, protection)
     if isinstance(parent, dict):
         screen.line(f"parent: {_id(parent['task'])} ({step_of(parent['call'])})")
     if handoff.fork:
@@ -437,8 +442,12 @@ def show(
         paths = summary(step, sys.maxsize if everything else _LISTED_MAX)
         screen.line(visible(f"files at step {step['step']}, {step['when']}: {paths}", sys.maxsize))
     screen.line()
-    for text in timeline(entries, colour=screen.colour, everything=everything):
+    lines = [*timeline(entries, colour=screen.colour, everything=everything)]
+    for text in lines:
         screen.line(text)
+    if protection is not None and screen.out.isatty() and len(lines) > shutil.get_terminal_size().lines // 2:
+        screen.line()  # the first one may have scrolled away
+        _print_verdict(screen, protection)
     if problems:
         screen.line()
         screen.line(screen.paint(f"WRONG  {problems}", RED))

@@ -110,6 +110,15 @@ def test_show_displays_the_takeover(shelf: MemoryReader) -> None:
     assert "\x1b" not in output
 
 
+@pytest.mark.parametrize(("is_terminal", "height", "times"), [(True, 10, 2), (True, 200, 1), (False, 10, 1)])
+def test_a_verdict_that_scrolls_away_is_repeated(shelf, monkeypatch, is_terminal, height, times):
+    monkeypatch.setenv("LINES", str(height))
+    out = screen()
+    out.out.isatty = lambda: is_terminal
+    show(shelf, out, TASK)
+    assert text(out).count("\nverdict: ") == times
+
+
 def test_show_everything_in_colour_and_in_json(shelf: MemoryReader) -> None:
     out = screen(colour=True)
     show(shelf, out, TASK, everything=True)
