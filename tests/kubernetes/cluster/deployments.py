@@ -40,6 +40,9 @@ def database(namespace):
     try:
         yield url
     finally:
+        for pod in namespace.get("pods")["items"]:  # a stopping gateway would serve their streams for ten minutes
+            if (name := pod["metadata"]["name"]).startswith("clients"):
+                namespace.kubectl("delete", "pod", name)
         namespace.kubectl("delete", "deployments", "--all", "--cascade=foreground")
         namespace.start_pod("cleaner", [container("cleaner", ["sleep", "infinity"])])
         drop = f"DROP SCHEMA IF EXISTS {schema} CASCADE"
