@@ -17,7 +17,7 @@ from collections.abc import Collection, Sequence
 from bridge.a2a.protocol.dialect import COMPLETED, TERMINAL_STATES, status_of
 from bridge.a2a.protocol.shapes import TASK
 from bridge.a2a.task.artifact import Artifact
-from bridge.a2a.task.content import Content, changed_members
+from bridge.a2a.task.content import Content, ContentMatcher, changed_members
 from bridge.a2a.task.statuses import same_message
 from bridge.canonical import canonical
 from bridge.jsontext import Json, without_members
@@ -31,7 +31,7 @@ def unstreamed(stored: Sequence[Json], streamed: Collection[Artifact]) -> list[J
     """
     whole = Content(part for each in streamed for part in each.content.parts)
     parts = [part for each in stored for part in each.get("parts") or ()]
-    if parts == whole.parts or Content(parts).equals(whole):
+    if parts == whole.parts or _repeats(parts, whole):
         return []
     by_last_part: dict[bytes, list[Json]] = {}
     for each in streamed:
@@ -45,6 +45,12 @@ def unstreamed(stored: Sequence[Json], streamed: Collection[Artifact]) -> list[J
         return _key(own) in contents
 
     return [each for each in stored if not is_streamed(each.get("parts") or [])]
+
+
+def _repeats(parts: Sequence[Json], known: Content) -> bool:
+    """Like ``Content.equals``, but joins only one of the two texts, which may have hundreds of megabytes."""
+    matcher = ContentMatcher(known)
+    return not matcher.feed(parts) and matcher.complete
 
 
 def take_status_message(end: Json, stored: Json, *, has_result: bool) -> None:

@@ -145,14 +145,19 @@ class TurnStream:
         loads = read_task or handoff.output <= FINISHED_BYTES_MAX or not self._output.unloaded
         if loads:
             await self._output.reserve()
-        async with self._output.loaded(relay.run) if loads else nullcontext():
-            if not read_task:
-                self._ready.append(last)
+        if read_task:
             await self._append_ready()
-            if read_task and not isinstance(relay.outcome, on.Misdirected):
-                stored = await self._stored_task(last)
-                if isinstance(stored, on.ResultUnread):
-                    return stored
+        else:
+            async with self._output.loaded(relay.run) if loads else nullcontext():
+                self._ready.append(last)
+                await self._append_ready()
+        if read_task and not isinstance(relay.outcome, on.Misdirected):
+            # Parsing the stored Task takes three copies of the output, so ours is loaded only afterwards.
+            stored = await self._stored_task(last)
+            if isinstance(stored, on.ResultUnread):
+                await self._name_task(last)
+                return stored
+            async with self._output.loaded(relay.run):
                 await self._follow_ups.before_end([last], relay, stored)
                 relay.take([last], stored)
         self.final_event = None
@@ -228,12 +233,15 @@ class TurnStream:
         return self._unread(last, lag, f"GetTask: the Task is still {stored_state}")
 
     def _unread(self, last: Json, error: on.ReadError, detail: str) -> on.ResultUnread:
-        if completes(last) and not self._relay.ids.agent_task:  # name the task, for clients and the next owner
-            working = mark_working(deepcopy(last))
-            (status_of(working) or {}).pop("message", None)
-            self._relay.take([working])
         is_alive = self._run.end is not None and self._run.end.peer_is_alive()
         return on.ResultUnread(error, detail, completes(last), self._turn.has_result, is_alive)
+
+    async def _name_task(self, last: Json) -> None:
+        """Names a task whose only event is held back, for clients and the next owner."""
+        if completes(last) and not self._relay.ids.agent_task:
+            working = mark_working(deepcopy(last))
+            (status_of(working) or {}).pop("message", None)
+            await self._output.take(self._relay.run, [working], self._relay.take)
 
     async def _make_room(self) -> None:
         """Waits until the store and the memory budget can take the next events."""

@@ -32,7 +32,9 @@ A task with more may end while its output is unloaded. Readers then also rebuild
 """
 
 
-def row_of(handoff: Handoff, fold: TaskFold, caller: Caller, context_id: str, at_ms: int) -> TaskView:
+def row_of(
+    handoff: Handoff, fold: TaskFold, caller: Caller, context_id: str, at_ms: int, *, with_task: bool = True
+) -> TaskView:
     """Builds the view row of a handoff.
 
     Args:
@@ -41,10 +43,12 @@ def row_of(handoff: Handoff, fold: TaskFold, caller: Caller, context_id: str, at
         caller: the caller that the task belongs to.
         context_id: the public context id.
         at_ms: the status time to use if the status has no timestamp.
+        with_task: whether a finished Task goes into the row if it fits.
     """
     exists = fold.exists and handoff.terminal not in (Kind.REPLY, Kind.EXPIRED)
     status = fold.status if exists else {}
-    finished = task_json(fold) if exists and handoff.terminal in TERMINAL and not fold.unloaded else None
+    has_ended = exists and handoff.terminal in TERMINAL
+    finished = task_json(fold) if with_task and has_ended and not fold.unloaded else None
     if finished is not None and len(finished) > FINISHED_BYTES_MAX:
         finished = None
     return TaskView(
@@ -131,4 +135,5 @@ class ViewBuilder:
 
     def current_row(self, handoff: Handoff) -> TaskView:
         """Returns the row, whether or not it has changed."""
-        return row_of(handoff, self.fold, self.caller, self.context_id, self._reported_ms)
+        may_fit = handoff.output <= FINISHED_BYTES_MAX  # else its text would be a large copy, made for nothing
+        return row_of(handoff, self.fold, self.caller, self.context_id, self._reported_ms, with_task=may_fit)

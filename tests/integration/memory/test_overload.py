@@ -28,9 +28,9 @@ TINY_BUDGET = {} if FULL else {"memory__bytes_max": "16MiB"}
 CLIENT_TIMEOUT_S = 120
 
 
-def check_peak(sidecar: SidecarProcess, load: str) -> None:
+def check_peak(sidecar: SidecarProcess, load: str, cap_mib: int = CAP_MIB) -> None:
     print(f"\npeak {peak_mib(sidecar)} MiB for {load}")  # noqa: T201
-    assert peak_mib(sidecar) < CAP_MIB
+    assert peak_mib(sidecar) < cap_mib
 
 
 async def served(stage: Stage, at: SidecarProcess, body: bytes, **headers: str) -> httpx.Response:

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.hosts.support.cluster import cluster, pair, verify
-from tests.integration.memory.test_overload import CLIENT_TIMEOUT_S, FULL, check_peak, served
+from tests.integration.memory.test_overload import CAP_MIB, CLIENT_TIMEOUT_S, FULL, check_peak, served
 from tests.integration.support.large_agent import MIB, LargeAgent, large_message
 from tests.integration.support.overload import rpc
 from tests.integration.support.raw_agent import Exchange, Json, RawAgent
@@ -246,5 +246,6 @@ async def test_the_largest_task_is_served(stage: Stage) -> None:
             output_of(await call(stage, sidecar, "GetTask", {"id": task["id"], "historyLength": 0}))
             == script.pieces
         )
-        check_peak(sidecar, "the largest task")
+        # Parsing the agent's stored Task takes three copies of it. A fourth would exceed the chart's limit.
+        check_peak(sidecar, "the largest task", 900 if FULL else CAP_MIB)
     await stage.verify()
