@@ -163,11 +163,13 @@ class Intake:
         )
 
     async def _is_resent(self, row: KeyRow, wanted: str, call: SendCall, *, later: bool) -> bool:
-        """Returns whether a parent's sidecar sends this message again, to reattach to its child."""
-        if (parent := Parent.of(call.headers)) is None or not parent.is_resent:
+        """Returns whether a parent's sidecar has sent this message twice, to reattach to its child."""
+        if (parent := Parent.of(call.headers)) is None:
             return False
         if later:
-            return row.intent == wanted or is_random_uuid(call.params["message"]["messageId"])
+            message_id = call.params["message"]["messageId"]
+            return parent.is_resent and (row.intent == wanted or is_random_uuid(message_id))
+        # The first copy lacks the flag. From a host that was cut off, it can arrive after the second has ended.
         return await self._is_child(row.task_id, parent)
 
     async def _is_child(self, task: str, parent: Parent) -> bool:
