@@ -166,10 +166,10 @@ class Intake:
         """Returns whether a parent's sidecar has sent this message twice, to reattach to its child."""
         if (parent := Parent.of(call.headers)) is None:
             return False
-        if later:
-            message_id = call.params["message"]["messageId"]
-            return parent.is_resent and (row.intent == wanted or is_random_uuid(message_id))
         # The first copy lacks the flag. From a host that was cut off, it can arrive after the second has ended.
+        if later:
+            signs = (row.intent == wanted, is_random_uuid(call.params["message"]["messageId"]))
+            return any(signs) if parent.is_resent else all(signs)
         return await self._is_child(row.task_id, parent)
 
     async def _is_child(self, task: str, parent: Parent) -> bool:
