@@ -149,3 +149,10 @@ def postgres_server(postgres_binaries):
     """A server of the test's own, which it may crash, replicate or put behind PgBouncer."""
     with PostgresServer() as server:
         yield server
+
+
+@pytest.fixture
+def agent_loop(request, monkeypatch):
+    """Names the event loop of the hook's test agents; see ``matrix.both_loops``."""
+    monkeypatch.setenv("AGENT_LOOP", name := getattr(request, "param", "asyncio"))
+    return name

@@ -14,3 +14,8 @@ def matrix(cases, ci=None):
     kept = rows[:1] if ci is None else [row for row in rows if row in ci or row[0] in ci]
     assert len(kept) >= len(ci or ()), f"not all of {ci} are among the cases"
     return [pytest.param(*row, marks=() if row in kept else pytest.mark.matrix) for row in rows]
+
+
+def both_loops(ci=("asyncio",)):
+    """Runs a test with its Python agent on asyncio's loop and on uvloop. ``ci`` names those that CI runs."""
+    return pytest.mark.parametrize("agent_loop", matrix(["asyncio", "uvloop"], ci), indirect=True)

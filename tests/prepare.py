@@ -46,6 +46,7 @@ GROUPS = {
         "SDK before 1.0": old_sdk.packages,
         "database drivers": partial(overlay, INTEGRATION / "databases" / "drivers.txt"),
         "Node drivers": partial(environments.node_modules, INTEGRATION / "local" / "node_drivers"),
+        "event loops": partial(overlay, INTEGRATION / "databases" / "loops.txt"),
         "mail server": partial(overlay, INTEGRATION / "support" / "aiosmtpd.txt"),
         "lowest SDK": partial(overlay, INTEGRATION / "compat" / "lowest_sdk.txt"),
     },

@@ -99,7 +99,7 @@ class Tasks(Local):
 
 
 @pytest.fixture
-def tasks(stage):
+def tasks(stage, agent_loop):
     return Tasks(stage)
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from sidecar.testing.postgres import query
 from tests.integration.databases.conftest import Database, alone, head
-from tests.matrix import matrix
+from tests.matrix import both_loops, matrix
 
 PROGRAMS = [
     ("with_sqlite3", "file"), ("with_psycopg", "server"), ("with_psycopg2", "server"), ("with_asyncpg", "server"),
@@ -18,6 +18,7 @@ PROGRAMS = [
 
 
 @pytest.mark.parametrize(("module", "kind"), matrix(PROGRAMS, ci=PROGRAMS[:5]))
+@both_loops()
 async def test_a_program_sees_the_same_alone_live_and_replayed(tasks, request, module, kind):
     database = request.getfixturevalue(kind)
     expected, rows = alone(database, module), database.rows
@@ -41,6 +42,7 @@ async def test_a_program_sees_the_same_alone_live_and_replayed(tasks, request, m
 
 
 @pytest.mark.parametrize("kind", matrix(["file", "server"]))
+@both_loops()
 async def test_the_times_and_ids_that_libraries_put_into_rows_are_made_again(tasks, request, kind):
     database = request.getfixturevalue(kind)
     await tasks.start()
@@ -81,6 +83,7 @@ async def test_the_rows_have_one_id_of_a_task_and_each_run_sees_its_own(tasks, r
 
 
 @pytest.mark.parametrize("name", matrix(["test.test_sqlite3", "aiosqlite.tests.smoke"], ci=[]))
+@both_loops()
 async def test_a_drivers_own_suite_has_the_same_results_inside_a_task(tasks, file, tmp_path, name):
     if importlib.util.find_spec(name.partition(".")[0]) is None or importlib.util.find_spec(name) is None:
         pytest.skip("this Python comes without its test suite")

@@ -15,7 +15,7 @@ from sidecar.testing.processes import wait_for
 from tests.integration.databases.conftest import Database
 from tests.integration.local.conftest import AGENT
 from tests.integration.support import commands
-from tests.matrix import matrix
+from tests.matrix import both_loops, matrix
 
 ORDER = """
     db = connect()
@@ -264,6 +264,7 @@ async def test_of_two_transactions_that_begin_alike_the_open_one_runs_again(task
     assert (server.items, server.rows[1][1]) == (["tea"], ("bob", 1))
 
 
+@both_loops()
 async def test_parallel_transactions_that_begin_alike_are_replayed_or_reviewed(tasks, server):
     """Their first statements cannot tell which recording is whose, so a re-run in another order stops."""
     await tasks.start()

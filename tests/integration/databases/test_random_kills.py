@@ -8,6 +8,7 @@ import pytest
 
 from sidecar.testing.processes import wait_for
 from tests.integration.local.conftest import SLOW_S
+from tests.matrix import both_loops
 
 pytestmark = pytest.mark.matrix
 
@@ -36,6 +37,7 @@ PROGRAMS = {
 @pytest.mark.parametrize(
     ("kind", "program"), [("file", "blocking"), ("server", "blocking"), ("server", "parallel")]
 )
+@both_loops()
 async def test_each_write_happens_once(tasks, request, kind, program, victim):
     database, dice, reviews = request.getfixturevalue(kind), random.Random(f"{kind} {program} {victim}"), set()
     await tasks.start()

@@ -175,7 +175,7 @@ def hooked(proxy):
 
 
 @pytest.fixture
-def agent_of(hooked, proxy, tmp_path):
+def agent_of(hooked, proxy, tmp_path, agent_loop):
     """Returns a function that starts a scripted agent. The agent is a function that runs code in a run."""
     with ExitStack() as stack:
         web = stack.enter_context(httpx.Client(trust_env=False, timeout=60, verify=False))
@@ -183,7 +183,9 @@ def agent_of(hooked, proxy, tmp_path):
         def start(language, prefix=(), **variables):
             if not COMMANDS[language][0]:
                 pytest.skip("Node.js is not installed")
-            log = tmp_path / "agent.log"
+            if agent_loop == "uvloop" and "HOOK_PYTHON" in os.environ:
+                pytest.skip("that interpreter may lack uvloop")
+            log, variables = tmp_path / "agent.log", variables | {"AGENT_LOOP": agent_loop}
             process = subprocess.Popen(
                 [*prefix, *COMMANDS[language]], env=hooked(**variables), cwd=tmp_path, stdout=subprocess.PIPE,
                 stderr=stack.enter_context(log.open("a")),

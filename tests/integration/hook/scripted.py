@@ -5,6 +5,7 @@ import asyncio
 import concurrent.futures
 import inspect
 import json
+import os
 import threading
 import traceback
 import urllib.request
@@ -40,6 +41,8 @@ class Handler(BaseHTTPRequestHandler):
 
 
 if __name__ == "__main__":
+    if os.environ.get("AGENT_LOOP") == "uvloop":
+        asyncio.set_event_loop_policy(__import__("uvloop").EventLoopPolicy())
     shared, loop = {"post": post, "__name__": "agent"}, asyncio.new_event_loop()
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     threading.Thread(target=server.serve_forever, daemon=True).start()

@@ -5,6 +5,8 @@ from textwrap import dedent
 
 import pytest
 
+from tests.matrix import both_loops
+
 SETUP = """
 import asyncio, collections, concurrent.futures, threading, time
 jobs, done, tasks = collections.deque(), threading.Semaphore(0), []
@@ -64,6 +66,14 @@ async def server():
 from _dhp_hook import runs
 with runs.using(None): threading.Thread(target=asyncio.run, args=[server()]).start()
 asyncio.run_coroutine_threadsafe(work_async(directly), began.result())""",
+    "callback under run": """
+began = concurrent.futures.Future()
+async def server():
+    began.set_result(asyncio.get_running_loop())
+    await asyncio.Future()
+from _dhp_hook import runs
+with runs.using(None): threading.Thread(target=asyncio.run, args=[server()]).start()
+began.result().call_soon_threadsafe(asyncio.ensure_future, work_async(directly))""",
     "the server's task group": GROUP.replace("NEW", "asyncio.TaskGroup()")
     + "group.create_task(work_async(directly))",
     "the server's anyio group": GROUP.replace("NEW", "anyio.create_task_group()")
@@ -75,6 +85,7 @@ asyncio.run_coroutine_threadsafe(work_async(directly), began.result())""",
 
 @pytest.mark.parametrize("start", STARTS)
 @pytest.mark.sampled
+@both_loops()
 def test_a_worker_on_an_unseen_queue_doubts_its_first_run(python, proxy, start):
     python(None, SETUP)
     python("a1", STARTS[start])
@@ -85,6 +96,7 @@ def test_a_worker_on_an_unseen_queue_doubts_its_first_run(python, proxy, start):
     assert proxy.runs() == {"job-a1": "a1?", "job-b2": "a1?", "own-a1": "a1", "own-b2": "b2"}
 
 
+@both_loops(ci=["asyncio", "uvloop"])
 def test_loops_in_a_runs_own_task_group_keep_their_run(python, proxy):
     code = """
         import anyio
@@ -98,6 +110,7 @@ def test_loops_in_a_runs_own_task_group_keep_their_run(python, proxy):
     assert proxy.runs() == {"asyncio": "a1", "anyio": "a1"}
 
 
+@both_loops()
 def test_a_pool_of_connections_does_not_end_a_workers_doubt(python, proxy):
     python(None, SETUP + "import queue\nconnections, sent = queue.Queue(), send")
     python(
@@ -110,6 +123,7 @@ def test_a_pool_of_connections_does_not_end_a_workers_doubt(python, proxy):
     assert proxy.runs() == {"1": "a1?", "2": "a1?"}
 
 
+@both_loops(ci=["asyncio", "uvloop"])
 def test_a_visible_queue_that_two_runs_fill_ends_its_workers_doubt(python, proxy):
     code = """
         jobs, go = asyncio.Queue(), asyncio.Event()
@@ -128,6 +142,7 @@ def test_a_visible_queue_that_two_runs_fill_ends_its_workers_doubt(python, proxy
     assert proxy.runs() == {"first": "a1", "second": "b2"}
 
 
+@both_loops()
 def test_a_worker_that_each_task_starts_on_a_shared_queue_stays_in_doubt(python, proxy):
     python(None, SETUP)
     for run in ("a1", "b2"):
@@ -146,6 +161,7 @@ def test_a_worker_that_each_task_starts_on_a_shared_queue_stays_in_doubt(python,
         "tasks.append(asyncio.create_task(steps_async('RUN')))",
     ],
 )
+@both_loops()
 def test_a_loop_that_each_task_starts_with_its_own_input_keeps_its_run(python, proxy, start):
     code = """
         go, began = threading.Event(), threading.Semaphore(0)
@@ -165,6 +181,7 @@ def test_a_loop_that_each_task_starts_with_its_own_input_keeps_its_run(python, p
     assert proxy.runs() == {"a1": "a1", "b2": "b2"}
 
 
+@both_loops()
 def test_a_helper_that_starts_each_tasks_own_work_does_not_vouch_for_a_worker(python, proxy):
     python(None, SETUP + "async def logged(job): await job")
     for run in ("a1", "b2"):
@@ -175,6 +192,7 @@ def test_a_helper_that_starts_each_tasks_own_work_does_not_vouch_for_a_worker(py
     assert proxy.runs() == {"job": "a1?"}
 
 
+@both_loops()
 def test_unusual_threads_and_jobs_run_as_without_the_hook(python):
     code = """
         class Remote:

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from sidecar.net.certs import Authority
+from tests.matrix import both_loops
 
 HTTPX = """
 import {0}
@@ -63,6 +64,7 @@ def call(request, agent_of):
 
 
 @pytest.mark.sampled
+@both_loops()
 def test_a_call_names_its_run_and_ids_only_to_the_proxy(call, proxy, serve):
     other = serve()
     for url in ("https://shop.test/pay?a=1", "http://shop.test:81/pay", f"http://127.0.0.1:{proxy.port}/route"):
@@ -109,6 +111,7 @@ urllib3.PoolManager(ssl_context=context).request("GET", URL)
 """
 
 
+@both_loops()
 def test_a_python_client_with_a_certificate_connects_itself(agent_of, proxy, private):
     agent = agent_of("python", DHP_PROXY_HOSTS=f"{private.at},*.test")
     agent("a1", "import ssl\ncontext = ssl.create_default_context(cafile='ca.pem')")
@@ -127,6 +130,7 @@ def test_a_python_client_with_a_certificate_connects_itself(agent_of, proxy, pri
     assert agent("a1", code)
 
 
+@both_loops()
 def test_in_a_test_no_python_client_connects_itself(agent_of, proxy, private):
     agent = agent_of("python", DHP_PROXY_HOSTS="*", DHP_PROXY_OFFLINE="1")
     agent("a1", f"import aiohttp, httpx, requests, ssl, urllib.request\nURL = {private.url!r}")
@@ -172,6 +176,7 @@ def test_in_a_test_no_node_client_connects_itself(agent_of, proxy, private, serv
     assert proxy.runs() == {"pay": "a1", "tunnel": "a1"}
 
 
+@both_loops()
 def test_a_unix_socket_is_left_alone(python, node, proxy):
     code = """
         import aiohttp, asyncio, httpx

@@ -7,8 +7,10 @@ from textwrap import dedent
 import pytest
 
 from sidecar import hook
+from tests.matrix import both_loops
 
 
+@both_loops(ci=["asyncio", "uvloop"])
 def test_threads_and_pools(python, proxy):
     python("a1", "import concurrent.futures as f, multiprocessing.pool as m")
     python(
@@ -30,6 +32,7 @@ def test_threads_and_pools(python, proxy):
     assert all(name.endswith(f"-{run}") for name, run in proxy.runs().items())
 
 
+@both_loops()
 def test_collecting_an_abandoned_request_does_not_change_the_run(python, proxy):
     abandon = """
         import asyncio, contextvars, gc
@@ -98,6 +101,7 @@ WORKERS = {
     ],
 )
 @pytest.mark.sampled
+@both_loops()
 def test_a_worker_takes_the_run_of_each_item(python, proxy, library, kind):
     """The worker is started at start-up, and then by a first task."""
     python(None, "import asyncio, threading\ndone, tasks = threading.Semaphore(0), []")
@@ -111,6 +115,7 @@ def test_a_worker_takes_the_run_of_each_item(python, proxy, library, kind):
 
 
 @pytest.mark.parametrize("take", ["jobs.get_nowait()", "await asyncio.wait_for(jobs.get(), 60)"])
+@both_loops()
 def test_a_call_for_the_items_of_several_runs_has_no_run(python, proxy, take):
     code = f"""
         import asyncio
@@ -131,6 +136,7 @@ def test_a_call_for_the_items_of_several_runs_has_no_run(python, proxy, take):
 
 @pytest.mark.parametrize("opener", [None, "a1"])
 @pytest.mark.sampled
+@both_loops(ci=["asyncio", "uvloop"])
 def test_an_mcp_session_that_tasks_share(python, proxy, opener):
     code = """
         import asyncio, uuid
@@ -173,6 +179,7 @@ def test_a_pool_of_resources_never_gives_its_user_another_run(python, proxy, fil
         assert str(seen.run) == run or (filler and (name, seen.run) == ("with", None))
 
 
+@both_loops()
 def test_a_reply_from_another_runs_reader_does_not_change_the_run_to_that(python, proxy):
     python("a1", "import asyncio\nasked = asyncio.Future()\nasync def read(): (await asked).put_nowait('reply')")
     python("a1", "reader = asyncio.ensure_future(read())")
@@ -238,6 +245,7 @@ def test_a_lock_or_a_pool_in_node_does_not_change_the_run(node, proxy):
 CHILD = "import sys, urllib.request as r; r.urlopen('https://shop.test/' + (sys.argv[1:] or [input()])[0]).close()"
 
 
+@both_loops()
 def test_child_processes(python, proxy, tmp_path):
     (tmp_path / "child.py").write_text(CHILD)
     (tmp_path / "jobs.py").write_text(
@@ -343,6 +351,7 @@ def check_messages(proxy):
 
 
 @pytest.mark.parametrize("server", SERVERS)
+@both_loops()
 def test_servers_take_the_run_from_each_request(python, proxy, server):
     python("c3", HANDLE + dedent(SERVERS[server]))
     code = """
@@ -356,6 +365,7 @@ def test_servers_take_the_run_from_each_request(python, proxy, server):
 
 
 @pytest.mark.parametrize("server", ["grpc.aio.server()", "grpc.server(ThreadPoolExecutor(1))"])
+@both_loops()
 def test_grpc_servers_take_the_run_from_metadata(python, proxy, server):
     code = f"""
         import grpc, inspect

@@ -91,5 +91,7 @@ class Server(ThreadingHTTPServer):
     request_queue_size = 64
 
 
+if os.environ.get("AGENT_LOOP") == "uvloop":
+    asyncio.set_event_loop_policy(__import__("uvloop").EventLoopPolicy())
 note("start")
 Server(("127.0.0.1", int(os.environ.get("LOCAL_AGENT_PORT", "0"))), Agent).serve_forever()

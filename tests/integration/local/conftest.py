@@ -74,5 +74,5 @@ class Local:
 
 
 @pytest.fixture
-def local(stage):
+def local(stage, agent_loop):
     return Local(stage)

@@ -9,6 +9,7 @@ from tests.integration.launch.conftest import running
 from tests.integration.local.conftest import AGENT, SLOW_S
 from tests.integration.local.test_local_output import Model
 from tests.integration.support.origin import Handler, origin
+from tests.matrix import both_loops
 
 HEAD = """
     import sqlite3, subprocess, threading
@@ -24,6 +25,7 @@ class Shop(Handler):
         self.respond(b"%d" % len(self.server.seen))
 
 
+@both_loops()
 async def test_a_rerun_gets_results_and_exceptions_without_calling_the_functions(local):
     await local.start()
     rows = local.send(HEAD, """
@@ -79,6 +81,7 @@ async def test_a_rerun_gets_results_and_exceptions_without_calling_the_functions
     assert "replayed POST @recorded#insert" in await local.command("show", rows.task_id)
 
 
+@both_loops()
 async def test_a_rerun_that_might_repeat_a_function_waits_for_an_operator(local):
     await local.start()
     charge = """
@@ -133,6 +136,7 @@ async def test_a_rerun_that_might_repeat_a_function_waits_for_an_operator(local)
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+@both_loops()
 async def test_the_calls_inside_a_replayed_function_answer_no_later_call(local):
     with origin(Shop) as shop:
         await local.start()

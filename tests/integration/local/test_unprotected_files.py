@@ -10,6 +10,7 @@ from bridge.a2a.protocol.extension import UNPROTECTED_FILES
 from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
 from tests.integration.local.conftest import AGENT, SLOW_S
+from tests.matrix import both_loops
 
 MCP_SERVER = [sys.executable, "-S", str(Path(__file__).parents[1] / "proxy/stdio/server.py")]
 PYTHON = {
@@ -73,6 +74,7 @@ NODE = {
 
 @pytest.mark.parametrize("language", ["python", "node"])
 @pytest.mark.sampled
+@both_loops()
 async def test_a_rerun_on_changed_files_is_flagged_and_no_other(local, tmp_path, language):
     if language == "node" and not shutil.which("node"):
         pytest.skip("Node.js is not installed")

@@ -167,6 +167,8 @@ def _is_started_for_one_run() -> bool:
         if (_module(frame), frame.f_code.co_name) in _CALLBACKS:
             return False
         if frame.f_code.co_name in ("run", "run_until_complete") and _module(frame).startswith("asyncio."):
+            if sys.modules["asyncio"]._get_running_loop() is not None:  # a callback, for which uvloop has no frame
+                return False
             return not runs.work.get().starts  # a worker's loop may be in this task, off its thread's stack
         frame = frame.f_back
     return frame is not None and _is_framework(frame)

@@ -1,45 +1,29 @@
 """A run's side of the conversation about its databases. ``sidecar/proxy/transactions.py`` describes the requests.
 
-The coroutines here and in ``transactions`` serve blocking drivers too: for those they never wait, and ``finish``
-runs them.
+The coroutines here and in ``transactions`` serve blocking drivers too: see ``loops``.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import time
-from _socket import IPPROTO_TCP, TCP_NODELAY
 from _thread import RLock
 from contextlib import suppress
 
 from . import proxy, runs
+from .loops import Connection, finish
 from .patching import Refused, load
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
     from typing import Any
 
 BATCH_BYTES_MAX = 1 << 20
 IDLE_MAX = 4
 
+_UNAVAILABLE = "a statement was not run, because dhp-sidecar does not answer"
 _idle: dict[int, list[Channel]] = {}
 """By process, because a forked child must not use its parent's."""
-
-
-def finish(coroutine: Coroutine[Any, Any, Any]) -> Any:
-    """Runs a coroutine that never waits."""
-    try:
-        coroutine.send(None)
-    except StopIteration as stop:
-        return stop.value
-    raise RuntimeError("a blocking driver has tried to wait")
-
-
-async def pause(seconds: float, *, is_async: bool) -> None:
-    """Sleeps, as the driver would."""
-    await __import__("asyncio").sleep(seconds) if is_async else time.sleep(seconds)  # noqa: ASYNC251
 
 
 def report(run: runs.Run, target: str) -> None:
@@ -63,18 +47,14 @@ class Channel:
     """A connection to the sidecar. Leaving its block without an error keeps it for the next request."""
 
     def __init__(self) -> None:
-        self._socket, self._is_async = proxy.Socket(), False
         try:
-            self._socket.settimeout(None)
-            with runs.inside_store():
-                self._socket.connect((proxy.HOST, proxy.PORT or 0))
-            self._socket.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)
-            self._socket.sendall(proxy.request("/.dhp/database", "", "1.1"))
-            if b" 200 " not in finish(self._read(b"\r\n\r\n")):
+            self._connection = Connection(is_async=False)
+            self._connection.write(proxy.request("/.dhp/database", "", "1.1"))
+            if b" 200 " not in finish(self._connection.read(b"\r\n\r\n")):
+                self.close()
                 raise ConnectionRefusedError
         except OSError:
-            self._socket.close()
-            raise refusal("a statement was not run, because dhp-sidecar does not answer") from None
+            raise refusal(_UNAVAILABLE) from None
 
     @classmethod
     def take(cls, *, is_async: bool) -> Channel:
@@ -83,7 +63,7 @@ class Channel:
             channel = _idle[os.getpid()].pop()
         except LookupError:
             channel = cls()
-        channel._is_async = is_async
+        channel._connection.is_async = is_async
         return channel
 
     def __enter__(self) -> Channel:  # noqa: PYI034
@@ -91,46 +71,27 @@ class Channel:
 
     def __exit__(self, kind: object, *_: object) -> None:
         idle = _idle.setdefault(os.getpid(), [])
-        idle.append(self) if kind is None and len(idle) < IDLE_MAX and self._socket.fileno() >= 0 else self.close()
+        is_kept = kind is None and len(idle) < IDLE_MAX and not self._connection.is_closed
+        idle.append(self) if is_kept else self.close()
 
     def close(self) -> None:
         """Closes the connection."""
-        self._socket.close()
+        self._connection.close()
 
     def tell(self, request: dict[str, Any]) -> None:
         """Sends a request."""
         with suppress(OSError):  # the next read finds the connection closed
-            self._socket.sendall(json.dumps(request, ensure_ascii=False).encode(errors="replace") + b"\n")
+            self._connection.write(json.dumps(request, ensure_ascii=False).encode(errors="replace") + b"\n")
 
     async def answer(self) -> dict[str, Any]:
         """Returns the next answer, or raises the sidecar's refusal."""
         try:
-            answer = dict(json.loads(await self._read(b"\n")))
-        except OSError:
-            raise refusal("a statement was not run, because dhp-sidecar does not answer") from None
+            answer = dict(json.loads(await self._connection.read(b"\n")))
+        except (OSError, ValueError):  # it has hung up
+            raise refusal(_UNAVAILABLE) from None
         if "refused" in answer:
             raise refusal(answer["refused"], answer["code"])
         return answer
-
-    async def _read(self, end: bytes) -> bytes:
-        data = bytearray()
-        while not data.endswith(end):
-            if self._is_async:
-                await self._readable()
-            if not (more := self._socket.recv(1 << 16)):
-                raise ConnectionResetError
-            data += more
-        return bytes(data)
-
-    async def _readable(self) -> None:
-        import asyncio
-
-        loop, readable = asyncio.get_running_loop(), asyncio.Event()
-        loop.add_reader(self._socket.fileno(), readable.set)
-        try:
-            await readable.wait()
-        finally:
-            loop.remove_reader(self._socket.fileno())
 
 
 class Database:

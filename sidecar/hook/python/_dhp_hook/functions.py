@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any
 
-from . import fresh, proxy, runs, values
+from . import fresh, loops, proxy, runs, values
 from .patching import log_once
 
 RECONNECT_S = 30.0
@@ -61,20 +61,17 @@ class Recorded:
 
     async def call_async(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Like ``call``, for a coroutine function."""
-        import asyncio
-
         call = _Call(self, args, kwargs)
-        while (streams := await _connect_async(call)) is None:  # noqa: ASYNC110
-            await asyncio.sleep(PAUSE_S)
-        lines, writer = streams
-        with closing(writer), call.using(writer.write):
+        while (connection := _connect_async(call)) is None:
+            await loops.pause(PAUSE_S, is_async=True)
+        with closing(connection), call.using(connection.write):
             while not call.is_decided:
-                call.take(await lines.readline())
+                call.take(await connection.read(b"\n"))
             if call.may_run:
                 with call.running():
                     call.result = await self.function(*args, **kwargs)
                 with suppress(OSError):
-                    await lines.readline()
+                    await connection.read(b"\n")
         return call.outcome()
 
     def arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
@@ -194,11 +191,9 @@ def _connect(call: Conversation) -> socket.socket | None:
     return connection
 
 
-async def _connect_async(call: _Call) -> Any:
-    import asyncio
-
+def _connect_async(call: _Call) -> loops.Connection | None:
     try:
-        return await asyncio.open_connection(proxy.HOST, proxy.PORT, limit=1 << 30)
+        return loops.Connection(is_async=True)
     except OSError:
         call.check_deadline()
         return None

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from .databases import pause
 from .drivers import Driver, own_query
+from .loops import pause
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

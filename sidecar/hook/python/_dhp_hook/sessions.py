@@ -17,8 +17,7 @@ import time
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from hashlib import sha256
 
-from . import proxy, runs
-from .databases import finish
+from . import loops, proxy, runs
 from .patching import Harmless, like, load, without_own_frames
 
 TYPE_CHECKING = False
@@ -142,7 +141,7 @@ def _covered(original: Function, handler: Function) -> Function:
             if runs.in_store.get():
                 return original(*args, **kwargs)
             with runs.inside_store(), _counted():
-                return finish(handler(Call(original, args, kwargs, is_async=False)))
+                return loops.finish(handler(Call(original, args, kwargs, is_async=False)))
         except BaseException as error:
             without_own_frames(error)
             raise
@@ -376,7 +375,7 @@ class _RunState:
             deadline, idle = time.monotonic() + SAVE_S, 0
             while idle < _IDLE_TURNS and time.monotonic() < deadline:
                 idle = 0 if self.open_calls else idle + 1
-                await asyncio.sleep(0 if idle else SAVE_POLL_S)
+                await loops.pause(0 if idle else SAVE_POLL_S, is_async=True)
 
     def session(self, kind: type[S], name: object, place: str) -> S:
         """Stores with a session of the same name count in the order of their use, since a deploy may move them."""
@@ -404,9 +403,7 @@ class _RunState:
         data, deadline = proxy.request(_PATH, token, body=json.dumps(request).encode()), None
         while True:
             with suppress(OSError, ValueError):
-                head, _, body = (await _exchange(data) if call.is_async else _exchange_blocking(data)).partition(
-                    b"\r\n\r\n"
-                )
+                head, _, body = (await _exchange(data, is_async=call.is_async)).partition(b"\r\n\r\n")
                 if head[8:13] in (b" 200 ", b" 404 "):  # the latter from an older sidecar
                     answer: Note = json.loads(body)
                     if "refused" in answer:
@@ -415,22 +412,10 @@ class _RunState:
             deadline = deadline or time.monotonic() + patience_s
             if time.monotonic() >= deadline:
                 raise SessionRefused("the session was not used, because dhp-sidecar does not answer")
-            if call.is_async:
-                await asyncio.sleep(PAUSE_S)
-            else:
-                time.sleep(PAUSE_S)  # noqa: ASYNC251
+            await loops.pause(PAUSE_S, is_async=call.is_async)
 
 
-async def _exchange(data: bytes) -> bytes:
-    reader, writer = await asyncio.open_connection(proxy.HOST, proxy.PORT)
-    with closing(writer):
-        writer.write(data)
-        return await reader.read()
-
-
-def _exchange_blocking(data: bytes) -> bytes:
-    with closing(proxy.Socket()) as connection:
-        connection.settimeout(None)  # the sidecar limits the wait for its store
-        connection.connect((proxy.HOST, proxy.PORT))
-        connection.sendall(data)
-        return b"".join(iter(lambda: connection.recv(1 << 16), b""))
+async def _exchange(data: bytes, *, is_async: bool) -> bytes:
+    with closing(loops.Connection(is_async=is_async)) as connection:  # the sidecar limits the wait for its store
+        connection.write(data)
+        return await connection.read()

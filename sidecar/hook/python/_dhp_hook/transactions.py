@@ -13,7 +13,7 @@ from _thread import RLock
 from contextlib import ExitStack, suppress
 
 from . import postgres, runs, sql, timings
-from .databases import Channel, Database, RunDatabases, finish, refusal, report
+from .databases import Channel, Database, RunDatabases, refusal, report
 from .drivers import (
     Driver,
     Operation,
@@ -27,6 +27,7 @@ from .drivers import (
     stored,
     stored_failure,
 )
+from .loops import finish
 from .statements import Entry, Part
 
 TYPE_CHECKING = False

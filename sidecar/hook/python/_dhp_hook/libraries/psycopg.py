@@ -5,7 +5,7 @@ from __future__ import annotations
 from importlib import import_module
 
 from .. import drivers, runs, sql, transactions, values
-from ..databases import finish
+from ..loops import finish
 from ..patching import wrap
 
 TYPE_CHECKING = False

@@ -6,7 +6,7 @@ import sys
 from types import SimpleNamespace
 
 from .. import databases, drivers, transactions, values
-from ..databases import finish
+from ..loops import finish
 from ..patching import wrap
 
 TYPE_CHECKING = False

@@ -10,7 +10,7 @@ from itertools import islice
 from weakref import proxy
 
 from .. import drivers, runs, sql, transactions, values
-from ..databases import finish
+from ..loops import finish
 from ..patching import load, wrap
 
 TYPE_CHECKING = False
