@@ -138,6 +138,30 @@ class Attribution:
         zombies = await self._zombies()
         return [*self._runs.active.values(), *(each for each in zombies if not each.ended)] or [*zombies]
 
+    async def runs_behind(self, token: str, *, is_shared: bool) -> list[Run]:
+        """Returns the runs for which a program may use a connection that the proxy cannot read.
+
+        Args:
+            token: that of the run that has started the program, or "".
+            is_shared: other runs may give it work while that one is active.
+
+        Raises:
+            CallRefused: one of them has been given up, or may only replay.
+            StoreError: the runs of an earlier process cannot be looked up.
+        """
+        closed = self._runs.closed
+        run = None if token in closed and self._runs.active else await self.with_token(token)
+        found: list[Run | Zombie] = [run] if run and not is_shared else await self.candidates()
+        runs = [each for each in found if isinstance(each, Run)]
+        # A canceled task never runs again, so it must not take a shared browser from the others.
+        has_zombie = any(isinstance(each, Zombie) and not (runs and each.token in closed) for each in found)
+        is_barred = any(each.journal is not None and not _suspect(each).may_send for each in runs)
+        if has_zombie or is_barred or self._lease.superseded or (runs and self._lease.lapsed):
+            for each in (each for each in runs if each.recorded_only):
+                each.note_miss("it was about to use a connection that is not recorded")
+            raise fenced()
+        return runs
+
     def runs_of(self, token: str) -> list[Run]:
         """Returns the active run with this token, or else all active runs."""
         active = self._runs.active

@@ -6,22 +6,33 @@ credentials, and from the program's arguments and variables.
 
 from __future__ import annotations
 
+import base64
 import re
 from collections.abc import Mapping
 
 from sidecar.config.options import is_loopback
 from sidecar.proxy.credentials import SERVER_USER, ProxyCredentials
 from sidecar.proxy.dialer import Dialer, UserProxy
-from sidecar.proxy.environment import ADDED_CAS, ca_files, users_value
+from sidecar.proxy.environment import (
+    ADDED_CAS,
+    GIT_CA_DIRECTORY,
+    GIT_CA_FILE,
+    ca_files,
+    proxy_userinfo,
+    system_ca_file,
+    users_value,
+)
 from sidecar.proxy.handshake import ChangedSettings, decode
 from sidecar.proxy.messages import FUNCTION_TOKEN
 from sidecar.proxy.processes import AgentProcesses, Program, ServerOwner
-from sidecar.proxy.routes import Origin
+from sidecar.proxy.routes import Origin, Refusal
 from sidecar.proxy.trust import Trust
 
-_CA_VARIABLES = {"curl": "CURL_CA_BUNDLE", "git": "GIT_SSL_CAINFO", "aws": "AWS_CA_BUNDLE"}
+_CA_VARIABLES = {"curl": "CURL_CA_BUNDLE", "aws": "AWS_CA_BUNDLE"}
 """By the first word of a program's name. Any other program reads ``SSL_CERT_FILE``."""
 _ADDS_CAS = ("bun", "claude", "node")
+_BROWSERS = re.compile(r"chrom|headless_shell|msedge|brave|electron|firefox", re.IGNORECASE)
+"""They read no variable for their CAs, even if a driver gives them the proxy's password."""
 _OWN_CAS = re.compile(r"--(cacert|pinnedpubkey|ca-certificate|ca-bundle|cert|cafile)(=|\Z)")
 _UNVERIFIED = {"curl": r"--insecure|-[sSfLviIgN]*k[sSfLviIgN]*", "wget": "--no-check-certificate"}
 
@@ -30,7 +41,7 @@ class Client:
     """One connection's client.
 
     Args:
-        port: the port from which it has connected.
+        ends: its address and the proxy's.
         dialer: the sidecar's own.
         credentials: the proxy's.
         processes: None unless the sidecar has started the agent.
@@ -39,6 +50,7 @@ class Client:
     Attributes:
         dialer: connects as the client would.
         admitted: it has shown the proxy's secret.
+        is_proven: it has not, but it is one of the agent's processes. Its calls only pass through.
         direct: it is an MCP server over stdio, whose calls are part of a tool call that is recorded.
         function: the token of the ``@recorded`` function that has started it, or "".
         own_cas: it was given other CAs or a pin, so it would refuse the proxy's certificate.
@@ -47,15 +59,16 @@ class Client:
 
     def __init__(
         self,
-        port: int,
+        ends: tuple[tuple[str, int], tuple[str, int]],
         dialer: Dialer,
         credentials: ProxyCredentials,
         processes: AgentProcesses | None,
         env: Mapping[str, str],
     ) -> None:
-        self._port, self._credentials, self._processes, self._env = port, credentials, processes, env
+        self._ends, self._port = ends, ends[0][1]
+        self._credentials, self._processes, self._env = credentials, processes, env
         self.dialer, self.function = dialer, ""
-        self.admitted = self.direct = self.own_cas = False
+        self.admitted = self.is_proven = self.direct = self.own_cas = False
         self.jvm: Dialer | None = None
         self._program: Program | None = None
         self._listeners: dict[int, ServerOwner] = {}
@@ -68,7 +81,7 @@ class Client:
         """
         user, settings = self._credentials.user_of(authorization)
         self.admitted, self.direct = bool(user), user == SERVER_USER
-        self.jvm = None
+        self.jvm, self.is_proven = None, False
         self.function = user if FUNCTION_TOKEN.fullmatch(user) else ""
         if settings:
             changed = decode(settings, ChangedSettings)
@@ -77,6 +90,26 @@ class Client:
             self.dialer = self.dialer.through(proxy, no_proxy=no_proxy, loopback=False)
             self.own_cas = changed.own_cas
 
+    async def prove(self, server: Origin) -> None:
+        """Sets ``is_proven`` for a client that does not send the secret, and takes its settings from its process.
+
+        Raises:
+            Refusal: its settings cannot be read, so it may have a proxy that the sidecar would bypass.
+        """
+        settings = await self._processes.settings(self._ends, server.url) if self._processes else None
+        if settings is None or settings.awaits_challenge:  # after the challenge, its calls are recorded
+            return
+        self._program = (await self.program())._replace(env=settings.env)
+        if not settings.env:
+            raise Refusal(
+                403, "proxy_secret_required",
+                f"{self._program.name!r} sends no password to the proxy, and its variables cannot be read; "
+                "give it its proxy, or none, in its own options",
+            )  # fmt: skip
+        userinfo = proxy_userinfo(settings.env, server.scheme, self._credentials.secret)
+        self.identify(base64.b64encode(userinfo.encode(errors="replace")).decode())
+        self.admitted, self.is_proven = False, True
+
     async def program(self) -> Program:
         """Returns the client's process, or an empty one if it is not among the agent's."""
         if self._program is None:
@@ -84,11 +117,11 @@ class Client:
             self._program = found or Program("", [], {})
         return self._program
 
-    async def program_dialer(self, scheme: str) -> Dialer:
+    async def program_dialer(self, server: Origin) -> Dialer:
         """Returns the dialer with the settings of the client's process, for a program without the hook."""
         if self.jvm is not None or self._processes is None:
             return self.jvm or self.dialer
-        program = await self.program()
+        program, scheme = await self.program(), server.scheme
         proxy, dialer = self.dialer.proxies.get(scheme), self.dialer
         # curl ignores HTTP_PROXY in upper case, so only the other spelling leads loopback through that proxy.
         loopback = scheme == "https" or bool(users_value(program.env, "http_proxy"))
@@ -96,12 +129,33 @@ class Client:
         names = ("HTTPS_PROXY",) * (scheme == "https") + ("all_proxy", "ALL_PROXY") * (proxy is None)
         if url := next((url for each in names if self._is_users(url := program.env.get(each, ""))), ""):
             proxy, loopback = UserProxy.parse(url), True
-        if scheme == "https":
-            dialer = dialer.trusting(self._trust_of(program))
+        if scheme == "https" and not self.is_proven:
+            is_git = program.name.startswith("git-")
+            dialer = dialer.trusting(
+                await self._trust_of_git(program, server) if is_git else self._trust_of(program)
+            )
         return dialer.through(proxy, no_proxy=dialer.no_proxy, loopback=loopback)
 
     def _is_users(self, url: str) -> bool:
         return bool(url) and self._credentials.secret not in url
+
+    async def _trust_of_git(self, program: Program, server: Origin) -> Trust | None:
+        """Like ``_trust_of``. git trusts both a file and a directory, and git-lfs only the first that it has."""
+        settings = await self._processes.settings(self._ends, server.url) if self._processes else None
+        if settings is None:
+            return None
+        file, directory = (program.env.get(each, "") for each in (GIT_CA_FILE, GIT_CA_DIRECTORY))
+        if program.name == "git-lfs" and settings.ca_file is not None:
+            directory = ""
+        ours = str(self._credentials.directory)
+        self.own_cas = settings.is_pinned or not (file.startswith(ours) or directory.startswith(ours))
+        paths = [system_ca_file()] if settings.ca_file is None else []
+        texts = [settings.ca_file]
+        if settings.ca_directory is None or users_value(program.env, GIT_CA_DIRECTORY):
+            paths += [directory] if directory else []
+        else:
+            texts.append(settings.ca_directory)
+        return Trust(tuple(paths), tuple(each.encode() for each in texts if each), partial_chain=True)
 
     def _trust_of(self, program: Program) -> Trust:
         """Returns how a program verifies servers, and sets ``own_cas``."""
@@ -113,7 +167,7 @@ class Client:
         files = (*filter(None, map(program.env.get, (variable, *[ADDED_CAS] * (name in _ADDS_CAS)))),)
         given = (*files, *filter(None, [program.env.get("SSL_CERT_FILE")]))
         self.own_cas |= any(not each.startswith(str(self._credentials.directory)) for each in given)
-        self.own_cas |= any(map(_OWN_CAS.match, program.arguments))
+        self.own_cas |= any(map(_OWN_CAS.match, program.arguments)) or bool(_BROWSERS.match(name))
         return Trust(files or ca_files(variable, self._env, self._credentials.user), partial_chain=True)
 
     def forwarding(self, server: Origin, named: Origin, authorization: str) -> Dialer:

@@ -6,7 +6,7 @@ import asyncio
 import socket
 import ssl
 import struct
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from http.client import responses
 from typing import cast
@@ -27,12 +27,17 @@ PEEK_BYTES = 32 << 10
 
 
 class Connection:
-    """The server's side of one connection. Every method raises ``OSError`` if the connection is lost."""
+    """The server's side of one connection. Every method raises ``OSError`` if the connection is lost.
+
+    Attributes:
+        before_copy: is awaited before a tunnel passes on bytes of the client. An ``OSError`` closes the tunnel.
+    """
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, limits: ClientLimits) -> None:
         self._reader, self._writer, self._limits = reader, writer, limits
         self._http = h11.Connection(h11.SERVER, HEAD_BYTES_MAX)
         self._method = b""
+        self.before_copy: Callable[[], Awaitable[None]] | None = None
 
     @property
     def client_port(self) -> int:
@@ -201,7 +206,7 @@ class Connection:
         reader, writer = server
         self._transport.resume_reading()
         writer.write(self._http.trailing_data[0])
-        await asyncio.gather(_copy(self._reader, writer), _copy(reader, self._writer))
+        await asyncio.gather(_copy(self._reader, writer, self.before_copy), _copy(reader, self._writer))
 
     @property
     def _transport(self) -> asyncio.Transport:
@@ -236,10 +241,16 @@ def _head(status: int, headers: Headers) -> h11.Response:
     return h11.Response(status_code=status, headers=encoded, reason=responses.get(status, ""))
 
 
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _copy(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, before: Callable[[], Awaitable[None]] | None = None
+) -> None:
     """Copies one direction of a tunnel, and passes on its end."""
     try:
-        while (chunk := await reader.read(READ_BYTES)) and not writer.is_closing():
+        while chunk := await reader.read(READ_BYTES):
+            if before is not None:
+                await before()
+            if writer.is_closing():
+                break
             writer.write(chunk)
             await writer.drain()
         if not writer.is_closing() and writer.can_write_eof():

@@ -8,14 +8,16 @@ import re
 import secrets
 import ssl
 import subprocess
+import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from hashlib import sha256
+from hashlib import sha1, sha256
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import certifi
+from cryptography import x509
 
 from sidecar.config.recording import RecordedHost, RecordOptions
 from sidecar.errors import ConfigError
@@ -66,10 +68,13 @@ TRUST_VARIABLES = (
 )  # fmt: skip
 
 ADDED_CAS = "NODE_EXTRA_CA_CERTS"
+GIT_CA_FILE, GIT_CA_DIRECTORY = "GIT_SSL_CAINFO", "GIT_SSL_CAPATH"
 HIDDEN = "DHP_PROXY_HIDDEN"
 """JSON: by variable, the sidecar's value, the user's, and the user's at the sidecar's start."""
 _WITH_OWN_ROOTS = ("REQUESTS_CA_BUNDLE", "AWS_CA_BUNDLE", "HTTPLIB2_CA_CERTS")
 """The programs that read these bring Mozilla's CAs, and ignore the system's."""
+_SYSTEM_CAS = "/etc/ssl/certs"
+_SYSTEM_CA_FILES = (f"{_SYSTEM_CAS}/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt")
 _VERTEX, _GEMINI = "GOOGLE_VERTEX_BASE_URL", "GOOGLE_GEMINI_BASE_URL"
 _DEFAULT_ADDRESSES = {
     "OPENAI_BASE_URL": ("OPENAI_API_KEY", "https://api.openai.com/v1"),
@@ -80,7 +85,7 @@ _CREDENTIAL_URLS = (
     "AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_EC2_METADATA_SERVICE_ENDPOINT", "GCE_METADATA_HOST",
     "IDENTITY_ENDPOINT", "MSI_ENDPOINT", "IMDS_ENDPOINT",
 )  # fmt: skip
-_CERTIFICATE = re.compile(rb"-----BEGIN [A-Z ]*CERTIFICATE-----[^-]+-----END [A-Z ]*CERTIFICATE-----")
+CERTIFICATE = re.compile(rb"-----BEGIN [A-Z ]*CERTIFICATE-----[^-]+-----END [A-Z ]*CERTIFICATE-----")
 
 
 def fingerprint(url: str) -> str:
@@ -247,6 +252,10 @@ def proxy_variables(
     sources = {variable: ca_files(variable, env, credentials.user) for variable in TRUST_VARIABLES}
     # Node and Bun add this file to their own CAs, and a long one slows their start.
     sources[ADDED_CAS] = (env[ADDED_CAS],) if Path(env.get(ADDED_CAS, "")).is_file() else ()
+    if sys.platform == "linux" and EVERY_HOST in routes.hosts and not env.get(GIT_CA_FILE):
+        # The file would override every http.sslCAInfo, whereas git adds a directory's CAs to that one's.
+        del sources[GIT_CA_FILE]
+        found[GIT_CA_DIRECTORY] = str(_git_directory(credentials, env))
     bundles = {each: str(trust_bundle(credentials, each)) for each in set(sources.values())}
     found |= {variable: bundles[each] for variable, each in sources.items()}
     found["GIT_HTTP_PROXY_AUTHMETHOD"] = "basic"  # otherwise git sends the secret only after a challenge
@@ -254,6 +263,14 @@ def proxy_variables(
         return found
     hidden = {name: [value, env.get(name), env.get(name)] for name, value in found.items()}
     return found | {HIDDEN: json.dumps(hidden, separators=(",", ":"))}
+
+
+def proxy_userinfo(env: Mapping[str, str], scheme: str, secret: str) -> str:
+    """Returns the credentials that one of the agent's programs was given for the proxy, or ""."""
+    urls = [env.get(f"{scheme}_proxy", ""), env.get(f"{scheme.upper()}_PROXY", "")]
+    with suppress(LookupError, TypeError, ValueError):  # a wrapper may have removed the password from both
+        urls.append(str(json.loads(env[HIDDEN])[f"{scheme}_proxy"][0]))
+    return next((each.partition("//")[2].rpartition("@")[0] for each in urls if secret in each), "")
 
 
 def users_value(env: Mapping[str, str], name: str) -> str:
@@ -268,19 +285,53 @@ def users_value(env: Mapping[str, str], name: str) -> str:
 def ca_files(variable: str, env: Mapping[str, str], user: User) -> tuple[str, ...]:
     """Returns the files of the CAs that a program trusts if it reads this variable."""
     system = None if variable in _WITH_OWN_ROOTS else ssl.get_default_verify_paths().cafile
-    fallback = _configured_in_git(env, user) if variable == "GIT_SSL_CAINFO" else env.get("SSL_CERT_FILE")
+    fallback = env.get("SSL_CERT_FILE")
+    if variable == GIT_CA_FILE:
+        fallback = _configured_in_git("http.sslCAInfo", system_ca_file(), env, user)
     return (env.get(variable) or fallback or system or certifi.where(),)
 
 
-def _configured_in_git(env: Mapping[str, str], user: User) -> str:
-    """Returns git's own setting, which ``GIT_SSL_CAINFO`` overrides, or else the system's file."""
-    command, found = ["git", "config", "--path", "http.sslCAInfo"], ""
+def system_ca_file() -> str:
+    """Returns the file of CAs that git has by default. git ignores ``SSL_CERT_FILE``."""
+    known = (*_SYSTEM_CA_FILES, ssl.get_default_verify_paths().openssl_cafile)
+    return next(filter(os.path.isfile, known), certifi.where())
+
+
+def _configured_in_git(key: str, default: str, env: Mapping[str, str], user: User) -> str:
+    """Returns the path in one of git's settings, or else a default, or "" if neither can be read."""
+    command, found = ["git", "config", "--path", key], ""
     with suppress(OSError, subprocess.SubprocessError, ValueError):
         found = subprocess.check_output(  # noqa: S603 - fixed arguments
             command, env=env, text=True, stderr=subprocess.DEVNULL, timeout=10, **user.process_options
         )
-    candidates = (found.strip(), ssl.get_default_verify_paths().openssl_cafile)
-    return next((each for each in candidates if os.path.isfile(each) and user.can(each, os.R_OK)), "")  # noqa: PTH113
+    return next((each for each in (found.strip(), default) if user.can(each, os.R_OK)), "")
+
+
+def _git_directory(credentials: ProxyCredentials, env: Mapping[str, str]) -> Path:
+    """Makes a directory with the proxy's CA, and links to the CAs in the directory that git has alone.
+
+    Raises:
+        ConfigError: it cannot be written.
+    """
+    user, certificate = credentials.user, credentials.certificate
+    source = env.get(GIT_CA_DIRECTORY) or _configured_in_git("http.sslCAPath", _SYSTEM_CAS, env, user)
+    path = credentials.directory / f"trust-{sha256(certificate + os.fsencode(source)).hexdigest()[:16]}"
+    # OpenSSL finds a CA by this hash of its subject. Ours is short, and in the canonical form already.
+    subject = x509.load_pem_x509_certificate(certificate).subject.public_bytes()[2:]
+    links = {f"{sha1(subject, usedforsecurity=False).digest()[3::-1].hex()}.0": trust_bundle(credentials, ())}
+    with suppress(OSError), user.acting():
+        pattern = "*.[0-9]" if source == _SYSTEM_CAS else "*"  # the system lists each CA three times
+        links |= {each.name: each for each in Path(source).absolute().glob(pattern)} if source else {}
+    try:
+        path.mkdir(exist_ok=True)
+        path.chmod(0o755)
+        for name, target in links.items():
+            with suppress(FileExistsError):
+                (path / name).symlink_to(target)
+    except OSError as error:
+        hint = "set --record-directory to a directory that this user can write"
+        raise ConfigError(f"git's directory of trusted CAs cannot be made: {error}", hint) from error
+    return path
 
 
 def trusted_files(env: Mapping[str, str]) -> Sequence[str]:
@@ -307,7 +358,7 @@ def trust_bundle(credentials: ProxyCredentials, sources: Sequence[str]) -> Path:
     try:
         text = b"".join([*map(text_files.read, sources), credentials.certificate])
         # Each client parses the file when it starts, so a CA is listed once.
-        content = b"\n".join(dict.fromkeys(_CERTIFICATE.findall(text))) + b"\n"
+        content = b"\n".join(dict.fromkeys(CERTIFICATE.findall(text))) + b"\n"
         path = credentials.directory / f"trust-{sha256(content).hexdigest()[:16]}.pem"
         if not path.exists():
             partial = path.with_suffix(f".{secrets.token_hex(8)}")

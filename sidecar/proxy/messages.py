@@ -227,6 +227,16 @@ class Recorder(Protocol):
     async def note_unrecorded(self, token: str, address: str) -> Json:
         """Commits that the run with this token is about to use a connection that is not recorded."""
 
+    async def note_unreadable(self, token: str, address: str, *, is_shared: bool, is_in_step: bool) -> Json:
+        """Like ``note_unrecorded``, for each run that a program may work for. It refuses if one may not send.
+
+        Args:
+            token: that of the run or the function that has started the program, or "".
+            address: the server's.
+            is_shared: other runs may give the program work too.
+            is_in_step: a step of that run covers what the program does.
+        """
+
     async def note_unmetered(self, token: str, host: str, port: int) -> Json:
         """Like ``note_unrecorded``, if that connection leads to a model. The token may be empty."""
 

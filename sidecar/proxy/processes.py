@@ -13,6 +13,7 @@ import psutil
 
 from bridge.calls.coding_agents import is_coding_agent
 from bridge.steps.orders import script_of
+from sidecar.proxy.programs import NetworkSettings, network_settings
 from sidecar.proxy.routes import Origin
 from sidecar.util.background import spawn
 
@@ -105,6 +106,11 @@ class AgentProcesses:
             return False
 
         return await asyncio.to_thread(lambda: next((each.pid for each in self.members() if owns(each)), None))
+
+    async def settings(self, ends: tuple[tuple[str, int], tuple[str, int]], url: str) -> NetworkSettings | None:
+        """Returns the settings of a socket's ``owner`` for a server. None means that it is not the agent's."""
+        pid = await self.owner(ends)
+        return None if pid is None else await asyncio.to_thread(network_settings, pid, url)
 
     async def serves_path(self, path: str) -> bool:
         """Returns whether a Unix socket is the agent's own, and not that of a program which a task has started."""

@@ -185,6 +185,12 @@ class JournalRecorder:
         """Commits a use of a connection that is not recorded; see ``Recorder.note_unrecorded``."""
         return await self._uses.note_connection(token.removesuffix("?"), address)
 
+    async def note_unreadable(self, token: str, address: str, *, is_shared: bool, is_in_step: bool) -> Json:
+        """See ``Recorder.note_unreadable``."""
+        is_in_step |= token in self.functions
+        token = self.functions.get(token, token).removesuffix("?")
+        return await self._uses.note_unreadable(token, address, is_shared=is_shared, is_in_step=is_in_step)
+
     async def note_unmetered(self, token: str, host: str, port: int) -> Json:
         """See ``Recorder.note_unmetered``."""
         return await self._uses.note_unmetered(token.removesuffix("?"), host, port)

@@ -235,7 +235,7 @@ class _Session:
         self._tunnel: Origin | None = None
         self._stdio, self._upstream = stdio, UpstreamClient()
         processes = proxy.processes if proxy.private else None
-        self._client = Client(connection.client_port, proxy.dialer, proxy.credentials, processes, proxy.env)
+        self._client = Client(connection.ends, proxy.dialer, proxy.credentials, processes, proxy.env)
         self._command: asyncio.Task[CommandSession | None] | None = None
         self._pid: int | None = None if proxy.private else 0
 
@@ -328,11 +328,11 @@ class _Session:
             is_named = destination.target in self._routes.upstreams
             self._client.jvm = None if is_named else await self._announced(destination.origin)
         else:
-            await self._admit_jvm(named)
+            await self._admit(named, headers)
             destination = self._proxied(self._tunnel or named, path, envelope)
         trust = Trust.of_header(headers.get(TRUST_HEADER, "")) if self._client.admitted else None
         is_settled = destination.local_root or self._tunnel or named.scheme == "https"
-        dialer = self._client.dialer if is_settled else await self._client.program_dialer("http")
+        dialer = self._client.dialer if is_settled else await self._client.program_dialer(named)
         dialer = self._client.jvm if self._client.jvm and self._tunnel is None else dialer
         await self._call(method, destination, envelope, dialer.trusting(trust))
 
@@ -361,11 +361,17 @@ class _Session:
         jvms = self._proxy.jvms
         return jvms.dialer(pid, server) if jvms.has_any and (pid := await self._process_id()) is not None else None
 
-    async def _admit_jvm(self, server: Origin) -> None:
-        """Serves a request without the secret if its process has announced it with the secret."""
-        if self._tunnel is None and not self._client.admitted:
-            self._client.jvm = await self._announced(server)
-            self._client.admitted = self._proxy.private and self._client.jvm is not None
+    async def _admit(self, server: Origin, headers: Mapping[str, str]) -> None:
+        """Serves a request without the secret if a JVM has announced it, or its process is the agent's."""
+        client = self._client
+        if self._tunnel is not None or client.admitted:
+            return
+        client.jvm = await self._announced(server)
+        client.admitted = self._proxy.private and client.jvm is not None
+        if not client.admitted and "proxy-authorization" not in headers:
+            await client.prove(server)
+        if not client.is_proven:
+            self._require_secret(HTTPStatus.PROXY_AUTHENTICATION_REQUIRED)
 
     async def _hear_jvm(self, target: str, envelope: Envelope) -> None:
         """Takes a JVM's report. With 204, the JVM makes the call as it would alone."""
@@ -391,16 +397,16 @@ class _Session:
             raise Refusal(status, "proxy_secret_required", "this proxy serves only the sidecar's own agent")
 
     def _proxied(self, origin: Origin, path: str, envelope: Envelope) -> Destination:
-        self._require_secret(HTTPStatus.PROXY_AUTHENTICATION_REQUIRED)
-        destination = self._routes.proxied(origin, path, may_pass=self._client.admitted)
+        may_pass = self._client.admitted or self._client.is_proven
+        destination = self._routes.proxied(origin, path, may_pass=may_pass)
         host = envelope.by_name.get("host")
-        if self._client.admitted:
+        if may_pass:
             if host and not envelope.names(origin) and host != f"127.0.0.1:{self._routes.port}":
                 envelope.request_headers.append(("host", host))  # it tells virtual hosts apart
         elif self._tunnel and (named := Origin.parse("http", host or origin.authority)).host != origin.host:
             text = f"this tunnel leads to {origin.host}, not to {named.host}; open another one"
             raise Refusal(403, "proxy_foreign_host", text)
-        return destination
+        return replace(destination, recorded=False) if self._client.is_proven else destination
 
     async def _listener(self, origin: Origin, *, is_open: bool = False) -> ServerOwner:
         if (found := await self._client.listener(origin, is_open=is_open)) is ServerOwner.AGENT:
@@ -497,15 +503,14 @@ class _Session:
     async def _connect(self, origin: Origin, headers: Mapping[str, str]) -> None:
         if self._tunnel is not None:
             raise Refusal(501, "proxy_upgrade_unsupported", "a tunnel in a tunnel cannot be recorded")
-        await self._admit_jvm(origin)
-        self._require_secret(HTTPStatus.PROXY_AUTHENTICATION_REQUIRED)
+        await self._admit(origin, headers)
         await self._connection.skip_body()
         if self._client.admitted and handshake.CONNECT_HEADER in headers:
             settings = handshake.decode(headers[handshake.CONNECT_HEADER], handshake.Handshake)
             await self._connect_hooked(origin, settings)
             return
-        self._client.dialer = await self._client.program_dialer("https")
-        recorded = (
+        self._client.dialer = await self._client.program_dialer(origin)
+        recorded = not self._client.is_proven and (
             self._routes.proxied(origin, "", may_pass=self._client.admitted).recorded and not self._client.direct
         )
         tunnels = self._proxy.tunnels
@@ -517,7 +522,7 @@ class _Session:
                 self._connection,
                 origin,
                 self._client.dialer,
-                partial(self._note_unrecorded, origin, headers),
+                lambda is_https: self._note_unrecorded(origin, headers, is_unreadable=is_https),
                 own_cas=self._client.own_cas,
                 subject=ticket.name if ticket else "",
             )
@@ -649,8 +654,15 @@ class _Session:
         return await self._recorder.note_unmetered(token, server.host[:ADDRESS_CHARACTERS_MAX], server.port)
 
     async def _note_unrecorded(
-        self, server: Origin, headers: Mapping[str, str], path: str = "", *, is_upgrade: bool = False
+        self,
+        server: Origin,
+        headers: Mapping[str, str],
+        path: str = "",
+        *,
+        is_upgrade: bool = False,
+        is_unreadable: bool = False,
     ) -> None:
+        """Journals a connection that passes. It ``is_unreadable`` if it would be recorded but for its TLS."""
         if leads_to_model(server.host, path) and not self._client.direct:
             env = {} if "dhp-run" in headers else (await self._client.program()).env
             if answer := await self._note_unmetered(_token_in(headers, env), server, path):
@@ -658,7 +670,12 @@ class _Session:
                 raise Refusal(426 if is_upgrade else 409, "max_usd", answer["refused"])
         if (command := await self._own_command()) is not None:
             await command.note_unrecorded(server.host, server.port)
-        elif not (self._client.direct or self._client.function) and self._recorder.runs_of(""):
+        is_guarded = (
+            self._client.is_proven or (is_unreadable and self._proxy.private)
+        ) and not self._client.direct
+        if is_guarded and await self._client.listener(server) not in _UNRECORDED:
+            await self._guard(server, command)
+        elif not (command or self._client.direct or self._client.function) and self._recorder.runs_of(""):
             env = {} if "dhp-run" in headers else (await self._client.program()).env
             token = _token_in(headers, env)
             is_sidecar = is_loopback(server.host) and server.port == self._proxy.config.control_port
@@ -678,6 +695,35 @@ class _Session:
                 answer = await self._recorder.note_unrecorded(token, address)
             if answer:
                 raise Refusal(409, "call_refused", answer["refused"])
+
+    async def _guard(self, server: Origin, command: CommandSession | None) -> None:
+        """Journals or refuses the connection of a program that lacks the proxy's password or its CA.
+
+        A browser keeps its tunnels open from task to task, so that is repeated whenever the runs have changed.
+        """
+        program, address = await self._client.program(), authority(server.host, server.port)
+        token = self._client.function or (command.token if command else _token_in({}, program.env))
+        checked: object = None
+
+        async def check() -> None:
+            nonlocal checked
+            is_shared = command.may_serve_others if command else RUN not in program.env
+            state = is_shared, [(each.token, each.is_wanted) for each in self._recorder.runs_of("")]
+            if state != checked:
+                is_in_step = bool(command and command.call and not is_shared)
+                answer = await self._recorder.note_unreadable(
+                    token, address, is_shared=is_shared, is_in_step=is_in_step
+                )
+                if answer:
+                    text = f"the connection of {program.name!r} to {address} is refused: {answer['refused']}"
+                    self._proxy.unprotected.log(text)
+                    raise ConnectionRefusedError(text)
+                checked = state
+
+        await check()
+        self._connection.before_copy = check
+        if self._client.is_proven and self._routes.records(server) and not self._proxy.config.offline:
+            self._proxy.unprotected.note(server, f"{program.name!r} does not take the proxy's password")
 
     async def _with_origin(self, request: Request, server: Origin, listener: ServerOwner | None) -> Request:
         """Adds the run and the step of the command that makes a call, or the run that has started its program."""

@@ -30,6 +30,7 @@ NOTED_MAX = 1000
 
 _HANDSHAKE, _CERTIFICATE_REQUEST, _ALPN = 22, 13, 16  # RFC 8446, 4 and 5.1; RFC 7301, 3.1
 _REQUEST_LINE = re.compile(rb"[A-Z-]+ [/h]")
+_OTHER_PROTOCOL = "they use gRPC or another protocol than HTTP/1.1"
 _DISTRUST = re.compile(r"ALERT_(UNKNOWN_CA|BAD_CERTIFICATE|CERTIFICATE_UNKNOWN)")
 
 
@@ -121,7 +122,7 @@ class Tunnels:
         connection: Connection,
         origin: Origin,
         dialer: Dialer,
-        before_copy: Callable[[], Awaitable[None]],
+        before_copy: Callable[[bool], Awaitable[None]],
         *,
         own_cas: bool = False,
         subject: str = "",
@@ -132,7 +133,7 @@ class Tunnels:
             connection: has sent the ``CONNECT``.
             origin: the server that it names.
             dialer: connects as this client would.
-            before_copy: is awaited if the tunnel will not be recorded.
+            before_copy: is awaited if the tunnel will not be recorded. It is told whether only TLS is in the way.
             own_cas: the client is known not to trust the proxy's CA.
             subject: that of a certificate for this connection alone.
         """
@@ -146,7 +147,7 @@ class Tunnels:
         hello = Hello.parse(first) if first[0] == _HANDSHAKE else None
         if obstacle := await self._obstacle(origin, hello, dialer, own_cas=own_cas):
             self._unprotected.note(origin, obstacle)
-            await before_copy()
+            await before_copy(obstacle != _OTHER_PROTOCOL)
             server: Streams = await dialer.tunnel(origin)
             with closing(server[1]):
                 await connection.splice(server)
@@ -168,7 +169,7 @@ class Tunnels:
     async def _obstacle(self, origin: Origin, hello: Hello | None, dialer: Dialer, *, own_cas: bool) -> str:
         """Returns the reason why a tunnel cannot be read, or ""."""
         if hello is None or (hello.protocols and b"http/1.1" not in hello.protocols):
-            return "they use gRPC or another protocol than HTTP/1.1"
+            return _OTHER_PROTOCOL
         if own_cas or (origin, hello) in self._distrusting:
             return "their client has its own CAs or pins"
         if not self._discovers or (origin, dialer.trust) in self._ordinary:

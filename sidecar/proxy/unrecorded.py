@@ -76,6 +76,18 @@ class UnrecordedUses:
         address = await self._as_declared(address)
         return await self._commit(token, "used", address, lambda journal: journal.note_unrecorded(address))
 
+    async def note_unreadable(self, token: str, address: str, *, is_shared: bool, is_in_step: bool) -> Json:
+        """See ``Recorder.note_unreadable``."""
+        try:
+            runs = await self._attribution.runs_behind(token, is_shared=is_shared)
+        except (CallRefused, StoreError):
+            return {"refused": "it may be that of a run that must not reach the outside"}
+        for run in runs:
+            is_covered = is_in_step and run.token == token and run.journal is not None
+            if not is_covered and (refusal := await self.note_connection(run.token, address)):
+                return refusal
+        return {}
+
     async def _as_declared(self, address: str) -> str:
         """Returns the declared ``NAME:PORT`` that leads to an address, or else that. A socket knows no name."""
         host, _, port = address.rpartition(":")

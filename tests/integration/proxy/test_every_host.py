@@ -85,6 +85,9 @@ class Notes:
     def runs_of(self, token):
         return []
 
+    async def note_unreadable(self, token, address, **_):
+        return {}
+
     async def is_idle(self):
         return self.idle
 
@@ -388,7 +391,7 @@ def test_a_process_without_the_secret_gets_nothing(servers):
 def test_the_secret_and_the_cas_key_are_new_and_in_no_file(proxy, servers):
     with client(proxy) as web:
         web.get(servers.secure.url)
-    directories = {Path(proxy.env[each]).parent for each in TRUST_VARIABLES}
+    directories = {Path(proxy.env[each]).parent for each in TRUST_VARIABLES if each in proxy.env}
     stored = b"".join(file.read_bytes() for each in directories for file in each.rglob("*") if file.is_file())
     assert b"PRIVATE KEY" not in stored
     assert proxy.server.credentials.secret.encode() not in stored

@@ -54,22 +54,24 @@ def test_the_jar_is_built_from_the_current_sources():
     assert jvm_jar.sources().items() <= jvm_jar.committed().items(), "run python -m tests.architecture.jvm_jar"
 
 
-def test_only_the_announced_server_is_served_without_the_secret_and_only_to_that_process(servers):
+def test_only_the_announced_server_is_recorded_without_the_secret_and_only_to_that_process(servers):
     def status(url):
-        return httpx.post(url, proxy=proxy.url, trust_env=False).status_code
+        proxy.notes.calls.clear()
+        return httpx.post(url, proxy=proxy.url, trust_env=False).status_code, len(proxy.notes.calls)
 
     with proxy_for({}) as proxy:
         announce = f"{proxy.url}/.dhp/jvm/call?scheme=http&server={servers.plain.url[7:]}"
         assert httpx.post(announce, headers=secret(proxy), trust_env=False).status_code == 204  # not the agent's
+        httpx.post(servers.plain.url, proxy=proxy.env["HTTP_PROXY"], trust_env=False)  # so it counts as foreign
         proxy.server.processes.members = lambda: [psutil.Process()]
-        assert (httpx.post(announce, trust_env=False).status_code, status(servers.plain.url)) == (403, 407)
+        assert (httpx.post(announce, trust_env=False).status_code, status(servers.plain.url)) == (403, (200, 0))
         assert httpx.post(announce, headers=secret(proxy), trust_env=False).status_code == 200
         assert (status(servers.plain.url), status(servers.plain.url.replace("localhost", "127.0.0.1"))) == (
-            200,
-            407,
+            (200, 1),
+            (200, 0),
         )
         proxy.server.processes.members = tuple
-        assert status(servers.plain.url) == 407
+        assert status(servers.plain.url) == (407, 0)
         with pytest.raises(Refusal):
             proxy.server.jvms.note_trust("unknown", b"")
 
