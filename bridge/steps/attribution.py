@@ -6,17 +6,23 @@ it holds. The text of a call may put its token in doubt, but never gives the cal
 A run that the sidecar has given up may still be at work, and its calls are refused. It counts as a run until the
 agent says that it has ended, for at most ten minutes after its last call. If the sidecar gets that task back, it
 runs it again, because a refusal may have made the run fail.
+
+A run that has finished may still work in the background. ``suspects_of_late_call`` tells that work from a stopped
+run's.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from bridge.calls.apis import MODELS
 from bridge.calls.attribution import is_run_token, quoted_run
 from bridge.calls.keys import Call
+
+REFUSED_KEY: Final = "refused effect "
+"""With a task's id, it names the stored time at which an effect that may be that task's was first refused."""
 
 
 class Suspect(NamedTuple):
@@ -26,12 +32,28 @@ class Suspect(NamedTuple):
         messages: the client's messages that it was sent.
         may_send: it is active, its task is owned here, and it is no rehearsal.
         is_zombie: the sidecar has given it up.
+        canceled_at: the time at which it was canceled, if the agent says that it has ended.
     """
 
     token: str
     messages: Sequence[Mapping[str, Any]]
     may_send: bool = True
     is_zombie: bool = False
+    canceled_at: float | None = None
+
+
+class Finished(NamedTuple):
+    """A run that has ended its task or its turn by itself.
+
+    Attributes:
+        at: the time of that, on the clock of ``Suspect.canceled_at``.
+        token_is_shared: a call of another run has carried its token.
+    """
+
+    task: str
+    run: Suspect
+    at: float
+    token_is_shared: bool = False
 
 
 class Doubt(StrEnum):
@@ -79,6 +101,36 @@ def confirms_token(call: Call, run: Suspect, candidates: Iterable[Suspect]) -> b
     """Returns whether a call with a doubtful token holds its run's message. An effect must hold no other's."""
     found = _quoted(call, [run, *(candidates if call.effect.guarded else ())])
     return found is not None and found.token == run.token
+
+
+def suspects_of_late_call(
+    call: Call, candidates: Sequence[Suspect], named: Finished | None, recent: Sequence[Finished], *, is_sure: bool
+) -> list[Suspect]:
+    """Returns the candidates without the stopped runs that have not made a call, because a finished run has.
+
+    Only the hook's word clears a run whose effect another run may repeat. A canceled run is also cleared by the
+    call's text, and by the token of a run that outlasted it: that token counted while its run was active.
+
+    Args:
+        call: one whose token is missing, or names no active run.
+        candidates: the runs that may be at work.
+        named: the finished run whose token it has.
+        recent: the runs that have just finished.
+        is_sure: the hook has set that token, and has no doubt about it.
+    """
+    if all(each.may_send for each in candidates):
+        return [*candidates]
+    finished = [each.run for each in (*recent, named) if each is not None]
+    quotes_finished = _quoted(call, [*finished, *candidates]) in finished
+
+    def is_cleared(suspect: Suspect) -> bool:
+        if quotes_finished and suspect.canceled_at is not None:
+            return True
+        if named is None or named.token_is_shared or contradicts_token(call, named.run, [suspect]):
+            return False
+        return is_sure or (suspect.canceled_at is not None and suspect.canceled_at < named.at)
+
+    return [each for each in candidates if each.may_send or not is_cleared(each)]
 
 
 def without_token(

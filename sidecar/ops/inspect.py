@@ -28,6 +28,7 @@ from bridge.lifecycle.push import Outbox, Receiver
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal, task_of_work
 from bridge.protection import Protection
+from bridge.steps.attribution import REFUSED_KEY
 from bridge.workspace.steps import summary
 from sidecar.errors import ConfigError, SidecarError, StoreCorrupt
 from sidecar.ops.timeline import command_steps, day, file_steps, rows, short_state, timeline
@@ -363,7 +364,9 @@ def _print_commands(screen: CommandOutput, commands: Iterable[Json], *, everythi
             screen.quote("\n".join(shown), longest=sys.maxsize if everything else 200)
 
 
-def _print_verdict(screen: CommandOutput, protection: Protection) -> None:
+def _print_verdict(screen: CommandOutput, protection: Protection, refusal: str) -> None:
+    if refusal:
+        screen.line(screen.paint(refusal, RED))
     screen.line(f"verdict: {protection.headline}")
     for text in protection.lines:
         screen.line(f"  {visible(text, 2000)}")
@@ -384,6 +387,7 @@ def show(
     parent, children = handoff.dispatched.get("parent"), handoff.calls.child_tasks() if handoff.calls else []
     files, commands = (file_steps(entries), command_steps(entries)) if handoff.calls else ([], [])
     forks, protection = _forks(reader, handoff), protection_of(handoff, entries)
+    refusal = refusal_notice(reader.value(REFUSED_KEY + task))
     if screen.json:
         screen.object(
             {
@@ -397,6 +401,7 @@ def show(
                 "hash": handoff.tip.hash,
                 "wrong": problems or None,
                 **({"protection": protection.as_json()} if protection else {}),
+                **({"refused_effect": refusal} if refusal else {}),
                 **({"calls": handoff.calls.totals()} if handoff.calls else {}),
                 **({"parent": parent} if parent else {}),
                 **({"children": children} if children else {}),
@@ -422,7 +427,7 @@ def show(
             f"{calls.missed:,} missed; tokens: {calls.tokens:,} spent, {calls.saved_tokens:,} saved"
         )
     if protection is not None:
-        _print_verdict(screen, protection)
+        _print_verdict(screen, protection, refusal)
     if isinstance(parent, dict):
         screen.line(f"parent: {_id(parent['task'])} ({step_of(parent['call'])})")
     if handoff.fork:
@@ -447,11 +452,18 @@ def show(
         screen.line(text)
     if protection is not None and screen.out.isatty() and len(lines) > shutil.get_terminal_size().lines // 2:
         screen.line()  # the first one may have scrolled away
-        _print_verdict(screen, protection)
+        _print_verdict(screen, protection, refusal)
     if problems:
         screen.line()
         screen.line(screen.paint(f"WRONG  {problems}", RED))
     return PROBLEMS_FOUND if problems else OK
+
+
+def refusal_notice(at: str | None) -> str:
+    """Returns the notice for a task's value under ``REFUSED_KEY``, or "" if it has none."""
+    if not at:
+        return ""
+    return f"an effect that may be this task's was refused, first at {day(int(at))}; the log names its target"
 
 
 def protection_of(handoff: Handoff, entries: Sequence[Entry]) -> Protection | None:

@@ -8,9 +8,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from http import HTTPStatus
+from itertools import takewhile
 from typing import NamedTuple, Protocol
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, state_of
@@ -21,9 +22,10 @@ from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.steps import attribution as rules
-from bridge.steps.attribution import Doubt, Suspect
+from bridge.steps.attribution import Doubt, Finished, Suspect
 from sidecar.errors import AgentError, StoreError
 from sidecar.ports import KeyValue, WorkScan
+from sidecar.proxy.refusals import note_refused_effect
 from sidecar.recording.journal import NOTE_COMMIT_S, CallRefused, fenced
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.runs import Run, Runs, Zombie, messages_of, token_of_run
@@ -44,6 +46,8 @@ REATTACH_S = 5.0
 """How long a call waits for a restarted sidecar to reattach to its run."""
 ZOMBIE_S = 600.0
 ENDED_ZOMBIE_S = 60.0
+RECENT_S = 60.0
+"""For how long a finished run may be behind a call that lacks its token."""
 
 
 class Origin(NamedTuple):
@@ -98,11 +102,12 @@ class Attribution:
             StoreError: the runs of an earlier process cannot be looked up.
         """
         token, is_doubtful = token_in(headers)
+        is_sure = bool(token) and not is_doubtful and self._agent.process.is_hooked
         if not (token := token or await self._traced(call, headers)):
             return await self._without_token(call, "", Doubt.NO_TOKEN)
         run = await (self._with_doubtful_token(token) if is_doubtful else self.with_token(token))
         if run is None:
-            return await self._without_token(call, token, rules.doubt_of_unknown(token))
+            return await self._without_token(call, token, rules.doubt_of_unknown(token), is_sure=is_sure)
         suspect, active = _suspect(run), self._runs.active.values()
         run.token_is_shared |= len(active) > 1 and rules.contradicts_token(call, suspect, map(_suspect, active))
         if run.token_is_shared:
@@ -111,12 +116,17 @@ class Attribution:
             return (await self._without_token(call, token, Doubt.AMBIGUOUS))._replace(likely=run)
         return Origin([run], is_certain=True)
 
-    async def _without_token(self, call: Call, token: str, doubt: Doubt, only: str = "") -> Origin:
+    async def _without_token(
+        self, call: Call, token: str, doubt: Doubt, only: str = "", *, is_sure: bool = False
+    ) -> Origin:
         # A worker that outlives its task keeps the token, so the call may be that task's or any other's.
         waiting = [self._runs.waiting[token]] if token in self._runs.waiting else []
         candidates = await self.candidates()
         active = {each.token: each for each in candidates if isinstance(each, Run)}
         suspects = [*map(_suspect, candidates)]
+        if token not in active and not all(each.may_send for each in suspects):
+            named, recent = self._runs.finished.get(token), [*self._recently_finished()]
+            suspects = rules.suspects_of_late_call(call, suspects, named, recent, is_sure=is_sure)
         match rules.without_token(call, doubt, suspects, only=only, may_send=not self._lease.lapsed):
             case rules.Certain(found):
                 run = await self.with_token(found)
@@ -124,10 +134,37 @@ class Attribution:
             case rules.Uncertain(tokens, reason):
                 return self._uncertain([*(active[each] for each in tokens), *waiting], reason)
             case _:
-                for each in (each for each in active.values() if each.recorded_only):
+                suspected = [active[each.token] for each in suspects if each.token in active]
+                for each in (each for each in suspected if each.recorded_only):
                     each.note_miss(f"{call.label} cannot be attributed to one run")
                 text = "the call may come from a run that must not send it: pass on the run's traceparent header"
                 raise CallRefused("ambiguous", text, HTTPStatus.SERVICE_UNAVAILABLE)
+
+    def _recently_finished(self) -> Iterator[Finished]:
+        since = time.monotonic() - RECENT_S
+        return takewhile(lambda each: each.at > since, reversed(self._runs.finished.values()))
+
+    async def note_refused_effect(self, tokens: Sequence[str], target: str, reason: str) -> None:
+        """Tells the log and the tasks of a refused effect, unless it can only be that of one stopped task.
+
+        Args:
+            tokens: the values of ``DHP-Run`` of the code that has made it. A shared transaction has several.
+            target: the effect's.
+            reason: the refusal's code.
+        """
+        runs, names = self._runs, [each.removesuffix("?") for each in tokens]
+        at_work: dict[str, Run | Zombie] = {**runs.zombies, **runs.active}
+        finished = [runs.finished[each] for each in names if each in runs.finished]
+        if reason not in ("fenced", "ambiguous") and not finished and len(tokens) == 1:
+            return  # the journals of the runs at work have the review or the cap
+        if reason == "ambiguous" or not all(map(is_run_token, tokens)):
+            names += at_work
+            finished += self._recently_finished()
+        tasks = dict.fromkeys(each.task for each in finished)
+        tasks |= dict.fromkeys(at_work[each].task for each in names if each in at_work)
+        if finished or len(tasks) > 1 or len(tokens) > 1:
+            description = f"an effect on {target} was refused ({reason})"
+            await note_refused_effect(self._store, tasks, description, self._env.clock.wall_ms())
 
     async def candidates(self) -> list[Run | Zombie]:
         """Returns the runs that may be at work at the agent.
@@ -180,6 +217,8 @@ class Attribution:
             await self._zombies()
         zombie, active = self._runs.zombies.get(token), self._runs.active
         if zombie is None and active and token not in active:
+            return None
+        if zombie is None and token in self._runs.closed and any(self._recently_finished()):
             return None
         if zombie is not None and ((row := await self._store.handoff_row(zombie.task)) is None or row.terminal):
             return None
@@ -351,6 +390,7 @@ class Attribution:
 
 def _suspect(run: Run | Zombie) -> Suspect:
     if isinstance(run, Zombie):
-        return Suspect(run.token, run.messages, may_send=False, is_zombie=True)
+        canceled_at = run.canceled_at if run.ended else None
+        return Suspect(run.token, run.messages, may_send=False, is_zombie=True, canceled_at=canceled_at)
     may_send = run.journal is not None and not (run.journal.lost.is_set() or run.recorded_only)
     return Suspect(run.token, run.messages(), may_send)

@@ -74,6 +74,7 @@ class Request:
         members: for such a step, those that its intent gets besides.
         parent: the step of the command that makes the call, or 0.
         is_from_sidecar: the sidecar asks for itself, so the call is no step of any run.
+        sharers: for a transaction, the tokens of all runs that have written in it.
     """
 
     target: str
@@ -89,6 +90,7 @@ class Request:
     parent: int = 0
     is_from_sidecar: bool = False
     members: Json = field(default_factory=dict)
+    sharers: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,6 +157,9 @@ class Recorder(Protocol):
 
     async def is_over(self, token: str) -> bool:
         """Whether a token's run has finished for good. It raises ``CallRefused`` if the run has been given up."""
+
+    async def note_refused(self, tokens: Sequence[str], target: str, reason: str) -> None:
+        """Tells the log, and the tasks that may have made it, that an effect with these tokens was refused."""
 
     def runs_of(self, token: str) -> list[Run]:
         """Returns the active run with this token, or else all active runs."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
@@ -55,9 +55,10 @@ from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallRefused, fenced, journal_unavailable
 from sidecar.recording.values import ValueJournal
 from sidecar.records import Json
-from sidecar.runtime.agent_state.runs import Run
+from sidecar.runtime.agent_state.runs import HALT_S, Run
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.sessions import OwnLease
+from sidecar.util.background import wait_for_event
 from sidecar.util.caches import BoundedDict
 from sidecar.util.encoding import decoded
 
@@ -108,7 +109,7 @@ class JournalRecorder:
         function, _ = token_in(headers)
         if FUNCTION_TOKEN.fullmatch(function):
             del headers[RUN_HEADER]
-        call = self._describe(request, headers)
+        call, tokens = self._describe(request, headers), request.sharers or [headers.get(RUN_HEADER, "")]
         call = replace(call, parent=request.parent) if request.parent else call
         request = replace(request, headers=without(request.headers, *OWN_HEADERS))
         if call.api in (Api.CREDENTIAL, Api.CODE_EXCHANGE) or object_at(call.body).get("method") == "tools/list":
@@ -130,9 +131,9 @@ class JournalRecorder:
             else:
                 await self._answer(call, request, headers, send, reply)
         except CallRefused as refusal:
-            await self._refuse(refusal, reply)
+            await self._refuse(refusal, call, tokens, reply)
         except StoreError as error:
-            await self._refuse(journal_unavailable(str(error)), reply)
+            await self._refuse(journal_unavailable(str(error)), call, tokens, reply)
 
     async def recorded_ids(self, token: str) -> dict[str, str]:
         """Returns the ids that a task's earlier runs sent out; see ``Recorder.recorded_ids``."""
@@ -263,6 +264,10 @@ class JournalRecorder:
         """See ``Attribution.is_over``."""
         return await self._attribution.is_over(token)
 
+    async def note_refused(self, tokens: Sequence[str], target: str, reason: str) -> None:
+        """See ``Attribution.note_refused_effect``."""
+        await self._attribution.note_refused_effect(tokens, target, reason)
+
     def _run_of(self, token: str) -> Run | None:
         return next((each for each in self._attribution.runs_of(token) if each.token == token), None)
 
@@ -309,7 +314,29 @@ class JournalRecorder:
     async def _answer(
         self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
     ) -> None:
-        origin = await self._attribution.origin_of(call, headers)
+        """Answers a call. One that the end of its own run has overtaken counts as made after that."""
+        origin, is_sent = await self._attribution.origin_of(call, headers), False
+
+        def noting(sent: Request) -> AbstractAsyncContextManager[Response]:
+            nonlocal is_sent
+            is_sent = True
+            return send(sent)
+
+        try:
+            await self._answer_once(origin, call, request, headers, noting, reply)
+        except CallRefused as refusal:
+            finished = [each for each in origin.runs if each.journal is not None and each.has_finished]
+            if is_sent or refusal.reason != "fenced" or not finished:
+                raise
+            for each in finished:
+                await wait_for_event(each.detached, HALT_S)
+                if each.follows_others or not each.detached.is_set():  # a re-run may have taken a recording
+                    raise
+            await self._answer(call, request, headers, send, reply)
+
+    async def _answer_once(
+        self, origin: Origin, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
+    ) -> None:
         if call.parent and [each.token for each in origin.runs] != [token_in(headers)[0]]:
             call = replace(call, parent=0)  # that step is in another journal
         with self._attribution.at_work(origin, call, headers, request.hung_up):
@@ -366,7 +393,7 @@ class JournalRecorder:
                         self._env, self._shared, journal, driver, call, request, checked, reply
                     ).answer()
             except CallRefused as refusal:
-                if refusal.reason == "fenced":
+                if refusal.reason == "fenced" and not runs[0].has_finished:
                     self._attribution.note_refusal(runs[0].token)
                 raise
         elif runs and call.effect.guarded:
@@ -374,7 +401,9 @@ class JournalRecorder:
         else:
             await forward(request, send, reply)
 
-    async def _refuse(self, refusal: CallRefused, reply: Reply) -> None:
+    async def _refuse(self, refusal: CallRefused, call: Call, tokens: Sequence[str], reply: Reply) -> None:
+        if call.effect.guarded and refusal.reason != "store_unavailable":
+            await self.note_refused(tokens, call.target, refusal.reason)
         self._env.observer.count("calls.refused", reason=refusal.reason)
         text = f"dhp-sidecar refused this call: {refusal.message}"
         body = write({"error": {"type": refusal.code, "code": refusal.reason, "message": text}})

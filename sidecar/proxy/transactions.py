@@ -252,7 +252,13 @@ class DatabaseSession:
         if operation == "open":
             return await self._open(request)
         if operation == "commit" and not token.endswith("?"):
-            await self._recorder.is_over(token)  # it waits for a run that is being reattached to
+            try:
+                await self._recorder.is_over(token)  # it waits for a run that is being reattached to
+            except CallRefused as refusal:
+                await self._recorder.note_refused(
+                    request.get("sharers", [token]), request["target"], refusal.reason
+                )
+                raise
         run = await RunTransactions.of(self._config, self._recorder, token)
         if operation == "commit":
             return await _Commit(self._config, request, run, self._go).answer(self._recorder, self._hung_up)
@@ -315,6 +321,7 @@ class _Commit:
     The request has ``statements`` and ``values`` (see ``transaction.body_of``), a ``summary``, ``fresh`` as in
     ``DHP-Fresh``, and ``rows``, ``xid`` and ``tables`` as in ``Transaction``. Its ``mode`` is ``live`` if the
     statements have run, ``replayed`` if they got recorded rows, and ``direct`` if they run only after ``go``.
+    ``sharers`` has the tokens of all runs that have written in the transaction.
 
     Args:
         go: lets the hook commit, and returns its report, or None if it has hung up.
@@ -337,7 +344,7 @@ class _Commit:
         identify = partial(transaction.identify, asked, repeatable=self._config.record.rules().repeatable)
         request = Request(
             asked["target"], "POST", "/", "", [(RUN_HEADER, asked["token"])], transaction.body_of(asked),
-            self._hung_up, identify=identify, transport=self, members=members,
+            self._hung_up, identify=identify, transport=self, members=members, sharers=asked.get("sharers", ()),
         )  # fmt: skip
         watching = spawn(self._watch(closed))
         try:

@@ -321,7 +321,8 @@ class Link {
     let [isDone, failure] = [false, undefined];
     for (const part of parts) {
       const channel = await Channel.take();
-      const answer = await channel.ask(part.held ? part.commitRequest('replayed', '') : part.commitRequest('live', xid));
+      const request = part.held ? part.commitRequest('replayed', '') : part.commitRequest('live', xid);
+      const answer = await channel.ask({ ...request, sharers: parts.map((each) => each.token) });
       if (answer.go) going.push(channel);
       else {
         channel.release();

@@ -24,11 +24,20 @@ from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import is_worker_journal
 from bridge.protection import Protection
+from bridge.steps.attribution import REFUSED_KEY
 from bridge.workspace.steps import summary
 from sidecar.errors import StoreError
 from sidecar.ops import evidence, timeline
 from sidecar.ops.calls import CallView, call_log, whole_request
-from sidecar.ops.inspect import MOVING, JournalReader, NoSuchTask, protection_of, read_verified, resolve
+from sidecar.ops.inspect import (
+    MOVING,
+    JournalReader,
+    NoSuchTask,
+    protection_of,
+    read_verified,
+    refusal_notice,
+    resolve,
+)
 from sidecar.ops.verify import Verdict, fold_valid_prefix, verify
 from sidecar.ops.web.conversation import Turn, conversation_of
 from sidecar.ops.web.deps import ClusterAccess
@@ -80,6 +89,7 @@ class TaskRecord:
         self.history, self.erased = History(entries), is_erased(entries)
         self.dispatched: Json = {}
         self.forks: list[str] = []  # they begin without an entry in this journal, so each page looks them up
+        self.refusal = ""  # likewise
         worker = False
         with suppress(*UNREADABLE):
             worker = is_worker_journal(entries)
@@ -252,6 +262,10 @@ class TaskRecords:
                 if await self._store.handoff_row(task) is not None or await self._next_entries(task, 0):
                     found[generation] = task  # noqa: PERF403 - the search reads it
         return [*found.values()]
+
+    async def refusal(self, record: TaskRecord) -> str:
+        """Returns the notice of a refused effect that may be a task's, or ""."""
+        return refusal_notice(await self._store.get_value(REFUSED_KEY + record.row.task))
 
     def _read_locally(self, name: str) -> TaskRecord:
         with asyncio.Runner() as runner:

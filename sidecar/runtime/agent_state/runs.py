@@ -23,6 +23,7 @@ from bridge.calls.spend import Spend
 from bridge.forks.retries import RETRY
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
+from bridge.steps.attribution import Finished, Suspect
 from bridge.steps.history import History
 from bridge.steps.kinds.secret import User
 from bridge.steps.kinds.value import DrawnValues
@@ -38,6 +39,8 @@ POLL_S = 0.05
 HALT_S = 5.0
 ZOMBIES_MAX = 1_000
 ENDED_MAX = 10_000
+KEPT_CHARACTERS_MAX = 500
+"""A finished run's last message is kept as evidence if its text is no longer."""
 
 
 class CallFiles(Protocol):
@@ -169,6 +172,12 @@ def token_of_run(task: str, number: int) -> str:
 def messages_of(handoff: Handoff) -> list[Json]:
     """Returns the client's messages in a task."""
     return [message_of(handoff.dispatched) or {}, *(each["message"] for each in handoff.inputs)]
+
+
+def _finished(run: Run) -> Finished:
+    texts = [str(part.get("text") or "") for each in run.messages()[-1:] for part in each.get("parts") or ()]
+    parts = [{"text": each} for each in texts if each] if sum(map(len, texts)) <= KEPT_CHARACTERS_MAX else []
+    return Finished(run.task, Suspect(run.token, [{"parts": parts}]), time.monotonic(), run.token_is_shared)
 
 
 async def _needs_no_slot(_: float) -> bool:
@@ -316,6 +325,8 @@ class Run:
 
     async def stop(self, failure: str = "") -> None:
         """Calls ``halt`` once. Returns when the agent's reaction to a refusal can no longer end the task."""
+        if self.journal is not None and self.detached.is_set() and self.has_finished:
+            return
         first = not self.halting
         await self.hold_calls()
         if first and not self.detached.is_set():
@@ -349,6 +360,7 @@ class Zombie:
         agent_task, headers, tenant: for asking the agent about it.
         seen_at: the monotonic time at which it was last known to be at work.
         ended: the agent has said that it has ended. Some agents say so and go on for a while.
+        canceled_at: the monotonic time at which it was given up, if its task is canceled.
     """
 
     task: str
@@ -359,6 +371,7 @@ class Zombie:
     tenant: str
     seen_at: float = field(default_factory=time.monotonic)
     ended: bool = False
+    canceled_at: float | None = None
 
 
 class Runs:
@@ -367,6 +380,7 @@ class Runs:
     Attributes:
         ended: for recent runs that are not active, whether they finished by themselves.
         closed: those of them whose tasks have ended or are canceled, and so never run again.
+        finished: those of them that finished by themselves, oldest first, without rehearsals.
         waiting: those of them that have ended a turn, and whose tasks may therefore run again.
         reserving: the slots in which ``traces.reserve_trace`` is at work.
         passes_state: whether the agent's calls carry their run's ``tracestate``; None before the first one.
@@ -378,6 +392,7 @@ class Runs:
         self.zombies = BoundedDict[str, Zombie](ZOMBIES_MAX)
         self.ended = BoundedDict[str, bool](ENDED_MAX)
         self.closed = BoundedDict[str, None](ENDED_MAX)
+        self.finished = BoundedDict[str, Finished](ENDED_MAX)
         self.waiting = BoundedDict[str, Run](ENDED_MAX)
         self.reserving: set[str] = set()
         self.passes_state: bool | None = None
@@ -392,6 +407,7 @@ class Runs:
         self.active[run.token] = run
         self.zombies.pop(run.token, None)
         self.waiting.pop(run.token, None)
+        self.finished.pop(run.token, None)
         return run
 
     def detach(self, run: Run, zombie: Zombie | None = None) -> None:
@@ -403,7 +419,11 @@ class Runs:
         self.ended[run.token] = zombie is None and run.has_finished
         if run.journal is not None and (run.journal.handoff.cancel or run.journal.handoff.terminal):
             self.closed[run.token] = None
+        if run.journal is not None and self.ended[run.token]:
+            self.finished[run.token] = _finished(run)
         if zombie is not None:
+            if run.journal is not None and run.journal.handoff.cancel is not None:
+                zombie.canceled_at = time.monotonic()
             self.add_zombie(zombie)
         elif run.journal is not None and run.journal.handoff.state is State.SUSPENDED:
             self.waiting[run.token] = Run(

@@ -5,6 +5,7 @@ const http = require('node:http');
 const DIRECTORY = process.argv[2];
 const LOG = fs.openSync(`${DIRECTORY}/agent.jsonl`, 'a');
 const IS_RESTARTED = fs.fstatSync(LOG).size > 0;
+const canceled = new Set();
 const note = (what, value) => fs.writeSync(LOG, `${JSON.stringify({ what, value, pid: process.pid })}\n`);
 const hold = () => new Promise((resolve) => note('hold') && IS_RESTARTED && resolve());
 
@@ -19,6 +20,11 @@ const server = http.createServer(async (request, response) => {
     }));
   }
   const { id, method, params } = await require('node:stream/consumers').json(request);
+  if (method === 'CancelTask' && process.argv.includes('--cancels')) canceled.add(params.id);
+  if (canceled.has(params?.id)) {
+    const result = { id: params.id, contextId: 'c', status: { state: 'TASK_STATE_CANCELED' } };
+    return response.end(JSON.stringify({ jsonrpc: '2.0', id, result }));
+  }
   if (method !== 'SendStreamingMessage') {
     return response.end(JSON.stringify({ jsonrpc: '2.0', id, error: { code: -32001, message: 'unknown' } }));
   }

@@ -19,6 +19,8 @@ from pathlib import Path
 DIRECTORY = Path(sys.argv[1])
 LOG = os.open(DIRECTORY / "agent.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 IS_RESTARTED = os.fstat(LOG).st_size > 0
+CANCELED = set()
+"""With ``--cancels``, the tasks that it calls canceled. Their code goes on."""
 
 
 def note(what, **details):
@@ -66,6 +68,13 @@ class Agent(BaseHTTPRequestHandler):
     def do_POST(self):
         call = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         envelope = {"jsonrpc": "2.0", "id": call["id"]}
+        if call["method"] == "CancelTask" and "--cancels" in sys.argv:
+            CANCELED.add(call["params"]["id"])
+        if (task := call.get("params", {}).get("id")) in CANCELED:
+            self.begin("application/json")
+            result = {"id": task, "contextId": "c", "status": {"state": "TASK_STATE_CANCELED"}}
+            self.wfile.write(json.dumps({**envelope, "result": result}).encode())
+            return
         if call["method"] != "SendStreamingMessage":
             self.begin("application/json")
             self.wfile.write(json.dumps({**envelope, "error": {"code": -32001, "message": "unknown"}}).encode())

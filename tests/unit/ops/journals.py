@@ -80,6 +80,9 @@ class MemoryReader:
     def views(self) -> list[TaskView]:
         return list(self.rows.values())
 
+    def value(self, _name: str) -> None:
+        return None
+
     def first_entry(self, task: str):
         return next(iter(self.journals.get(task, ())), None)
 

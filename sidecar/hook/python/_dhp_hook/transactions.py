@@ -479,6 +479,7 @@ class Link:
                 for part in parts:
                     channel = stack.enter_context(Channel.take(is_async=driver.is_async))
                     request = part.commit_request("replayed" if part.held else "live", "" if part.held else xid)
+                    request["sharers"] = [each.token or each.run.token for each in parts]
                     if "go" in (answer := await _ask_to_commit(channel, request)):
                         going.append(channel)
                     else:

@@ -7,7 +7,7 @@ import pytest
 from bridge.calls.attribution import run_token
 from bridge.calls.keys import CallRules, describe
 from bridge.steps import attribution as rules
-from bridge.steps.attribution import Certain, Doubt, Refused, Suspect, Uncertain
+from bridge.steps.attribution import Certain, Doubt, Finished, Refused, Suspect, Uncertain
 
 ANN, BOB = (Suspect(name, [{"parts": [{"text": f"the order of {name}"}]}]) for name in ("ann", "bob"))
 LOST = BOB._replace(may_send=False, is_zombie=True)
@@ -39,6 +39,30 @@ def effect(text=""):
 def test_a_call_without_a_usable_token_is_never_given_to_a_run_by_a_guess(call, doubt, candidates, origin):
     found = rules.without_token(call, doubt, candidates)
     assert (type(found), found) == (type(origin), origin)
+
+
+DONE = Finished("task", ANN, at=2)
+CANCELED_BEFORE, CANCELED_AFTER = LOST._replace(canceled_at=1), LOST._replace(canceled_at=3)
+
+
+@pytest.mark.parametrize(
+    ("text", "other", "named", "is_sure", "is_cleared"),
+    [
+        ("", BOB, DONE, True, False),
+        ("", LOST, DONE, True, True),
+        ("", LOST, DONE._replace(token_is_shared=True), True, False),
+        ("the order of bob", LOST, DONE, True, False),
+        ("the order of ann", LOST, DONE, False, False),
+        ("", CANCELED_BEFORE, DONE, False, True),
+        ("the order of bob", CANCELED_BEFORE, DONE, False, False),
+        ("", CANCELED_AFTER, DONE, False, False),
+        ("", CANCELED_BEFORE, None, True, False),
+        ("the order of ann", CANCELED_AFTER, None, False, True),
+    ],
+)
+def test_only_evidence_clears_a_stopped_run_of_a_late_effect(text, other, named, is_sure, is_cleared):
+    found = rules.suspects_of_late_call(effect(text), [other], named, [DONE], is_sure=is_sure)
+    assert found == ([] if is_cleared else [other])
 
 
 def test_text_never_moves_a_call_away_from_its_token():

@@ -1,0 +1,144 @@
+"""A task's work after its answer is not refused because of another task, or else the tasks say so."""
+
+import json
+import shutil
+
+import pytest
+
+from sidecar.testing.processes import wait_for
+from tests.frameworks.environments import node_modules
+from tests.integration.databases.test_node import HEAD, LOCAL
+from tests.integration.hook.conftest import Server
+from tests.integration.local.conftest import AGENT, SLOW_S, Local
+from tests.integration.support.mail_server import mail_server
+from tests.matrix import matrix
+
+pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:aiosmtpd")
+
+PYTHON = """
+    import smtplib, subprocess, threading
+    def save():
+        with connect() as db:
+            db.execute("INSERT INTO orders (amount) VALUES (1)")
+    def call(): post(f"http://127.0.0.1:{SHOP}/pay", {})
+    def mail(): smtplib.SMTP("127.0.0.1", MAIL).sendmail("a@example.com", "b@example.com", "Subject: a\\n\\nb")
+    def command(): subprocess.run(["true"], check=True)
+    def wait():
+        while not (DIRECTORY / "go").exists(): time.sleep(0.01)
+    def attempt(act):
+        try: note("late", value=act() or "done")
+        except Exception as error: note("late", value=repr(error))
+    def straight(): wait(), attempt(save), attempt(call), attempt(mail), attempt(command)
+    def looping():
+        wait()
+        for each in (save, call, mail, command):
+            attempt(each)
+"""
+NODE = """
+    const transport = require('nodemailer').createTransport({ host: '127.0.0.1', port: MAIL, ignoreTLS: true });
+    const acts = [
+        () => order('tea'),
+        async () => require('assert')((await fetch(`http://127.0.0.1:${SHOP}/pay`, { method: 'POST' })).ok),
+        () => transport.sendMail({ from: 'a@example.com', to: 'b@example.com', text: 'b' }),
+        async () => require('child_process').execSync('true'),
+    ];
+    setTimeout(async () => {
+        while (!fs.existsSync(`${DIRECTORY}/go`)) await new Promise((resolve) => setTimeout(resolve, 10));
+        for (const act of acts) note('late', await act().then(() => 'done', String));
+    });
+"""
+
+
+@pytest.fixture
+def ports(tmp_path):
+    """A line that names the servers' ports, and a function that counts their calls and mails."""
+    with Server() as shop, mail_server(tmp_path) as mail:
+        yield f"SHOP = {shop.port}; MAIL = {mail.ports['plain']};", lambda: (len(shop.seen), len(mail.mails))
+
+
+async def cancel(tasks, seen):
+    await tasks.holding(seen)
+    await tasks.command("cancel", seen.task_id, "--control-port", str(tasks.sidecar.control_port))
+    await seen.ended(SLOW_S)
+
+
+async def late_outcomes(tasks, count=4):
+    (tasks.stage.directory / "go").touch()
+    await wait_for(lambda: len(tasks.noted("late")) >= count, SLOW_S)
+    return tasks.noted("late")
+
+
+async def tells_of_refusal(tasks, seen):
+    return "refused_effect" in json.loads(await tasks.command("show", seen.task_id, "--json"))
+
+
+@pytest.mark.parametrize(
+    "start",
+    matrix(
+        ["Thread(target=straight)", "Thread(target=looping)", "Timer(0, straight)"], ci=["Thread(target=straight)"]
+    ),
+)
+async def test_work_after_the_answer_is_done_although_another_task_was_canceled(tasks, file, ports, start):
+    await Local.start(tasks, AGENT, arguments=["--cancels"])
+    await cancel(tasks, tasks.send("hold()"))
+    await tasks.result(seen := tasks.run(file, ports[0], PYTHON, f"threading.{start}.start()"))
+
+    assert (await late_outcomes(tasks), len(file.items), ports[1]()) == (["done"] * 4, 1, (1, 1))
+    assert not await tells_of_refusal(tasks, seen)
+
+
+async def test_the_same_holds_for_a_timer_in_node(tasks, server, ports):
+    directory = tasks.stage.directory
+    (directory / "node_modules").symlink_to(node_modules(LOCAL / "node_drivers"))
+    await Local.start(tasks, ["node", shutil.copy(LOCAL / "agent.cjs", directory)], arguments=["--cancels"])
+    await cancel(tasks, tasks.send("await hold()"))
+    await tasks.result(tasks.send(f"const ADDRESS = {server.address!r};", ports[0], HEAD, NODE))
+
+    assert (await late_outcomes(tasks), server.items, ports[1]()) == (["done"] * 4, ["tea"], (1, 1))
+
+
+async def test_a_loop_that_may_serve_a_stopped_task_is_refused_and_both_tasks_say_so(tasks, file, ports):
+    await Local.start(tasks, AGENT, arguments=["--cancels"])
+    await tasks.result(first := tasks.run(file, ports[0], PYTHON, "threading.Thread(target=looping).start()"))
+    await cancel(tasks, second := tasks.send("hold()"))
+
+    assert "done" not in (await late_outcomes(tasks))[:3]
+    assert (file.items, ports[1]()) == ([], (0, 0))
+    assert [await tells_of_refusal(tasks, each) for each in (first, second)] == [True, True]
+    assert f"these tasks: {first.task_id}, {second.task_id}" in tasks.sidecar.log.read_text()
+
+
+@pytest.mark.matrix
+async def test_a_canceled_tasks_own_work_stays_refused_and_concerns_no_other(tasks, file, ports):
+    await Local.start(tasks, AGENT, arguments=["--cancels"])
+    await cancel(tasks, tasks.run(file, ports[0], PYTHON, "note('hold'); straight()"))
+    await tasks.result(other := tasks.send("pass"))
+    await late_outcomes(tasks)
+
+    assert (file.items, ports[1](), await tells_of_refusal(tasks, other)) == ([], (0, 0), False)
+
+
+@pytest.mark.matrix
+async def test_a_task_says_that_its_transaction_was_refused_for_a_canceled_tasks_part(tasks, file):
+    await Local.start(tasks, AGENT, arguments=["--cancels"])
+    insert = "sys.db.execute('INSERT INTO orders (amount) VALUES (1)')"
+    await cancel(tasks, tasks.run(file, "sys.db = connect(check_same_thread=False)", insert, "hold()"))
+
+    assert "refused" in await tasks.result(seen := tasks.run(file, insert, "sys.db.commit()"))
+    assert (file.items, await tells_of_refusal(tasks, seen)) == ([], True)
+
+
+@pytest.mark.parametrize("act", matrix(["save", "call", "mail", "command"], ci=["call"]))
+async def test_work_that_overlaps_the_end_of_its_task_is_done_once(tasks, file, ports, act):
+    await tasks.start()
+    for count in range(1, 11):
+        await tasks.result(tasks.run(file, ports[0], PYTHON, f"""
+            began = threading.Event()
+            def work():
+                for _ in range(4): attempt({act}), began.set()
+            for _ in range(3): threading.Thread(target=work).start()
+            began.wait()
+        """))  # fmt: skip
+        assert {*await late_outcomes(tasks, 12 * count)} == {"done"}
+
+    assert len(file.items) + sum(ports[1]()) == (0 if act == "command" else 120)
