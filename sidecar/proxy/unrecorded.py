@@ -57,6 +57,10 @@ class UnrecordedUses:
     async def note_local(self, token: str, report: Mapping[str, str], *, is_in_step: bool) -> Json:
         """Takes a report about a file, a program or a driver. A replay does not run what ``is_in_step``."""
         action, name = next(iter(report.items()), ("", ""))
+        if action == "loaded":  # a driver that every run at work may use from now on
+            for each in self._attribution.runs_of(""):
+                await self.note(each.token, "used", name, may_store=True)
+            return {}
         with suppress(CallRefused):
             run = await self._attribution.with_token(token)
             if action == "read":

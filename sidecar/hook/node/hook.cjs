@@ -21,11 +21,11 @@ if (process.env.DHP_HOOK_VARIABLES) {
 }
 
 function install() {
-  const { guarded } = require('./patching.cjs');
+  const { adapt } = require('./patching.cjs');
   const runs = require('./runs.cjs');
-  const load = (names) => names.map((name) => [name, guarded(name, () => require(`./${name}.cjs`))]);
+  const load = (names) => names.map((name) => [name, adapt(name, () => require(`./${name}.cjs`))]);
   const installAll = (parts) => {
-    for (const [name, part] of parts) if (part) guarded(name, part.install);
+    for (const [name, part] of parts) if (part) adapt(name, part.install);
     require('node:module').syncBuiltinESMExports();
   };
 

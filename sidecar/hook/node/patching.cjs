@@ -1,4 +1,4 @@
-// Replaces functions, reads the stack, and patches packages as they are loaded. A patch that fails is left out.
+// Replaces functions, reads the stack, and patches packages as they are loaded. See `adapt` for one that fails.
 'use strict';
 
 const fs = require('node:fs');
@@ -18,14 +18,55 @@ function guarded(what, action) {
   }
 }
 
+/** The libraries that their adapters do not fit. `presence` reports them, and sets `onAdded`. */
+const unsupported = { names: new Set(), onAdded() {} };
+/** What the adapter at work has replaced, as functions that put it back. */
+let undo;
+
+/**
+ * Runs the adapter of a library, and returns its result. If it throws, all that it has replaced is put back, and the
+ * library counts as an unrecorded use. An adapter checks with `need` what its replacements will use.
+ */
+function adapt(name, adapter) {
+  const outer = undo;
+  undo = [];
+  try {
+    return adapter();
+  } catch (error) {
+    for (const each of undo.reverse()) guarded(name, each);
+    note(`this version of ${name} is not supported, so its use is not recorded: ${error}`);
+    unsupported.names.add(name);
+    guarded(name, unsupported.onAdded);
+    return undefined;
+  } finally {
+    undo = outer;
+  }
+}
+
+/** Whether the source of a class, or of one that it extends, sets a member of its instances. */
+function assigns(kind, name) {
+  if (typeof kind !== 'function' || !kind.prototype) return false;
+  const methods = Object.values(Object.getOwnPropertyDescriptors(kind.prototype)).map((each) => each.value);
+  const assignment = new RegExp(`(\\b(this|self)\\.|^\\s*)${name}\\s*=(?!=)`, 'm');
+  const isIn = (each) => typeof each === 'function' && assignment.test(apply(sourceOf, each, []));
+  return [kind, ...methods].some(isIn) || assigns(Object.getPrototypeOf(kind), name);
+}
+
+/** Throws unless an object, or the instances of a class, have these members. */
+function need(owner, ...names) {
+  const missing = names.find((name) => !(name in (owner.prototype ?? owner) || assigns(owner, name)));
+  if (missing) throw new TypeError(`${missing} is missing`);
+}
+
 /** Sets a property, and keeps its attributes. One that was inherited is not enumerable. */
 function replace(owner, name, value) {
-  const { set, get, ...attributes } = Object.getOwnPropertyDescriptor(owner, name) ?? {
-    writable: true,
-    configurable: true,
-  };
+  const before = Object.getOwnPropertyDescriptor(owner, name);
+  const { set, get, ...attributes } = before ?? { writable: true, configurable: true };
+  const old = set && undo && owner[name];
   if (set) owner[name] = value;
   else Object.defineProperty(owner, name, get ? { get: () => value } : { ...attributes, value });
+  if (set) undo?.push(() => (owner[name] = old));
+  else undo?.push(() => (before ? Object.defineProperty(owner, name, before) : delete owner[name]));
 }
 
 /**
@@ -33,6 +74,7 @@ function replace(owner, name, value) {
  * As a proxy, the new function has the original's name, length and other properties.
  */
 function wrap(owner, name, replacement) {
+  if (typeof owner[name] !== 'function') throw new TypeError(`${String(name)} is no function`);
   replace(
     owner,
     name,
@@ -72,10 +114,11 @@ const settles = (item) =>
   apply(sourceOf, item, []).includes('[native code]');
 
 const patches = [];
+const packageOf = (path) => /.*\/node_modules\/((@[^/]+\/)?[^/]+)/.exec(path)[1];
 
 /**
- * Calls `patch` with the exports of a package's CommonJS file once it has run. It hooks a step before the run, since a
- * wrapper around the loader would be in the stack trace of every script that fails.
+ * Calls `patch` with the exports of a package's CommonJS file, and its module, once it has run. It hooks a step before
+ * the run, since a wrapper around the loader would be in the stack trace of every script that fails.
  */
 function onLoad(directory, file, patch) {
   if (patches.push([`/node_modules/${directory}`, file, patch]) > 1) return;
@@ -85,7 +128,7 @@ function onLoad(directory, file, patch) {
       if (!loading || loading.loaded) continue;
       const set = (value) => {
         Object.defineProperty(loading, 'loaded', { value, writable: true });
-        guarded(loading.id, () => action(loading.exports));
+        adapt(packageOf(end), () => action(loading.exports, loading));
       };
       Object.defineProperty(loading, 'loaded', { get: () => false, set });
     }
@@ -126,4 +169,4 @@ function onImport(path, cover, edit) {
 const hiddenIn = (object, name) =>
   object[Object.getOwnPropertySymbols(object).find((each) => each.description === name)];
 
-module.exports = { guarded, replace, wrap, allFrames, stack, settles, onLoad, onImport, hiddenIn };
+module.exports = { guarded, adapt, need, unsupported, replace, wrap, allFrames, stack, settles, onLoad, onImport, hiddenIn };

@@ -2,14 +2,17 @@
 'use strict';
 
 const path = require('node:path');
-const { guarded, wrap } = require('./patching.cjs');
+const { guarded, unsupported, wrap } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 
 /** The addons that reach their files or servers from native code. */
 const DRIVER = /sqlite|libsql|duckdb|lmdb|level|rocksdb|kafka|oracledb|odbc|query_engine|zeromq|libpq|glide/i;
 
-const drivers = new Set();
+/** Those addons, and the libraries that the hook has left alone. */
+const drivers = unsupported.names;
+/** Those of them that every run at work has been charged with. */
+const shared = new Set();
 /** How many of Node's own modules have been looked at. */
 let listed = 0;
 /** By run, the drivers that have been reported. */
@@ -41,13 +44,23 @@ function onMessage(run) {
   return announcement || undefined;
 }
 
+/** Reports a new driver for all runs that are at work, since any of them may use it. */
+function onAdded() {
+  noteDrivers(runs.current());
+  for (const name of [...drivers].filter((each) => !shared.has(each))) {
+    shared.add(name);
+    if (runs.hasServed() && !proxy.COMMAND) proxy.askNow(`/.dhp/local?${new URLSearchParams({ loaded: `the driver ${name}` })}`, '');
+  }
+}
+
 function install() {
+  unsupported.onAdded = onAdded;
   wrap(process, 'dlopen', function (original, args) {
     const result = original.apply(this, args);
     const file = String(args[1]).split('node_modules').at(-1);
     const name = file.split(path.sep).findLast((each) => DRIVER.test(each)); // the file may be just index.node
     if (name) drivers.add(name);
-    guarded('a driver', () => noteDrivers(runs.current()));
+    guarded('a driver', onAdded);
     return result;
   });
 }

@@ -2,9 +2,10 @@
 'use strict';
 
 const { drawnId, whole } = require('../draws.cjs');
-const { onImport, onLoad, replace } = require('../patching.cjs');
+const { adapt, need, onImport, onLoad, replace } = require('../patching.cjs');
 
 function covered(ObjectId) {
+  need(ObjectId, 'toHexString');
   function construct(_, args, target) {
     if (args.length) return Reflect.construct(ObjectId, args, target);
     const made = whole(() => Reflect.construct(ObjectId, args, target));
@@ -18,7 +19,7 @@ function covered(ObjectId) {
 
 function install() {
   onLoad('bson/lib', 'bson.cjs', (exports) => replace(exports, 'ObjectId', covered(exports.ObjectId)));
-  onImport(/\/bson\/lib\/bson(\.node)?\.mjs$/, covered, (source, cover) =>
+  onImport(/\/bson\/lib\/bson(\.node)?\.mjs$/, (kind) => adapt('bson', () => covered(kind)) ?? kind, (source, cover) =>
     /^class ObjectId /m.test(source) ? `${source}\n;ObjectId = ${cover}(ObjectId);` : source);
 }
 

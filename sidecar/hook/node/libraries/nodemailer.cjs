@@ -7,7 +7,7 @@ const background = require('../background.cjs');
 const frames = require('../frames.cjs');
 const fresh = require('../fresh.cjs');
 const { described } = require('../mime.cjs');
-const { guarded, onImport, onLoad, wrap } = require('../patching.cjs');
+const { adapt, guarded, need, onImport, onLoad, wrap } = require('../patching.cjs');
 const proxy = require('../proxy.cjs');
 const runs = require('../runs.cjs');
 
@@ -74,18 +74,29 @@ async function step(options, mail, send) {
   }
 }
 
-function coverTransport({ prototype }) {
-  wrap(prototype, 'send', function (original, [mail, callback]) {
-    if (!isRecorded(this)) return original.call(this, mail, callback);
-    step(this.options, mail, (done) => original.call(this, mail, done)).then(
+/** Whether a transport is given what `step` expects. The class of a message is not in a transport's own file. */
+const fits = ([mail, callback]) => adapt('nodemailer', () => {
+  need(mail.message, 'createReadStream', 'getEnvelope', 'messageId');
+  if (typeof callback !== 'function') throw new TypeError('send has got other arguments');
+  return true;
+});
+
+function coverTransport(Transport) {
+  const { prototype } = Transport;
+  need(Transport, 'options');
+  wrap(prototype, 'send', function (original, args) {
+    if (!(isRecorded(this) && fits(args))) return original.apply(this, args);
+    const [mail, callback, ...rest] = args;
+    step(this.options, mail, (done) => original.call(this, mail, done, ...rest)).then(
       (info) => nextTick(callback, null, info),
       (error) => nextTick(callback, error),
     );
     return undefined;
   });
   // It makes only a handshake, which changes nothing.
-  wrap(prototype, 'verify', function (original, [callback]) {
-    if (!isRecorded(this)) return original.call(this, callback);
+  wrap(prototype, 'verify', function (original, args) {
+    const [callback] = args;
+    if (!isRecorded(this) || (callback && typeof callback !== 'function')) return original.apply(this, args);
     const verified = proxy.OFFLINE ? Promise.resolve(true) : runs.using(null, () => original.call(this));
     if (!callback) return verified;
     verified.then((result) => nextTick(callback, null, result), (error) => nextTick(callback, error));
@@ -102,7 +113,7 @@ function coverMailer({ prototype }) {
 function install() {
   for (const [part, cover] of [['smtp-transport', coverTransport], ['smtp-pool', coverTransport], ['mailer', coverMailer]]) {
     for (const build of ['lib', 'dist/cjs']) onLoad(`nodemailer/${build}/${part}`, 'index.js', cover);
-    onImport(new RegExp(`/nodemailer/dist/esm/${part}/index\\.js$`), (kind) => guarded('nodemailer', () => cover(kind)), (source, covered) =>
+    onImport(new RegExp(`/nodemailer/dist/esm/${part}/index\\.js$`), (kind) => adapt('nodemailer', () => cover(kind)), (source, covered) =>
       source.replace(/^export default (\w+);$/m, `$& ${covered}($1);`));
   }
 }

@@ -5,7 +5,7 @@ const { AsyncResource } = require('node:async_hooks');
 const background = require('../background.cjs');
 const { announce } = require('../databases.cjs');
 const frames = require('../frames.cjs');
-const { guarded, onImport, onLoad, wrap } = require('../patching.cjs');
+const { adapt, guarded, need, onImport, onLoad, wrap } = require('../patching.cjs');
 const runs = require('../runs.cjs');
 const { Link } = require('../transactions.cjs');
 
@@ -163,8 +163,16 @@ class Connection {
   }
 }
 
-function coverClient(Client) {
+function coverClient(Client, file) {
   const { prototype, Query } = Client;
+  need(Client, '_Promise', '_connectionError', '_ending', '_queryable', '_types', 'connection', 'database', 'host', 'port', 'readyForQuery');
+  need(Query, ...Object.values(HANDLERS), 'handleError', 'handleReadyForQuery', '_result', 'callback', 'name', 'text', 'values');
+  need(file.require('./connection'), 'parsedStatements', 'sync');
+  need(file.require('./result'), '_types');
+  need(file.require('./utils'), 'prepareValue');
+  need(file.require('pg-protocol/dist/messages'), 'DatabaseError');
+  ({ prepareValue } = file.require('./utils'));
+  ({ DatabaseError } = file.require('pg-protocol/dist/messages'));
   const { query: plainQuery } = prototype;
   const connectionOf = (client) => {
     if (!connections.has(client)) {
@@ -173,10 +181,10 @@ function coverClient(Client) {
     }
     return connections.get(client);
   };
-  wrap(prototype, 'connect', function (original, [callback]) {
+  wrap(prototype, 'connect', function (original, args) {
     connectionOf(this);
-    const done = bound(callback);
-    return runs.using(null, () => original.call(this, done));
+    const given = args.map(bound);
+    return runs.using(null, () => original.apply(this, given));
   });
   wrap(prototype, 'end', function (original, args) {
     const given = args.map(bound);
@@ -190,7 +198,7 @@ function coverClient(Client) {
     if (!connection && run) announce(run, guarded('pg', () => targetOf(this)) ?? 'pg');
     if (!connection || !config) return original.apply(this, args);
     if (typeof config.submit === 'function') return connection.pass(args, original);
-    if (!run && !connection.waiting && !connection.link.concerns(`${config.text ?? config}`)) return original.apply(this, args.map(bound));
+    if (!run && !connection.waiting && !connection.link.concerns([config.text, config].find((each) => typeof each === 'string') ?? '')) return original.apply(this, args.map(bound));
     const query = new Query(...args);
     const execute = () => connection.execute(query, config.query_timeout) || runs.using(null, () => original.call(this, query));
     if (query.callback) return typeof query.callback === 'function' ? void execute() : original.apply(this, args);
@@ -205,8 +213,8 @@ function coverClient(Client) {
 }
 
 function coverPool({ prototype }) {
-  wrap(prototype, 'connect', function (original, [callback]) {
-    return original.call(this, bound(callback));
+  wrap(prototype, 'connect', function (original, args) {
+    return original.apply(this, args.map(bound));
   });
   wrap(prototype, 'query', function (original, args) {
     const hasCallback = args.some((each) => typeof each === 'function');
@@ -235,14 +243,12 @@ function coverStores(stores) {
 
 function install() {
   if (process.env.DHP_PROXY_HOSTS !== '*') return; // only under `run --`
-  onLoad('pg/lib', 'utils.js', (exports) => ({ prepareValue } = exports));
-  onLoad('pg-protocol/dist', 'messages.js', (exports) => ({ DatabaseError } = exports));
   onLoad('pg/lib', 'client.js', coverClient);
   onLoad('pg/lib/native', 'client.js', coverNative);
   onLoad('pg-pool', 'index.js', coverPool);
   onLoad('@a2a-js/sdk/dist/server/database', 'index.cjs', coverStores);
-  onImport(/\/@a2a-js\/sdk\/dist\/server\/database\/index\.js$/, (stores) => guarded('the A2A stores', () => coverStores(stores)), (source, cover) =>
-    (/^var DatabaseTaskStore = /m.test(source) ? `${source}\n;${cover}({ DatabaseTaskStore, DatabasePushNotificationStore });` : source));
+  onImport(/\/@a2a-js\/sdk\/dist\/server\/database\/index\.js$/, (stores) => adapt('@a2a-js/sdk', () => coverStores(stores())), (source, cover) =>
+    (/^var DatabaseTaskStore = /m.test(source) ? `${source}\n;${cover}(() => ({ DatabaseTaskStore, DatabasePushNotificationStore }));` : source));
 }
 
 module.exports = { install };

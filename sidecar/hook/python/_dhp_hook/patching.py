@@ -1,4 +1,4 @@
-"""Patches modules as they are imported. A patch that fails is logged, and the program goes on without it.
+"""Patches modules as they are imported. An adapter patches its module whole or not at all; see ``adapt``.
 
 A replacement looks like its original to ``inspect``, ``pickle`` and tracebacks.
 """
@@ -20,6 +20,9 @@ _OPTIMIZED, _COROUTINE = 0x1, 0x80
 _Builtin, _Function, _Frame = type(len), type(lambda: None), type(sys._getframe())
 _logged: "set[str]" = set()
 _unsigned: "list[Any]" = []
+_replaced: "dict[int, list[tuple[Any, str, Any]]]" = {}
+"""By thread, what the adapter at work has replaced: each owner, name and earlier value."""
+_INHERITED = object()
 before_import: "dict[str, Callable[[], None]]" = {}
 """By module: a function to call before that is imported."""
 
@@ -111,37 +114,79 @@ class StandIn:
         return hash(self._original)
 
 
-def wrap(owner: "Any", name: str) -> "Callable[[Function], None]":
-    """Returns a decorator that replaces a function or method. The replacement gets the original first."""
+def replace(owner: "Any", name: str, value: object) -> None:
+    """Sets a member of a module or a class, in a way that ``adapt`` can undo."""
+    before = vars(owner).get(name, _INHERITED)
+    setattr(owner, name, value)
+    _replaced.get(get_ident(), []).append((owner, name, before))
 
-    def replace(replacement: "Function") -> None:
+
+def wrap(owner: "Any", name: str, finish: "Function | None" = None) -> "Callable[[Function], None]":
+    """Returns a decorator that replaces a function or method. The replacement gets the original first.
+
+    With ``finish``, the original blocks, and that function runs the replacement's coroutine.
+    """
+
+    def decorate(replacement: "Function") -> None:
         original = getattr(owner, name)
-
-        def call(*args: "Any", **kwargs: "Any") -> "Any":
-            try:
-                return replacement(original, *args, **kwargs)
-            except BaseException as error:
-                without_own_frames(error)
-                raise
-
-        async def call_async(*args: "Any", **kwargs: "Any") -> "Any":
-            try:
-                return await replacement(original, *args, **kwargs)
-            except BaseException as error:
-                without_own_frames(error)
-                raise
-
+        call = _calling(original, replacement, (original,), finish)
         if type(original) is _Builtin:
             stand_in = StandIn(original, call)
             if (home := sys.modules.get(original.__module__)) and vars(home).get(name) is original:
-                setattr(home, name, stand_in)  # pickle looks for it there
-            setattr(owner, name, stand_in)
-        else:  # frameworks inspect whether a callable is a coroutine function
-            setattr(
-                owner, name, like(original, call_async if replacement.__code__.co_flags & _COROUTINE else call)
-            )
+                replace(home, name, stand_in)  # pickle looks for it there
+            replace(owner, name, stand_in)
+        else:
+            replace(owner, name, like(original, call))
 
-    return replace
+    return decorate
+
+
+def replace_class(owner: "Any", subclass: "Any") -> None:
+    """Puts a subclass in the place of a native class. Its methods take the arguments that the native ones do."""
+    [native] = subclass.__bases__
+    subclass.__module__, subclass.__doc__ = native.__module__, native.__doc__
+    for name, method in [*vars(subclass).items()]:
+        if type(method) is _Function and not (name.startswith("_") or hasattr(method, "__wrapped__")):
+            original = getattr(native, name)
+            setattr(subclass, name, like(original, _calling(original, method, ())))
+    replace(owner, subclass.__name__, subclass)
+
+
+def _calling(
+    original: "Any", replacement: "Function", first: "tuple[Any, ...]", finish: "Function | None" = None
+) -> "Function":
+    """Returns a function that calls a replacement. Only the original may refuse its arguments."""
+
+    def call(*args: "Any", **kwargs: "Any") -> "Any":
+        try:
+            try:
+                result = replacement(*first, *args, **kwargs)
+            except TypeError as error:
+                if error.__traceback__ is None or error.__traceback__.tb_next is not None:  # it has begun
+                    raise
+            else:
+                return result if finish is None else finish(result)
+            fit = load("interfaces").refitted(original, replacement, first, args, kwargs)
+            return original(*args, **kwargs) if fit is None else call(*fit[0], **fit[1])
+        except BaseException as error:
+            without_own_frames(error)
+            raise
+
+    async def call_async(*args: "Any", **kwargs: "Any") -> "Any":
+        try:
+            return await call(*args, **kwargs)
+        except BaseException as error:
+            without_own_frames(error)
+            raise
+
+    if not callable(original):
+        raise TypeError(f"{original!r} is no function")
+    if not replacement.__code__.co_flags & _COROUTINE:
+        return call
+    is_plain = type(original) is _Function and not hasattr(original, "__wrapped__")
+    if is_plain and bool(original.__code__.co_flags & _COROUTINE) != (finish is None):
+        raise TypeError(f"{original.__qualname__} has changed between blocking and asynchronous")
+    return call if finish else call_async  # frameworks inspect whether a callable is a coroutine function
 
 
 def like(original: "Any", function: "Any") -> "Any":
@@ -212,14 +257,43 @@ def on_import(*tables: "dict[str, str]") -> None:
 
 
 def _apply(patch: str, module: "Any") -> None:
+    home, _, function = patch.partition(".")
+    name = getattr(module, "__name__", "a library")
+    if not adapt(name, lambda: getattr(load(f"libraries.{home}"), function)(module)) and patch.startswith(
+        _CLIENTS
+    ):
+        load("variables").show_sidecars_values()
+
+
+def adapt(name: str, adapter: "Callable[[], object]") -> bool:
+    """Runs the adapter of a module. If that fails, puts back all that it has replaced, and returns False.
+
+    An adapter checks with ``interfaces.require`` what its replacements will use.
+    """
+    outer = _replaced.get(thread := get_ident())  # an adapter may import a module that has another
+    replaced = _replaced[thread] = []
     try:
-        home, _, function = patch.partition(".")
-        getattr(load(f"libraries.{home}"), function)(module)
+        adapter()
     except Exception as error:
-        name = getattr(module, "__name__", "a library")
-        log_once(f"this version of {name} is not supported, so its calls may not be protected: {error!r}")
-        if patch.startswith(_CLIENTS):
-            load("variables").show_sidecars_values()
+        reason = repr(error)
+    else:
+        return True
+    finally:
+        if outer is None:
+            del _replaced[thread]
+        else:
+            _replaced[thread] = outer
+    for owner, member, before in reversed(replaced):
+        delattr(owner, member) if before is _INHERITED else setattr(owner, member, before)
+    note_unsupported(name, reason)
+    return False
+
+
+def note_unsupported(name: str, reason: str) -> None:
+    """Logs that the hook does not cover a module, and has it count as an unrecorded use."""
+    log_once(f"this version of {name} is not supported, so its use is not recorded: {reason}")
+    with Harmless(f"{name} may be missing from a task's journal"):
+        load("presence").note_driver(name)
 
 
 class _Finder:

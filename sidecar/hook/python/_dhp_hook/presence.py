@@ -4,10 +4,6 @@ from __future__ import annotations
 
 from . import proxy, runs
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
 _announced: list[bool] = []
 _drivers: list[str] = []
 
@@ -26,11 +22,20 @@ def on_message(run: runs.Run) -> None:
         pass
 
 
-def note_driver(module: Any) -> None:
-    """Notes a library that reaches its files or servers from native code. Any run may use it from now on."""
-    _drivers.append(f"the driver {module.__name__}")
+def note_driver(module: str) -> None:
+    """Notes a library that is native, or that its adapter does not fit. Any run may use it from now on."""
+    if (name := f"the driver {module}") in _drivers:
+        return
+    _drivers.append(name)
+    if runs.IS_COMMAND:  # it is observed from outside
+        return
     if (run := runs.current()) is not None:
         on_message(run)
+    if runs.has_served():
+        try:  # noqa: SIM105
+            proxy.notify("local", "loaded", name)  # for the other runs that are at work
+        except OSError:
+            pass
 
 
 def note_use(run: runs.Run, name: str) -> None:

@@ -14,7 +14,7 @@ from types import BuiltinMethodType, MethodType
 from weakref import WeakSet, WeakValueDictionary
 
 from . import runs
-from .patching import Harmless, caller, like, without_own_frames, wrap
+from .patching import Harmless, caller, like, replace, without_own_frames, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -155,7 +155,7 @@ def patch_put(kind: Any, name: str, unless_from: Any = None) -> None:
             without_own_frames(error)
             raise
 
-    setattr(kind, name, like(original, put))
+    replace(kind, name, like(original, put))
 
 
 def patch_get(kind: Any, name: str, unless_from: Any = None) -> None:
@@ -170,7 +170,7 @@ def patch_get(kind: Any, name: str, unless_from: Any = None) -> None:
         got(item)
         return item
 
-    setattr(kind, name, like(original, get))
+    replace(kind, name, like(original, get))
 
 
 _delegated: dict[int, Callable[[object], None]] = {}
@@ -211,4 +211,4 @@ def patch_async_get(kind: Any, name: str) -> None:
     import inspect
 
     vars(get)["_is_coroutine"] = getattr(asyncio.coroutines, "_is_coroutine", None)
-    setattr(kind, name, getattr(inspect, "markcoroutinefunction", lambda same: same)(like(original, get)))
+    replace(kind, name, getattr(inspect, "markcoroutinefunction", lambda same: same)(like(original, get)))

@@ -18,7 +18,7 @@ from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from hashlib import sha256
 
 from . import loops, proxy, runs
-from .patching import Harmless, like, load, without_own_frames
+from .patching import adapt, like, load, replace, without_own_frames
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -108,7 +108,7 @@ def cover(kind: type, handlers: Mapping[str, Function | None], base: type = obje
             replacement = like(original, _covered(original, handler or Call.__call__))
             replacement._dhp_covers = replacement
             for alias in {name, *(each for each, value in vars(kind).items() if value is original)}:
-                setattr(kind, alias, replacement)
+                replace(kind, alias, replacement)
 
 
 def cover_subclasses(base: Any, prepare: Function) -> None:
@@ -117,10 +117,9 @@ def cover_subclasses(base: Any, prepare: Function) -> None:
 
     def on_subclass(kind: Any, /, **options: Any) -> None:
         (own.__get__(None, kind) if own else super(base, kind).__init_subclass__)(**options)
-        with Harmless(f"a re-run may find half a turn in a {kind.__name__}"):
-            prepare(kind)
+        adapt(kind.__module__, lambda: prepare(kind))
 
-    base.__init_subclass__ = classmethod(on_subclass)
+    replace(base, "__init_subclass__", classmethod(on_subclass))
 
 
 @contextmanager

@@ -6,6 +6,7 @@ import socket
 
 from .. import connections, proxy, runs, trust
 from ..connections import HEAD_END, Server
+from ..interfaces import require
 from ..patching import Harmless, load, wrap
 from ..servers import before_output, run_of_async
 
@@ -22,6 +23,9 @@ _harmless = Harmless("calls of aiohttp may not be protected")
 def patch_connector(module: Any) -> None:
     """Covers ``aiohttp.connector``."""
     import asyncio
+
+    require(module, "ClientConnectorError")
+    require(module.TCPConnector, "_factory", "_loop")
 
     @wrap(module.TCPConnector, "_create_connection")
     async def create(original: Function, connector: Any, req: Any, traces: Any, timeout: Any) -> Any:
@@ -73,6 +77,7 @@ def patch_connector(module: Any) -> None:
 
 def patch_writer(module: Any) -> None:
     """Covers ``aiohttp.http_writer``."""
+    require(module.StreamWriter, "_protocol")
 
     @wrap(module.StreamWriter, "write_headers")
     async def write_headers(original: Function, writer: Any, status_line: str, headers: Any) -> Any:
@@ -124,6 +129,7 @@ def patch_server(module: Any) -> None:
 
 def patch_response(module: Any) -> None:
     """Covers the responses of aiohttp's server."""
+    require(module.Response, "body")
 
     @wrap(module.StreamResponse, "write")
     async def write(original: Function, response: Any, data: Any) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextvars import copy_context
 from functools import partial
 
+from ..interfaces import require
 from ..patching import wrap
 
 TYPE_CHECKING = False
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 
 def patch(module: Any) -> None:
     """Runs each call in its caller's context."""
+    require(module.Connection, "_connector")
 
     @wrap(module.Connection, "_execute")
     async def execute(original: Function, self: Any, function: Function, /, *args: Any, **kwargs: Any) -> Any:

@@ -6,6 +6,7 @@ import sys
 from weakref import WeakKeyDictionary
 
 from .. import drivers, runs, sql, transactions, values
+from ..interfaces import accepts, require
 from ..patching import wrap
 
 TYPE_CHECKING = False
@@ -128,6 +129,10 @@ def _record(parts: Any) -> Any:
 async def _execute(original: Function, owner: Any, /, *args: Any, **kwargs: Any) -> Any:
     is_prepared = hasattr(owner, "get_statusmsg")
     connection = owner._connection if is_prepared else owner
+    if not kwargs.keys().isdisjoint(("query", "command", "args")) and not accepts(
+        original, owner, *args, **kwargs
+    ):
+        return await original(owner, *args, **kwargs)
     if not (is_prepared or args):
         args = tuple(kwargs.pop(name) for name in ("query", "command") if name in kwargs)
     if "args" in kwargs:
@@ -164,7 +169,8 @@ async def _inside_store(original: Function, /, *args: Any, **kwargs: Any) -> Any
 
 
 async def _when_settled(original: Function, connection: Any, /, *args: Any, **kwargs: Any) -> Any:
-    await _settle(connection, args[1] if original.__name__ == "_get_statement" else None)
+    is_positional = original.__name__ == "_get_statement" and len(args) > 1
+    await _settle(connection, args[1] if is_positional else kwargs.get("timeout"))
     return await _inside_store(original, connection, *args, **kwargs)
 
 
@@ -203,10 +209,19 @@ async def _connect(original: Function, /, *args: Any, **kwargs: Any) -> Any:
 
 def patch(module: Any) -> None:
     """Covers ``asyncpg.connection``, before the pool takes its methods."""
+    prepared = module.prepared_stmt.PreparedStatement
+    require(module.Connection, "_addr", "_params", "_protocol", is_closed=0, terminate=0)
+    require(module.connect_utils._ConnectionParameters, "database")
+    require(prepared, "_connection", "_last_status", "_query", "get_statusmsg", _check_conn_validity=1)
+    require(module.cursor.BaseCursor, "_connection", "_query")
+    require(module.transaction.Transaction, "_connection", _check_conn_validity=1)
+    require(_protocol(), _create_record=2)
+    require(_protocol().Protocol, "prepare", _is_cancelling=0, bind_execute=6, is_in_transaction=0, query=2)
+    require(_protocol().PreparedStatementState, _init_codecs=0)
     identifier = sys.modules["asyncpg.pgproto.pgproto"].UUID
     values.register(_protocol().Record, "record", lambda each: [_names(each), [*each]], _record)
     values.register(identifier, "asyncpg.UUID", str, identifier)
-    for owner in (module.Connection, module.prepared_stmt.PreparedStatement):
+    for owner in (module.Connection, prepared):
         for name in filter(vars(owner).__contains__, _METHODS):
             wrap(owner, name)(_execute if owner is module.Connection else _execute_prepared)
     for name in ("copy_from_table", "copy_from_query", "copy_to_table", "copy_records_to_table"):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from .. import variables
+from ..interfaces import require
 from ..patching import wrap
 
 TYPE_CHECKING = False
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
 
 def patch(module: Any) -> None:
     """Its libcurl finds the proxy in the real environment, but it looks for CAs in ``os.environ``."""
+    require(module, "DEFAULT_CACERT")
+    require(module.CurlOpt, "CAINFO")
 
     @wrap(module.Curl, "setopt")
     def setopt(original: Function, curl: Any, option: Any, value: Any) -> Any:

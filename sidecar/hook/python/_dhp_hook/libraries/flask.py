@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from .. import runs
+from ..interfaces import require
 from ..patching import wrap
 from ..servers import before_output, run_of
 
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
 
 def patch(module: Any) -> None:
     """Covers Flask on any other server. The run outlasts the call, because a streamed body is produced later."""
+    require(module.Response, "is_streamed")
 
     @wrap(module.Flask, "wsgi_app")
     def wsgi_app(original: Function, app: Any, environ: Any, start_response: Any) -> Any:

@@ -50,6 +50,7 @@ def patch_urllib3(module: Any) -> None:
     if all(each.__module__ != "http.client" for each in module.HTTPConnection.__mro__):
         load("variables").show_sidecars_values()  # urllib3-future, below niquests, speaks HTTP itself
         return
+    load("interfaces").require(module, "ConnectTimeoutError", "NewConnectionError")
     wrap(module.HTTPConnection, "connect")(_connect)
     wrap(module.HTTPSConnection, "connect")(_connect)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from .. import calls, connections, proxy, trust
 from ..connections import DIRECT, FAILED, HEAD_END, Server, result_of, text
+from ..interfaces import require
 from ..patching import Harmless, wrap
 
 TYPE_CHECKING = False
@@ -17,6 +18,11 @@ _harmless = Harmless("calls of httpx may not be protected")
 
 def patch(module: Any) -> None:
     """Covers ``httpcore`` or ``httpcore2``."""
+    require(module, "ConnectError", "ConnectTimeout", "NetworkError", "Request", "TimeoutException")
+    for prefix in ("", "Async"):
+        require(getattr(module, f"{prefix}ConnectionPool"), "_network_backend", "create_connection")
+        require(getattr(module, f"{prefix}HTTPConnection"), "_connect_failed", _connect=1)
+        require(getattr(module, f"{prefix}HTTP11Connection"), "_network_stream", "_origin")
 
     def create_connection(original: Function, pool: Any, origin: Any) -> Any:
         connection = original(pool, origin)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 def patch(module: Any) -> None:
     """Covers a driver by its presence."""
-    load("presence").note_driver(module)
+    load("presence").note_driver(module.__name__)
 
 
 def _address_of(method: Any) -> Any:

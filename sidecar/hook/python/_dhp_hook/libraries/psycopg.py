@@ -5,8 +5,9 @@ from __future__ import annotations
 from importlib import import_module
 
 from .. import drivers, runs, sql, transactions, values
+from ..interfaces import require
 from ..loops import finish
-from ..patching import wrap
+from ..patching import replace, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -148,11 +149,7 @@ async def _call(connection: Any, link: Any, coroutine: Any) -> Any:
 
 def _patch(owner: Any, name: str, replacement: Function, *, is_async: bool) -> None:
     """Patches a blocking or an asynchronous method with one coroutine function."""
-
-    def blocking(original: Function, /, *args: Any, **kwargs: Any) -> Any:
-        return finish(replacement(original, *args, **kwargs))
-
-    wrap(owner, name)(replacement if is_async else blocking)
+    wrap(owner, name, None if is_async else finish)(replacement)
 
 
 async def _execute(original: Function, cursor: Any, query: Any, *args: Any, **options: Any) -> Any:
@@ -220,20 +217,31 @@ async def _connect(original: Function, kind: Any, /, *args: Any, **kwargs: Any) 
 
 def patch(module: Any) -> None:
     """Covers the package."""
+    require(import_module("psycopg._py_transformer"), "Transformer")
+    require(import_module("psycopg.adapt"), "Transformer")
     for prefix, is_async in (("", False), ("Async", True)):
         connection, cursor = getattr(module, f"{prefix}Connection"), getattr(module, f"{prefix}Cursor")
+        block = getattr(module, f"{prefix}Transaction")
+        require(
+            connection, "_num_transactions", "_pipeline", "autocommit", "info", "pgconn", _exec_command=1, wait=1
+        )
+        require(
+            cursor, "_adapters", "_conn", "_last_query", "_results", "_rowcount", "_tx", "format", "statusmessage"
+        )
+        require(cursor, _reset=0, _select_current_result=1, _start_query=1)
+        require(cursor._query_cls, "params", "query", __init__=1, convert=2)
+        require(block, "_conn", "_outer_transaction", "force_rollback")
         holder = type("Holder", (), {"connect": vars(connection)["connect"].__func__})
         _patch(holder, "connect", _connect, is_async=is_async)
-        connection.connect = classmethod(vars(holder)["connect"])
+        replace(connection, "connect", classmethod(vars(holder)["connect"]))
         for name in ("execute", "executemany"):
             _patch(cursor, name, _execute, is_async=is_async)
         for name in ("commit", "rollback", "close"):
             _patch(connection, name, _end, is_async=is_async)
-        block = getattr(module, f"{prefix}Transaction")
         _patch(block, "__aexit__" if is_async else "__exit__", _exit, is_async=is_async)
         for name in ("copy", "stream"):
             wrap(cursor, name)(_unrecorded)
         wrap(getattr(module, f"{prefix}ServerCursor"), "_declare_gen")(_unrecorded)
         for name in ("tpc_prepare", "tpc_commit"):
             wrap(connection, name)(_two_phases)
-    module.connect = module.Connection.connect
+    replace(module, "connect", module.Connection.connect)

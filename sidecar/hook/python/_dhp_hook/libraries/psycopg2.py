@@ -6,8 +6,9 @@ import sys
 from types import SimpleNamespace
 
 from .. import databases, drivers, transactions, values
+from ..interfaces import require
 from ..loops import finish
-from ..patching import wrap
+from ..patching import replace_class, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -151,8 +152,8 @@ class cursor(_Cursor):  # type: ignore[misc, valid-type]  # noqa: N801
         self._dhp = _Result(self.query, None, count, self.statusmessage, [])
         return None
 
-    def callproc(self, procname: Any, parameters: Any = None) -> Any:
-        if not drivers.current_run() or self.name or isinstance(parameters, dict):
+    def callproc(self, procname: Any, parameters: Any = None, /) -> Any:
+        if not drivers.current_run() or self.name or isinstance(parameters, dict) or not isinstance(procname, str):
             return _unrecorded("callproc")(self, procname, parameters)
         cursor.execute(self, f"SELECT * FROM {procname}({','.join(['%s'] * len(parameters or ()))})", parameters)  # noqa: S608
         return parameters
@@ -171,7 +172,11 @@ class cursor(_Cursor):  # type: ignore[misc, valid-type]  # noqa: N801
         return _Cursor.__next__(self) if self._dhp is None else next(iter(_fetch(self, 1)))
 
     def scroll(self, value: int, mode: str = "relative") -> None:
-        if (result := self._dhp) is None:
+        if (
+            (result := self._dhp) is None
+            or not hasattr(value, "__index__")
+            or mode not in ("relative", "absolute")
+        ):
             return _Cursor.scroll(self, value, mode)  # type: ignore[no-any-return]
         position = value + (result.rownumber if mode == "relative" else 0)
         if not 0 <= position < len(result.rows):
@@ -255,10 +260,13 @@ class connection(_Connection):  # type: ignore[misc, valid-type]  # noqa: N801
 
 def patch(module: Any) -> None:
     """Covers the package, before ``psycopg2.extras`` derives its classes."""
+    require(_native, "encodings")
+    require(_native.Column, *_COLUMN)
+    require(_Connection, "async_", "cursor_factory", "dsn", "encoding", "get_transaction_status", "info", "status")
+    require(_Cursor, "mogrify", "name", "row_factory")
     values.register(memoryview, "memoryview", bytes, lambda data: memoryview(data).cast("c"))
-    for ours, native in ((connection, _Connection), (cursor, _Cursor)):
-        ours.__module__, ours.__doc__ = native.__module__, native.__doc__
-        setattr(module.extensions, ours.__name__, ours)
+    replace_class(module.extensions, connection)
+    replace_class(module.extensions, cursor)
 
     @wrap(module, "_connect")
     def connect(original: Function, dsn: Any, connection_factory: Any = None, **kwargs: Any) -> Any:

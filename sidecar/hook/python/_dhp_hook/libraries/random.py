@@ -3,7 +3,7 @@
 import sys
 
 from .. import runs
-from ..patching import Harmless, StandIn, caller, like, load, without_own_frames, wrap
+from ..patching import Harmless, StandIn, caller, like, load, replace, without_own_frames, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -61,9 +61,9 @@ def patch(module: "Any") -> None:
     wrap(kind, "getstate")(state)
     wrap(kind, "setstate")(state)
     for name in ("seed", "getstate", "setstate"):
-        setattr(module, name, getattr(shared, name))
+        replace(module, name, getattr(shared, name))
     for name in names:
-        setattr(module, name, _stand_in(kind, getattr(module, name), name, is_unseeded))
+        replace(module, name, _stand_in(kind, getattr(module, name), name, is_unseeded))
     _patch_system_random(module)
 
 
@@ -135,7 +135,7 @@ def _patch_system_random(module: "Any") -> None:
                 without_own_frames(error)
                 raise
 
-        setattr(kind, name, like(original, call))
+        replace(kind, name, like(original, call))
 
     for each in _SECRET_METHODS:
         cover(each)

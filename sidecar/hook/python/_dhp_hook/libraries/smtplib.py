@@ -191,6 +191,11 @@ def _step(
             client.close()
 
 
+def _reusable(options: Any) -> Any:
+    """Describing a mail must not use up an iterator of its options."""
+    return [*options] if hasattr(options, "__next__") else options
+
+
 def _sendmail(
     original: Function, client: Any, from_addr: Any, to_addrs: Any, msg: Any, *args: Any, **kwargs: Any
 ) -> Any:
@@ -210,6 +215,8 @@ def _sendmail(
     recipients.sort()  # they may come from a set
     message, text = mail.described(msg)
     body = {"from": str(from_addr), "to": recipients, **message}
+    args = tuple(map(_reusable, args))
+    kwargs = {name: _reusable(each) for name, each in kwargs.items()}
     options = [sorted(map(str, each)) for each in (*args, *kwargs.values()) if each]
     body |= ({"options": options} if options else {}) | (
         {"socket": connection.address} if isinstance(connection.address, str) else {}

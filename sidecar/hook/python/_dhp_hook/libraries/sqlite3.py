@@ -11,7 +11,7 @@ from weakref import proxy
 
 from .. import drivers, runs, sql, transactions, values
 from ..loops import finish
-from ..patching import load, wrap
+from ..patching import load, replace_class, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -166,11 +166,13 @@ class Cursor(_Cursor):  # type: ignore[misc, valid-type]
     def fetchone(self) -> Any:
         return _Cursor.fetchone(self) if self._dhp is None else next(_rows(self), None)
 
-    def fetchmany(self, size: Any = None) -> Any:
-        size = self.arraysize if size is None else size
-        if self._dhp is None:
+    def fetchmany(self, size: Any = ...) -> Any:
+        size = self.arraysize if size is ... else size
+        if self._dhp is None or not hasattr(size, "__index__"):
             return _Cursor.fetchmany(self, size)
-        if size <= 0:  # versions of Python differ in whether that means none, all or an error
+        if (
+            size := size.__index__()
+        ) <= 0:  # versions of Python differ in whether that means none, all or an error
             with closing(_Connection(":memory:")) as probe:
                 size = None if probe.execute("SELECT 1").fetchmany(size) else 0
         return [*islice(_rows(self), size)]
@@ -306,9 +308,8 @@ def _path_of(database: Any) -> str:
 
 def patch(module: Any) -> None:
     """Covers ``sqlite3.dbapi2``, from which ``sqlite3`` takes its names."""
-    for ours, native in ((Connection, _Connection), (Cursor, _Cursor)):
-        ours.__module__, ours.__doc__ = native.__module__, native.__doc__
-        setattr(module, ours.__name__, ours)
+    replace_class(module, Connection)
+    replace_class(module, Cursor)
 
     @wrap(module, "connect")
     def connect(original: Function, *args: Any, **kwargs: Any) -> Any:

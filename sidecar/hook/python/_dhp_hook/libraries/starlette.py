@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from .. import runs
+from ..interfaces import require
+from ..patching import replace
 from ..servers import asgi_headers, serve_asgi
 
 TYPE_CHECKING = False
@@ -12,6 +14,7 @@ if TYPE_CHECKING:
 
 def patch(module: Any) -> None:
     """Covers Starlette and FastAPI on any other server. A call from within the process keeps its run."""
+    require(module.Starlette, __call__=3)
     original = module.Starlette.__call__
 
     # It keeps the signature: uvicorn takes anything that can be called without arguments for an app's factory.
@@ -20,4 +23,4 @@ def patch(module: Any) -> None:
             return await original(app, scope, receive, send)
         return await serve_asgi(original.__get__(app), scope, receive, send)
 
-    module.Starlette.__call__ = call
+    replace(module.Starlette, "__call__", call)

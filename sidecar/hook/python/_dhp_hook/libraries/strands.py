@@ -12,7 +12,8 @@ from base64 import b64decode, b64encode
 from hashlib import sha256
 
 from .. import runs, sessions
-from ..patching import wrap
+from ..interfaces import accepts, require
+from ..patching import replace, wrap
 from ..sessions import FOREIGN, MISSING, Call, Unsafe, digest
 
 TYPE_CHECKING = False
@@ -127,9 +128,13 @@ async def _check_snapshot(call: Call) -> None:
 def patch_snapshots(module: Any) -> None:
     """Covers ``SnapshotSessionManager`` with any storage."""
     manager, key_of = module.SnapshotSessionManager, module._snapshot_key
+    invocation = sys.modules["strands.hooks.events"].BeforeInvocationEvent
+    require(manager, "session_id")
+    if not accepts(key_of, "", "", snapshot_id=None):
+        raise TypeError("_snapshot_key takes other arguments")
     resolved = manager._resolved_storage.fget
     sessions.cover(_Storage, {"read": _read, "write": _write, "delete": _write, "check": _check_snapshot})
-    manager._resolved_storage = property(lambda self: _Storage(resolved(self)))
+    replace(manager, "_resolved_storage", property(lambda self: _Storage(resolved(self))))
 
     @wrap(manager, "register_hooks")
     def register_hooks(original: Function, self: Any, registry: Any, **kwargs: Any) -> None:
@@ -138,7 +143,7 @@ def patch_snapshots(module: Any) -> None:
                 await self._resolved_storage.check(key_of(self.session_id, event.agent.agent_id, snapshot_id=None))
 
         original(self, registry, **kwargs)
-        registry.add_callback(sys.modules["strands.hooks.events"].BeforeInvocationEvent, check)
+        registry.add_callback(invocation, check)
 
 
 # --- repositories ------------------------------------------------------------------------------------------------

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ..interfaces import require
 from ..patching import wrap
 from ..servers import serve_asgi
 
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
 
 def patch(module: Any) -> None:
     """Covers every application that uvicorn serves."""
+    require(module.Config, "loaded_app")
 
     @wrap(module.Config, "load")
     def load(original: Function, config: Any) -> None:
