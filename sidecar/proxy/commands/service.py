@@ -125,6 +125,8 @@ class Commands:
             plan = await self._plan(recorder, start, agent, parent) if agent else self.shells.plain(start.env)
         except (CallRefused, StoreError) as error:
             refusal = error if isinstance(error, CallRefused) else journal_unavailable(str(error))
+            if refusal.reason == "fenced":
+                await recorder.note_refused([start.token], COMMANDS, refusal.reason)
             frames.send("e", message=f"dhp-sidecar refused this command: {refusal.message}")
             return
         if self.is_agent_dead():  # it could run unrecorded, or be killed with its orphaned parent
