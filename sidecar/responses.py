@@ -53,9 +53,7 @@ class AgentResponse:
     @property
     def retry_after_s(self) -> float:
         """The wait that ``Retry-After`` asks for, at most ``RETRY_AFTER_MAX_S``; 0 if it asks for none."""
-        text = self.header("retry-after").strip()
-        seconds = float(text) if re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) else _seconds_until(text)
-        return min(max(seconds or 0.0, 0.0), RETRY_AFTER_MAX_S)
+        return min(parse_retry_after(self.header("retry-after")), RETRY_AFTER_MAX_S)
 
     def without_body(self) -> AgentResponse:
         """Returns a copy without the body and its content headers."""
@@ -178,6 +176,13 @@ def _expired(attributes: Iterable[str]) -> bool:
         return float(age) <= 0
     left = _seconds_until(cookie_attributes.get("expires", ""))
     return left is not None and left <= 0
+
+
+def parse_retry_after(value: str) -> float:
+    """Returns the seconds that a ``Retry-After`` header asks for; 0 if it is past or not valid."""
+    text = value.strip()
+    seconds = float(text) if re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) else _seconds_until(text)
+    return max(seconds or 0.0, 0.0)
 
 
 def _seconds_until(date: str) -> float | None:

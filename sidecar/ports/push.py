@@ -41,10 +41,12 @@ class DeliveryResult:
     Attributes:
         problem: the human-readable reason for a failure; "" on success.
         final: the webhook responded that it is permanently gone.
+        retry_after_s: the wait that its ``Retry-After`` asks for.
     """
 
     problem: str = ""
     final: bool = False
+    retry_after_s: float = 0.0
 
 
 class Sealer(Protocol):

@@ -27,6 +27,7 @@ from sidecar.ports import DeliveryResult, Notification
 from sidecar.push.children import cancel_child, is_child_at_work
 from sidecar.push.vault import Vault
 from sidecar.records import Json
+from sidecar.responses import parse_retry_after
 
 EVENT_ID = "DHP-Event-Id"
 AT_ONE_HOST = 8
@@ -136,7 +137,10 @@ class HttpPushSender:
             return DeliveryResult(_describe_failure(fault))
         if 200 <= response.status < 300:
             return DeliveryResult()
-        return DeliveryResult(f"HTTP status {response.status}", final=response.status == GONE)
+        wait_s = parse_retry_after(response.headers.get("Retry-After", ""))
+        return DeliveryResult(
+            f"HTTP status {response.status}", final=response.status == GONE, retry_after_s=wait_s
+        )
 
     def _session(self, *, is_allowed: bool) -> aiohttp.ClientSession:
         """Returns the session for hosts that the operator allowed by name, or the one that checks each address."""

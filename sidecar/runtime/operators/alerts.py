@@ -35,6 +35,7 @@ BUSY_SHARE = 0.01
 """A large store is read less often, so that a query takes about this share of the time."""
 NAMED_MAX = 10
 RETRY_MAX_S = 30.0
+RETRY_AFTER_MAX_S = 3600.0
 PEER_REQUEST = "notify"
 _POSTED, _POSTING = b"posted", b"posting"
 
@@ -121,6 +122,7 @@ class Notifier:
 
     Of the sidecars that share a store and a URL, one posts until it dies or fails. A cluster's hosts have a store
     each, so they ask each other. Either is only a way to avoid repeats: nothing is noted before it was posted.
+    A sidecar keeps its turn during the chat's ``Retry-After``, so the others wait too.
 
     Args:
         post: makes one attempt, given the message's id and its body.
@@ -140,6 +142,7 @@ class Notifier:
         self._posted: set[str] = set()
         self._failures: Counter[str] = Counter()
         self._posting, self._failure_log = "", LogThrottle()
+        self._retry_after_s = 0.0
 
     async def run_forever(self) -> None:
         """Posts until cancelled. A chat that is down is never given up."""
@@ -154,7 +157,8 @@ class Notifier:
                 pauses, self._failure_log = backoff(POLL_S, RETRY_MAX_S), LogThrottle()
             elif self._failure_log.failed(problem, self._env.clock.monotonic()) is not None:
                 log.error("could not tell operators of a stopped task (--notify); will retry: %s", problem)
-            await asyncio.sleep(next(pauses))
+            await asyncio.sleep(max(next(pauses), self._retry_after_s))
+            self._retry_after_s = 0.0
 
     async def answer_peer(self, request: bytes) -> bytes:
         """Tells another host whether this one has posted a message, or goes first in posting it."""
@@ -164,7 +168,7 @@ class Notifier:
         if id_ in await self._stored_ids():
             return _POSTED
         goes_first = self._lease.name < name and not self._failures and id_ in self._open()
-        return _POSTING if goes_first or id_ == self._posting else b""
+        return _POSTING if goes_first or self._retry_after_s or id_ == self._posting else b""
 
     def _open(self) -> dict[str, StoppedTask]:
         found = (*(self._reviews.found or ()), *(self._dead_letters.found or ()))
@@ -190,7 +194,8 @@ class Notifier:
                     skipped.add(id_)
                     continue
                 if problem := await self._send(id_, stopped.task, entry):
-                    await self._store.put_value(f"notifier {self._chat}", "")
+                    if not self._retry_after_s:
+                        await self._store.put_value(f"notifier {self._chat}", "")
                     return problem
             await self._note_posted(id_)
         return ""
@@ -216,8 +221,9 @@ class Notifier:
             message = chat_message(task, entry._replace(body=None), self._console)
         reach("notify.before_post")
         self._posting = id_
-        problem = (await self._post(id_, write(message))).problem
-        if problem:
+        result = await self._post(id_, write(message))
+        if problem := result.problem:
+            self._retry_after_s = min(result.retry_after_s, RETRY_AFTER_MAX_S)
             self._env.observer.count("notify.failed")
             self._posting = ""
             self._failures[id_] += 1

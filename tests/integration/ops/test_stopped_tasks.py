@@ -171,3 +171,18 @@ async def test_sidecars_on_one_database_post_once_and_stand_in_for_each_other(st
             f"{next(s for s in sidecars if s.alive).control}/readyz", headers={"host": "ops.example"}
         )
         assert page.status_code != 421
+
+
+async def test_no_sidecar_posts_during_the_chats_retry_after(stage):
+    async with receiving() as chat, RawAgent(Puppet(stage.web)) as agent:
+        chat.status, chat.retry_after = 429, "5"
+        for _ in range(2):
+            stage.sidecar(agent.url, notify=chat.url)
+        await stage.ready()
+        with worker.Store(stage.store_url) as store:
+            for kind in "ab":
+                dead_letter(store, kind)
+        await wait_for(lambda: chat.refused)
+        chat.status = 200
+        await wait_for(lambda: len(chat.posts) == 2, 60)
+        assert chat.times[1] - chat.times[0] > 4.99

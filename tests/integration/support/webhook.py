@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -46,6 +47,8 @@ class Receiver:
     status: int = 204
     delay_s: float = 0.0
     location: str = ""
+    retry_after: str = ""
+    times: list[float] = field(default_factory=list)
     posts: list[Post] = field(default_factory=list)
     refused: int = 0
 
@@ -59,10 +62,12 @@ class Receiver:
 
     async def take(self, request: web.Request) -> web.Response:
         body = await request.read()
+        self.times.append(time.monotonic())
         await asyncio.sleep(self.delay_s)
         if self.status >= 300:
             self.refused += 1
-            return web.Response(status=self.status, headers={"Location": self.location} if self.location else {})
+            headers = {"Location": self.location, "Retry-After": self.retry_after}
+            return web.Response(status=self.status, headers={name: text for name, text in headers.items() if text})
         self.posts.append(Post(request.path, dict(request.headers), json.loads(body)))
         return web.Response(status=self.status)
 
