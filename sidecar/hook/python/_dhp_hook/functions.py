@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any
 
-from . import fresh, loops, proxy, runs, values
+from . import clients, fresh, loops, proxy, runs, values
 from .patching import log_once
 
 RECONNECT_S = 30.0
@@ -89,7 +89,7 @@ class Recorded:
             if name in self._ignore or "RunnableConfig" in annotation:
                 continue
             try:
-                found[name] = values.described(_dependencies(value) if _is_context(value) else value)
+                found[name] = _described(_dependencies(value) if _is_context(value) else value)
             except values.Unsupported as error:
                 found[name] = error
         return found
@@ -112,10 +112,29 @@ class Recorded:
         for name, value in (others | _defaults(function)).items():
             if name not in self._ignore:
                 try:
-                    state[name] = values.described(_state(value, (function,)))
+                    state[name] = _described(_state(value, (function,)))
                 except values.Unsupported as error:
                     state[name] = error
         return state
+
+
+def _described(value: object) -> Any:
+    return values.described(value, _client_state)
+
+
+def _client_state(value: object) -> Any:
+    """Returns the settings of an HTTP client, or None. Its callbacks count, since one may sign its requests."""
+    return _with_callbacks(clients.settings(value))
+
+
+def _with_callbacks(value: Any) -> Any:
+    if type(value) is dict:
+        return {name: _with_callbacks(each) for name, each in value.items()}
+    if type(value) in (list, tuple):
+        return type(value)(map(_with_callbacks, value))
+    if inspect.isfunction(value) and value.__name__ == "<lambda>":  # its name does not tell it from others
+        return [_state(value, ()), value.__code__.co_names, value.__code__.co_consts]
+    return _state(value, ()) if inspect.isroutine(value) else value
 
 
 def _closure(function: Any) -> dict[str, Any]:

@@ -64,6 +64,11 @@ def _content(path: Any) -> bytes | None:
     return _files.get(key)
 
 
+def file_digest(path: Any) -> str:
+    """Returns the digest of the certificates in a file, or "" if it cannot be read again."""
+    return _certificates(content)[0] if path and (content := _content(path)) else ""
+
+
 def _remember(table: dict[Any, Any], key: object, value: object) -> None:
     if len(table) >= TEXTS_MAX:
         table.clear()

@@ -10,6 +10,7 @@ import copyreg
 import json
 import math
 from base64 import b64decode, b64encode
+from collections.abc import Callable
 from enum import Enum
 from functools import reduce
 from importlib import import_module
@@ -42,14 +43,16 @@ class Unsupported(Exception):
     """A value cannot be written, or would not come back as it is. The message never quotes it."""
 
 
-def described(value: object) -> Any:
+def described(value: object, state_of: Callable[[Any], Any] | None = None) -> Any:
     """Returns JSON that differs for different arguments, and shows ids and times as the hook reports them.
+
+    ``state_of`` may return the state that stands for an object, or None to have it taken apart.
 
     Raises:
         Unsupported: the value holds something that is not data, such as a socket.
     """
     try:
-        return _Writer(describes=True).write(value)
+        return _Writer(describes=True, state_of=state_of).write(value)
     except Unsupported:
         raise
     except Exception as error:  # from the value's own methods
@@ -75,8 +78,8 @@ def written(value: object) -> Any:
 
 
 class _Writer:
-    def __init__(self, *, describes: bool = False) -> None:
-        self._describes, self._objects = describes, 0
+    def __init__(self, *, describes: bool = False, state_of: Callable[[Any], Any] | None = None) -> None:
+        self._describes, self._state_of, self._objects = describes, state_of, 0
 
     def write(self, value: Any) -> Any:
         kind = type(value)
@@ -118,6 +121,8 @@ class _Writer:
         self._objects += 1
         if self._objects > OBJECTS_MAX:
             raise Unsupported("it has too many objects")
+        if self._state_of and (state := self._state_of(value)) is not None:
+            return {TAG: "object", "class": self._name(kind), "of": [], "state": self.write(state)}
         # The finalizer of a copy could release what the original still uses.
         if kind is object or (hasattr(kind, "__del__") and not self._describes):
             raise Unsupported(f"a {kind.__name__} is not data")

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from .. import variables
 from ..patching import Harmless, wrap
-from ..trust import default_paths, default_sources, sources_of
+from ..trust import default_paths, default_sources, file_digest, sources_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,6 +31,8 @@ def patch(module: Any) -> None:
     def load_cert_chain(original: Function, context: Any, /, *args: Any, **kwargs: Any) -> None:
         original(context, *args, **kwargs)
         context._dhp_identity = True
+        digest = file_digest(args[0] if args else kwargs.get("certfile"))
+        context._dhp_certificates = (*getattr(context, "_dhp_certificates", ()), digest)
 
     @wrap(kind, "set_ciphers")
     def set_ciphers(original: Function, context: Any, ciphers: str, /) -> None:
