@@ -118,6 +118,12 @@ class RunTransactions:
         secrets = [*self._run.requests.secrets, *Fresh.parse(request.get("fresh", "")).secret_bytes()]
         return transaction.rows_member(rows, request["statements"], secrets)
 
+    def target_for(self, target: str) -> str:
+        """Returns a database's target in the recordings. A test may run in another directory than its task."""
+        if not self._config.offline:
+            return target
+        return self.recorded.exported_target(target, [str(Path.cwd()), host.home()])
+
     def open(self, target: str, database: str, *, is_new: bool) -> Json:
         """Answers ``open``. A file that this run has made is empty, so nothing in it can be repeated."""
         if is_new:
@@ -260,6 +266,8 @@ class DatabaseSession:
                 )
                 raise
         run = await RunTransactions.of(self._config, self._recorder, token)
+        if run is not None and "target" in request:
+            request["target"] = run.target_for(request["target"])
         if operation == "commit":
             return await _Commit(self._config, request, run, self._go).answer(self._recorder, self._hung_up)
         if run is None:
@@ -295,7 +303,7 @@ class DatabaseSession:
         if not token.endswith("?"):
             await self._recorder.is_over(token)
         run = await RunTransactions.of(config, self._recorder, token)
-        found = {} if run is None else run.open(target, database, is_new=request["is_new"])
+        found = {} if run is None else run.open(run.target_for(target), database, is_new=request["is_new"])
         return {"database": database, **found}
 
 

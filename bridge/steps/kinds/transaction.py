@@ -183,6 +183,7 @@ class Transactions:
         self._reads: dict[str, Transaction] = {}
         self._writes: dict[int, Transaction] = {}
         self._by_first: dict[tuple[str, str], dict[Transaction, None]] = {}
+        self._targets: set[str] = set()
 
     # --- loading ----------------------------------------------------------------------------------------------
 
@@ -208,6 +209,7 @@ class Transactions:
                 recording.effect = Effect.ONCE
 
     def _indexed(self, found: Transaction) -> Transaction:
+        self._targets.add(found.target)
         if found.rows:
             self._by_first.setdefault((found.target, found.rows[0][0]), {})[found] = None
         return found
@@ -229,6 +231,20 @@ class Transactions:
     def has_any(self, target: str) -> bool:
         """Returns whether the run must still ask before each statement on a database."""
         return any(each.target == target for each in self._reads.values()) or any(self._unused_writes(target))
+
+    def exported_target(self, target: str, roots: Sequence[str]) -> str:
+        """Returns the recorded file for which a test's file stands, or else its own target.
+
+        An export does not say in which directory its agent ran. So a file stands for the one whose path ends
+        like its own from one of the ``roots``, unless that one is below the root too.
+        """
+        recorded = {each for each in self._targets if each.startswith(f"{DATABASES}/")}
+        starts = (f"{DATABASES}{each.rstrip('/')}/" for each in roots)
+        start = next(filter(target.startswith, starts), "")
+        if not start or target in recorded:
+            return target
+        alike = (each for each in recorded if each.endswith(f"/{target.removeprefix(start)}"))
+        return min(sorted(each for each in alike if not each.startswith(start)), key=len, default=target)
 
     # --- whether the database has what the earlier runs wrote -------------------------------------------------
 

@@ -9,7 +9,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import chdir, contextmanager, suppress
+from contextlib import chdir, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -40,6 +40,7 @@ from sidecar.telemetry.logs import configure
 from sidecar.tools.regression import namespace
 from sidecar.tools.regression.cases import Case, cases_of
 from sidecar.tools.regression.containment import Containment
+from sidecar.tools.regression.refusals import Refusals
 from sidecar.tools.regression.sandbox import Sandbox, stand_in_keys
 from sidecar.util.command_line import (
     EXIT_INTERRUPTED,
@@ -63,8 +64,9 @@ class Trial:
     timeout_s: float
     renamed: Mapping[str, str] = field(default_factory=dict)
     refused: Sequence[str] = ()
+    unreached: Sequence[str] = ()
 
-    RESULTS: ClassVar[Sequence[str]] = ("refused",)
+    RESULTS: ClassVar[Sequence[str]] = ("refused", "unreached")
     """The attributes that a run changes, apart from the cases."""
     IS_STRICT: ClassVar[bool] = False
     """Whether the agent must be kept from the real files that the tasks have used."""
@@ -103,10 +105,10 @@ class Trial:
                 break
             await asyncio.sleep(POLL_S)
         case.calls = comparison.call_count
-        if comparison.difference:
-            return comparison.difference
         entries = [each async for each in entries_of(sidecar.store, task)]
-        return self._at_end(case, comparison, entries)
+        if (calls := Handoff.fold(task, entries).calls) is not None:  # an address without a route causes no packet
+            self.unreached = sorted(calls.unrecorded)
+        return comparison.difference or self._at_end(case, comparison, entries)
 
     def _at_end(self, case: Case, comparison: Comparison, entries: Sequence[Entry]) -> list[str]:
         return _difference_at_end(case, comparison, Handoff.fold(comparison.task, entries), entries)
@@ -212,7 +214,7 @@ def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]
         sandbox.give(base.agent_user)
         trial.renamed, config = sandbox.renamed, trial.configured(_config(base, root, sandbox, intents))
         (root / "log").touch()
-        work = partial(_serve, trial, config, sandbox, root / "log")
+        work = partial(_serve, trial, config, sandbox, root / "log", is_inside=is_inside)
         outcome = namespace.run_inside(work, root, sandbox.mounts, containment.addresses) if is_inside else work()
         if outcome is not None:
             vars(trial).update(outcome[0])
@@ -222,15 +224,22 @@ def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]
 
 
 def _serve(
-    trial: Trial, config: Config, sandbox: Sandbox, log: Path
+    trial: Trial, config: Config, sandbox: Sandbox, log: Path, *, is_inside: bool
 ) -> tuple[Json, list[tuple[list[str] | None, int]]]:
     """Runs a trial, and returns its results and those of its cases, since this may be another process."""
+    refusals = Refusals()
+
+    async def watched() -> None:
+        with refusals.watching() if is_inside else nullcontext():
+            await serve(validate_for_run(config), trial)
+
     with _process_state(sandbox, log):
         try:
             configure(config.log)
-            uvloop.run(serve(validate_for_run(config), trial))
+            uvloop.run(watched())
         except AgentExited as error:
             next(each for each in trial.cases if each.difference is None).difference = [error.message]
+    trial.unreached = [*trial.unreached, *refusals.addresses]
     results = {name: getattr(trial, name) for name in trial.RESULTS}
     return results, [(each.difference, each.calls) for each in trial.cases]
 
@@ -317,5 +326,6 @@ def report(screen: CommandOutput, file: str, trial: Trial, log: Sequence[str], c
                 screen.quote("\n".join(log), longest=LINE_MAX)
     for each in trial.refused[:LOG_LINES]:
         screen.line(f"  refused {visible(each, LINE_MAX)}")
-    for each in containment.unreachable([case for case in trial.cases if case.difference])[:LOG_LINES]:
-        screen.line(f"  the task used {visible(each)}, which the test may reach only with --allow {quoted(each)}")
+    failed = [case for case in trial.cases if case.difference]
+    for each in containment.unreachable(failed, trial.unreached)[:LOG_LINES] if failed else ():
+        screen.line(f"  the agent uses {visible(each)}, which the test may reach only with --allow {quoted(each)}")

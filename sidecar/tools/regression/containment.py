@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -63,12 +65,19 @@ class Containment:
             why = "as you have asked" if self.is_waived else "because this system allows no network namespace"
             return f"{start}, and other HTTP calls are refused. Other connections are not stopped, {why}."
         reached = ", ".join(authority(*each) for each in self.addresses)
-        return f"{start}, and the agent has no network" + f", apart from {reached}" * bool(reached) + "."
+        return (
+            f"{start}, and the agent has no network, apart from {reached or 'what you give as --allow HOST:PORT'}."
+        )
 
-    def unreachable(self, cases: Sequence[Case]) -> list[str]:
-        """Returns the servers that some tasks have used, and that the agent cannot reach in the test."""
-        names = dict.fromkeys(name for case in cases for _, name in _uses(case)) if self.has_namespace else ()
-        return [each for each in names if _address(each) and _address(each) not in self.addresses]
+    def unreachable(self, cases: Sequence[Case], tried: Sequence[str] = ()) -> list[str]:
+        """Returns the servers that some tasks have used or their test has tried, and that it cannot reach."""
+        used = (name for case in cases for _, name in _uses(case))
+        found = (re.sub(r"\Alocalhost:", "127.0.0.1:", each) for each in (*tried, *used))
+        names = dict.fromkeys(found) if self.has_namespace else ()
+        reached = [
+            each._replace(host="127.0.0.1") if each.host == "localhost" else each for each in self.addresses
+        ]
+        return [each for each in names if each.endswith(":PORT") or _address(each) not in (None, *reached)]
 
     def check(self, cases: Sequence[Case], config: Config) -> None:
         """Raises ConfigError if a task has done something that the test can neither replay nor contain."""
@@ -110,7 +119,11 @@ class Containment:
     def directories(self, cases: Sequence[Case], config: Config) -> list[Path]:
         """Returns the further directories that the agent gets copies of, since some tasks have written there."""
         files = (
-            name for case in cases for verb, name in _uses(case) if self._is_outside(verb, name, case, config)
+            name
+            for case in cases
+            for verb, name in _uses(case)
+            if self._is_outside(verb, name, case, config)
+            if not _is_foreign(verb, name)
         )
         found = sorted(filter(None, {*map(_directory_for, files)})) if self.has_namespace else []
         return [each for each in found if {*found}.isdisjoint(each.parents)]
@@ -127,7 +140,9 @@ class Containment:
         if self._is_outside(verb, name, case, config):
             is_temporary = Path(name).parent in (Path(tempfile.gettempdir()), Path("/tmp"))  # noqa: S108
             is_scratch = is_temporary and is_declared(name, config.record.rules().repeatable)
-            return is_scratch or (self.has_namespace and _directory_for(name) is not None)
+            return (
+                is_scratch or _is_foreign(verb, name) or (self.has_namespace and _directory_for(name) is not None)
+            )
         if name.startswith("/"):
             return verb != "used" or is_declared(name, self.allowed)  # a socket's path leads out of the namespace
         if address := _address(name):
@@ -136,6 +151,11 @@ class Containment:
             return is_declared(name, self.allowed)  # its files may be anywhere
         # A program without a network can still change files outside the copy.
         return verb == "started" and is_coding_agent([name])
+
+
+def _is_foreign(verb: str, name: str) -> bool:
+    """Whether a use is that of a database in a checkout that this machine does not have."""
+    return verb == "opened" and not os.path.lexists(Path(name).parent)
 
 
 def _directory_for(name: str) -> Path | None:

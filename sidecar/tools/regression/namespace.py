@@ -26,6 +26,7 @@ from typing import NamedTuple, TypeVar
 import psutil
 
 from sidecar.errors import ConfigError
+from sidecar.tools.regression.refusals import name_servers
 from sidecar.util.background import cancel_and_wait, spawn
 
 T = TypeVar("T")
@@ -159,7 +160,10 @@ def _prepare(root: Path, mounts: Sequence[Mount], allowed: Sequence[Address]) ->
             lines = "".join(f"{local[name]} {name}\n" for name in names)
             (root / "hosts").write_text(lines + Path("/etc/hosts").read_text())
             mounts = [Mount(root / "hosts", Path("/etc/hosts")), *mounts]
-        _enter(mounts, [each for each in (*own, *hosts) if ":" not in each and not each.startswith("127.")])
+        _enter(
+            mounts,
+            [each for each in (*own, *hosts, *name_servers()) if ":" not in each and not each.startswith("127.")],
+        )
         _call("prctl", _DEATH_SIGNAL, signal.SIGTERM)
         return [
             socket.create_server((host, each.port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)

@@ -5,11 +5,12 @@ import json
 import os
 import shutil
 import socket
+import sqlite3
 import subprocess
 import sys
 import urllib.request
 import uuid
-from contextlib import suppress
+from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -54,6 +55,13 @@ def count(port):
         counter.recv(9)
 
 
+def book(file, item):
+    with closing(sqlite3.connect(file)) as db, db:
+        db.execute("CREATE TABLE IF NOT EXISTS orders (item)")
+        before = db.execute("SELECT count(*) FROM orders").fetchall()
+        return before, db.execute("INSERT INTO orders VALUES (?)", [item]).lastrowid
+
+
 def process_id():
     return os.getpid()
 
@@ -67,6 +75,8 @@ def brief_work(text, behaviour):
     ask(messages, f"{text} {os.getpid() if behaviour.get('tells_pid') else ''}")
     if port := behaviour.get("counter"):
         steady(count)(port)
+    for file in behaviour.get("databases", ()):
+        ask(messages, f"Booked {book(file, behaviour.get('item', 'tea'))}")
     post("/pay", {"worker": steady(process_id)() if behaviour.get("posts_pid") else 0, "reply": {"echo": None}})
     last = ask(messages, "Sum up.")
     MEMORY[:] = messages
@@ -131,6 +141,8 @@ class Handler(BaseHTTPRequestHandler):
 
 if url := os.environ.get("CURL"):
     subprocess.run(["env", "-i", shutil.which("curl"), "-s", url], check=False)
+if "--connect" in sys.argv:
+    socket.create_connection((sys.argv[-2], int(sys.argv[-1]))).close()
 if "--stray" in sys.argv:
     stray()
 ThreadingHTTPServer(("127.0.0.1", 0), Handler).serve_forever()

@@ -1,16 +1,19 @@
 """``test --kill``, as a user meets it: a task is recorded under ``run --``, tested, and mended as advised."""
 
 import asyncio
+import json
 import re
 import shutil
 import sys
 from contextlib import closing
+from functools import partial
 
 import pytest
 import pytest_asyncio
 
 from sidecar.ops.readonly import open_journals
 from sidecar.tools.regression import namespace
+from sidecar.tools.regression.refusals import name_servers
 from tests.integration.forks.project import AGENT, Project
 from tests.integration.support.puppet import Upstream
 from tests.integration.support.raw_agent import RawAgent
@@ -84,7 +87,7 @@ async def test_an_unrecorded_counter_fails_is_not_reached_and_passes_as_advised(
     task = await project.task("Count.", brief=1, counter=port)
     status, _, out = await killed(project, task)
     assert (status, len(got), f"cause: the agent used 127.0.0.1:{port}, which is not" in out) == (1, 1, True), out
-    flags = re.search(r"--record-repeatable \S+(?=,)", out)[0], re.search(r"option and (--allow \S+)", out)[1]
+    flags = re.search(r"--record-repeatable [^\s,]+", out)[0], re.search(r"option and (--allow \S+)", out)[1]
     assert (await killed(project, task, "--kills", "1", *" ".join(flags).split()))[:2] == (0, ["0 0 0 same"])
     assert len(got) == 4
 
@@ -167,3 +170,50 @@ async def test_an_ordinary_user_gets_the_namespaces_with_packages_that_cannot_be
     """
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", script, stderr=asyncio.subprocess.PIPE)
     assert ((await process.communicate())[1], process.returncode) == (b"", 0)
+
+
+@pytest.mark.usefixtures("contained")
+@pytest.mark.parametrize("when", ["start", pytest.param("task", marks=matrix)])
+async def test_a_server_that_the_export_does_not_know_is_named_with_its_option(project, counter, when):
+    port, got = counter
+    export = await project.export(await project.task("Count.", brief=1))
+    project.edit(brief=1, counter=port * (when == "task"))
+    agent = [*AGENT, *["--connect", "localhost", str(port)] * (when == "start")]
+    done = await project.run("test", export, "--", *agent)
+    named = re.findall(r"only with --allow (\S+)", done.out)
+    assert (done.status, named, got) == (1, [f"127.0.0.1:{port}"], []), done
+    assert (await project.run("test", export, "--allow", *named, "--", *agent)).status == 0
+
+
+@matrix
+@pytest.mark.usefixtures("contained")
+@pytest.mark.skipif(not name_servers(), reason="the machine has no name server")
+async def test_so_is_a_name_that_the_tests_network_cannot_resolve(project):
+    export = await project.export(await project.task("Count.", brief=1))
+    done = await project.run("test", export, "--", *AGENT, "--connect", "cache.invalid", "6379")
+    assert re.findall(r"only with --allow (\S+)", done.out) == ["cache.invalid:PORT"], done
+
+
+@pytest.mark.parametrize(
+    "options", ["", *(pytest.param(each, marks=matrix) for each in ("--uncontained", "--kill --kills 1"))]
+)
+async def test_an_export_with_sqlite_writes_passes_in_another_checkout(
+    project, dhp_replay, monkeypatch, tmp_path, options
+):
+    files = ["shop.db", "data/shop.db"]
+    (project.directory / "data").mkdir(exist_ok=True)
+    await project.task("Book.", brief=1, databases=files[:1])
+    export = await project.export(await project.task("Book.", brief=1, databases=files))
+    (project.copy(tmp_path) / "shop.db").unlink()
+    for name, value in project.env.items():
+        monkeypatch.setenv(name, value)
+    replay = partial(dhp_replay, export, command=AGENT, cwd=tmp_path, options=options.split())
+    away = project.directory.rename(project.directory.with_name("away"))
+    try:
+        await asyncio.to_thread(replay)
+    finally:
+        away.rename(project.directory)
+    if not options:
+        (tmp_path / "behaviour.json").write_text(json.dumps({"brief": 1, "databases": files, "item": "cake"}))
+        with pytest.raises(pytest.fail.Exception, match="FAIL"):
+            await asyncio.to_thread(replay)

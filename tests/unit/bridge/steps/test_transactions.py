@@ -164,3 +164,22 @@ def test_the_review_of_a_statement_gives_its_reason():
     ledger = CallLedger()
     ledger.apply({"phase": "held", "call": 1, "label": "SQL SELECT", "reason": "diverged", "use": NO_ROWS})
     assert NO_ROWS in ledger.review()["detail"]
+
+
+@pytest.mark.parametrize(
+    ("opened", "root", "exported"),
+    [
+        ("/ci/shop.db", "/ci", "/ann/shop.db"),
+        ("/ci/data/shop.db", "/ci", "/ann/data/shop.db"),
+        ("/ci/other.db", "/ci", "/ci/other.db"),
+        ("/srv/shop.db", "/ci", "/srv/shop.db"),
+        ("/ann/moved.db", "/ann", "/ann/moved.db"),
+    ],
+)
+def test_a_tests_file_stands_for_the_exported_one_at_the_same_relative_path(opened, root, exported):
+    [(_, intent), _] = write(1, "a")
+    files = ("/ann/data/shop.db", "/ann/shop.db", "/ann/data/moved.db")
+    recorded, _ = loaded(
+        [(at, intent | {"call": at, "target": f"sql:{each}"}) for at, each in enumerate(files, 1)]
+    )
+    assert recorded.exported_target(f"sql:{opened}", [root]) == f"sql:{exported}"
