@@ -13,9 +13,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import product
 from typing import Any, Final, NamedTuple
 
+from bridge.calls.credentials import REDACTED
+from bridge.calls.keys import COMMANDS, FUNCTIONS
 from bridge.jsontext import Json, write
 
 _ID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{10,}", re.IGNORECASE)
+_IP_ADDRESS, _CHANGED = r"\d+(?:\.\d+){3}", "\0"
+_NUMBER: Final = re.compile(rf"({_IP_ADDRESS})|\d\d+")
+"""An IP address, or else a number that may be a process id or a time."""
+_PICKED_PORT: Final = re.compile(r"\A(?:localhost|127\.0\.0\.1|\[\[\]::1\]):([3-6]\d{4})(?!\d)")
+_ANY_NUMBER, _ANY_PICKED_PORT = "[0-9]*", "[3-6][0-9][0-9][0-9][0-9]"
 
 Mark = Mapping[str, Any]
 
@@ -32,7 +39,7 @@ _PLACES: Final = {
     "$": "its body",
 }
 _COMBINED_MAX: Final = 8
-_RUN, _SQL, _MAIL, _FUNCTION = "RUN ", "SQL ", "SMTP ", "POST @functions#"
+_RUN, _SQL, _MAIL, _FUNCTION = "RUN ", "SQL ", "SMTP ", f"POST {FUNCTIONS}#"
 _COMMAND_LABEL_MAX: Final = 80
 
 
@@ -70,7 +77,7 @@ _GETS_RESULT: Final = "The agent gets the result that you give, or else an empty
 _HARMLESS: Final = "If it does no harm to make this call twice, {declaration}."
 _SAME_REQUEST: Final = (
     "Make the agent repeat its calls exactly. If a time or an id in a prompt has led it astray, start the sidecar "
-    "with --record-masks time,uuid. " + _HARMLESS
+    "with --record-masks time,uuid. {ignore}" + _HARMLESS
 )
 _SQL_HARMLESS: Final = "If it does no harm to repeat this database's writes, {declaration}."
 _COMMIT: Final = (
@@ -314,7 +321,7 @@ CASES: Final[Mapping[str, Case]] = {
                 "The agent gets the task's first message again, and then the client's answers.",
             ),
         ),
-        "If that place never holds a question, {declaration}.",
+        "Keep questions in a recorded database or in a framework's session.{if_no_question}",
     ),
     "secret_reused": Case(
         "May the next run draw a new secret?",
@@ -526,56 +533,122 @@ def _arguments(choice: Choice, step: str | None) -> list[str]:
 
 def _words(mark: Mark) -> dict[str, str]:
     call, step = str(mark.get("call", "")), str(mark.get("step", ""))
-    flag, name = _declaration(mark, call)
-    is_http = flag == "repeatable" and not call.startswith((_RUN, _SQL, _MAIL, "POST stdio:"))
-    start = f"start the sidecar with --record-{flag} {quoted(name)}"
-    idempotent = (
-        f"If the server honours Idempotency-Key, start the sidecar with --record-idempotent {quoted(name)}. "
-    )
+    is_http = not call.startswith((_RUN, _SQL, _MAIL, _FUNCTION, "POST stdio:"))
+    declaration = _declaration(mark, call)
+    idempotent = declaration.replace("--record-repeatable", "--record-idempotent")
+    ignore = 'If a value that differs does not tell calls apart, leave it out with @recorded(ignore="NAME"). '
     return {
         "call": _SQL + mark["statement"] if "statement" in mark else call.removeprefix(_RUN),
         "step": step,
         "action": step.partition(": ")[2],
         "use": mark.get("use", "its outcome is not known"),
         "seen": f" It was seen that the agent {mark['use']}." if mark.get("use") else "",
-        "key": f", by its idempotency key {mark['key']}" if mark.get("key") and (is_http or not call) else "",
-        "declaration": start if flag else "decorate the function with @recorded(repeatable=True)",
-        "idempotent": idempotent if is_http else "",
+        "key": f", by its idempotency key {mark['key']}" if mark.get("key") and is_http else "",
+        "declaration": declaration,
+        "idempotent": f"If the server honours Idempotency-Key, {idempotent}. " if is_http else "",
+        "ignore": ignore if call.startswith(_FUNCTION) else "",
+        "if_no_question": f" If that place never holds a question, {declaration}." if "place" in mark else "",
     }
 
 
-def _declaration(mark: Mark, call: str) -> tuple[str, str]:
-    """Returns the end of the ``--record-`` flag and the name that declare a call; no flag for a function."""
-    reason, name = mark.get("reason"), call.partition(" ")[2]
+def _declaration(mark: Mark, call: str) -> str:
+    """Returns how to declare that a call or a use may be repeated."""
+    start = "start the sidecar with"
     if call.startswith(_FUNCTION):
-        return "", ""
+        return "decorate the function with @recorded(repeatable=True)"
+    if "places" in mark or "place" in mark:
+        return f"{start} {repeatable_option(mark['places'] if 'places' in mark else [mark['place']])}"
     if call.startswith(_SQL):
-        is_statement = reason == "diverged" and "use" in mark
-        return "except" if is_statement else "repeatable", _glob(mark.get("database", "DATABASE"))
-    if call.startswith(_RUN):
-        return "repeatable", f"@commands#{_glob(name)}{'*' * (len(name) >= _COMMAND_LABEL_MAX)}"
-    if reason == "unrecorded":
-        return "repeatable", ",".join(dict.fromkeys(map(_glob, mark.get("places", ()))))
-    if reason == "open_question":
-        return "repeatable", _glob(mark.get("place", "PLACE"))
-    return "repeatable", name.partition("#")[0] if call.startswith(_MAIL) else name
+        database = _place_pattern(mark.get("database", "DATABASE"))
+        if not (mark.get("reason") == "diverged" and "use" in mark):
+            return f"{start} --record-repeatable {quoted(database)}"
+        # A repeatable database is still replayed. Without a scheme, a server's would be taken for a URL.
+        scheme = "" if database.startswith("/") else "postgresql://"
+        return f"{start} --record-except {quoted(scheme + database)}"
+    return f"{start} {_call_option(mark, call)}"
 
 
-def avoided(call: str) -> str:
-    """Returns how to declare a call repeatable, from its label."""
-    return _words({"call": call})["declaration"]
+def _call_option(mark: Mark, call: str) -> str:
+    """Returns the option for a request, a mail or a command. Labels have no secrets, and a command's is cut."""
+    name = call.partition(" ")[2]
+    is_command = call.startswith(_RUN)
+    is_cut = is_command and len(name) >= _COMMAND_LABEL_MAX
+    earlier = (each.partition(" (")[2].removesuffix(")") for each in mark.get("skipped", ()))
+    varied = next(filter(None, (_with_changes_marked(call, each, is_cut=is_cut) for each in earlier)), "")
+    text = varied.partition(" ")[2] or name
+    if is_command:
+        pieces = (re.sub(r"(\[[a-z]*)?\Z", REDACTED, text, count=1) if is_cut else text).split(REDACTED)
+    else:
+        pieces = (text.partition("#")[0] if call.startswith(_MAIL) else text).split("*")
+    pattern = f"{COMMANDS}#" * is_command + "*".join(map(_glob, pieces))
+    if varied:
+        return f"--record-repeatable {quoted(pattern.replace(_CHANGED, '*'))}"
+    option = _option([pattern])
+    if is_command and " " not in name:  # a sidecar that stores no requests keeps only this word
+        return f"{option} and add the arguments of the command to that, if it has any"
+    return option + " and write * for any part that changes" * (is_command and mark.get("reason") == "diverged")
+
+
+def _with_changes_marked(label: str, earlier: str, *, is_cut: bool) -> str:
+    """Returns a label with ``_CHANGED`` for each number or id that an earlier run had otherwise.
+
+    It returns "" if there is none, or if the two differ in anything else, such as a word or an IP address.
+    """
+    new, old = (re.findall(rf"{_IP_ADDRESS}|\w+|\W", each) for each in (label, earlier))
+    if is_cut:  # a longer number moves the cut
+        count = min(len(new), len(old)) - 1
+        old = old[:count] + new[count:]
+    changed = [one + other for one, other in zip(new, old, strict=False) if one != other]
+    if len(new) != len(old) or not changed or not all(re.fullmatch(r"\w*\d\w*", each) for each in changed):
+        return ""
+    return "".join(one if one == other else _CHANGED for one, other in zip(new, old, strict=True))
+
+
+def avoided(call: str, database: str = "DATABASE") -> str:
+    """Returns how to declare a call repeatable that differs in a re-run, from its label."""
+    return _declaration({"reason": "diverged", "database": database}, call)
+
+
+def repeatable_option(names: Iterable[str]) -> str:
+    """Returns in words the ``--record-repeatable`` that covers some paths or addresses, in later runs too."""
+    return _option([*map(_place_pattern, names)])
 
 
 def declared(names: Iterable[str]) -> str:
-    """Returns the argument of ``--record-repeatable`` for some paths or addresses, for a shell.
+    """Returns the argument of ``--record-repeatable`` for some paths or addresses, for a shell."""
+    return _argument(map(_place_pattern, names))
 
-    In a path, a UUID or a long hexadecimal id stands for any other: the next conversation's file has another.
+
+def _option(patterns: Sequence[str]) -> str:
+    """Returns an option, and a wider one if it has a number.
+
+    Only the user knows whether that is a process id or an amount, and a random port or a database's.
     """
-    globs = (
-        _ID.sub(lambda found: re.sub(r"[^-]", "?", found[0]), _glob(each)) if each.startswith("/") else _glob(each)
-        for each in names
+    exact, wider = _argument(patterns), _argument(map(_with_any_number, patterns))
+    other = (
+        f" (or, if its number changes from run to run and any other is as harmless, --record-repeatable {wider})"
     )
-    return quoted(",".join(dict.fromkeys(globs)))
+    return f"--record-repeatable {exact}" + other * (wider != exact)
+
+
+def _argument(patterns: Iterable[str]) -> str:
+    return quoted(",".join(dict.fromkeys(patterns)))
+
+
+def _place_pattern(name: str) -> str:
+    """In a path, an id stands for any other: the next conversation's file has another."""
+    return _with_any_id(_glob(name)) if name.startswith("/") else _glob(name)
+
+
+def _with_any_id(pattern: str) -> str:
+    return _ID.sub(lambda found: re.sub(r"[^-]", "?", found[0]), pattern)
+
+
+def _with_any_number(pattern: str) -> str:
+    """Widens the numbers and ids in a path or a command, and a local port that the system may have picked."""
+    host = re.sub(r"(?s)(?:@|(?<![:/])/).*", "", pattern)
+    rest = _NUMBER.sub(lambda found: found[1] or _ANY_NUMBER, _with_any_id(pattern.removeprefix(host)))
+    return _PICKED_PORT.sub(lambda found: found[0].removesuffix(found[1]) + _ANY_PICKED_PORT, host) + rest
 
 
 def _glob(text: str) -> str:

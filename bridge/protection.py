@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from bridge.a2a.turns.repeats import is_declared, unrecorded_uses
-from bridge.advice import declared, described
+from bridge.advice import described, repeatable_option
 from bridge.calls.coding_agents import is_coding_agent
 from bridge.jsontext import Json
 from bridge.lifecycle import answered
@@ -74,7 +74,7 @@ def remedy(use: Use) -> str:
         if verb in ("used", "started")
         else "give --workspace a directory that holds it"
     )
-    return f"{protect}; or, if a repeat does no harm, give the sidecar --record-repeatable {declared([name])}"
+    return f"{protect}; or, if a repeat does no harm, give the sidecar {repeatable_option([name])}"
 
 
 def in_words(uses: Sequence[Use]) -> str:

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Final, NamedTuple
 
-from bridge.advice import avoided, declared
+from bridge.advice import avoided, declared, repeatable_option
 from bridge.calls import drift
-from bridge.calls.keys import COMMANDS, Call, differences, outline
+from bridge.calls.keys import COMMANDS, DATABASES, Call, differences, outline
 from bridge.calls.requests import StoredRequest
 from bridge.forks.regression import Comparison, Expected, Match
 from bridge.steps.history import History
@@ -134,7 +134,8 @@ class Kill(Comparison):
                 Fault(cause, f"if that text does not matter, list it in --record-masks; else {_STEADY}")
             )
         elif call.effect.guarded or self._is_guarded_command(found.recording):
-            self.cost.note_review(Fault(cause, f"{_STEADY}. Or, if a repeat does no harm, {avoided(call.label)}"))
+            declaration = avoided(call.label, call.target.removeprefix(DATABASES))
+            self.cost.note_review(Fault(cause, f"{_STEADY}. Or, if a repeat does no harm, {declaration}"))
             self.note_difference(cause)
 
     def _note_lost_turns(self, found: Match, recorded: StoredRequest | None, now: _Made) -> None:
@@ -178,9 +179,7 @@ def faults_of(uses: Iterable[tuple[str, str]], *, is_hooked: bool = True) -> lis
             Fault(
                 f"the agent {verb} {name}, which is not recorded, so a re-run does that again",
                 f"{protect}, and record the task again. Or, if a repeat does no harm, give the sidecar "
-                f"--record-repeatable {declared([name])}"
-                + f", and run this test with that option and{allow}"
-                * bool(allow),
+                f"{repeatable_option([name])}" + f", and run this test with that option and{allow}" * bool(allow),
             )
         )
     return faults

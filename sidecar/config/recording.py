@@ -62,7 +62,7 @@ class RecordedHost:
 
 def _targets(items: str) -> list[str]:
     """Returns a list's declarations without a scheme or a trailing slash, and with the target in lower case."""
-    plain = (_database(each) if _names_database(each) else each for each in items.split(","))
+    plain = (name for each in items.split(",") for name in (_places(each) if _names_database(each) else [each]))
     bare = (re.sub(r"(?i)\Ahttps?://", "", each).rstrip("/") for each in plain)
     return [re.sub(r"\A[^/#]+", lambda target: target[0].lower(), each) for each in bare if each]
 
@@ -258,7 +258,8 @@ class RecordOptions:
         if target in self.upstreams() or target.startswith("stdio:") or target == FUNCTIONS:
             return True
         if target.startswith(DATABASES):
-            return every_host and not is_declared(target, [*map(_database, self.except_hosts.split(","))])
+            places = [name for each in self.except_hosts.split(",") for name in _places(each)]
+            return every_host and not is_declared(target, places)
         if target == COMMANDS:
             return every_host and self.commands != "off"
         address = urlsplit(f"//{target}")
@@ -290,10 +291,14 @@ def _names_database(item: str) -> bool:
     return declared_form(item) != item.rstrip("/") or item.startswith(("/", "./", "../", "~/"))
 
 
-def _database(item: str) -> str:
+def _places(item: str) -> list[str]:
+    """Returns the names of a database or a file. The hook reports some paths with their links unresolved."""
     found = declared_form(item)
     is_path = found.startswith(("/", ".", "~")) or (item.lower().startswith("sqlite") and found != item)
-    return str(Path(found).expanduser().resolve()) if is_path else found
+    if not is_path:
+        return [found]
+    path = Path(found).expanduser()
+    return [*dict.fromkeys(map(str, (path.resolve(), path.absolute())))]
 
 
 def _hosts(name: str, items: str) -> tuple[RecordedHost, ...]:

@@ -152,7 +152,9 @@ class UnrecordedUses:
         if run is None or path not in run.watched_files:
             return {}
         with suppress(CallRefused):
-            self._steps.journal(run).append(question_entry(f"it reads {path}, which it has appended to"))
+            self._steps.journal(run).append(
+                question_entry(f"it reads {path}, which it has appended to") | {"place": path}
+            )
         await run.stop()
         return {"refused": "the task waits for an operator's review"}
 

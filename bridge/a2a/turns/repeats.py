@@ -15,7 +15,7 @@ from typing import Final
 
 from bridge.a2a.protocol.dialect import INPUT_REQUIRED, state_of
 from bridge.a2a.task.journal_fold import message_of
-from bridge.advice import declared
+from bridge.advice import repeatable_option
 from bridge.calls.ledger import OPEN_QUESTION, STORED_SESSION, STORES_FORMAT, CallLedger, CallPhase
 from bridge.errors import FormatNewer
 from bridge.journal import TERMINAL, Entry, Kind
@@ -64,7 +64,7 @@ def in_words(uses: Uses) -> str:
     named = [*uses][:_NAMED_MAX]
     return (
         f"the agent {', '.join(f'{verb} {name}' for verb, name in named)}, which is not recorded. If it does no "
-        f"harm to repeat that, start the sidecar with --record-repeatable {declared(name for _, name in named)}"
+        f"harm to repeat that, start the sidecar with {repeatable_option(name for _, name in named)}"
     )
 
 

@@ -81,7 +81,9 @@ def body_of(identity: Identity) -> bytes:
 
 def is_declared(text: str, patterns: Sequence[str]) -> bool:
     """Returns whether one of ``record.repeatable`` names a command, as ``@commands#TEXT`` or ``@commands``."""
-    return any(fnmatchcase(name, each) for each in patterns for name in (COMMANDS, f"{COMMANDS}#{text}"))
+    shown = " ".join(text.split()).rstrip("/")  # a label has single spaces, and a declaration no final slash
+    names = (COMMANDS, f"{COMMANDS}#{text}", f"{COMMANDS}#{shown}")
+    return any(fnmatchcase(name, each) for each in patterns for name in names)
 
 
 def places(root: str, exclusions: Exclusions | None, temporary: Collection[str], named: Sequence[str]) -> Json:

@@ -10,8 +10,8 @@ import pytest
 
 import bridge
 from bridge.a2a.turns import repeats
-from bridge.advice import CASES, SERVER_ARGUMENTS, advice, case_of, quoted
-from bridge.calls.keys import CallRules, Effect, describe
+from bridge.advice import CASES, SERVER_ARGUMENTS, advice, case_of, quoted, repeatable_option
+from bridge.calls.keys import FUNCTIONS, CallRules, Effect, describe
 from bridge.calls.ledger import CallLedger
 from bridge.review import resolution
 from bridge.run import transitions
@@ -32,7 +32,7 @@ REVIEWS = {
     "unknown_effect/sql_replay": review("unknown_effect", INSERT, use="it is lost", statement="INSERT …"),
     "diverged": review("diverged", differs=[SERVER_ARGUMENTS], skipped=["call-1"]),
     "diverged/fork": review("diverged", "SMTP mail:25#send") | {"fork": True},
-    "diverged/unused": review("diverged", "POST @functions#pay", happened=True),
+    "diverged/unused": review("diverged", f"POST {FUNCTIONS}#pay", happened=True),
     "diverged/sql": review("diverged", INSERT, differs=["$.values"], because=["a value differs"]),
     "diverged/sql_statement": review("diverged", INSERT, use="it is lost"),
     "unrecorded": {"reason": "unrecorded", "use": "used a:1", "places": ["a:1"]},
@@ -82,19 +82,50 @@ def test_several_questions_are_answered_by_one_command():
 
 
 def declared(asked):
-    return shlex.split(advice("T", asked)["questions"][0]["avoid"].partition("--record-repeatable ")[2][:-1])
+    return shlex.split(advice("T", asked)["questions"][0]["avoid"].partition("--record-repeatable ")[2][:-1])[:1]
 
 
 def test_the_suggested_declaration_covers_the_call():
     rules = CallRules(repeatable=declared(review("unknown_effect")))
     assert describe("shop:80", "POST", "/v1/pay", {}, b"{}", rules=rules).effect is Effect.REPEATABLE
-    for text in ("rm a,b [x] 'it'", "echo " + "x" * 99):
-        [pattern] = declared(review("unknown_effect", f"RUN {text[:80]}"))
+    for text in ("rm a,b [x] 'it'", "echo " + "x" * 99, "make", "cd  a\nmake"):
+        [pattern] = declared(review("unknown_effect", f"RUN {' '.join(text.split())[:80]}"))
         assert (command.is_declared(text, [pattern]), "," in pattern) == (True, False)
     ledger = CallLedger()
     ledger.apply({"phase": "intent", "call": 1, "label": INSERT, "target": "sql:/a b.db", "effect": "once"})
     assert transaction.is_declared("sql:/a b.db", declared(ledger.review()))
     assert "--record-repeatable '/a b'" in repeats.in_words({("wrote", "/a b"): True})
+
+
+@pytest.mark.parametrize(
+    ("seen", "later", "other"),
+    [
+        ("127.0.0.1:41234", "127.0.0.1:59001", "127.0.0.1:6379"),
+        ("[::1]:41234", "[::1]:33001", "[::1]:5432"),
+        ("/run/app-4711.sock", "/run/app-12001.sock", "/run/app-db.sock"),
+        ("@worker-4711", "@worker-815", "@worker"),
+    ],
+)
+def test_a_number_that_may_change_gets_a_second_declaration(seen, later, other):
+    exact, wider = re.findall(r"--record-repeatable '?([^' ]+)", repeatable_option([seen]))
+    assert [repeats.is_declared(each, [exact]) for each in (seen, later, other)] == [True, False, False]
+    assert [repeats.is_declared(each, [wider]) for each in (seen, later, other)] == [True, True, False]
+    assert repeatable_option(["10.0.0.17:41234", "localhost:6379"]).count("--record") == 1
+
+
+@pytest.mark.parametrize(
+    ("call", "earlier", "pattern"),
+    [
+        ("POST 127.0.0.1:41234/pay", "POST 127.0.0.1:39001/pay", "127.0.0.1:*/pay"),
+        ("POST shop/v1/workers/7", "POST shop/v1/workers/12", "shop/v1/workers/*"),
+        ("RUN kill -15 4711", "RUN kill -15 815", "@commands#kill -15 *"),
+        ("RUN echo 1000 " + "x" * 70, "RUN echo 999 " + "x" * 71, f"@commands#echo * {'x' * 70}*"),
+        ("POST shop/refund", "POST shop/pay", "shop/refund"),
+        ("POST 10.0.0.1/pay", "POST 10.0.0.2/pay", "10.0.0.1/pay"),
+    ],
+)
+def test_a_number_that_has_changed_between_runs_is_not_named(call, earlier, pattern):
+    assert declared(review("diverged", call, skipped=["call-1 (POST a)", f"call-2 ({earlier})"])) == [pattern]
 
 
 def test_changed_arguments_of_a_server_are_not_blamed_on_credentials():
