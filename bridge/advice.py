@@ -13,8 +13,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import product
 from typing import Any, Final, NamedTuple
 
-from bridge.calls.credentials import REDACTED
-from bridge.calls.keys import COMMANDS, FUNCTIONS
 from bridge.jsontext import Json, write
 
 _ID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{10,}", re.IGNORECASE)
@@ -39,7 +37,8 @@ _PLACES: Final = {
     "$": "its body",
 }
 _COMBINED_MAX: Final = 8
-_RUN, _SQL, _MAIL, _FUNCTION = "RUN ", "SQL ", "SMTP ", f"POST {FUNCTIONS}#"
+_RUN, _SQL, _MAIL, _FUNCTION = "RUN ", "SQL ", "SMTP ", "POST @recorded#"
+_REDACTED: Final = "[redacted]"
 _COMMAND_LABEL_MAX: Final = 80
 
 
@@ -577,10 +576,10 @@ def _call_option(mark: Mark, call: str) -> str:
     varied = next(filter(None, (_with_changes_marked(call, each, is_cut=is_cut) for each in earlier)), "")
     text = varied.partition(" ")[2] or name
     if is_command:
-        pieces = (re.sub(r"(\[[a-z]*)?\Z", REDACTED, text, count=1) if is_cut else text).split(REDACTED)
+        pieces = (re.sub(r"(\[[a-z]*)?\Z", _REDACTED, text, count=1) if is_cut else text).split(_REDACTED)
     else:
         pieces = (text.partition("#")[0] if call.startswith(_MAIL) else text).split("*")
-    pattern = f"{COMMANDS}#" * is_command + "*".join(map(_glob, pieces))
+    pattern = "@commands#" * is_command + "*".join(map(_glob, pieces))
     if varied:
         return f"--record-repeatable {quoted(pattern.replace(_CHANGED, '*'))}"
     option = _option([pattern])
@@ -592,8 +591,10 @@ def _call_option(mark: Mark, call: str) -> str:
 def _with_changes_marked(label: str, earlier: str, *, is_cut: bool) -> str:
     """Returns a label with ``_CHANGED`` for each number or id that an earlier run had otherwise.
 
-    It returns "" if there is none, or if the two differ in anything else, such as a word or an IP address.
+    It returns "" if there is none, or if the two differ in anything else, such as a word, a host or a program.
     """
+    if re.split(r"[ :/=]", label)[:2] != re.split(r"[ :/=]", earlier)[:2]:
+        return ""
     new, old = (re.findall(rf"{_IP_ADDRESS}|\w+|\W", each) for each in (label, earlier))
     if is_cut:  # a longer number moves the cut
         count = min(len(new), len(old)) - 1

@@ -238,13 +238,13 @@ class Transactions:
         An export does not say in which directory its agent ran. So a file stands for the one whose path ends
         like its own from one of the ``roots``, unless that one is below the root too.
         """
-        recorded = {each for each in self._targets if each.startswith(f"{DATABASES}/")}
+        recorded = [each for each in sorted(self._targets) if each.startswith(f"{DATABASES}/")]
         starts = (f"{DATABASES}{each.rstrip('/')}/" for each in roots)
         start = next(filter(target.startswith, starts), "")
         if not start or target in recorded:
             return target
         alike = (each for each in recorded if each.endswith(f"/{target.removeprefix(start)}"))
-        return min(sorted(each for each in alike if not each.startswith(start)), key=len, default=target)
+        return min((each for each in alike if not each.startswith(start)), key=len, default=target)
 
     # --- whether the database has what the earlier runs wrote -------------------------------------------------
 

@@ -120,6 +120,7 @@ def test_a_number_that_may_change_gets_a_second_declaration(seen, later, other):
         ("POST shop/v1/workers/7", "POST shop/v1/workers/12", "shop/v1/workers/*"),
         ("RUN kill -15 4711", "RUN kill -15 815", "@commands#kill -15 *"),
         ("RUN echo 1000 " + "x" * 70, "RUN echo 999 " + "x" * 71, f"@commands#echo * {'x' * 70}*"),
+        ("POST shop1/pay", "POST shop2/pay", "shop1/pay"),
         ("POST shop/refund", "POST shop/pay", "shop/refund"),
         ("POST 10.0.0.1/pay", "POST 10.0.0.2/pay", "10.0.0.1/pay"),
     ],
