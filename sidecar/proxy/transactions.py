@@ -266,8 +266,7 @@ class DatabaseSession:
                 )
                 raise
         run = await RunTransactions.of(self._config, self._recorder, token)
-        if run is not None and "target" in request:
-            request["target"] = run.target_for(request["target"])
+        request |= {"target": run.target_for(request["target"])} if run and "target" in request else {}
         if operation == "commit":
             return await _Commit(self._config, request, run, self._go).answer(self._recorder, self._hung_up)
         if run is None:
