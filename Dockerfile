@@ -24,6 +24,12 @@ COPY sidecar sidecar
 RUN pip wheel -q --no-deps --no-build-isolation -w dist . \
  && pip --python /opt/dhp/bin/python install -q --no-compile --no-deps dist/*.whl
 
+# What an agent's container gets through the volume /dhp; see sidecar/launch/bundle.py.
+FROM ${BASE} AS bundle
+RUN apt-get -qq update && apt-get -qq install --no-install-recommends gcc patchelf
+COPY --from=builder /opt/dhp /opt/dhp
+RUN /opt/dhp/bin/python -m sidecar.launch.bundle
+
 # Debian's SQLite has the WAL-reset bug (docs/internals/stores.md), so take conda-forge's build of a fixed release, by hash. Its
 # builds for other processors need further libraries; there the image keeps the SQLite of its base.
 FROM ${BASE} AS sqlite
@@ -71,12 +77,16 @@ LABEL org.opencontainers.image.title="dhp-sidecar" \
       org.opencontainers.image.version="0.4.0" \
       org.opencontainers.image.licenses="MIT"
 COPY --from=builder /opt/dhp /opt/dhp
+COPY --from=bundle /opt/dhp/share/dhp-sidecar /opt/dhp/share/dhp-sidecar
+# A new volume gets this directory's owner.
+RUN install -d -o 10001 -g 10001 /dhp
 RUN python -c 'import sidecar.cli, sidecar.main, sidecar.ops.inspect, sidecar.ops.probe, alembic.command, sidecar.ops.client, httpx, httpcore' \
  && python -c 'import sidecar.launch.keeper, sidecar.tools.send'
 # No DHP_SIDECAR_INSECURE here: callers must be authenticated, unless the operator declares the network trusted.
 ENV PYTHONDONTWRITEBYTECODE=1 \
     DHP_SIDECAR_HOST=0.0.0.0 \
     DHP_SIDECAR_RECORD__DIRECTORY=/var/lib/dhp-sidecar/record \
+    DHP_SIDECAR_WORKSPACE__STATE_DIRECTORY=/var/lib/dhp-sidecar/workspaces \
     DHP_SIDECAR_STORE=sqlite:////var/lib/dhp-sidecar/journal.db
 USER 10001:10001
 VOLUME /var/lib/dhp-sidecar

@@ -18,6 +18,12 @@ from typing import Any
 
 #: Former module path to current module path.
 MOVED = {
+    "sidecar.agent.listeners": "sidecar.agent_side.listeners",
+    "sidecar.agent.sockets": "sidecar.agent_side.sockets",
+    "sidecar.launch.tree": "sidecar.agent_side.tree",
+    "sidecar.proxy.commands.ancestry": "sidecar.agent_side.commands",
+    "sidecar.proxy.commands.leftovers": "sidecar.agent_side.leftovers",
+    "sidecar.proxy.commands.shells": "sidecar.agent_side.shells",
     "bridge.calls.playback": "bridge.steps.playback",
     "bridge.a2a.dialect": "bridge.a2a.protocol.dialect",
     "bridge.a2a.extension": "bridge.a2a.protocol.extension",

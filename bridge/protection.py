@@ -23,6 +23,11 @@ UNOBSERVED_REMEDY: Final = (
     "if that is HTTP, send it through the recording proxy; otherwise make it safe to repeat, or give the sidecar "
     "--unrecorded review"
 )
+NOT_ATTACHED: Final = "the agent has not attached"
+HOW_TO_ATTACH: Final = (
+    "give its container the volume /dhp, LD_PRELOAD=/dhp/attach.so and process ids of its own, or start it with "
+    "dhp-sidecar exec --attach DIRECTORY; a static program, such as a Go binary, ignores LD_PRELOAD"
+)
 _NAMED_MAX: Final = 20
 _HEADLINES: Final = {
     PROTECTED: "protected",
@@ -55,14 +60,14 @@ def is_effect(verb: str, name: str, home: str) -> bool:
 def repeated_uses(handoff: Handoff, repeatable: Sequence[str], home: str) -> list[Use]:
     """Returns what a task has used that a re-run would use again, apart from what is declared harmless.
 
-    ``home`` is the user's home directory; see ``is_effect``.
+    ``home`` is the user's home directory, unless the journal has the agent's; see ``is_effect``.
     """
     coverage = handoff.coverage
     uses = unrecorded_uses(handoff.calls, repeatable, is_hooked=coverage.is_hooked)
     return [
         (verb, name)
         for verb, name in {**uses, **coverage.further}
-        if is_effect(verb, name, home) and not is_declared(name, repeatable)
+        if is_effect(verb, name, coverage.home or home) and not is_declared(name, repeatable)
     ]
 
 
@@ -90,11 +95,13 @@ class Protection(NamedTuple):
         verdict: ``PROTECTED``, ``PROTECTED_EXCEPT`` or ``NOT_OBSERVED``.
         uses: what a re-run would repeat. Of a task that was not observed, they are only what was seen.
         harmless: the further uses, which were declared repeatable.
+        was_unattached: see ``Coverage``.
     """
 
     verdict: str
     uses: Sequence[Use]
     harmless: Sequence[Use]
+    was_unattached: bool = False
 
     @classmethod
     def of(cls, handoff: Handoff, home: str) -> Protection:
@@ -103,7 +110,9 @@ class Protection(NamedTuple):
         uses = [each for each in found if each[1] not in coverage.declared]
         is_observed = coverage.is_hooked and not (coverage.has_gap or coverage.is_unconfirmed)
         verdict = (PROTECTED_EXCEPT if uses else PROTECTED) if is_observed else NOT_OBSERVED
-        return cls(verdict, uses, [each for each in found if each[1] in coverage.declared])
+        return cls(
+            verdict, uses, [each for each in found if each[1] in coverage.declared], coverage.was_unattached
+        )
 
     @property
     def headline(self) -> str:
@@ -120,6 +129,7 @@ class Protection(NamedTuple):
         return [
             *(f"not recorded: {_named(each)} ({self._remedy(each)})" for each in self.uses),
             *(f"not recorded: {_named(each)} (declared repeatable)" for each in self.harmless),
+            *[f"{NOT_ATTACHED} ({HOW_TO_ATTACH})"] * self.was_unattached,
         ]
 
     def _remedy(self, use: Use) -> str:
@@ -133,6 +143,7 @@ class Protection(NamedTuple):
                 {"verb": verb, "name": name, "remedy": self._remedy((verb, name))} for verb, name in self.uses
             ],
             "repeatable": [name for _, name in self.harmless],
+            **({"attached": False} if self.was_unattached else {}),
         }
 
 

@@ -233,6 +233,32 @@ def _split_command(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[st
     return arguments[:end], arguments[end + 1 :]
 
 
+def _exec(config: Config, args: argparse.Namespace, env: Mapping[str, str]) -> int:
+    from sidecar.proxy.launcher import install, launch  # noqa: PLC0415 - cryptography
+
+    if config.user:
+        raise ConfigError("exec cannot run an agent as --user", "use run --, or start exec as that user")
+    if args.install is not None:
+        return install(config.record, args.install, args.program, env)
+    program = args.program[1:] if args.program[:1] == ["--"] else args.program
+    if config.attach:
+        return _attach(config, program, env)
+    return launch(config.record, program, for_agent(config, env))
+
+
+def _attach(config: Config, command: Sequence[str], env: Mapping[str, str]) -> int:
+    from sidecar.launch.attach import become_keeper  # noqa: PLC0415 - psutil
+
+    if not command:
+        raise ConfigError("exec needs a command", "for example: dhp-sidecar exec --attach DIR -- python agent.py")
+    try:
+        become_keeper(config.attach_path, command, for_agent(config, env))
+    except OSError as error:
+        hint = "let the agent's user read and enter it"
+        raise ConfigError(f"--attach {config.attach} cannot be opened: {error.strerror}", hint) from None
+    raise ConfigError(f"another agent is attached at {config.attach}", "stop it, or give each its own sidecar")
+
+
 def _with_config(
     args: argparse.Namespace, config: Config, arguments: Sequence[str], env: Mapping[str, str]
 ) -> int:
@@ -246,14 +272,7 @@ def _with_config(
 
         return send.run(config, args)
     if args.command == "exec":
-        from sidecar.proxy.launcher import install, launch  # noqa: PLC0415 - cryptography
-
-        if config.user:
-            raise ConfigError("exec cannot run an agent as --user", "use run --, or start exec as that user")
-        if args.install is not None:
-            return install(config.record, args.install, args.program, env)
-        program = args.program[1:] if args.program[:1] == ["--"] else args.program
-        return launch(config.record, program, for_agent(config, env))
+        return _exec(config, args, env)
     if args.command == "token":
         from sidecar.front.auth.tokens import add_key  # noqa: PLC0415 - the server's libraries
 
@@ -579,9 +598,9 @@ each kill would cost.
 
 def _exec_parser(commands: Actions) -> None:
     text = "start an agent with the variables that send its model and tool calls through the recording proxy"
-    epilog = "without --record or --record-hosts, exec asks the sidecar; docs/reference/recording.md has more"
+    epilog = "--attach protects it fully; otherwise only the sidecar's routes and hosts are recorded"
     parser = add_command(commands, "exec", text, epilog)
-    add_options(parser, ("record.routes", "record.hosts", "record.port", "record.directory", "config"))
+    add_options(parser, ("attach", "record.routes", "record.hosts", "record.port", "record.directory", "config"))
     parser.add_argument(
         "--install",
         metavar="DIR",
@@ -607,7 +626,7 @@ def _doctor_parser(commands: Actions) -> None:
     epilog = "exit codes: 0 a sidecar will work, 1 there is a problem, 2 usage or configuration error"
     parser = add_command(commands, "doctor", text, epilog)
     of_agent = (row.name for row in OPTIONS if row.flag and row.name.startswith("agent."))
-    add_options(parser, (*of_agent, "public_url", "group", "mode", "auth.mode", "config"))
+    add_options(parser, (*of_agent, "attach", "public_url", "group", "mode", "auth.mode", "config"))
     parser.add_argument(
         "--production", action="store_true", help="instead, check a running sidecar against docs/production.md"
     )

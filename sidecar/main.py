@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from urllib.parse import urldefrag, urlsplit
 
 import uvloop
@@ -26,13 +26,16 @@ import uvloop
 from bridge.calls.spend import leads_to_model
 from bridge.jsontext import parse
 from bridge.lifecycle.handoff import Handoff
+from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
 from bridge.steps.deploys import version_of
 from sidecar import hook
 from sidecar.agent import AgentSettings, GroupLink, GroupView, HttpAgentLink
+from sidecar.agent.address import loopback_port
 from sidecar.agent.gate import AgentGate
-from sidecar.agent.listeners import runs_as_this_user
 from sidecar.agent.siblings import SiblingClient
-from sidecar.agent.sockets import AgentSockets
+from sidecar.agent_side import sockets
+from sidecar.agent_side.client import AgentSideClient
+from sidecar.agent_side.listeners import runs_as_this_user
 from sidecar.api.http import WorkerApi
 from sidecar.cluster.node import Cluster, open_store_and_session
 from sidecar.cluster.workers import ClusterWorkStore
@@ -49,9 +52,11 @@ from sidecar.front.auth.gateways import GatewayTokens
 from sidecar.front.exposure import ExposureGuard
 from sidecar.front.sidecars import with_inquiries, with_parent_probes
 from sidecar.front.signing import STRIPPED, SignaturePolicy, signatures_of
+from sidecar.launch.attached import AttachListener, AttachServices, prepare_directory
 from sidecar.launch.boundary import prepare_user
 from sidecar.launch.launcher import Launcher
 from sidecar.launch.link import LaunchedLink
+from sidecar.launch.supervision import Services
 from sidecar.net.egress import AllowList
 from sidecar.net.hosts import only_known_hosts
 from sidecar.net.server import REUSE_S, App, ClientLimits, Server, bind, server
@@ -82,6 +87,7 @@ from sidecar.runtime.agent_state.cards import CardStore, group_card_key
 from sidecar.runtime.agent_state.inquiries import Inquiries
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup
+from sidecar.runtime.agent_state.memo import MemoWriter
 from sidecar.runtime.agent_state.runs import Runs
 from sidecar.runtime.agent_state.traces import TraceReservations
 from sidecar.runtime.agent_state.unrecorded import Sample
@@ -198,12 +204,13 @@ class Sidecar:
         signatures: how to treat the signatures of the agent's card.
         follows_host: the public URL is the default one; see ``FrontSettings``.
         authenticator: identifies callers, if the sidecar does that itself.
+        agent_side: the one that the proxy uses.
     """
 
     def __init__(  # noqa: PLR0913
         self, config: Config, store: Store, session: Session, metrics: Metrics, cluster: Cluster | None = None,
         signatures: SignaturePolicy = STRIPPED, *, follows_host: bool = False,
-        authenticator: Authenticator | None = None,
+        authenticator: Authenticator | None = None, agent_side: AgentSideClient | None = None,
     ) -> None:  # fmt: skip
         self.config, self.store, self.session, self.metrics, self.cluster = (
             config,
@@ -215,11 +222,12 @@ class Sidecar:
         self.keys, self._authenticator = _key_ring(config), authenticator
         self._proxy_session = session.session  # at a gateway, that of the sidecar to which it proxies
         gateway_tokens = GatewayTokens(self._gateway_keys)
+        self.agent_side = agent_side or AgentSideClient(config.agent_user)
         self.link = self._link(config, gateway_tokens)
         vault = Vault(self.keys)
         self.push_sender = HttpPushSender(vault, AllowList.parse(config.push.allow), config.push.timeout_s)
         self.tracing = tracing_of(os.environ, config.name, lambda: self.link.card)
-        self.env = Environment(config, HostClock(), metrics, self.tracing)
+        self.env = Environment(config, HostClock(), metrics, self.tracing, self.agent_side)
         directory_of = config.workspace.name_for if config.saves_files else None
         self.scheduler = RunScheduler(AgentSlots(config.max_running, directory_of, self.group_label))
         self.client_limits = _limit_memory(config, self.scheduler, metrics)
@@ -265,7 +273,6 @@ class Sidecar:
         lease = self.lease = OwnLease(env, self.session.session)
         peers = self.peers = PeerDirectory(env, lease, store.sessions)
         agent = self.agent = LocalAgent(env, link)
-        self.sockets = AgentSockets()
         hub = self.hub = StreamHub(store.cached_entries, store.watch, partial(unseal_response, self.push_sender))
         claimer = self.claimer = Claimer(env, lease, agent, store)
         self.credentials = ClientCredentials(env, self.push_sender, link)
@@ -339,13 +346,19 @@ class Sidecar:
         if config.gateway:
             settings = replace(settings, vouch=gateway_tokens.vouch)
             return GroupLink(self._group_view, settings, self._agent_changed)
-        if config.command:
-            return LaunchedLink(config, self._agent_changed)
+        if config.has_keeper:
+            return LaunchedLink(config, self.agent_side, self._agent_changed)
         return HttpAgentLink(config.agent.url, settings, self._agent_changed)
 
     def sample_sockets(self) -> Sample:
         """Returns the local agent's connections. It blocks."""
-        return Sample(*self.sockets.sample(self.link.endpoint, self.link.refused_at))
+        side, url = self.agent_side, self.config.agent.url
+        port = loopback_port(url) if url else None
+        return Sample(*side.call(sockets.sample, side.tree, port, self.link.refused_at, self._own_ports))
+
+    @cached_property
+    def _own_ports(self) -> frozenset[int]:
+        return sockets.own_ports()
 
     def reasons_not_ready(self) -> list[NotReady]:
         """Returns the reasons why clients should not be routed here (``ops.control.HealthSource``)."""
@@ -353,7 +366,7 @@ class Sidecar:
         issuer = (self._authenticator and self._authenticator.problem) or ""
         card = self.front.problem or ""
         now = Conditions(
-            "gateway" if config.gateway else "launcher" if config.command else "sidecar", self.link.reason,
+            "gateway" if config.gateway else "launcher" if config.has_keeper else "sidecar", self.link.reason,
             "" if card == issuer else card, issuer, self.requirement.problem,
             self.exposure.problem if self.exposure else "", lease.draining, lease.name if lease.superseded else "",
         )  # fmt: skip
@@ -375,20 +388,25 @@ class Sidecar:
         """Returns the conditions that degrade a sidecar without making it unready (``HealthSource``)."""
         found = [f"messages go to the agent unjournalled: {reason}"] if (reason := self.bypass.reason) else []
         found += filter(None, [self.requirement.operators_problem] if self.config.control_port else [])
+        found += [f"{NOT_ATTACHED}; {HOW_TO_ATTACH}"] if self.agent_side.is_unattached else []
         return found + (self.disk.warnings if self.disk else [])
 
     def production_check(self) -> ProductionCheck:
         """Creates the check behind ``doctor --production``."""
-        config = self.config
+        config, side = self.config, self.agent_side
 
         async def replicas() -> int:
             rows = await self.peers.live_sessions()
             return sum(row.group == self.lease.group and row.ready and not row.draining for row in rows)
 
         def shares_user() -> bool:
-            return bool(config.command) or runs_as_this_user(config.agent.url)
+            if self.env.is_supervised:
+                return not (side.container or side.user.is_other or side.uid != os.geteuid())
+            return bool(config.agent.url) and runs_as_this_user(loopback_port(config.agent.url))
 
-        return ProductionCheck(config, self.reasons_not_ready, replicas, self.metrics, shares_user)
+        return ProductionCheck(
+            config, self.reasons_not_ready, replicas, self.metrics, shares_user, lambda: side.is_unattached
+        )
 
     def orders(self) -> CarryOut:
         """Creates the handler for operators' orders about tasks."""
@@ -585,15 +603,18 @@ async def serve(  # noqa: PLR0915
     signatures = signatures_of(config.front)  # first, so that a bad key leaves nothing open
     authenticator = authenticator_of(config.auth)
     prepare_user(config)
+    if config.attaches:
+        prepare_directory(config)
     secrets = [each.decode() for each in peer_secrets(config)]
-    operators = Operators(config.operator_token_file, secrets, config.agent_user.uid)
+    operators = Operators(config.operator_token_file, secrets, config.agent_user.uid, attaches=config.attaches)
     listener = bind(config.host, config.port, "the A2A server")
     control = _bind_or_move(config, "control_port", "the control server") if config.control_port else None
     if config.grpc_port and not {"grpc_port", "public_grpc"} & config.explicit:
         with _bind_or_move(config, "grpc_port", "the gRPC side") as probe:  # opened later, if the card offers gRPC
             config = replace(config, grpc_port=probe.getsockname()[1])
     bound = replace(config, control_port=control.getsockname()[1]) if control else config
-    proxy = ProxyServer(bound, os.environ) if config.recording else None
+    agent_side = AgentSideClient(config.agent_user)
+    proxy = ProxyServer(bound, os.environ, agent_side) if config.recording else None
     port, metrics = listener.getsockname()[1], Metrics()
     own_url, follows_host = f"{config.tls.scheme('a2a')}://{authority(config.host, port)}", not config.public_url
     config = replace(config, port=port, public_url=config.public_url or own_url)
@@ -603,7 +624,7 @@ async def serve(  # noqa: PLR0915
     configure(config.log, sidecar=config.name, session=session.session)
     sidecar = Sidecar(
         config, store, session, metrics, cluster, signatures, follows_host=follows_host,
-        authenticator=authenticator,
+        authenticator=authenticator, agent_side=agent_side,
     )  # fmt: skip
     await asyncio.gather(sidecar.cards.load(), *([sidecar.disk.start()] if sidecar.disk else ()))
     await asyncio.gather(read_with_retry(sidecar.requirement.load), sidecar.reviews.reviews.refresh())
@@ -633,7 +654,8 @@ async def serve(  # noqa: PLR0915
         loop.add_signal_handler(number, _on_signal, stop, stop_now)
     supervisor, on_forwarded = sidecar.supervisor, sidecar.supervisor.inbox_consumer.accept_forwarded
     greet = partial(_greet, config, control, operators, proxy)
-    launcher = _launcher(config, sidecar, proxy, greet)
+    keepers = _keepers(config, sidecar, proxy, greet)
+    launcher = keepers if isinstance(keepers, Launcher) else None
     recorder = sidecar.recorder() if proxy else None
     work = [
         loop.create_task(each)
@@ -645,7 +667,7 @@ async def serve(  # noqa: PLR0915
             sidecar.agent.unrecorded.run_forever(sidecar.sample_sockets),
             *((cluster.run(on_forwarded, supervisor.catch_up, supervisor.move),) if cluster else ()),
             *(each.run_forever() for each in (sidecar.reviews, notifier) if each),
-            *(each.run_forever() for each in (authenticator, sidecar.exposure, sidecar.disk, launcher) if each),
+            *(each.run_forever() for each in (authenticator, sidecar.exposure, sidecar.disk, keepers) if each),
             *((proxy.run_forever(recorder),) if proxy and recorder else ()),
             *((test(sidecar, recorder),) if test and isinstance(recorder, OfflineRecorder) else ()),
             *(each.serve([socket]) for each, socket in servers),
@@ -658,7 +680,7 @@ async def serve(  # noqa: PLR0915
         extra={"session": session.session, "port": port, "group": config.group or "auto-detected",
                "control_port": control.getsockname()[1] if control else "off"},
     )  # fmt: skip
-    if launcher is None:
+    if keepers is None:
         greet()
     _warn_of_clear_text(config)
     _warn_of_idle_cap(config)
@@ -719,22 +741,30 @@ def _bind_or_move(config: Config, option: str, purpose: str) -> socket.socket:
     return listener
 
 
-def _launcher(
+def _keepers(
     config: Config, sidecar: Sidecar, proxy: ProxyServer | None, serving: Callable[[str], None]
-) -> Launcher | None:
+) -> Launcher | AttachListener | None:
+    """Creates the part that starts the agent's keeper, or waits for it."""
     if not isinstance(sidecar.link, LaunchedLink):
         return None
+
+    async def before_start() -> None:
+        await restore_before_launch(config, sidecar.store, sidecar.runs, sidecar.agent.endpoint)
+
+    async def spared() -> set[int]:
+        return await proxy.commands.spared() if proxy and proxy.commands else set()
+
+    services = Services(sidecar.link, sidecar.supervisor.crash_guard.agent_exited, serving, before_start, spared)
     env = for_agent(config, os.environ)
-    if proxy is not None:
-        env = proxy.agent_environment(env) | hook.hash_seed(env, sidecar.keys.derive("hash seed")[0])
-    restore = partial(restore_before_launch, config, sidecar.store, sidecar.runs, sidecar.agent.endpoint)
-    launcher = Launcher(config, env, sidecar.link, sidecar.supervisor.crash_guard.agent_exited, serving, restore)
-    sidecar.sockets.members = launcher.processes
-    if proxy is not None:
-        proxy.processes.members = launcher.processes
-        if proxy.commands is not None:
-            launcher.spared, proxy.commands.agent_pid = proxy.commands.spared, launcher.agent_pid
-    return launcher
+    if proxy is None:
+        return Launcher(config, env, services)
+    seed_key = sidecar.keys.derive("hash seed")[0]
+    if not config.attaches:
+        return Launcher(config, proxy.agent_environment(env) | hook.hash_seed(env, seed_key), services)
+    memos = MemoWriter(sidecar.agent, sidecar.runs, lambda: bool(sidecar.steps.secrets))
+    return AttachListener(
+        config, services, AttachServices(proxy, memos, seed_key, lambda: sidecar.tasks_at_work > 0)
+    )
 
 
 def _console_url(config: Config, control: socket.socket | None) -> str:
@@ -763,6 +793,7 @@ def _greet(
         if query and not at_terminal:
             lines.append(f"for a link that logs in, run: dhp-sidecar console --link --control-port {port}")
     if not config.gateway:
+        proxy = None if proxy and proxy.side.is_unattached else proxy
         recording = proxy and f"recording {proxy.summary}; dhp-sidecar show TASK says whether a task is protected"
         lines.append(recording or "no calls are recorded, so a re-run repeats them")
     for line in lines:
@@ -774,7 +805,7 @@ def _warn_of_idle_cap(config: Config) -> None:
     cap = "--max-usd" if record.max_usd else "record.max_tokens" if record.max_tokens else ""
     if cap and not (config.recording or config.gateway):
         remedy = (
-            "remove --no-record" if config.command else "give --record, or start the agent with: run -- COMMAND"
+            "remove --no-record" if config.has_keeper else "give --record, or start the agent with: run -- COMMAND"
         )
         log.warning("%s has no effect, because no calls are recorded; %s", cap, remedy)
     elif cap and (left_out := [each.name for each in record.excepted_hosts() if leads_to_model(each.name)]):

@@ -34,6 +34,8 @@ class Coverage:
         declared: the addresses and names that were declared repeatable when they were used.
         unreviewed: the uses since an operator last allowed a re-run.
         has_unreviewed_gap: likewise for ``has_gap``.
+        was_unattached: a run's agent should have attached to its sidecar, and had not.
+        home: the home directory of the newest attached agent, or "".
     """
 
     asks_review: bool = False
@@ -45,9 +47,13 @@ class Coverage:
     declared: set[str] = field(default_factory=set)
     unreviewed: set[Use] = field(default_factory=set)
     has_unreviewed_gap: bool = False
+    was_unattached: bool = False
+    home: str = ""
 
     def on_bound(self, body: Mapping[str, Any]) -> None:
         """Applies a ``bound`` entry."""
+        self.was_unattached |= "unattached" in body
+        self.home = body.get("home", self.home)
         if body.get("fresh"):
             self._note_gap(holds=self.is_unconfirmed)
             self.is_unconfirmed, self.outlives = True, "outlives" in body

@@ -18,6 +18,7 @@ from bridge.a2a.protocol.dialect import V03, V10
 from bridge.a2a.protocol.extension import URI as DURABILITY
 from bridge.a2a.protocol.interfaces import Interface, interfaces
 from bridge.jsontext import object_at, objects_in, write
+from sidecar.config.options import is_loopback
 from sidecar.errors import ConfigError
 from sidecar.records import Json
 
@@ -343,3 +344,11 @@ def _differ_by_slash(path: str, other: str) -> bool:
 def _host(url: str) -> str:
     """Host and port of a URL. Default ports are left out, since a balancer may end TLS."""
     return urlsplit(url).netloc.lower().removesuffix(":80").removesuffix(":443")
+
+
+def loopback_port(url: str) -> int | None:
+    """Returns the port of an address on this host, or None for any other address."""
+    address = split_address(url)  # a gRPC address has no scheme
+    if not is_loopback(address.hostname or ""):
+        return None
+    return address.port or (443 if address.scheme == "https" else 80)

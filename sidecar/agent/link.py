@@ -21,7 +21,7 @@ from bridge.a2a.protocol.dialect import V03
 from bridge.a2a.protocol.faults import refusal_object
 from bridge.a2a.protocol.push_config import of_agent
 from bridge.a2a.reconciliation.shown import history_contains
-from sidecar.agent.address import AgentAddress, CardView
+from sidecar.agent.address import AgentAddress, CardView, loopback_port
 from sidecar.agent.binding import Binding
 from sidecar.agent.client import AgentHttpClient, AgentSettings, gauges
 from sidecar.agent.dialects import CARD, LIST, RECEIVERS, wire_format_for
@@ -29,11 +29,12 @@ from sidecar.agent.endpoint import TASK_NOT_FOUND
 from sidecar.agent.fallback import FallbackBinding
 from sidecar.agent.health import AgentMonitor
 from sidecar.agent.http_binding import HttpBinding
-from sidecar.agent.listeners import has_young_child, listening_processes, process_clock
 from sidecar.agent.passthrough import ProxiedResponse, forward
 from sidecar.agent.poll import PendingCall, PollRun
 from sidecar.agent.responses import FAULTS, run_end_for_error
 from sidecar.agent.stream import EndedRun
+from sidecar.agent_side.client import AgentSideClient
+from sidecar.agent_side.listeners import has_young_child, listener_ids, process_clock
 from sidecar.errors import (
     AgentBusy,
     AgentError,
@@ -178,6 +179,8 @@ def _is_refused(end: RunEnd) -> bool:
 # The agent link.
 
 
+FROZEN_S = 30.0
+"""A keeper that is as silent as its agent for this long is in a paused container."""
 _NOT_CANCELABLE = -32002
 _NO_ROUTE = {405, 501}
 _INVALID_REQUEST = {-32700, -32600, -32602, -32005, -32008, -32009}
@@ -206,7 +209,7 @@ class HttpAgentLink(AgentMonitor):
     ) -> None:
         settings = settings or AgentSettings()
         super().__init__(AgentHttpClient(self._address_of(url, settings), settings), on_change)
-        self._settings = settings
+        self._settings, self.side = settings, AgentSideClient()
         self._deadlines = AdaptiveTimeouts(settings.call_timeout_s)
         self._bindings: dict[CardView, Binding] = {}
         self._streams = StreamingSupport()
@@ -301,12 +304,16 @@ class HttpAgentLink(AgentMonitor):
     async def listeners(self, min_age_s: float = 0) -> frozenset[object]:
         """Returns the processes that listen at the agent's port; see ``ports.AgentLink``."""
         born_before = process_clock() - min_age_s if min_age_s else None  # now: the thread may start late
-        return await asyncio.to_thread(listening_processes, self._served_at, born_before)
+        return await self.side.ask_or(frozenset(), listener_ids, loopback_port(self._served_at), born_before)
 
     async def runs_command(self, max_age_s: float) -> bool:
         """Returns whether the agent has started a command that still runs; see ``ports.AgentLink``."""
         age_s = min(max_age_s, time.monotonic() - self._read_at)  # it has served its card beside an older one
-        return await asyncio.to_thread(has_young_child, self._served_at, process_clock() - age_s)
+        port, born_after = loopback_port(self._served_at), process_clock() - age_s
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FROZEN_S):
+                return await self.side.ask_or(False, has_young_child, port, born_after)
+        return False
 
     @property
     def _served_at(self) -> str:

@@ -43,11 +43,11 @@ def load(flags: Mapping[str, str], env: Mapping[str, str], command: Sequence[str
     content = read_toml(Path(path)) if path else {}
     found: dict[str, Any] = {"store.url": default_store(env)}
     found["workspace.state_directory"] = str(state_home(env) / "dhp-sidecar" / "workspaces")
-    if command:  # a kill costs every task of the one process an attempt; see ``CrashGuard``
-        found["takeover.attempts_max"] = LAUNCHED_ATTEMPTS_MAX
     if env.get("NO_COLOR"):
         found["log.colour"] = "never"
     settings = {**from_file(OPTIONS, content, path, env), **overrides}
+    if command or settings.get("attach"):  # a kill costs every task of the process an attempt; see ``CrashGuard``
+        found["takeover.attempts_max"] = LAUNCHED_ATTEMPTS_MAX
     values = {**found, **settings, "command": tuple(command), "explicit": frozenset(settings)}
     return _validate(_with_schemes(build(Config, values)))
 

@@ -116,7 +116,7 @@ class RecordOptions:
     )
     disabled: bool = option(False, "record nothing, and leave the agent's environment alone", flag="--no-record")
     requests: bool = option(
-        False, "store each call's request, without credentials; the default with a COMMAND",
+        False, "store each call's request, without credentials; the default with a COMMAND or --attach",
         flag="--record-requests"
     )
     no_requests: bool = option(False, "store no requests, also with a COMMAND", flag="--no-record-requests")
@@ -125,7 +125,7 @@ class RecordOptions:
         flag="--record-port", alias="record_port", shape="port"
     )
     directory: str = option(
-        "", "directory for the CA of record.hosts; the sidecar and exec must use the same one",
+        "", "directory for the proxy's CA; with record.hosts, the sidecar and exec must use the same one",
         flag="--record-directory", shown="$XDG_STATE_HOME/dhp-sidecar/record"
     )
     idempotent: str = option(
@@ -142,7 +142,7 @@ class RecordOptions:
         flag="--record-effects", shape="list", shown="none"
     )
     commands: Literal["observe", "record", "off"] = option(
-        "observe", "the programs that an agent under run -- starts: observe records them and sees what they use; "
+        "observe", "the programs that the agent starts: observe records them and sees what they use; "
         "record counts each as an effect; off lets a re-run start them again", flag="--record-commands"
     )
     on_divergence: Literal["review", "refuse", "send"] = option(

@@ -48,6 +48,10 @@ class Config:
     """All validated settings of one sidecar. Created by ``load``."""
 
     agent: AgentOptions = field(default_factory=AgentOptions)
+    attach: str = option(
+        "", "directory through which an agent that runs apart attaches, to be protected as under run --; in a "
+        "container, a volume at /dhp", flag="--attach", shown="none"
+    )
     user: str = option(
         "", "run the agent's command as NAME or UID[:GID], who cannot reach the store; the sidecar must be root",
         flag="--user", shown="the sidecar's"
@@ -194,6 +198,21 @@ class Config:
         return sha256(ascii([str(Path.cwd()), arguments]).encode()).hexdigest()[:8] if arguments else ""
 
     @property
+    def attaches(self) -> bool:
+        """Whether the agent's keeper connects by itself. A gateway ignores a shared file's option."""
+        return bool(self.attach) and not (self.gateway or self.command)
+
+    @property
+    def attach_path(self) -> Path:
+        """The directory of ``attach``."""
+        return Path(self.attach).expanduser().absolute()
+
+    @property
+    def has_keeper(self) -> bool:
+        """Whether the agent is to run below a keeper, so that all of its work is recorded."""
+        return bool(self.command) or self.attaches
+
+    @property
     def agent_user(self) -> User:
         """The account of ``user``. Raises ``ConfigError`` if it cannot be used."""
         return find_user(self.user)
@@ -231,9 +250,9 @@ class Config:
 
     @property
     def restore_mode(self) -> str:
-        """``conversation.restore`` as it applies. Only the start of a launched agent is certain to be seen."""
+        """``conversation.restore`` as it applies. Only a keeper is certain to see each start of the agent."""
         mode = self.conversation.restore
-        is_watched = self.command and self.recording and (self.has_kills or not self.offline)
+        is_watched = self.has_keeper and self.recording and (self.has_kills or not self.offline)
         return "none" if self.observes or (mode == "auto" and not is_watched) else mode
 
     @property
@@ -254,19 +273,19 @@ class Config:
     @property
     def recording(self) -> bool:
         """Whether the recording proxy runs. A gateway has no agent, so it ignores a shared file's routes."""
-        wanted = self.record.routes or self.record.hosts or self.command
+        wanted = self.record.routes or self.record.hosts or self.has_keeper
         return bool(wanted) and not (self.gateway or self.record.disabled)
 
     @property
     def stores_requests(self) -> bool:
         """Whether a recorded call's request is stored."""
-        return bool(self.record.requests or self.command) and not self.record.no_requests
+        return bool(self.record.requests or self.has_keeper) and not self.record.no_requests
 
     def records(self, target: str) -> bool:
         """Returns whether the calls to a recording's target, which is a route or a host, are recorded."""
         if target == FILES_TARGET:
             return self.saves_files
-        return self.recording and self.record.covers(target, every_host=bool(self.command))
+        return self.recording and self.record.covers(target, every_host=self.has_keeper)
 
     @property
     def saves_files(self) -> bool:

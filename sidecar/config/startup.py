@@ -35,7 +35,7 @@ def validate_for_run(config: Config) -> Config:
         raise ConfigError("a gateway has no agent, but --agent is set", "remove --gateway or --agent")
     if config.gateway and config.command:
         raise ConfigError("a gateway has no agent, but a command is given", "remove --gateway or the command")
-    if not (config.gateway or config.agent.url or config.command):
+    if not (config.gateway or config.agent.url or config.has_keeper):
         raise ConfigError(
             "no agent is configured",
             "end with -- COMMAND, give --agent http://HOST:PORT or set DHP_SIDECAR_AGENT; --gateway needs none",
@@ -57,6 +57,7 @@ def validate_for_run(config: Config) -> Config:
                 "give the agent another port",
             )
     _check_user(config)
+    _check_attach(config)
     config.record.upstreams()
     config.record.recorded_hosts()
     config.record.excepted_hosts()
@@ -89,6 +90,22 @@ def _check_user(config: Config) -> None:
         raise ConfigError("--user applies only to an agent that the sidecar starts", "end with -- COMMAND")
     if config.agent_user.is_other and config.peer_urls and not cluster_secret(config):
         raise ConfigError("with --user, the agent could pass for a peer", "give --cluster-secret-file")
+
+
+def _check_attach(config: Config) -> None:
+    if not config.attaches:
+        return
+    if config.record.disabled:
+        raise ConfigError("--attach records the agent's work, which --no-record forbids", "remove one of them")
+    if config.peer_urls and not cluster_secret(config):
+        raise ConfigError("with --attach, the agent could pass for a peer", "give --cluster-secret-file")
+    store = "" if config.store.remote else str(config.store_path)
+    private = [*config.secret_files, config.record.directory, store]
+    for each in filter(None, private):
+        if Path(each).resolve().is_relative_to(config.attach_path.resolve()):
+            raise ConfigError(
+                f"the agent can read --attach {config.attach}, which holds {each}", "move one of them"
+            )
 
 
 def _check_workspace(config: Config) -> None:

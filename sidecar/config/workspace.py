@@ -77,12 +77,12 @@ class WorkspaceOptions:
         """Returns a name that two conversations share if they share their directory."""
         return self.directory.replace(CONTEXT, context)
 
-    def relative(self, path: str) -> str:
-        """Returns a path without links from its conversation's directory, or else from the current one.
+    def relative(self, path: str, current: str = "") -> str:
+        """Returns a path without links from its conversation's directory, or else from the agent's current one.
 
         A path outside stays as it is. Another host, or a test, may have those directories elsewhere.
         """
-        above, mark, rest = self.directory.partition(CONTEXT)
+        above, mark, rest = (self.directory or current).partition(CONTEXT)
         above, name = os.path.split(above) if mark else (above, "")
         pattern = re.escape(str(Path(above).resolve() / (name + mark + rest))).replace(re.escape(CONTEXT), "[^/]+")
         found = re.fullmatch(f"{pattern}(?:/(.*))?", path, re.DOTALL)

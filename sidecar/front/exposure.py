@@ -57,7 +57,7 @@ class ExposureGuard:
             ConfigError: the agent's first answer shows that it does not authenticate, or it never gave one.
         """
         # A gateway's agents run elsewhere, and may be started much later. A launched one may take its time.
-        waits_forever = self._config.gateway or self._config.command
+        waits_forever = self._config.gateway or self._config.has_keeper
         deadline = float("inf") if waits_forever else time.monotonic() + self._config.agent.start_timeout_s
         while True:
             self._changed.clear()

@@ -21,6 +21,7 @@ from typing import Any
 
 _HERE = Path(__file__).absolute().parent
 STAND_IN = _HERE / "commands" / "__main__.py"
+SCRIPT_RUNNER = _HERE / "commands" / "run-script"
 JAR = _HERE / "jvm" / "recording.jar"
 
 

@@ -1,5 +1,6 @@
-"""``dhp-sidecar run -- COMMAND``: the sidecar starts its agent, finds its card, and restarts it when it dies.
+"""Keeps an agent running below a keeper process: starts it, finds its card, and restarts it when it dies.
 
-The agent runs below a keeper process in a session of its own. So a terminal's Ctrl-C reaches only the sidecar, and
-the keeper ends all of the agent's processes when the sidecar is gone.
+Under ``run -- COMMAND`` the sidecar starts the keeper (``launcher``). With ``--attach`` the keeper is started in
+the agent's place, perhaps in another container (``attach``), and connects to the sidecar (``attached``).
+``supervision`` is the same for both.
 """

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
@@ -11,6 +11,7 @@ from pathlib import Path
 import psutil
 
 from sidecar import hook
+from sidecar.agent_side.tree import ProcessTree
 
 _PYTHON, _NODE = re.compile(r"python|pypy", re.IGNORECASE), re.compile(r"node(js)?[\d.-]*\Z")
 _IGNORES_HOOK = re.compile(r"-[bBdiOPqRsuv]*[EIS]")
@@ -29,8 +30,9 @@ JVM = (
 )
 
 
-def start_advice(processes: Collection[psutil.Process], port: int) -> list[str]:
+def start_advice(tree: ProcessTree, port: int) -> list[str]:
     """Returns the lines for the agent that listens on a port. It blocks."""
+    processes = tree.members()
     servers = [each for each in processes if _listens(each, port)] or processes
     lines = [CONCURRENCY, LOOPBACK]
     for process in servers:

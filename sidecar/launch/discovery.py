@@ -20,9 +20,9 @@ from sidecar.agent.address import AgentAddress, base_path
 from sidecar.agent.card import CardSearch
 from sidecar.agent.client import AgentHttpClient, AgentSettings
 from sidecar.agent.responses import FAULTS
+from sidecar.agent_side.client import AgentSideClient
 from sidecar.config.options import LOOPBACK_FOR_WILDCARD, authority
 from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable, ConfigError
-from sidecar.launch.tree import ProcessTree
 from sidecar.util.background import backoff, cancel_and_wait
 
 USUAL_BASES = ("/a2a", "/agent", "/api", "/api/a2a", "/a2a/v1", "/v1")
@@ -78,20 +78,25 @@ class Discovery:
         self._last: Located | None = None
         self.problems: dict[str, str] = {}
 
-    async def check_free(self) -> None:
-        """Raises ``ConfigError`` if the operator's URL serves a card before the agent has been started."""
+    async def is_taken(self) -> bool:
+        """Returns whether the operator's URL serves a card."""
         with suppress(AgentError, TimeoutError):
-            if self._url and await self._at(AgentAddress.parse(self._url)):
-                raise ConfigError(
-                    f"an agent already answers at {AgentAddress.parse(self._url).name}",
-                    "stop it, or leave out the command to serve the agent that is running",
-                )
+            return bool(self._url and await self._at(AgentAddress.parse(self._url)))
+        return False
 
-    async def locate(self, tree: ProcessTree, other_name_after_s: float) -> Located:
+    async def check_free(self) -> None:
+        """Raises ``ConfigError`` if it does so before the agent has been started."""
+        if await self.is_taken():
+            raise ConfigError(
+                f"an agent already answers at {AgentAddress.parse(self._url).name}",
+                "stop it, or leave out the command to serve the agent that is running",
+            )
+
+    async def locate(self, side: AgentSideClient, other_name_after_s: float) -> Located:
         """Waits until the agent serves its card.
 
         Args:
-            tree: the agent's processes.
+            side: lists the ports of the agent's processes.
             other_name_after_s: how long to wait for the card of the previous start before another one counts.
 
         Raises:
@@ -104,7 +109,7 @@ class Discovery:
             while True:
                 now = time.monotonic()
                 if now >= scan_at or await self._is_back(searches):
-                    origins = [self._url] if self._url else await self._origins(tree)
+                    origins = [self._url] if self._url else await self._origins(side)
                     scan_at = now + min((time.monotonic() - now) / SCAN_SHARE, POLL_MAX_S)
                     for gone in searches.keys() - origins:
                         searches.pop(gone).cancel()
@@ -140,9 +145,9 @@ class Discovery:
             raise ConfigError(f"the command serves several agents: {listed}", "choose one with --agent URL")
         return found[0]
 
-    async def _origins(self, tree: ProcessTree) -> list[str]:
+    async def _origins(self, side: AgentSideClient) -> list[str]:
         by_port: dict[int, str] = {}
-        for address, port in sorted(await asyncio.to_thread(tree.listeners), key=lambda each: ":" in each[0]):
+        for address, port in sorted(await side.ask(side.tree.listeners), key=lambda each: ":" in each[0]):
             by_port.setdefault(port, LOOPBACK_FOR_WILDCARD.get(address, address).removeprefix("::ffff:"))
         scheme = "https" if self._settings.tls.ca else "http"
         return [f"{scheme}://{authority(host, port)}" for port, host in by_port.items()]

@@ -1,4 +1,4 @@
-"""The link to a launched agent, whose address is known only while it runs and may change with each start."""
+"""The link to an agent with a keeper, whose address is known only while it runs and may change."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from sidecar.agent import AgentSettings, HttpAgentLink
 from sidecar.agent.card import CardSearch
+from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
 
 _STARTING = "the agent is starting"
@@ -24,13 +25,13 @@ class LaunchedLink(HttpAgentLink):
         is_hung: the watchdog has given the agent up, and it has not answered since.
     """
 
-    def __init__(self, config: Config, changed: Callable[[], None]) -> None:
+    def __init__(self, config: Config, side: AgentSideClient, changed: Callable[[], None]) -> None:
         super().__init__(config.agent.url or _UNKNOWN_URL, AgentSettings.from_config(config), changed)
         self._name = super().endpoint if config.agent.url else f"command:{config.name}/{config.program}"
-        self.pid = 0  # of the newest process that the command has started
+        self.side, self._absence = side, _STARTING
         self.reason, self.is_hung, self.code = _STARTING, False, ""
         self._http.suspended = True
-        self.refused_at = time.time_ns() // 1_000_000  # no earlier process of the agent has outlived its sidecar
+        self.refused_at = time.time_ns() // 1_000_000  # unless a memo says otherwise, the process is new
 
     @property
     def endpoint(self) -> str:
@@ -46,18 +47,18 @@ class LaunchedLink(HttpAgentLink):
             self._http.suspended = False
         return await self.refresh()
 
-    def detach(self) -> None:
+    def detach(self, reason: str = _STARTING) -> None:
         """Notes that the agent's process has ended."""
-        self._http.suspended, self.is_hung = True, False
+        self._http.suspended, self.is_hung, self._absence = True, False, reason
         self.refused_at = time.time_ns() // 1_000_000
-        self._lose(_STARTING)
+        self._lose(self._absence)
 
     async def refresh(self) -> bool:
         """Reads the card if the agent runs, and returns ``ready``."""
         if not self._http.suspended:
             await super().refresh()
         if self._http.suspended:  # also if the agent died during the read
-            self._lose(_STARTING)
+            self._lose(self._absence)
         return self.ready
 
     def hung(self) -> None:
@@ -69,5 +70,6 @@ class LaunchedLink(HttpAgentLink):
         self.is_hung = False  # the launcher reports each start
 
     def _report_loss(self, reason: str, kind: str) -> None:
-        if kind != "AgentUnavailable" and not self._http.suspended:  # the launcher reports each exit
+        is_exit = kind == "AgentUnavailable" or self._http.suspended  # the supervision reports each
+        if self.side.is_unattached or not is_exit:
             super()._report_loss(reason, kind)

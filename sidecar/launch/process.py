@@ -3,27 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
-import os
-import secrets
 import signal
-import socket
-import subprocess
-import sys
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from pathlib import Path
+from typing import Annotated, Any, NamedTuple
 
-from sidecar.launch.tree import ProcessTree
-from sidecar.util.lineage import KEEPER
-from sidecar.util.users import SIDECAR, User
+import msgspec
+
+from sidecar.agent_side.client import AgentSideClient, Channel
+from sidecar.agent_side.tree import KILL_POLL_S, KILL_WITHIN_S, RELAY, ProcessTree
+from sidecar.runtime.agent_state.memo import ProcessMemo
 
 log = logging.getLogger(__name__)
 
 STOP_POLL_S = 0.02
-REAP_EVERY_S = 0.5
 _SIGNALLED = 128  # a shell exits with this plus the number of the signal that ended its child
 _FROM_OUTSIDE = (signal.SIGKILL, signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
@@ -62,100 +58,132 @@ class Exit(NamedTuple):
         return f"exited with status {self.status}"
 
 
-class AgentProcess:
-    """Runs the agent's command, once at a time. The agent writes to the sidecar's standard output and error.
+class Program(NamedTuple):
+    """The agent's command, its complete environment, and its working directory."""
 
-    Args:
-        env: its complete environment.
-        seat: a name that this launch shares only with earlier ones whose sidecar has ended.
-        state: the workspaces' state directory, or "" if no files are saved.
-        user: it runs as this one. The keeper stays the sidecar's.
+    command: Sequence[str]
+    env: Mapping[str, str]
+    directory: Path
+
+
+class Memo(NamedTuple):
+    """What a sidecar leaves at an attached keeper.
 
     Attributes:
-        pid: the id of the process that was started last.
+        terms: a digest of the variables with which the agent was started.
+        code: its ``fingerprint``.
+        pid: its process.
     """
 
-    def __init__(
-        self, command: Sequence[str], env: Mapping[str, str], seat: str, state: str = "", user: User = SIDECAR
-    ) -> None:
-        self._seat, self._mark = f"{seat}/", f"{seat}/{secrets.token_hex(8)}"
-        request = {"command": [*command], "env": {**env}, "mark": self._mark, "state": state}
-        self._request = json.dumps(request | {"user": user.process_options}).encode() + b"\n"
-        self._keeper: subprocess.Popen[bytes] | None = None
-        self._reader: asyncio.StreamReader
-        self._writer: asyncio.StreamWriter
-        self.pid = 0
-        self.tree = ProcessTree(self._mark)
+    terms: str
+    code: str
+    pid: int
+    process: ProcessMemo
 
-    async def prepare(self) -> None:
-        """Ends the processes that an earlier sidecar has left, if that has not been done yet."""
-        if self._keeper is None:
-            await self._start_keeper()
 
-    async def start(self) -> Exit | None:
-        """Starts the command. Returns None, or the reason why it cannot be executed."""
-        keeper = self._keeper or await self._start_keeper()
-        self._writer.write(self._request)
-        answer = await self._receive()
-        if "pid" not in answer:
-            return Exit(answer["status"], answer.get("error", ""))
-        self.pid, self.tree = answer["pid"], ProcessTree(self._mark, keeper.pid, adopts=answer["adopts"])
+class Attachment(msgspec.Struct):
+    """What an attached keeper says of itself. The sidecar opens none of these paths.
+
+    Attributes:
+        id: is new for each keeper.
+        command, env, directory, home: the agent's.
+        files, shared, python: see ``sidecar.proxy.setup.Place``.
+        network, mounts: the ids of its namespaces.
+        pid: the agent's process, if that has outlived an earlier sidecar; otherwise 0.
+    """
+
+    id: Annotated[str, msgspec.Meta(pattern=r"\A\w{1,32}\Z")]
+    command: Annotated[list[str], msgspec.Meta(min_length=1)]
+    env: dict[str, str]
+    directory: str
+    home: str
+    files: str
+    shared: str
+    python: str
+    network: int
+    mounts: int
+    uid: int
+    pid: int
+    memo: Memo | None
+
+
+class Hello(msgspec.Struct):
+    """A keeper's first message. It and the order ``exit`` keep their form, so that any version can be refused."""
+
+    version: str
+    keeper: int
+    adopts: bool
+    attachment: Any = None
+
+    def attached(self) -> Attachment | None:
+        """Returns ``attachment``, unless it has another version's form."""
+        with suppress(msgspec.ValidationError):
+            return msgspec.convert(self.attachment, Attachment)
         return None
+
+
+class _Event(msgspec.Struct):
+    pid: int = 0
+    status: int = 0
+    error: str = ""
+
+
+async def _none_spared() -> Collection[int]:
+    return ()
+
+
+class AgentProcess:
+    """Runs the agent below one keeper, once at a time. Every method raises ``KeeperLost`` if that is gone.
+
+    Args:
+        side: leads to this keeper from now on.
+        mark: see ``ProcessTree``.
+        state: the workspaces' state directory, if the keeper is to note the agent's end there.
+    """
+
+    def __init__(self, side: AgentSideClient, channel: Channel, hello: Hello, mark: str, state: str = "") -> None:
+        self._side, self._channel, self._state = side, channel, state
+        side.use_keeper(channel, ProcessTree(mark, hello.keeper, hello.adopts))
+
+    @property
+    def has_keeper(self) -> bool:
+        """Whether the keeper is still there."""
+        return self._channel.is_open
+
+    async def start(self, program: Program) -> Exit | None:
+        """Starts the command. Returns None, or the reason why it cannot be executed."""
+        side, env = self._side, {name: value for name, value in program.env.items() if name != RELAY}
+        self._channel.send(
+            "start", command=[*program.command], env=env, user=side.user.process_options, mark=side.tree.mark,
+            state=self._state,
+        )  # fmt: skip
+        event = await self._channel.receive(_Event)
+        side.pid = event.pid
+        return None if event.pid else Exit(event.status, event.error)
 
     async def wait(self) -> Exit:
         """Waits until the started command has ended. Its descendants may live on."""
-        return Exit((await self._receive())["status"])
+        return Exit((await self._channel.receive(_Event)).status)
 
-    async def kill(self, *, relays: bool = False, spared: Callable[[], Collection[int]] = set) -> None:
+    async def kill(
+        self, *, relays: bool = False, spared: Callable[[], Awaitable[Collection[int]]] = _none_spared
+    ) -> None:
         """Kills the agent's processes, and waits until they have released their ports."""
-        if left := await asyncio.to_thread(self.tree.kill, relays=relays, spared=spared):
+        side, deadline = self._side, time.monotonic() + KILL_WITHIN_S
+        while True:
+            killed, denied = await side.ask(side.tree.kill_once, await spared(), relays=relays)
+            if not killed or time.monotonic() > deadline:
+                break
+            await asyncio.sleep(KILL_POLL_S)
+        if left := sorted(killed + denied):
             log.warning("cannot end these processes of the agent: %s", ", ".join(map(str, left)))
 
     async def stop(self, grace_s: float, kill_now: asyncio.Event) -> None:
-        """Asks the agent's processes to end, kills all that are left after ``grace_s``, and ends the keeper."""
-        if self._keeper is None:
-            return
-        await asyncio.to_thread(self.tree.terminate)
-        deadline = time.monotonic() + grace_s
-        while await asyncio.to_thread(self.tree.members):
+        """Asks the agent's processes to end, and kills all that are left after ``grace_s``."""
+        side, deadline = self._side, time.monotonic() + grace_s
+        await side.ask(side.tree.terminate)
+        while not await side.ask(side.tree.is_empty):
             if time.monotonic() > deadline or kill_now.is_set():
                 break
             await asyncio.sleep(STOP_POLL_S)
         await self.kill(relays=True)
-        await self._end_keeper()
-
-    async def _start_keeper(self) -> subprocess.Popen[bytes]:
-        # If an earlier sidecar was killed together with its keeper, its agent may still hold the port.
-        await asyncio.to_thread(ProcessTree(self._seat).kill, relays=True)
-        ours, theirs = socket.socketpair()
-        self._reader, self._writer = await asyncio.open_connection(sock=ours)
-        with theirs:
-            self._keeper = subprocess.Popen(  # noqa: ASYNC220, S603 - returns at once
-                [sys.executable, "-P", "-m", KEEPER], stdin=theirs.fileno(),
-                start_new_session=True, env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-            )  # fmt: skip
-        self.tree = ProcessTree(self._mark, self._keeper.pid)
-        return self._keeper
-
-    async def _end_keeper(self) -> None:
-        keeper, self._keeper, self.tree = self._keeper, None, ProcessTree(self._mark)
-        if keeper is not None:
-            self._writer.close()
-            await asyncio.to_thread(keeper.wait)
-
-    async def _receive(self) -> dict[str, Any]:
-        with suppress(OSError):
-            if line := await self._reader.readline():
-                message: dict[str, Any] = json.loads(line)
-                return message
-        await self._end_keeper()  # it was killed; the next start makes a new one
-        return {"status": -signal.SIGKILL}
-
-
-async def reap_forever() -> None:
-    """Reaps the orphans that the kernel gives to process 1, such as those of a container's health checks."""
-    while True:
-        await asyncio.sleep(REAP_EVERY_S)
-        with suppress(ChildProcessError):
-            while os.waitpid(-1, os.WNOHANG)[0]:  # noqa: ASYNC222 - does not block
-                pass

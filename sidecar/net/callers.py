@@ -41,11 +41,13 @@ class Caller(NamedTuple):
         uid: the user that it works for. For a sidecar's proxy, that is the agent's.
         socket_uid: the user that has opened the connection.
         is_agent: it is one of an agent's processes, or has hung up before that could be ruled out.
+        is_hidden: its process cannot be seen, as in another container.
     """
 
     uid: int | None = None
     socket_uid: int | None = None
     is_agent: bool = False
+    is_hidden: bool = False
 
 
 class Connection:
@@ -88,7 +90,7 @@ def find_caller(client: Sequence[Any] | None, server: Sequence[Any] | None) -> C
     except (ConnectionAbortedError, psutil.Error):
         return Caller(is_agent=True)
     # A process can change its mark, so the mark only ever takes rights away.
-    return Caller(agent if agent is not None and can_read_store(uid) else uid, uid, agent is not None)
+    return Caller(agent if agent is not None and can_read_store(uid) else uid, uid, agent is not None, not pid)
 
 
 def _address(address: Sequence[Any]) -> _Address:

@@ -104,6 +104,7 @@ class Operators:
         token_file: the operators' tokens, one per line, reloaded when it changes; "" for none.
         cluster_secrets: the cluster secret and its fallbacks. They are no credential once there are tokens.
         agent_uid: the user of ``--user``. Each of its processes counts as the agent's.
+        attaches: the agent may be in another container, as any user. So a hidden process needs a credential.
 
     Attributes:
         unmet: returns why this process may serve no operators, because its store requires more of them.
@@ -114,9 +115,14 @@ class Operators:
     """
 
     def __init__(
-        self, token_file: str = "", cluster_secrets: Sequence[str] = (), agent_uid: int | None = None
+        self,
+        token_file: str = "",
+        cluster_secrets: Sequence[str] = (),
+        agent_uid: int | None = None,
+        *,
+        attaches: bool = False,
     ) -> None:
-        self._agent_uid = agent_uid
+        self._agent_uid, self._attaches = agent_uid, attaches
         self._secrets = [each for each in cluster_secrets if each]
         self._tokens = Reloading([token_file], lambda: self._read(token_file)) if token_file else None
         self.unmet: Callable[[], str] = str
@@ -174,7 +180,7 @@ class Operators:
             return None if self._unless_replayable(request) else worker
         if not is_local(request) or caller.uid is None:
             return None
-        if can_read_store(caller.uid):
+        if self.is_own_user(request):
             return worker if caller.is_agent else None
         return worker._replace(uid=caller.uid) if caller.uid == self._agent_uid or not self.has_login else None
 
@@ -203,7 +209,12 @@ class Operators:
         return caller.is_agent or (caller.uid is not None and caller.uid == self._agent_uid)
 
     def _needs_no_key(self, request: Request) -> bool:
-        return not self.has_login and can_read_store(caller_of(request.scope).uid)
+        return not self.has_login and self.is_own_user(request)
+
+    def is_own_user(self, request: Request) -> bool:
+        """Returns whether the caller could read the store anyway."""
+        caller = caller_of(request.scope)
+        return can_read_store(caller.uid) and not (self._attaches and caller.is_hidden)
 
     def _no_proof(self) -> Answer:
         status, text = HTTPStatus.UNAUTHORIZED, "no valid operator token"
@@ -312,7 +323,7 @@ class _OperatorsOnly:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
         await identify(scope)
-        is_own = self._reads == "local" and is_local(request) and can_read_store(caller_of(scope).uid)
+        is_own = self._reads == "local" and is_local(request) and self._operators.is_own_user(request)
         if request.method in _READS and (self._reads == "anyone" or is_own):
             await self._app(scope, receive, send)
             return

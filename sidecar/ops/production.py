@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
 from sidecar.config import Config
 from sidecar.config.store_url import PostgresUrl
 from sidecar.errors import StoreError
@@ -50,6 +51,7 @@ class ProductionCheck(NamedTuple):
         replicas: returns the number of the group's sidecars that are ready to run tasks.
         metrics: knows when ``/metrics`` was last read.
         shares_user: returns whether the agent runs as this process's user; it blocks.
+        is_unattached: returns whether the agent serves without the keeper that it should have.
     """
 
     config: Config
@@ -57,6 +59,7 @@ class ProductionCheck(NamedTuple):
     replicas: Callable[[], Awaitable[int]]
     metrics: Metrics
     shares_user: Callable[[], bool]
+    is_unattached: Callable[[], bool] = bool
 
     def routes(self, operators: Operators) -> list[Route]:
         """Returns the route for the control port."""
@@ -72,6 +75,11 @@ class ProductionCheck(NamedTuple):
         config, scraped_at = self.config, self.metrics.scraped_at
         found = [Gap("readiness", *each) for each in self.not_ready()]
         found += await asyncio.to_thread(lambda: [*_of_callers(config), *_of_tls(config), *_of_keys(config)])
+        if self.is_unattached():
+            found.append(Gap("agent", f"{NOT_ATTACHED}, so nothing that it does is recorded", HOW_TO_ATTACH))
+        elif not (config.has_keeper or config.gateway):
+            text = "a re-run repeats the agent's SQL, its commands, and its calls to hosts that are not listed"
+            found.append(Gap("agent", text, "set attach; see docs/containers.md", warning=True))
         if "unrecorded" not in config.explicit and not (config.gateway or config.observes):
             text = "nobody has chosen whether a re-run may repeat what is not recorded"
             found.append(Gap("reruns", text, "set unrecorded to review, or to rerun if a repeat does no harm"))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
+
 
 class NotReady(NamedTuple):
     """One reason of ``/readyz``."""
@@ -16,7 +18,7 @@ class Conditions(NamedTuple):
     """The problems that a sidecar's parts report; each is "" if there is none.
 
     Attributes:
-        role: ``gateway``, ``launcher`` (``run -- COMMAND``) or ``sidecar``.
+        role: ``gateway``, ``launcher`` (the agent has a keeper) or ``sidecar``.
         agent, card, issuer, requirement, exposure: of the parts that serve callers.
         draining: the sidecar is handing its tasks over.
         replaced: its name, if a newer process has taken it.
@@ -64,7 +66,7 @@ def reasons(now: Conditions) -> list[NotReady]:
     """Returns why clients should not be routed to a sidecar. A cause precedes its consequences."""
     of_store = _STORE if now.peers is None or now.store else now.peers or _CLUSTER
     candidates = (
-        (now.agent, f"no agent: {now.agent}", _AGENT[now.role]),
+        (now.agent, f"no agent: {now.agent}", HOW_TO_ATTACH if now.agent == NOT_ATTACHED else _AGENT[now.role]),
         (not now.agent and now.card, now.card, _CARD),
         (now.issuer, now.issuer, _ISSUER),
         (now.requirement, now.requirement, _REQUIREMENT),

@@ -326,7 +326,9 @@ class Attribution:
                 "such a call, and needs a review after such an effect. %s each A2A request's DHP-Run header to "
                 "the calls made for it. This is logged once",
                 reason,
-                "Copy" if self._env.config.command else "Start the agent with dhp-sidecar run -- or exec, or copy",
+                "Copy"
+                if self._env.config.has_keeper
+                else "Start the agent with dhp-sidecar run -- or exec, or copy",
             )
         return Origin(runs)
 

@@ -10,6 +10,7 @@ import base64
 import re
 from collections.abc import Mapping
 
+from sidecar.agent_side.processes import Program
 from sidecar.config.options import is_loopback
 from sidecar.proxy.credentials import SERVER_USER, ProxyCredentials
 from sidecar.proxy.dialer import Dialer, UserProxy
@@ -17,14 +18,12 @@ from sidecar.proxy.environment import (
     ADDED_CAS,
     GIT_CA_DIRECTORY,
     GIT_CA_FILE,
-    ca_files,
     proxy_userinfo,
-    system_ca_file,
     users_value,
 )
 from sidecar.proxy.handshake import ChangedSettings, decode
 from sidecar.proxy.messages import FUNCTION_TOKEN
-from sidecar.proxy.processes import AgentProcesses, Program, ServerOwner
+from sidecar.proxy.processes import AgentProcesses, ServerOwner
 from sidecar.proxy.routes import Origin, Refusal
 from sidecar.proxy.trust import Trust
 
@@ -45,7 +44,7 @@ class Client:
         dialer: the sidecar's own.
         credentials: the proxy's.
         processes: None unless the sidecar has started the agent.
-        env: the user's variables at the sidecar's start.
+        default_cas: see ``environment.default_cas``.
 
     Attributes:
         dialer: connects as the client would.
@@ -63,10 +62,10 @@ class Client:
         dialer: Dialer,
         credentials: ProxyCredentials,
         processes: AgentProcesses | None,
-        env: Mapping[str, str],
+        default_cas: Mapping[str, str],
     ) -> None:
         self._ends, self._port = ends, ends[0][1]
-        self._credentials, self._processes, self._env = credentials, processes, env
+        self._credentials, self._processes, self._default_cas = credentials, processes, default_cas
         self.dialer, self.function = dialer, ""
         self.admitted = self.is_proven = self.direct = self.own_cas = False
         self.jvm: Dialer | None = None
@@ -147,9 +146,9 @@ class Client:
         file, directory = (program.env.get(each, "") for each in (GIT_CA_FILE, GIT_CA_DIRECTORY))
         if program.name == "git-lfs" and settings.ca_file is not None:
             directory = ""
-        ours = str(self._credentials.directory)
+        ours = str(self._credentials.agent_directory)
         self.own_cas = settings.is_pinned or not (file.startswith(ours) or directory.startswith(ours))
-        paths = [system_ca_file()] if settings.ca_file is None else []
+        paths = [self._default_cas[GIT_CA_FILE]] if settings.ca_file is None else []
         texts = [settings.ca_file]
         if settings.ca_directory is None or users_value(program.env, GIT_CA_DIRECTORY):
             paths += [directory] if directory else []
@@ -166,9 +165,9 @@ class Client:
         # These hold the user's CAs, and ours. The hook makes new ones if the agent changes a variable.
         files = (*filter(None, map(program.env.get, (variable, *[ADDED_CAS] * (name in _ADDS_CAS)))),)
         given = (*files, *filter(None, [program.env.get("SSL_CERT_FILE")]))
-        self.own_cas |= any(not each.startswith(str(self._credentials.directory)) for each in given)
+        self.own_cas |= any(not each.startswith(str(self._credentials.agent_directory)) for each in given)
         self.own_cas |= any(map(_OWN_CAS.match, program.arguments)) or bool(_BROWSERS.match(name))
-        return Trust(files or ca_files(variable, self._env, self._credentials.user), partial_chain=True)
+        return Trust(files or (self._default_cas[variable],), partial_chain=True)
 
     def forwarding(self, server: Origin, named: Origin, authorization: str) -> Dialer:
         """Returns the way for a request that names its whole address, on a connection of the hook to ``server``.

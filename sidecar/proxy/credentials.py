@@ -1,7 +1,8 @@
 """The proxy's secret, and the CA with which it reads HTTPS calls.
 
-For an agent that the sidecar starts, both are new at every start and stay in memory. Otherwise they are files that
-the proxy shares with ``dhp-sidecar exec``. Either process may start first, so each creates those that are missing.
+For an agent that the sidecar starts, both are new at every start and stay in memory. An attached agent outlives
+its sidecar, so its are files that only the sidecar reads. Otherwise they are files that the proxy shares with
+``dhp-sidecar exec``. Either process may start first, so each creates those that are missing.
 """
 
 from __future__ import annotations
@@ -22,12 +23,14 @@ from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
 
+from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from sidecar.config import default_store
 from sidecar.config.recording import RecordOptions
 from sidecar.errors import ConfigError
 from sidecar.net.certs import Authority
+from sidecar.proxy.environment import Grant
 from sidecar.proxy.messages import FUNCTION_TOKEN
 from sidecar.util.users import SIDECAR, User
 
@@ -42,11 +45,13 @@ class ProxyCredentials:
 
     Args:
         env: the environment, for the default directory.
-        private: makes a secret and a CA for any host, and writes neither to a file.
+        private: makes a secret and a CA for any host.
         user: the agent's.
+        attach: the directory of an attached agent, for which those are kept.
 
     Attributes:
         directory: holds the files.
+        agent_directory: holds the agent's files of CAs, where the agent runs.
         secret: lets a client pass through to hosts that are not recorded.
         certificate: the CA's certificate in PEM; empty if there are only routes.
 
@@ -55,7 +60,13 @@ class ProxyCredentials:
     """
 
     def __init__(
-        self, record: RecordOptions, env: Mapping[str, str], *, private: bool = False, user: User = SIDECAR
+        self,
+        record: RecordOptions,
+        env: Mapping[str, str],
+        *,
+        private: bool = False,
+        user: User = SIDECAR,
+        attach: str = "",
     ) -> None:
         self.user = user
         state = Path(default_store(env).removeprefix("sqlite:///")).parent
@@ -63,13 +74,16 @@ class ProxyCredentials:
         self.secret = secrets.token_hex(16)
         self._authority = Authority.create(f"dhp-sidecar recording {secrets.token_hex(8)}") if private else None
         try:
-            if private:
+            if attach:
+                self._keep(attach, None)
+            elif private:
                 self._claim_directory()
                 if user.is_other:  # its hook adds files, but cannot replace the sidecar's
                     os.chown(self.directory, -1, user.gid)
                     self.directory.chmod(0o1770)
             else:
-                self._share(sorted({each.name for each in record.recorded_hosts()}))
+                names = sorted({each.name for each in record.recorded_hosts()})
+                self._keep(",".join(names), names)  # a CA is limited to its hosts, so each list has its own
         except (OSError, UnicodeError, ConfigError) as error:
             if private or record.hosts:  # routes work without files, as in a read-only container
                 raise ConfigError(
@@ -77,6 +91,7 @@ class ProxyCredentials:
                     "delete damaged files, or set --record-directory to a directory that this user can write",
                 ) from error
         self.certificate = self._authority.pair.cert if self._authority else b""
+        self.agent_directory = self.directory
         self._cached_context = lru_cache(CONTEXTS_MAX)(self._new_context)
 
     def _claim_directory(self) -> None:
@@ -97,9 +112,9 @@ class ProxyCredentials:
             self.directory = Path(tempfile.mkdtemp(prefix="dhp-sidecar-"))
         weakref.finalize(self, shutil.rmtree, self.directory, ignore_errors=True)
 
-    def _share(self, names: list[str]) -> None:
-        # A CA is limited to its hosts, so another list of hosts gets other files.
-        digest = sha256(",".join(names).encode()).hexdigest()[:16]
+    def _keep(self, purpose: str, names: list[str] | None) -> None:
+        """Reads or creates the files of a secret, and of a CA for some hosts, or with None for all."""
+        digest = sha256(os.fsencode(purpose)).hexdigest()[:16]
         cert, key, secret = (self.directory / f"{digest}-{each}" for each in ("ca.pem", "ca.key", "secret"))
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         with (self.directory / "lock").open("a") as lock:
@@ -108,15 +123,24 @@ class ProxyCredentials:
             if not secret.read_text(encoding="ascii").strip():
                 secret.write_text(self.secret, encoding="ascii")
             self.secret = secret.read_text(encoding="ascii").strip()
-            if names:
+            if names != []:
                 if not (cert.exists() and key.exists()):
-                    Authority.create(f"dhp-sidecar recording {digest}", permitted=names).pair.write(cert, key)
+                    Authority.create(f"dhp-sidecar recording {digest}", permitted=names or ()).pair.write(
+                        cert, key
+                    )
                 self._authority = Authority.load(cert.read_bytes(), key.read_bytes())
 
     @property
     def userinfo(self) -> str:
         """``USER:PASSWORD`` for the proxy's URL."""
         return f"{USER}:{self.secret}"
+
+    @property
+    def grant(self) -> Grant:
+        """What the agent gets."""
+        pem = self.certificate
+        subject = x509.load_pem_x509_certificate(pem).subject.public_bytes() if pem else b""
+        return Grant(self.userinfo, pem, subject, self.agent_directory, self.user)
 
     def user_of(self, proxy_authorization: str) -> tuple[str, str]:
         """Returns the user in a ``Proxy-Authorization`` header, and the settings that follow the secret.

@@ -9,7 +9,7 @@ import ipaddress
 import socket
 import ssl
 import urllib.request
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import lru_cache, partial
 from typing import NamedTuple
@@ -18,11 +18,14 @@ from urllib.parse import SplitResult, unquote, urlsplit
 import h11
 from aiohappyeyeballs import start_connection
 
+from sidecar.agent_side.client import AgentSideClient
+from sidecar.agent_side.files import read_cas
 from sidecar.config.options import is_loopback
 from sidecar.proxy.envelope import RawHeaders, Streams
 from sidecar.proxy.messages import UpstreamFailed
 from sidecar.proxy.routes import Origin, points_at
 from sidecar.proxy.trust import Trust
+from sidecar.util.caches import BoundedDict
 from sidecar.util.users import SIDECAR, User
 
 CONNECT_WITHIN_S = 30.0
@@ -77,12 +80,14 @@ class Reader(asyncio.StreamReader):
 
 
 class Dialer:
-    """Connects to servers, through the proxy in the sidecar's own environment if there is one.
+    """Connects to servers, through the user's proxy if there is one.
 
     Args:
         own_port: the recording proxy's port. A variable that names it is meant for the agent, and is ignored.
         ca_files: CAs to trust besides the system's, where a client's own are not known.
         user: the agent's, as which the files of CAs are read.
+        proxies: the user's, by scheme; by default those in the sidecar's own environment.
+        side: reads the files of CAs, if the agent's paths are not the sidecar's.
 
     Attributes:
         permits: if set, no other server is connected to than those that it accepts, and no proxy.
@@ -90,8 +95,16 @@ class Dialer:
         no_proxy: the hosts that are reached without a proxy, as in ``NO_PROXY``.
     """
 
-    def __init__(self, own_port: int, ca_files: Sequence[str] = (), user: User = SIDECAR) -> None:
-        found = urllib.request.getproxies()
+    def __init__(
+        self,
+        own_port: int,
+        ca_files: Sequence[str] = (),
+        user: User = SIDECAR,
+        proxies: Mapping[str, str] | None = None,
+        side: AgentSideClient | None = None,
+    ) -> None:
+        found = urllib.request.getproxies() if proxies is None else proxies
+        self._side, self._readable = side, BoundedDict[Trust, Trust](CONTEXTS_MAX)
         self.no_proxy = found.get("no", "")
         self.proxies = {
             scheme: UserProxy.parse(url)
@@ -102,6 +115,16 @@ class Dialer:
         self.permits: Callable[[Origin], Awaitable[bool]] | None = None
         self.trust = Trust.usual(ca_files)
         self._context = lru_cache(CONTEXTS_MAX)(partial(user.call, Trust.new_context))
+
+    async def readable_trust(self) -> Trust:
+        """Returns ``trust``, with the contents of the agent's files in place of their paths."""
+        trust = self.trust
+        if self._side is None or not (trust.paths or trust.system):
+            return trust
+        if trust not in self._readable:
+            texts = await self._side.ask(read_cas, trust.paths, system=trust.system)
+            self._readable[trust] = trust._replace(paths=(), system=False, texts=(*trust.texts, *texts))
+        return self._readable[trust]
 
     def trusting(self, trust: Trust | None) -> Dialer:
         """Returns a dialer that verifies servers as one client does. None keeps this one's way."""
@@ -151,7 +174,7 @@ class Dialer:
             if proxy := self.forwarder(origin):
                 return await self._open_proxy(proxy)
             if origin.scheme == "https":
-                return await self.handshake(origin, self._context(self.trust))
+                return await self.handshake(origin, self._context(await self.readable_trust()))
             return await self._reach(origin)
 
     async def tunnel(self, origin: Origin) -> Streams:
@@ -198,7 +221,7 @@ class Dialer:
         url = proxy.url
         if url.scheme not in ("http", "https"):
             raise ConnectionRefusedError(f"the sidecar cannot use a {url.scheme} proxy")
-        tls = self._context(self.trust) if url.scheme == "https" else None
+        tls = self._context(await self.readable_trust()) if url.scheme == "https" else None
         return await _connect(url.hostname or "", url.port or (443 if tls else 80), tls)
 
 

@@ -17,16 +17,31 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import certifi
-from cryptography import x509
 
+from sidecar.agent_side.files import CERTIFICATE, system_ca_file
 from sidecar.config.recording import RecordedHost, RecordOptions
 from sidecar.errors import ConfigError
-from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.routes import GOOGLE_SUFFIX, METADATA_HOSTS, Refusal, Routes, split_target
 from sidecar.util import text_files
-from sidecar.util.users import User
+from sidecar.util.users import SIDECAR, User
 
 EVERY_HOST = RecordedHost("*")
+
+
+class Grant(NamedTuple):
+    """The part of the proxy's credentials that its agent gets.
+
+    Attributes:
+        userinfo: ``USER:PASSWORD`` for the proxy's URL.
+        certificate, subject: the CA's certificate in PEM, and its subject in DER.
+        directory: where the agent's files of CAs are written.
+    """
+
+    userinfo: str
+    certificate: bytes
+    subject: bytes
+    directory: Path
+    user: User
 
 
 class Provider(NamedTuple):
@@ -74,7 +89,7 @@ HIDDEN = "DHP_PROXY_HIDDEN"
 _WITH_OWN_ROOTS = ("REQUESTS_CA_BUNDLE", "AWS_CA_BUNDLE", "HTTPLIB2_CA_CERTS")
 """The programs that read these bring Mozilla's CAs, and ignore the system's."""
 _SYSTEM_CAS = "/etc/ssl/certs"
-_SYSTEM_CA_FILES = (f"{_SYSTEM_CAS}/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt")
+
 _VERTEX, _GEMINI = "GOOGLE_VERTEX_BASE_URL", "GOOGLE_GEMINI_BASE_URL"
 _DEFAULT_ADDRESSES = {
     "OPENAI_BASE_URL": ("OPENAI_API_KEY", "https://api.openai.com/v1"),
@@ -85,7 +100,6 @@ _CREDENTIAL_URLS = (
     "AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_EC2_METADATA_SERVICE_ENDPOINT", "GCE_METADATA_HOST",
     "IDENTITY_ENDPOINT", "MSI_ENDPOINT", "IMDS_ENDPOINT",
 )  # fmt: skip
-CERTIFICATE = re.compile(rb"-----BEGIN [A-Z ]*CERTIFICATE-----[^-]+-----END [A-Z ]*CERTIFICATE-----")
 
 
 def fingerprint(url: str) -> str:
@@ -219,17 +233,17 @@ def restorable(changes: Mapping[str, str], env: Mapping[str, str]) -> dict[str, 
 # The port as an HTTP proxy.
 
 
-def proxy_of_hook(routes: Routes, credentials: ProxyCredentials) -> dict[str, str]:
+def proxy_of_hook(routes: Routes, grant: Grant) -> dict[str, str]:
     """Returns the variables that tell the hook the proxy's address and the recorded hosts."""
     return {
-        "DHP_PROXY": f"http://{credentials.userinfo}@127.0.0.1:{routes.port}",
+        "DHP_PROXY": f"http://{grant.userinfo}@127.0.0.1:{routes.port}",
         "DHP_PROXY_HOSTS": ",".join(map(str, routes.hosts)),
         "DHP_PROXY_EXCEPT": ",".join(map(str, routes.excepted)),
     }
 
 
 def proxy_variables(
-    routes: Routes, credentials: ProxyCredentials, env: Mapping[str, str], *, offline: bool = False
+    routes: Routes, grant: Grant, env: Mapping[str, str], *, offline: bool = False
 ) -> dict[str, str]:
     """Returns the variables that make programs without the hook use the proxy and trust its CA.
 
@@ -238,7 +252,7 @@ def proxy_variables(
     Raises:
         ConfigError: a file cannot be read or written.
     """
-    proxy = f"http://{credentials.userinfo}@127.0.0.1:{routes.port}"
+    proxy = f"http://{grant.userinfo}@127.0.0.1:{routes.port}"
     if offline:
         direct = []
     elif EVERY_HOST in routes.hosts:  # the sidecar applies the user's NO_PROXY; some clients cannot parse IPv6
@@ -249,14 +263,14 @@ def proxy_variables(
         direct = [each for each in items if not any(_exempts(each, host) for host in routes.hosts)]
     found = {"HTTP_PROXY": proxy, "HTTPS_PROXY": proxy, "NO_PROXY": ",".join(direct)}
     found |= {name.lower(): value for name, value in found.items()}
-    sources = {variable: ca_files(variable, env, credentials.user) for variable in TRUST_VARIABLES}
+    sources = {variable: ca_files(variable, env, grant.user) for variable in TRUST_VARIABLES}
     # Node and Bun add this file to their own CAs, and a long one slows their start.
     sources[ADDED_CAS] = (env[ADDED_CAS],) if Path(env.get(ADDED_CAS, "")).is_file() else ()
     if sys.platform == "linux" and EVERY_HOST in routes.hosts and not env.get(GIT_CA_FILE):
         # The file would override every http.sslCAInfo, whereas git adds a directory's CAs to that one's.
         del sources[GIT_CA_FILE]
-        found[GIT_CA_DIRECTORY] = str(_git_directory(credentials, env))
-    bundles = {each: str(trust_bundle(credentials, each)) for each in set(sources.values())}
+        found[GIT_CA_DIRECTORY] = str(_git_directory(grant, env))
+    bundles = {each: str(trust_bundle(grant, each)) for each in set(sources.values())}
     found |= {variable: bundles[each] for variable, each in sources.items()}
     found["GIT_HTTP_PROXY_AUTHMETHOD"] = "basic"  # otherwise git sends the secret only after a challenge
     if offline:  # a library that the hook does not know must not get past the proxy
@@ -284,17 +298,17 @@ def users_value(env: Mapping[str, str], name: str) -> str:
 
 def ca_files(variable: str, env: Mapping[str, str], user: User) -> tuple[str, ...]:
     """Returns the files of the CAs that a program trusts if it reads this variable."""
-    system = None if variable in _WITH_OWN_ROOTS else ssl.get_default_verify_paths().cafile
+    system = None if variable in _WITH_OWN_ROOTS else ssl.get_default_verify_paths().cafile or system_ca_file()
     fallback = env.get("SSL_CERT_FILE")
     if variable == GIT_CA_FILE:
         fallback = _configured_in_git("http.sslCAInfo", system_ca_file(), env, user)
     return (env.get(variable) or fallback or system or certifi.where(),)
 
 
-def system_ca_file() -> str:
-    """Returns the file of CAs that git has by default. git ignores ``SSL_CERT_FILE``."""
-    known = (*_SYSTEM_CA_FILES, ssl.get_default_verify_paths().openssl_cafile)
-    return next(filter(os.path.isfile, known), certifi.where())
+def default_cas(env: Mapping[str, str]) -> dict[str, str]:
+    """Returns, by the variable that a program reads, its file of CAs if the agent has removed that variable."""
+    found = {each: ca_files(each, env, SIDECAR)[0] for each in TRUST_VARIABLES if each != GIT_CA_FILE}
+    return found | {GIT_CA_FILE: system_ca_file() or certifi.where()}  # git ignores SSL_CERT_FILE
 
 
 def _configured_in_git(key: str, default: str, env: Mapping[str, str], user: User) -> str:
@@ -307,18 +321,18 @@ def _configured_in_git(key: str, default: str, env: Mapping[str, str], user: Use
     return next((each for each in (found.strip(), default) if user.can(each, os.R_OK)), "")
 
 
-def _git_directory(credentials: ProxyCredentials, env: Mapping[str, str]) -> Path:
+def _git_directory(grant: Grant, env: Mapping[str, str]) -> Path:
     """Makes a directory with the proxy's CA, and links to the CAs in the directory that git has alone.
 
     Raises:
         ConfigError: it cannot be written.
     """
-    user, certificate = credentials.user, credentials.certificate
+    user, certificate = grant.user, grant.certificate
     source = env.get(GIT_CA_DIRECTORY) or _configured_in_git("http.sslCAPath", _SYSTEM_CAS, env, user)
-    path = credentials.directory / f"trust-{sha256(certificate + os.fsencode(source)).hexdigest()[:16]}"
+    path = grant.directory / f"trust-{sha256(certificate + os.fsencode(source)).hexdigest()[:16]}"
     # OpenSSL finds a CA by this hash of its subject. Ours is short, and in the canonical form already.
-    subject = x509.load_pem_x509_certificate(certificate).subject.public_bytes()[2:]
-    links = {f"{sha1(subject, usedforsecurity=False).digest()[3::-1].hex()}.0": trust_bundle(credentials, ())}
+    subject = grant.subject[2:]
+    links = {f"{sha1(subject, usedforsecurity=False).digest()[3::-1].hex()}.0": trust_bundle(grant, ())}
     with suppress(OSError), user.acting():
         pattern = "*.[0-9]" if source == _SYSTEM_CAS else "*"  # the system lists each CA three times
         links |= {each.name: each for each in Path(source).absolute().glob(pattern)} if source else {}
@@ -349,17 +363,17 @@ def _exempts(entry: str, host: RecordedHost) -> bool:
     return f".{host.name}".endswith(f".{domain}") or host.covers(domain, host.port or 0)
 
 
-def trust_bundle(credentials: ProxyCredentials, sources: Sequence[str]) -> Path:
+def trust_bundle(grant: Grant, sources: Sequence[str]) -> Path:
     """Writes a file with the proxy's CA and the CAs in other files.
 
     Raises:
         ConfigError: a file cannot be read or written.
     """
     try:
-        text = b"".join([*map(text_files.read, sources), credentials.certificate])
+        text = b"".join([*map(text_files.read, sources), grant.certificate])
         # Each client parses the file when it starts, so a CA is listed once.
         content = b"\n".join(dict.fromkeys(CERTIFICATE.findall(text))) + b"\n"
-        path = credentials.directory / f"trust-{sha256(content).hexdigest()[:16]}.pem"
+        path = grant.directory / f"trust-{sha256(content).hexdigest()[:16]}.pem"
         if not path.exists():
             partial = path.with_suffix(f".{secrets.token_hex(8)}")
             with partial.open("xb") as file:

@@ -17,7 +17,6 @@ from typing import NamedTuple
 from sidecar import hook
 from sidecar.config.recording import RecordOptions
 from sidecar.errors import ConfigError
-from sidecar.proxy import jvm
 from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.environment import (
     proxy_of_hook,
@@ -25,6 +24,7 @@ from sidecar.proxy.environment import (
     route_variables,
     unrecorded_hosts,
 )
+from sidecar.proxy.jvm_options import jvm_variables
 from sidecar.proxy.routes import Routes
 from sidecar.util.lineage import LAUNCH, marked_as_agent
 
@@ -78,7 +78,9 @@ def install(record: RecordOptions, directory: str, command: Sequence[str], env: 
         )
     record, fingerprints = _active_options(record)
     routes = Routes(record.upstreams(), record.recorded_hosts(), record.port, unrecorded_hosts(record, env, 0))
-    variables = route_variables(record, env, fingerprints) | proxy_of_hook(routes, ProxyCredentials(record, env))
+    variables = route_variables(record, env, fingerprints) | proxy_of_hook(
+        routes, ProxyCredentials(record, env).grant
+    )
     try:
         loading = hook.install(Path(directory).absolute(), variables)
     except OSError as error:
@@ -102,13 +104,13 @@ def exec_environment(
     return {
         **env,
         **route_variables(record, env, fingerprints),
-        **(proxy_variables(routes, credentials, env) if record.hosts else {}),
-        **(jvm.variables(credentials, env, program) if record.hosts else {}),
+        **(proxy_variables(routes, credentials.grant, env) if record.hosts else {}),
+        **(jvm_variables(credentials.grant, env, program) if record.hosts else {}),
         # For a Node that is started without the hook. ``run --`` leaves it out, because Node 22 warns of it.
         **({"NODE_USE_ENV_PROXY": "1"} if record.hosts else {}),
         **hook.environment(env),
         **hook.hash_seed(env, credentials.secret.encode()),
-        **proxy_of_hook(routes, credentials),
+        **proxy_of_hook(routes, credentials.grant),
     }
 
 
@@ -125,7 +127,8 @@ def _active_options(local: RecordOptions) -> _ActiveOptions:
             if time.monotonic() > deadline:
                 raise ConfigError(
                     f"no sidecar records on port {local.port}",
-                    "start it with --record NAME=URL, or give exec the same --record options or --config file",
+                    "start it with --record NAME=URL, or give exec the same --record options or --config file"
+                    "; if it has --attach, give exec that too",
                 )
             time.sleep(0.1)
     record = running.record if running else local

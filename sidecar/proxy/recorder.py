@@ -92,7 +92,7 @@ class JournalRecorder:
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
         self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
         self._listed_live = BoundedDict[str, set[str]](REMEMBERED_MAX)
-        for target in () if env.config.command else env.config.record.unmatched_declarations():
+        for target in () if env.config.has_keeper else env.config.record.unmatched_declarations():
             log.warning(
                 "%r in record.idempotent, record.repeatable or record.effects is no route and no recorded host, "
                 "so it has no effect; correct it, or add it to --record or --record-hosts",
@@ -169,9 +169,10 @@ class JournalRecorder:
     async def note_hook(self, token: str) -> Json:
         """See ``Recorder.note_hook``."""
         await self._attribution.note_hook(token)
-        if not self._env.config.command:  # the agent may outlive this sidecar, and the next one must hear it too
+        if not self._env.is_supervised:  # the agent may outlive this sidecar, and the next one must hear it too
             return {"again": True}
-        return {"strict": True} if self._attribution.needs_reports(token) else {}
+        # An attached agent outlives its sidecar, and must use nothing unreported meanwhile.
+        return {"strict": True} if self._env.config.attaches or self._attribution.needs_reports(token) else {}
 
     def note_passed(self, address: str) -> None:
         """See ``Recorder.note_passed``."""

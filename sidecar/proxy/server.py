@@ -8,7 +8,7 @@ import json
 import logging
 import re
 import socket
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -25,9 +25,10 @@ from bridge.calls.keys import COMMANDS
 from bridge.calls.spend import leads_to_model
 from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
-from sidecar import hook
+from sidecar.agent_side.client import AgentSideClient
+from sidecar.agent_side.processes import PART, RUN
+from sidecar.agent_side.shells import interpreter
 from sidecar.config import Config
-from sidecar.config.agent_variables import for_agent
 from sidecar.config.options import authority, is_loopback
 from sidecar.errors import ConfigError, StoreError
 from sidecar.net.server import ClientLimits, bind
@@ -36,11 +37,10 @@ from sidecar.proxy.addresses import Addresses
 from sidecar.proxy.client import Client
 from sidecar.proxy.commands.service import Commands
 from sidecar.proxy.commands.session import CommandSession
-from sidecar.proxy.commands.shells import DIRECTORY, Shells, interpreter
 from sidecar.proxy.connection import READ_BYTES, Connection
 from sidecar.proxy.credentials import ProxyCredentials
 from sidecar.proxy.dialer import Dialer
-from sidecar.proxy.envelope import TRUST_HEADER, Envelope
+from sidecar.proxy.envelope import TRUST_HEADER, Envelope, Streams
 from sidecar.proxy.functions import FunctionCall
 from sidecar.proxy.mail import MailCall
 from sidecar.proxy.messages import (
@@ -54,8 +54,9 @@ from sidecar.proxy.messages import (
     with_header,
     without,
 )
-from sidecar.proxy.processes import PART, RUN, AgentProcesses, ServerOwner
+from sidecar.proxy.processes import AgentProcesses, ServerOwner
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Refusal, Routes, refuse_web_pages, split_target
+from sidecar.proxy.setup import COMMANDS_SOCKET, Place, Setup, Terms, prepare
 from sidecar.proxy.stdio import StdioServers
 from sidecar.proxy.transactions import DatabaseSession, take_reads
 from sidecar.proxy.trust import Trust
@@ -66,6 +67,7 @@ from sidecar.recording.values import REPORT_BYTES_MAX
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.util.background import cancel_and_wait, finishes_before, spawn
+from sidecar.util.unix_sockets import listen_at
 
 log = logging.getLogger(__name__)
 
@@ -94,45 +96,37 @@ _UNRECORDED = (ServerOwner.AGENT, ServerOwner.SAME_COMMAND)
 class ProxyServer:
     """The proxy's port, and the environment that leads an agent to it.
 
-    If the sidecar starts the agent itself, the proxy is private: it records every host, and serves only clients
+    If the agent has a keeper, the proxy is private: it records every host, and serves only clients
     that have its secret.
 
     Attributes:
-        processes: those of an agent that the sidecar has started.
-        env: the user's variables.
+        processes: those of such an agent.
+        may_serve: until it is set, clients wait. An agent that has outlived the last sidecar may have a lost run.
         commands: the agent's, if they are recorded.
 
     Raises:
         ConfigError: the port, the CA's files or the user's own proxy cannot be used.
     """
 
-    def __init__(self, config: Config, env: Mapping[str, str]) -> None:
-        self.config, self.private = config, bool(config.command)
-        user = config.agent_user
-        self.credentials = ProxyCredentials(config.record, env, private=self.private, user=user)
-        self._python, env = interpreter(user), for_agent(config, env)
-        self.env, self.processes, self.cas = env, AgentProcesses(), handshake.UploadedCas()
-        self._listener = _listen(config)
-        self.record = record = replace(config.record, port=self._listener.getsockname()[1])
-        self.routes = Routes(
-            record.upstreams(), [environment.EVERY_HOST] if self.private else record.recorded_hosts(), record.port,
-            () if config.offline else environment.unrecorded_hosts(record, env, config.control_port),
-            f"/{self.credentials.secret}" if self.private else "",
-        )  # fmt: skip
-        dialer = Dialer(record.port, environment.trusted_files(env) if self.private else (), user)
-        if config.offline:
-            dialer.proxies, dialer.permits = {}, self._is_agents_server
-        if self.private and any(each.url.scheme not in ("http", "https") for each in dialer.proxies.values()):
-            self._listener.close()
-            hint = "set HTTP_PROXY and HTTPS_PROXY to an HTTP proxy, or give --no-record"
-            raise ConfigError("the agent's calls cannot be recorded through a SOCKS proxy", hint)
-        self.dialer, self.addresses, self.unprotected = dialer, Addresses(self.routes), UnprotectedWarnings()
+    def __init__(self, config: Config, env: Mapping[str, str], side: AgentSideClient | None = None) -> None:
+        self.config, self.private, user = config, config.has_keeper, config.agent_user
+        self.side = side or AgentSideClient(user)
+        attach = str(config.attach_path) if config.attaches else ""
+        self.credentials = ProxyCredentials(config.record, env, private=self.private, user=user, attach=attach)
+        self.processes, self.cas = AgentProcesses(self.side), handshake.UploadedCas()
+        self.unprotected, self.may_serve = UnprotectedWarnings(), asyncio.Event()
         self.tunnels = Tunnels(self.credentials, self.unprotected, discovers=self.private)
-        self.jvms = jvm.Jvms(dialer, self.credentials.certificate, private=self.private)
-        self.commands: Commands | None = None
+        self._listener, self._stand_ins = _listen(config), None
+        self.record = replace(config.record, port=self._listener.getsockname()[1])
         if config.records(COMMANDS) and not config.observes:
-            shells = Shells(self.credentials.directory / "commands", env, user, self._python)
-            self.commands = Commands(config, shells, record.port)
+            self._stand_ins = listen_at(
+                (config.attach_path if attach else self.credentials.directory) / COMMANDS_SOCKET
+            )
+        if not attach:
+            self.may_serve.set()
+        self._lead(self._routes_for(env), Dialer(self.record.port))
+        self.default_cas = environment.default_cas({})
+        self.commands: Commands | None = None
         self._connections: set[asyncio.Task[None]] = set()
         self._limits = ClientLimits(config.front.connections_max, config.front.body_timeout_s)
 
@@ -148,26 +142,48 @@ class ProxyServer:
         """Returns the whole environment of an agent that the sidecar starts, given the user's.
 
         Raises:
-            ConfigError: a file of CAs cannot be read or written.
+            ConfigError: a file of CAs cannot be read or written, or the user's own proxy cannot be used.
         """
-        routes, credentials = self.routes, self.credentials
-        named = environment.route_variables(self.record, env, prefix=routes.prefix)
-        others = {
-            name: url for name, url in environment.provider_variables(routes, env).items() if name not in named
-        }
-        shells = self.commands.shells if self.commands else None
-        others |= shells.intercepting(env) if shells else {}
-        return {
-            **env,
-            **({DIRECTORY: str(shells.directory)} if shells else {}),
-            **named,
-            **environment.restorable(others, env),
-            **environment.proxy_variables(routes, credentials, env, offline=self.config.offline),
-            **hook.environment(env, self._python),
-            **jvm.variables(credentials, env, self.config.command[0]),
-            **environment.proxy_of_hook(routes, credentials),
-            **({"DHP_PROXY_OFFLINE": "1"} if self.config.offline else {}),
-        }
+        directory, terms = self.credentials.directory, self._terms(env)
+        place = Place(directory, directory, interpreter(self.side.user), self.config.command[0])
+        return self._use(terms, prepare(terms, place, env))
+
+    async def attach(self, place: Place, env: Mapping[str, str]) -> dict[str, str]:
+        """Like ``agent_environment``, for the agent of a keeper that has just attached."""
+        self.credentials.agent_directory = place.files
+        terms = self._terms(env)
+        return self._use(terms, await self.side.ask(prepare, terms, place, env))
+
+    def _terms(self, env: Mapping[str, str]) -> Terms:
+        has_commands = self._stand_ins is not None
+        return Terms(self.record, self._routes_for(env), self.credentials.grant, has_commands, self.config.offline)
+
+    def _routes_for(self, env: Mapping[str, str]) -> Routes:
+        config, record = self.config, self.record
+        return Routes(
+            record.upstreams(), [environment.EVERY_HOST] if self.private else record.recorded_hosts(), record.port,
+            () if config.offline else environment.unrecorded_hosts(record, env, config.control_port),
+            f"/{self.credentials.secret}" if self.private else "",
+        )  # fmt: skip
+
+    def _use(self, terms: Terms, setup: Setup) -> dict[str, str]:
+        config, side, port = self.config, self.side, self.record.port
+        dialer = Dialer(port, setup.ca_files, side.user, setup.proxies, side if config.attaches else None)
+        self._lead(terms.routes, dialer)
+        if any(each.url.scheme not in ("http", "https") for each in dialer.proxies.values()):
+            hint = "set HTTP_PROXY and HTTPS_PROXY to an HTTP proxy, or give --no-record"
+            raise ConfigError("the agent's calls cannot be recorded through a SOCKS proxy", hint)
+        self.default_cas = setup.default_cas
+        if setup.shells is not None:
+            self.commands = Commands(config, setup.shells, port, side, setup.privileged)
+        return setup.env
+
+    def _lead(self, routes: Routes, dialer: Dialer) -> None:
+        """Decides where the calls on new connections go."""
+        if self.config.offline:
+            dialer.proxies, dialer.permits = {}, self._is_agents_server
+        self.routes, self.dialer, self.addresses = routes, dialer, Addresses(routes)
+        self.jvms = jvm.Jvms(dialer, self.credentials.certificate, private=self.private)
 
     async def _is_agents_server(self, origin: Origin) -> bool:
         return is_loopback(origin.host) and await self.processes.listener(origin) is not ServerOwner.FOREIGN
@@ -190,26 +206,43 @@ class ProxyServer:
     async def run_forever(self, recorder: Recorder) -> None:
         """Serves until it is cancelled. ``recorder`` answers the calls."""
         stdio = StdioServers(recorder)
-        accept, record = partial(self._accept, recorder, stdio), self.record
-        server = await asyncio.start_server(
-            accept, sock=self._listener, backlog=socket.SOMAXCONN, limit=READ_BYTES
-        )
+        record, accept = self.record, partial(self._accept, partial(self._serve_calls, recorder, stdio))
+        await self.may_serve.wait()
+        servers = [
+            await asyncio.start_server(accept, sock=self._listener, backlog=socket.SOMAXCONN, limit=READ_BYTES)
+        ]
+        if self._stand_ins is not None:
+            accept = partial(self._accept, partial(self._serve_command, recorder))
+            servers.append(await asyncio.start_unix_server(accept, sock=self._stand_ins, backlog=socket.SOMAXCONN))
         log.info(
             "recording the agent's calls at http://127.0.0.1:%d", record.port,
             extra={"record_port": record.port, "routes": ",".join(record.upstreams()), "hosts": record.hosts},
         )  # fmt: skip
         try:
-            await (self.commands.run_forever(recorder) if self.commands else asyncio.Event().wait())
+            await asyncio.Event().wait()
         finally:
-            server.close()
+            for server in servers:
+                server.close()
             await cancel_and_wait(*self._connections)
             await stdio.close()
 
+    def _serve_calls(
+        self, recorder: Recorder, stdio: StdioServers, streams: Streams
+    ) -> Coroutine[None, None, None]:
+        session = _Session(self, Connection(*streams, self._limits), recorder, stdio)
+        return session.serve(busy=len(self._connections) >= self._limits.connections)
+
+    async def _serve_command(self, recorder: Recorder, streams: Streams) -> None:
+        if self.commands is not None:
+            await self.commands.serve(recorder, streams)
+
     def _accept(
-        self, recorder: Recorder, stdio: StdioServers, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self,
+        serve: Callable[[Streams], Coroutine[None, None, None]],
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
     ) -> None:
-        session = _Session(self, Connection(reader, writer, self._limits), recorder, stdio)
-        task = spawn(session.serve(busy=len(self._connections) >= self._limits.connections))
+        task = spawn(serve((reader, writer)))
         self._connections.add(task)
         task.add_done_callback(self._connections.discard)
         task.add_done_callback(lambda _: writer.close())
@@ -220,7 +253,7 @@ def _listen(config: Config) -> socket.socket:
     try:
         return bind("127.0.0.1", config.record.port, purpose)
     except ConfigError:
-        if not config.command or "record.port" in config.explicit:
+        if config.attaches or not config.has_keeper or "record.port" in config.explicit:
             raise
         return bind("127.0.0.1", 0, purpose)  # the agent learns the port from its environment
 
@@ -235,7 +268,7 @@ class _Session:
         self._tunnel: Origin | None = None
         self._stdio, self._upstream = stdio, UpstreamClient()
         processes = proxy.processes if proxy.private else None
-        self._client = Client(connection.ends, proxy.dialer, proxy.credentials, processes, proxy.env)
+        self._client = Client(connection.ends, proxy.dialer, proxy.credentials, processes, proxy.default_cas)
         self._command: asyncio.Task[CommandSession | None] | None = None
         self._pid: int | None = None if proxy.private else 0
 
@@ -330,7 +363,8 @@ class _Session:
         else:
             await self._admit(named, headers)
             destination = self._proxied(self._tunnel or named, path, envelope)
-        trust = Trust.of_header(headers.get(TRUST_HEADER, "")) if self._client.admitted else None
+        named_cas = headers.get(TRUST_HEADER, "") if self._client.admitted else ""
+        trust = Trust.of_header(named_cas, is_remote=self._proxy.config.attaches)
         is_settled = destination.local_root or self._tunnel or named.scheme == "https"
         dialer = self._client.dialer if is_settled else await self._client.program_dialer(named)
         dialer = self._client.jvm if self._client.jvm and self._tunnel is None else dialer
@@ -747,7 +781,7 @@ class _Session:
             and is_run_token((env := (await self._client.program()).env).get(PART, ""))
         ):
             if len(runs := self._recorder.runs_of(env[PART])) == 1:
-                commands.parts.note_work(env, runs[0])
+                await commands.parts.note_work(env, runs[0])
             return with_header(request, "dhp-run", f"{env[PART]}?")
         return request
 

@@ -47,6 +47,7 @@ from bridge.steps.machine import EFFECT_WAIT_MS
 from bridge.steps.model import Step
 from bridge.steps.records import Recording
 from sidecar import hook
+from sidecar.agent_side.files import database_identity
 from sidecar.config import Config
 from sidecar.errors import StoreError
 from sidecar.proxy.envelope import Streams
@@ -294,7 +295,8 @@ class DatabaseSession:
             if relative != path and not config.workspace.exclusions.covers(relative):
                 return {"passes": True}
         if config.records(target) and not config.observes:
-            database = database or await asyncio.to_thread(_identity, config, Path(path))
+            ask = self._recorder.steps.agent_side.ask_as_agent
+            database = database or await ask(database_identity, Path(path), config.store_path.absolute())
         if not (database and config.records(target)):
             if refused := (await self._recorder.note_unrecorded(token, target)).get("refused"):
                 raise CallRefused("not_recorded", refused)
@@ -311,15 +313,6 @@ async def take_reads(config: Config, recorder: Recorder, request: Json) -> None:
     with suppress(CallRefused, StoreError):
         if (run := await RunTransactions.of(config, recorder, request["token"])) is not None:
             await run.note_reads(request)
-
-
-def _identity(config: Config, path: Path) -> str:
-    """Returns what tells a file from another at its path, or "". The hook cannot open it without losing locks."""
-    with suppress(OSError):
-        if not (config.store_path.exists() and config.store_path.samefile(path)):
-            with config.agent_user.acting(), path.open("rb") as file:
-                return host.file_location(file.fileno())
-    return ""
 
 
 class _Commit:

@@ -46,12 +46,15 @@ class Trust(NamedTuple):
         return cls(tuple(files), system=True, partial_chain=True)
 
     @classmethod
-    def of_header(cls, value: str) -> Trust | None:
-        """Returns the trust that a ``DHP-Trust`` header names, or None for the usual one."""
+    def of_header(cls, value: str, *, is_remote: bool = False) -> Trust | None:
+        """Returns the trust that a ``DHP-Trust`` header names, or None for the usual one.
+
+        With ``is_remote``, paths are read on the agent's side.
+        """
         if value == VERIFY_NOTHING:
             return cls(verify=False)
         path = Path(value)  # an agent under exec may be in another container
-        return cls((value,), partial_chain=True) if path.is_absolute() and path.exists() else None
+        return cls((value,), partial_chain=True) if path.is_absolute() and (is_remote or path.exists()) else None
 
     def with_sidecars_cas(self) -> Trust:
         """Adds the sidecar's own CAs, unless the client has narrowed its trust to a few."""

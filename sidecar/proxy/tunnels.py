@@ -192,7 +192,7 @@ class Tunnels:
         return ""
 
     async def _asks_for_certificate(self, origin: Origin, dialer: Dialer) -> bool:
-        _, writer = await dialer.handshake(origin, self._probe_context(dialer.trust))
+        _, writer = await dialer.handshake(origin, self._probe_context(await dialer.readable_trust()))
         with closing(writer):
             return writer.get_extra_info("ssl_object") in self._certificate_requested
 

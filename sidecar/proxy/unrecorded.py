@@ -52,7 +52,7 @@ class UnrecordedUses:
     ) -> None:  # fmt: skip
         self._config, self._attribution, self._steps = env.config, attribution, steps
         self._waiting_journal, self._repeatable = waiting_journal, env.config.record.rules().repeatable
-        self._has_suggested_workspace = False
+        self._side, self._has_suggested_workspace = env.agent_side, False
 
     async def note_local(self, token: str, report: Mapping[str, str], *, is_in_step: bool) -> Json:
         """Takes a report about a file, a program or a driver. A replay does not run what ``is_in_step``."""
@@ -131,7 +131,8 @@ class UnrecordedUses:
         if is_declared(path, self._repeatable):
             return _MORE
         may_store = verb == "wrote" or is_many
-        if run is not None and not is_effect(verb, path, home()):  # it must not hide a later file that is one
+        if run is not None and not is_effect(verb, path, self._side.home or home()):
+            # It must not hide a later file that is an effect.
             ledger = self._steps.journal(run).ledger
             is_full = ledger is not None and len(ledger.outside) > FILES_MAX and any(ledger.outside.values())
             return ({} if is_full else await self.note(token, verb, path, may_store=may_store)) or _MORE

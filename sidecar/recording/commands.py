@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
-import stat
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
@@ -19,6 +17,8 @@ from bridge.steps.model import Step
 from bridge.steps.orders import Orders, is_quoted_in, ordered, orders_in
 from bridge.steps.records import Recording
 from bridge.workspace.tree import unescaped
+from sidecar.agent_side import leftovers
+from sidecar.agent_side.client import AgentSideClient
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.recording.journal import CallJournal
 from sidecar.util.encoding import decoded
@@ -26,8 +26,6 @@ from sidecar.util.encoding import decoded
 ANSWERS_KEPT = 16
 """Sub-agents work side by side, so a command may be ordered by an answer that is not the newest."""
 TRACKED_MAX = 2_000
-DIRECTORY = 1
-"""In place of a time in ``Result.left``: a directory's time changes with what is in it."""
 
 
 class RunningCommand(Protocol):
@@ -61,7 +59,8 @@ class RunCommands:
         may_be_bypassed: a coding agent may have started a shell that the sidecar has not recognized.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, side: AgentSideClient) -> None:
+        self._side = side
         self.running: set[RunningCommand] = set()
         self.model_calls = self.steps = 0
         self.may_be_bypassed = self.has_rewritten_more = False
@@ -151,7 +150,8 @@ class RunCommands:
             CallRefused: the run may no longer write.
         """
         if tracked := dict(self._tracked):
-            self._news += await asyncio.to_thread(lambda: [key for key in tracked if not holds(*tracked[key])])
+            gone = await self._side.ask_or([], leftovers.undone, tracked)
+            self._news += [each for each in gone if each in tracked]
         if news := [*self._news]:
             self._news.clear()
             for each in news:
@@ -182,7 +182,7 @@ class RunCommands:
                 if ended is None or ended[0].has_more or ended[0].is_running:
                     found = True
                     break
-                found = not await asyncio.to_thread(_are_unchanged, ended[0].left)
+                found = not await self._side.ask(leftovers.are_unchanged, ended[0].left)
             self._writes_again = found
         return self._writes_again
 
@@ -202,25 +202,6 @@ class RunCommands:
                         gone = {each for each in gone if each[0] != body["call"]}
                 self._gone = gone
         return self._gone, self._late
-
-
-def _are_unchanged(left: Iterable[Sequence[Any]]) -> bool:
-    return all(holds(unescaped(path), time_ns, exactly=True) for path, time_ns in left)
-
-
-def time_of(path: str) -> int:
-    """Returns a path's time as ``Result.left`` has it."""
-    try:
-        found = os.lstat(path)
-    except (OSError, ValueError):
-        return 0
-    return DIRECTORY if stat.S_ISDIR(found.st_mode) else max(DIRECTORY, found.st_mtime_ns)
-
-
-def holds(path: str, time_ns: int, *, exactly: bool = False) -> bool:
-    """Returns whether a path is as a command has left it, or else has been written since."""
-    now = time_of(path)
-    return now == time_ns if exactly or not time_ns else now >= time_ns
 
 
 async def note_unrecorded(journal: CallJournal, use: str) -> None:

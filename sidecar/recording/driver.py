@@ -173,13 +173,13 @@ class StepDrivers:
         self, env: Environment, store: EntryReader, sealer: Sealer, version: Callable[[], str] = str
     ) -> None:
         self._env, self._store, self._sealer, self._version = env, store, sealer, version
-        self.secrets = ProcessSecrets()
+        self.secrets, self.agent_side = ProcessSecrets(), env.agent_side
         self._commands = BoundedDict[str, RunCommands](RUNS_KEPT)
 
     def commands(self, run: Run) -> RunCommands:
         """Returns the commands of a run. An answer of one turn may order a command of the next."""
         if run.token not in self._commands:
-            self._commands[run.token] = RunCommands()
+            self._commands[run.token] = RunCommands(self.agent_side)
         self._commands.move_to_end(run.token)
         return self._commands[run.token]
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from bridge.lifecycle.envelope import beginning_known
 from bridge.lifecycle.handoff import Handoff
 from bridge.protection import review_before_rerun
+from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
 from sidecar.ports import Clock, Observer
 from sidecar.records import Json
@@ -25,12 +26,19 @@ class Environment:
     Attributes:
         clock: wall time and monotonic time.
         tracing: creates the spans of tasks; None if tracing is off.
+        agent_side: runs the work that needs the agent's processes or files.
     """
 
     config: Config
     clock: Clock
     observer: Observer
     tracing: Tracing | None = None
+    agent_side: AgentSideClient = field(default_factory=AgentSideClient)
+
+    @property
+    def is_supervised(self) -> bool:
+        """Whether a keeper reports each end of the agent, and lets no run outlast its sidecar."""
+        return self.config.has_keeper and not self.agent_side.is_unattached
 
     def may_repeat(self, handoff: Handoff) -> bool:
         """Returns whether a task may be rerun: its first message is known and this is not observe mode."""

@@ -24,14 +24,16 @@ from bridge.a2a.cards.labels import GRPC
 from bridge.a2a.cards.source import default_group
 from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED, V10
 from bridge.a2a.protocol.interfaces import interfaces
+from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
 from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.agent.address import AgentAddress, UnusableCard, request_target, without_queries
+from sidecar.agent.address import AgentAddress, UnusableCard, loopback_port, request_target, without_queries
 from sidecar.agent.endpoint import Endpoint, ProbeGrade, Survey
-from sidecar.agent.listeners import runs_as_this_user
 from sidecar.agent.responses import CONNECTION_REFUSED
+from sidecar.agent_side.listeners import runs_as_this_user
 from sidecar.config import Config
 from sidecar.config.options import is_loopback
 from sidecar.errors import AgentError, AgentRefuses, ConfigError
+from sidecar.launch.attach import has_keeper
 from sidecar.ops.client import WHERE, control_request
 from sidecar.ops.orders import PRODUCTION
 from sidecar.ops.production import SAME_USER
@@ -105,6 +107,8 @@ def run(config: Config, message: str | None, wait_s: float | None) -> int:
         ConfigError: no agent is named.
     """
     if not config.agent.url:
+        if config.attaches and not has_keeper(config.attach_path):
+            raise ConfigError(NOT_ATTACHED, HOW_TO_ATTACH)
         raise ConfigError("no agent is configured", "give --agent http://HOST:PORT or set DHP_SIDECAR_AGENT")
     logging.disable()  # the report has the same information, escaped
     try:
@@ -168,6 +172,8 @@ class _Doctor:
     async def examine(self, message: str | None, wait_s: float) -> Report:
         link, report = self._link, self._report
         self._hide_queries()
+        if self._config.attaches and not has_keeper(self._config.attach_path):
+            report.problem(NOT_ATTACHED, HOW_TO_ATTACH)
         chosen = link.chosen
         if chosen is None or not link.ready:
             report.fact("agent", self._address.card_origin + self._address.prefix)
@@ -179,7 +185,7 @@ class _Doctor:
         answers = sent is not None or (failure is None if survey is None else survey.conclusive)
         self._describe(chosen, survey, failure, answers=answers)
         authenticates = self._config.auth.by_sidecar or bool(self._config.tls.client_ca_file)
-        if authenticates and await asyncio.to_thread(runs_as_this_user, self._config.agent.url):
+        if authenticates and await asyncio.to_thread(runs_as_this_user, loopback_port(self._config.agent.url)):
             report.warning(SAME_USER.text, SAME_USER.fix)
         if sent is not None:
             report.fact("message", sent)

@@ -83,8 +83,17 @@ def boot_id() -> str:
 @cache
 def network_id() -> int:
     """Returns the id of this process's network namespace, which has a loopback of its own; 0 if there are none."""
+    return _namespace_id("net")
+
+
+def mounts_id() -> int:
+    """Returns the id of this process's mount namespace; 0 if there are none."""
+    return _namespace_id("mnt")
+
+
+def _namespace_id(kind: str) -> int:
     try:
-        return Path("/proc/self/ns/net").stat().st_ino
+        return Path("/proc/self/ns", kind).stat().st_ino
     except OSError:
         return 0
 

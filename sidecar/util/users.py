@@ -185,8 +185,7 @@ def find_user(text: str) -> User:
         )
     if os.geteuid():
         raise ConfigError(f"only root can run the agent as --user {text}", "start the sidecar as root")
-    held = int(Path("/proc/self/status").read_text().partition("CapEff:")[2].split()[0], 16)
-    if missing := [name for name, bit in _CAPABILITIES.items() if not held >> bit & 1]:
+    if missing := missing_capabilities():
         hint = f"in a container, add them: --cap-add {' --cap-add '.join(missing)}"
         raise ConfigError(f"--user needs capabilities that the sidecar lacks: {', '.join(missing)}", hint)
     try:
@@ -194,6 +193,12 @@ def find_user(text: str) -> User:
     except PermissionError:
         raise ConfigError(f"--user {text} does not exist in this user namespace", "name another user") from None
     return user
+
+
+def missing_capabilities() -> list[str]:
+    """Returns those that this process lacks for working with another user. It needs Linux."""
+    held = int(Path("/proc/self/status").read_text().partition("CapEff:")[2].split()[0], 16)
+    return [name for name, bit in _CAPABILITIES.items() if not held >> bit & 1]
 
 
 def _account(text: str) -> User:

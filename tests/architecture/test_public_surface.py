@@ -86,7 +86,7 @@ def test_option_names_match_those_in_released_config_files() -> None:
         "agent.probe_timeout_s", "agent.hang_limit_s", "agent.absent_timeout_s",
         "agent.start_timeout_s", "agent.exit_wait_s", "agent.streams_everything", "agent.omits_terminal_status",
         "agent.poll_interval_ms",
-        "agent.keep_credentials", "agent.authorization_file", "agent.ca_file", "user",
+        "agent.keep_credentials", "agent.authorization_file", "agent.ca_file", "attach", "user",
         "host", "port", "public_url", "allowed_hosts", "gateway", "name", "group", "mode",
         "store.url", "store.on_failure", "store.bytes_max",
         "control_port", "notify", "console_url", "grpc_port", "public_grpc", "peers",
@@ -133,16 +133,13 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/testing/postgres.py",
     }
     known = {
-        "sidecar/agent/sockets.py",  # that of the agent's processes
         "sidecar/cli.py",
         "sidecar/config/loading.py",
         "sidecar/config/paths.py",  # expands the variables in a path
         "sidecar/launch/advice.py",  # that of the agent's processes
-        "sidecar/launch/process.py",  # hands it on to the keeper
-        "sidecar/launch/tree.py",  # that of the agent's processes
+        "sidecar/launch/launcher.py",  # hands it on to the keeper
+        "sidecar/launch/attach.py",  # it runs in the agent's place
         "sidecar/main.py",
-        "sidecar/proxy/commands/parts.py",  # that of the agent's processes
-        "sidecar/proxy/processes.py",  # that of the agent's processes
         "sidecar/tools/chaos/workers/child.py",  # arms failpoints, as ``cli`` does
         "sidecar/mcp/command.py",
         "sidecar/ops/web/command.py",  # the directories for its local token
@@ -161,7 +158,7 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/workspace/repository.py",  # git gets it without the secrets
         "sidecar/workspace/writers.py",  # that of other processes
     }
-    in_the_agent = {name for name in readers if name.startswith("sidecar/hook/")}  # it has no configuration
+    in_the_agent = {name for name in readers if name.startswith(("sidecar/hook/", "sidecar/agent_side/"))}
     in_the_agent.add("sidecar/worker/agents/decorator.py")
     assert readers <= known | handed_on | in_the_agent
 

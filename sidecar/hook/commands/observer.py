@@ -76,7 +76,7 @@ _RECEIVE, _SEND, _SET_FLAGS, _WAKE_AT_ONCE = 0xC0502100, 0xC0182101, 0x40082104,
 _NO_NEW_PRIVILEGES, _CHILD_SUBREAPER = 38, 36
 _NOTICE = struct.Struct("QIIiIQ6Q")
 
-_SIDECAR = os.path.realpath(SOCKET)
+_SIDECAR = os.path.abspath(SOCKET)
 """This module is imported in the socket's directory. A shell inside a command may reach a stand-in."""
 _libc = ctypes.CDLL(None, use_errno=True)
 

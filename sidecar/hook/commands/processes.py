@@ -22,7 +22,7 @@ class Command:
     """The program that this process stands for. It leaves the directory, where it would count as a busy tool."""
 
     def __init__(self, path: str, arguments: Iterable[str]) -> None:
-        self.path, self.arguments, self.env, self.directory = path, [*arguments], _environment(), os.getcwd()
+        self.path, self.arguments, self.env, self.directory = path, [*arguments], given_environment(), os.getcwd()
         self._directory = os.open(".", getattr(os, "O_PATH", os.O_RDONLY))
         os.chdir("/")
 
@@ -39,7 +39,7 @@ class Command:
             os._exit(EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_CANNOT_RUN)
 
 
-def _environment() -> dict[str, str]:
+def given_environment() -> dict[str, str]:
     """Returns the variables that this process was given. In the C locale, Python adds ``LC_CTYPE``."""
     if not HAS_PROC:
         return dict(os.environ)

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 INPUT_WAIT_S = 5.0
 """A replay waits this long for each part of the input that the recorded command got."""
+_GONE = "dhp-sidecar has gone away, so the command was not run"
 FORWARDED = (
     signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM,
     signal.SIGWINCH, signal.SIGTSTP, signal.SIGCONT,
@@ -40,6 +41,9 @@ def main(directory: str, about: str, path: str, *arguments: str) -> NoReturn:
     command = Command(path, arguments)
     try:
         channel = Channel(directory)
+    except ConnectionRefusedError:  # an attached agent outlives its sidecar
+        has_written(2, f"{_GONE}\n".encode())
+        end_with(EXIT_CANNOT_RUN)
     except OSError:  # the agent's sandbox has no network, so its commands are never recorded
         command.execute({"DHP_SHELL_PASSED": str(os.getpid())})
     channel.send(
@@ -62,9 +66,7 @@ def main(directory: str, about: str, path: str, *arguments: str) -> NoReturn:
         elif kind == "a":
             _replay(channel, members, payload)
         else:
-            has_written(
-                2, f"{members.get('message', 'dhp-sidecar has gone away, so the command was not run')}\n".encode()
-            )
+            has_written(2, f"{members.get('message', _GONE)}\n".encode())
             end_with(EXIT_CANNOT_RUN)
 
 

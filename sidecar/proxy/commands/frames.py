@@ -19,10 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
-import shutil
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import NamedTuple
 
 from bridge.calls.coding_agents import is_coding_agent
@@ -45,6 +42,7 @@ class Start(NamedTuple):
         pid: the stand-in's.
         token: the value of ``DHP-Run`` for the code that starts it, if a hook knows that.
         fresh, changed, input_file: see ``bridge.steps.kinds.command``.
+        real_program: the file that the first argument leads to. The sidecar adds it.
     """
 
     pid: int
@@ -55,18 +53,17 @@ class Start(NamedTuple):
     token: str = ""
     fresh: str = ""
     changed: str = ""
+    real_program: str = ""
 
     @classmethod
     def of(cls, members: Json) -> Start:
         """Returns the start that a frame describes."""
         return cls(**{name: each for name, each in members.items() if name in cls._fields})
 
+    @property
     def resolved_arguments(self) -> Sequence[str]:
         """Returns the arguments, with the program's real path unless its name is that of a coding agent."""
-        name = self.arguments[0] if self.arguments else ""
-        found = Path(self.directory, name) if "/" in name else shutil.which(name, path=self.env.get("PATH", ""))
-        resolved = [os.path.realpath(found), *self.arguments[1:]] if found else self.arguments
-        return self.arguments if is_coding_agent(self.arguments) else resolved
+        return self.arguments if is_coding_agent(self.arguments) else [self.real_program, *self.arguments[1:]]
 
 
 class Frames:

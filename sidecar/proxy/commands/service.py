@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
-import os
 import shlex
-import shutil
-import socket
 import sys
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -19,30 +15,31 @@ from bridge.calls.coding_agents import is_coding_agent, known_name
 from bridge.calls.keys import COMMANDS
 from bridge.steps.kinds.command import Identity
 from bridge.steps.orders import script_of, wrapper_paths
+from sidecar.agent_side import files, leftovers
+from sidecar.agent_side.client import AgentSideClient, KeeperLost
+from sidecar.agent_side.commands import Ancestry, all_alive, ancestry_of, runner_with_socket
+from sidecar.agent_side.processes import PART
+from sidecar.agent_side.shells import DIRECTORY, Shells
 from sidecar.config import Config
 from sidecar.errors import StoreError
-from sidecar.hook.commands.processes import are_alive
 from sidecar.proxy.commands import saved_sessions
-from sidecar.proxy.commands.ancestry import ancestry_of
 from sidecar.proxy.commands.frames import Frames, Start
 from sidecar.proxy.commands.parts import Parts
 from sidecar.proxy.commands.session import CommandSession, Plan
-from sidecar.proxy.commands.shells import DIRECTORY, Shells
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.messages import Recorder
-from sidecar.proxy.processes import PART, with_socket
 from sidecar.recording.journal import CallRefused, journal_unavailable
 from sidecar.resources import memory
 from sidecar.runtime.agent_state.runs import Run
-from sidecar.util.background import cancel_and_wait, spawn
 
 log = logging.getLogger(__name__)
 
-_NEED_PRIVILEGES = ("sudo", "doas", "newuidmap")
-
 
 class Commands:
-    """The commands of a launched agent.
+    """The commands of an agent with a keeper.
+
+    Args:
+        privileged: see ``Setup``.
 
     Attributes:
         proxy_port: a command's connections to it are recorded.
@@ -50,75 +47,63 @@ class Commands:
         observes: their uses of the world can be seen.
         parts: the coding agents that the agent has started.
         has_parts: the agent has started a coding agent, whose calls have no token.
-        agent_pid: returns the id of the launched process, or 0 until that is known.
     """
 
-    def __init__(self, config: Config, shells: Shells, proxy_port: int) -> None:
-        self.proxy_port = proxy_port
+    def __init__(
+        self, config: Config, shells: Shells, proxy_port: int, side: AgentSideClient, privileged: str
+    ) -> None:
+        self.proxy_port, self.side, self.observes = proxy_port, side, _may_observe(config, privileged)
         self._config, self.shells, self.has_parts = config, shells, False
-        self.observes = _may_observe(config)
-        self.agent_pid: Callable[[], int] = lambda: 0
         self._sessions: set[CommandSession] = set()
-        self.parts = Parts(shells.directory / "parts", self._runners, config.agent_user)
+        self.parts = Parts(shells.parts, self._runners, self.side)
 
-    def is_agent_dead(self) -> bool:
+    async def is_agent_dead(self) -> bool:
         """See ``Service.is_agent_dead``."""
-        return bool(pid := self.agent_pid()) and not are_alive([pid])
+        return bool(pid := self.side.pid) and not await self.side.ask_or(False, all_alive, [pid])
 
-    def spared(self) -> set[int]:
-        """Returns the runners whose commands go on after their agent's death. It blocks."""
+    async def spared(self) -> set[int]:
+        """Returns the runners whose commands go on after their agent's death."""
         sessions = {*self._sessions}
-        spared = {each for each in sessions if each.is_worth_finishing()}
-        for each in spared:
-            each.note_lost(other for other in sessions - spared if other.processes())
+        if spared := {each for each in sessions if await each.is_worth_finishing()}:
+            lost = [each for each in sessions - spared if await self.side.ask(each.processes.has_processes)]
+            for each in spared:
+                each.note_lost(lost)
         return {each.runner for each in spared}
 
-    def _runners(self, tokens: Collection[str]) -> tuple[set[int], set[int]]:
-        """Returns the runners of some lost runs' commands, and all the others, which go on. It blocks."""
-        sessions = [*self._sessions]
-        lost = {each.runner for each in sessions if each.token in tokens and not each.is_worth_finishing()}
-        return lost, {each.runner for each in sessions} - lost
+    async def _runners(self, tokens: Collection[str]) -> tuple[set[int], set[int]]:
+        """Returns the runners of some lost runs' commands, and all the others, which go on."""
+        own = [each for each in self._sessions if each.token in tokens]
+        lost = {each.runner for each in own if not await each.is_worth_finishing()}
+        return lost, {each.runner for each in self._sessions} - lost
 
     async def with_socket(self, port: int, status: str) -> CommandSession | None:
         """Returns the command that has a loopback socket."""
-        sessions = [each for each in self._sessions if each.runner]
-
-        def find() -> CommandSession | None:
-            return next((each for each in sessions if with_socket(each.processes(), port, status)), None)
-
-        return await asyncio.to_thread(find) if sessions else None
+        if not (sessions := {each.runner: each for each in self._sessions if each.runner}):
+            return None
+        runners = [each.processes for each in sessions.values()]
+        return sessions.get(await self.side.ask_or(0, runner_with_socket, runners, port, status))
 
     async def note_request(self, port: int, token: str) -> None:
         """Notes a run's request to a command's server."""
         if (server := await self.with_socket(port, psutil.CONN_LISTEN)) is not None:
             server.callers.add(token)
 
-    async def run_forever(self, recorder: Recorder) -> None:
-        """Serves the stand-ins until it is cancelled."""
-        connections = set[asyncio.Task[None]]()
-
-        async def serve(streams: Streams) -> None:
-            with closing(streams[1]), memory.Reservation(accepted=True):
-                await self._serve(recorder, streams)
-
-        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            connections.add(task := spawn(serve((reader, writer))))
-            task.add_done_callback(connections.discard)
-
-        with closing(await asyncio.start_unix_server(accept, sock=self.shells.listener, backlog=socket.SOMAXCONN)):
-            try:
-                await asyncio.Event().wait()
-            finally:
-                await cancel_and_wait(*connections)
-
-    async def _serve(self, recorder: Recorder, streams: Streams) -> None:
+    async def serve(self, recorder: Recorder, streams: Streams) -> None:
         """Serves one stand-in, until its command has no process left."""
-        frames = Frames(streams)
+        with memory.Reservation(accepted=True), suppress(KeeperLost):
+            await self._serve(recorder, Frames(streams))
+
+    async def _ancestry(self, start: Start) -> Ancestry:
+        if (found := await self.side.ask(ancestry_of, start.pid, self.shells.directory)) is None:
+            raise CallRefused("unknown_origin", "the process that has started it cannot be found")
+        return found
+
+    async def _serve(self, recorder: Recorder, frames: Frames) -> None:
         if not (first := await frames.receive()).kind:
             return
         start = Start.of(first.members)
         try:
-            agent, parent = await asyncio.to_thread(ancestry_of, start.pid, str(self.shells.directory))
+            agent, parent = await self._ancestry(start)
             if any(each.runner in agent for each in self._sessions):  # it is part of a command
                 frames.send("p", variables=self.shells.plain(start.env))
                 return
@@ -129,7 +114,7 @@ class Commands:
                 await recorder.note_refused([start.token], COMMANDS, refusal.reason)
             frames.send("e", message=f"dhp-sidecar refused this command: {refusal.message}")
             return
-        if self.is_agent_dead():  # it could run unrecorded, or be killed with its orphaned parent
+        if await self.is_agent_dead():  # it could run unrecorded, or be killed with its orphaned parent
             log.info("a command is not started, because its agent has died")
             await frames.receive()
         elif not isinstance(plan, Plan):
@@ -145,7 +130,9 @@ class Commands:
         self, recorder: Recorder, start: Start, agent: Sequence[int], parent: list[str]
     ) -> Plan | Mapping[str, str | None]:
         """Returns how to record a command, or the variables with which a program that is none is started."""
-        shells, env, steps = self.shells, start.env, recorder.steps
+        shells, env, steps, ask = self.shells, start.env, recorder.steps, self.side.ask
+        program = await ask(files.real_program, start.arguments[0], start.directory, env.get("PATH", ""))
+        start = start._replace(real_program=program)
         hint = start.token.removesuffix("?") or env.get(PART, "")
         is_of_coder = PART in env or is_coding_agent(parent)
         orders = {
@@ -154,18 +141,18 @@ class Commands:
             if (order := await steps.commands(run).order_of(steps.journal(run), start.arguments))
         }
         runs = recorder.runs_of(hint)
-        if not orders and is_coding_agent(start.resolved_arguments()):
+        if not orders and is_coding_agent(start.resolved_arguments):
             self.has_parts = True
             for run in runs:
                 steps.commands(run).may_be_bypassed = True
                 await _note_unrecorded(recorder, run, start)
             if PART not in env:  # a part's own children end with it, or it with them
                 starter = next((each for each in runs if each.token == hint), None)
-                self.parts.watch(start, hint or "0", starter)
+                await self.parts.watch(start, hint or "0", starter)
                 if starter is not None and self._config.saves_files:
-                    await saved_sessions.prepare(steps.journal(starter), start, self._config.agent_user)
-            own = {PART: hint or "0", DIRECTORY: str(shells.directory)}
-            return shells.intercepting(env, by_path=True) | own
+                    await saved_sessions.prepare(steps.journal(starter), start, self.side)
+            own = {PART: hint or "0", DIRECTORY: shells.directory}
+            return await ask(shells.intercepting, env, by_path=True) | own
         is_over = not orders and await recorder.is_over(hint)
         if not (orders or (start.token and not is_of_coder)):
             for run in runs if is_of_coder and script_of(start.arguments) else ():
@@ -174,15 +161,18 @@ class Commands:
         orderer = _orderer(orders, hint, start.directory)
         token = orderer.token if orderer is not None else start.token
         known = next((each for each in (*runs, *orders) if each.token == token.removesuffix("?")), None)
-        self.parts.note_work(env, known)
+        await self.parts.note_work(env, known)
         if known is not None and not await self._records(recorder, known):
             await _note_unrecorded(recorder, known, start)
             return shells.plain(env)
         order = orders[orderer] if orderer is not None else next(iter(orders.values()), "")
         named = wrapper_paths(script_of(start.arguments), order) if order else []
-        directory = self._config.workspace.relative(start.directory)
-        identity = _identity(start, order, named, directory, is_of_coder=is_of_coder)
-        return Plan(token, identity, order, named, agent, shells.plain(env), self.observes, is_over)
+        directory = self._config.workspace.relative(start.directory, self.side.directory)
+        absent = await ask(files.absent, named) if named else []
+        identity = _identity(start, order, absent, directory, is_of_coder=is_of_coder)
+        named = await ask(files.resolved, named) if named else []
+        temporary = await ask(leftovers.temporary_directories, env.get("TMPDIR", ""))
+        return Plan(token, identity, order, named, temporary, agent, shells.plain(env), self.observes, is_over)
 
     async def _records(self, recorder: Recorder, run: Run) -> bool:
         """Whether a run's commands are steps. They always are if it has a recording of one."""
@@ -197,23 +187,22 @@ async def _note_unrecorded(recorder: Recorder, run: Run, start: Start) -> None:
     Raises:
         CallRefused: the run is a rehearsal.
     """
-    name = known_name(start.resolved_arguments()) or Path(start.arguments[0]).name
+    name = known_name(start.resolved_arguments) or Path(start.arguments[0]).name
     if answer := await recorder.note_started(run.token, name):
         raise CallRefused("not_recorded", answer["refused"])
 
 
-def _may_observe(config: Config) -> bool:
+def _may_observe(config: Config, privileged: str) -> bool:
     """Whether commands are observed. For an ordinary user, that would keep ``sudo`` from working in them."""
     if config.record.commands != "observe" or sys.platform != "linux":
         return False
-    is_free = os.geteuid() == 0 or "NoNewPrivs:\t1" in Path("/proc/self/status").read_text()
-    if not is_free and (needed := [*filter(shutil.which, _NEED_PRIVILEGES)]):
+    if privileged:
         log.info(
-            "commands are not observed, because %s would not work in them, so each counts as an effect. If "
-            "they do not need it, start the sidecar with: setpriv --no-new-privs dhp-sidecar run …", needed[0],
+            "commands are not observed, because %s would not work in them, so each counts as an effect. If they "
+            "do not need it, give the agent's container no-new-privileges, or start with: setpriv --no-new-privs "
+            "dhp-sidecar …", privileged,
         )  # fmt: skip
-        return False
-    return True
+    return not privileged
 
 
 def _orderer(runs: Collection[Run], hint: str, directory: str) -> Run | None:
@@ -223,12 +212,12 @@ def _orderer(runs: Collection[Run], hint: str, directory: str) -> Run | None:
     return next((each[0] for each in ([*runs], inside, named) if len(each) == 1), None)
 
 
-def _identity(start: Start, order: str, named: Sequence[str], directory: str, *, is_of_coder: bool) -> Identity:
+def _identity(start: Start, order: str, absent: Sequence[str], directory: str, *, is_of_coder: bool) -> Identity:
     """A coding agent's wrapper varies between its processes. Of another's, only the temporary files do."""
     if is_of_coder or not start.token:
         return Identity(order, [order], directory, start.input_file)
     words = [*start.arguments]
-    for path in (each for each in named if not Path(each).exists()):
+    for path in absent:
         words = [each.replace(path, "FILE") for each in words]
     text = order or script_of(words) or shlex.join(words)
     return Identity(text, [Path(words[0]).name, *words[1:]], directory, start.input_file, start.changed)

@@ -6,7 +6,7 @@ import asyncio
 import json
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from http import HTTPStatus
@@ -22,11 +22,12 @@ from bridge.steps.kinds import command
 from bridge.steps.kinds.command import PROCESSES, Identity, Reuse, Situation
 from bridge.steps.records import Recording
 from bridge.workspace.tree import escaped
+from sidecar.agent_side import leftovers
+from sidecar.agent_side.client import AgentSideClient, KeeperLost
+from sidecar.agent_side.commands import Runner, all_alive
 from sidecar.config import Config
 from sidecar.config.options import authority, is_loopback
 from sidecar.errors import StoreError
-from sidecar.hook.commands.processes import are_alive
-from sidecar.proxy.commands import leftovers
 from sidecar.proxy.commands.frames import Frame, Frames, Start
 from sidecar.proxy.messages import (
     OMITTED_HEADER,
@@ -38,7 +39,7 @@ from sidecar.proxy.messages import (
     forward,
     single_chunk,
 )
-from sidecar.recording.commands import note_unrecorded, time_of
+from sidecar.recording.commands import note_unrecorded
 from sidecar.recording.journal import CallJournal, CallRefused, fenced
 from sidecar.records import Json
 from sidecar.resources import memory
@@ -74,7 +75,8 @@ class Plan(NamedTuple):
     Attributes:
         token: its value of ``DHP-Run``, or "".
         order: its text as the model has written it, or "".
-        named: the paths that the agent has added to that.
+        named: the paths that the agent has added to that, without links.
+        temporary: the directories in which it may make temporary files.
         agent: the processes whose death abandons it.
         variables: the changes to its environment.
         has_no_run: the run that has started it is over. It is no step, but another run may have asked for it.
@@ -84,6 +86,7 @@ class Plan(NamedTuple):
     identity: Identity
     order: str
     named: Sequence[str]
+    temporary: Collection[str]
     agent: Sequence[int]
     variables: Mapping[str, str | None]
     observes: bool
@@ -99,8 +102,9 @@ class Service(Protocol):
 
     observes: bool
     proxy_port: int
+    side: AgentSideClient
 
-    def is_agent_dead(self) -> bool:
+    async def is_agent_dead(self) -> bool:
         """Returns whether the agent has died. What is left of it is about to be killed, and starts no command."""
         ...
 
@@ -123,13 +127,12 @@ class CommandSession:
         self, config: Config, recorder: Recorder, frames: Frames, start: Start, plan: Plan, service: Service
     ) -> None:
         self._config, self._recorder, self._frames, self._service = config, recorder, frames, service
-        self._start, self._plan = start, plan
+        self._start, self._plan, self._side = start, plan, service.side.pinned()
         self.runner, self.call, self.token, self._is_talked_to = 0, 0, "", False
         self.callers: set[str] = set()
         self._journal: CallJournal | None = None
         self._step: LiveStep | None = None
-        self._root, self._named = start.directory, leftovers.resolved(plan.named)
-        self._temporary = leftovers.temporary_directories(start.env)
+        self._root, self._named, self._temporary = start.directory, plan.named, plan.temporary
         self._replies: asyncio.Queue[Frame] = asyncio.Queue()
         self._hung_up, self._went_on, self._answered = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._output, self._chunks = bytearray(), list[list[int]]()
@@ -221,18 +224,16 @@ class CommandSession:
 
     # --- processes --------------------------------------------------------------------------------------------
 
-    def processes(self) -> list[psutil.Process]:
-        """Returns the command's processes. It blocks."""
-        with suppress(psutil.Error):  # the agent has named the runner, and must not have others' processes killed
-            if self.runner and self._config.agent_user.uid in (
-                None,
-                (runner := psutil.Process(self.runner)).uids().real,
-            ):
-                return runner.children(recursive=True)
-        return []
+    @property
+    def processes(self) -> Runner:
+        """The command's processes, for calls on the agent's side."""
+        return Runner(self.runner, self._side.user.uid)
 
-    def is_worth_finishing(self) -> bool:
-        """Returns whether the command goes on for a re-run if its run is lost. It blocks.
+    async def _is_abandoned(self) -> bool:
+        return not await self._side.ask_or(False, all_alive, self._plan.agent)
+
+    async def is_worth_finishing(self) -> bool:
+        """Returns whether the command goes on for a re-run if its run is lost.
 
         One that the agent has not waited for may never end. It is given time only to avoid a review, and a server
         is given none.
@@ -245,15 +246,13 @@ class CommandSession:
         commands = self._recorder.steps.commands(journal.run)
         if commands.model_calls != self._model_calls and not self._uses:
             return False
-        with suppress(psutil.Error):
-            sockets = (each for process in self.processes() for each in process.net_connections("tcp"))
-            if any(each.status == psutil.CONN_LISTEN for each in sockets):  # a server, or the tests of one
-                return commands.steps == self._steps and not self._is_idle()
-        return True
+        if (used_s := await self._side.ask_or(None, self.processes.server_cpu_s)) is None:
+            return True
+        return commands.steps == self._steps and not self._is_idle(used_s)  # a server, or the tests of one
 
-    def _is_idle(self) -> bool:
+    def _is_idle(self, used_s: float) -> bool:
         """Whether the command has used next to no CPU time for ``IDLE_S``, in which this is asked often."""
-        used_s, now_s = sum(sum(each.cpu_times()[:4]) for each in self.processes()), time.monotonic()
+        now_s = time.monotonic()
         if self._busy is None or abs(used_s - self._busy[0]) > IDLE_S * IDLE_SHARE:
             self._busy = used_s, now_s
         return now_s - self._busy[1] > IDLE_S
@@ -263,17 +262,7 @@ class CommandSession:
         self._used_servers |= {each.call for each in others if each.token == self.token and each.runner}
 
     async def _kill(self) -> None:
-        def kill() -> None:
-            while alive := [each for each in self.processes() if _is_running(each)]:
-                for each in alive:
-                    try:
-                        each.kill()
-                    except psutil.AccessDenied:
-                        return
-                    except psutil.NoSuchProcess:
-                        continue
-
-        await asyncio.to_thread(kill)
+        await self._side.ask_or(None, self.processes.kill)
 
     # --- uses of the world ------------------------------------------------------------------------------------
 
@@ -281,7 +270,7 @@ class CommandSession:
         """Lets the runner go on once a use is journalled, or ends the command."""
         if use["use"] == "started":
             self.runner, self._is_observed = use["pid"], use["is_observed"]
-            if self._service.is_agent_dead():  # the runner was not known in time to be spared
+            if await self._service.is_agent_dead():  # the runner was not known in time to be spared
                 self.runner, self._is_stopped = 0, True
                 return
             self._service.observes &= self._is_observed
@@ -319,7 +308,7 @@ class CommandSession:
     async def _is_own(self, use: Json) -> bool:
         """Whether a connection goes to the command's own server."""
         if use["use"] == "socket":
-            return await asyncio.to_thread(_serves, self.processes, use["path"])
+            return await self._side.ask(self.processes.serves_path, use["path"])
         if use["use"] != "connection" or not (is_loopback(use["host"]) or use["host"] in ("0.0.0.0", "::")):  # noqa: S104
             return False
         return await self.note_server(use["port"])
@@ -375,22 +364,24 @@ class CommandSession:
     @asynccontextmanager
     async def _send(self, _request: Request) -> AsyncIterator[Response]:
         """Lets the command run, and yields its result (``messages.Send``)."""
+        times = await self._side.ask_or([], leftovers.times_of, self._named) if self._named else []
         if self._hung_up.is_set():
             raise UpstreamFailed("the command's stand-in is gone", sent=False)
-        self._is_live, self._began_s, times = True, time.monotonic(), [*map(time_of, self._named)]
+        self._is_live, self._began_s = True, time.monotonic()
         await self._go(self._journal)
         end = await self._end()
         result = Result(end.get("status", _KILLED), self._chunks, end.get("input", {}), self._signalled)
         if result.may_be_interrupted and not self._is_released:
             await wait_for_event(self._went_on, DEATH_NOTICED_S)
-        if (is_abandoned := not are_alive(self._plan.agent)) or not end:
+        if (is_abandoned := await self._is_abandoned()) or not end:
             await self._kill()
         if not end or self._is_stopped or (is_abandoned and result.may_be_interrupted):
             raise UpstreamFailed("the command was interrupted", sent=True)
         self._has_ended = True
-        result, content = await asyncio.to_thread(
-            self._config.agent_user.call, self._with_leftovers, result, end, times
-        )
+        try:
+            result, content = await self._with_leftovers(result, end, times)
+        except KeeperLost:
+            raise UpstreamFailed("the command was interrupted", sent=True) from None
         self._has_left_processes = result.is_running and not is_abandoned
         await memory.reserve(memory.ANSWER_COPIES * len(self._output))
         body, self._output = result.body(bytes(self._output) + content), bytearray()
@@ -418,19 +409,20 @@ class CommandSession:
     async def _must_end(self) -> bool:
         run = self._journal.run if self._journal else None
         if run is None or not run.is_wanted:
-            return (run is not None and run.halting) or not are_alive(self._plan.agent)
+            return (run is not None and run.halting) or await self._is_abandoned()
         is_held = self._step is not None and self._step.is_held
-        return run.halting and (is_held or not await asyncio.to_thread(self.is_worth_finishing))
+        return run.halting and (is_held or not await self.is_worth_finishing())
 
-    def _with_leftovers(self, result: Result, end: Json, times: Sequence[int]) -> tuple[Result, bytes]:
-        files, content, stored = leftovers.collect(end.get("scratch", ()), self._named, times)
+    async def _with_leftovers(self, result: Result, end: Json, times: Sequence[int]) -> tuple[Result, bytes]:
+        ask = self._side.ask_as_agent
+        files, content, stored = await ask(leftovers.collect, end.get("scratch", ()), self._named, times)
         saved, written = self._config.saves_files, [each for each in end.get("written", ()) if each not in stored]
         return result._replace(
-            files=files, left=leftovers.listed(written, self._root, has_workspace=saved), saved=saved,
+            files=files, left=await ask(leftovers.listed, written, self._root, has_workspace=saved), saved=saved,
             has_more=end.get("has_more", False) or not self._is_observed,
             is_running=end.get("is_running", False),
             servers=sorted(self._used_servers), is_outside=self._is_outside,
-            host="" if self._is_observed else _this_host(),
+            host="" if self._is_observed else self._host,
         ), content  # fmt: skip
 
     async def settle(self) -> None:
@@ -451,6 +443,12 @@ class CommandSession:
 
     async def objection(self, journal: CallJournal, recording: Recording, stored: Json) -> str:
         """See ``Transport.objection``."""
+        try:
+            return await self._objection(journal, recording, stored)
+        except KeeperLost:
+            raise fenced() from None
+
+    async def _objection(self, journal: CallJournal, recording: Recording, stored: Json) -> str:
         commands = self._recorder.steps.commands(journal.run)
         if "given" in stored:
             commands.note_begun(self._plan.order, is_replayed=False)
@@ -467,8 +465,12 @@ class CommandSession:
             action = Reuse.DISCARD
         if action is not Reuse.DISCARD:
             try:
-                restore = partial(leftovers.restore, result.files, content, self._named, self._temporary)
-                commands.rewritten.update(await asyncio.to_thread(self._config.agent_user.call, restore))
+                written = await self._side.ask_as_agent(
+                    leftovers.restore, result.files, content, self._named, self._temporary
+                )
+                commands.rewritten.update(written)
+            except KeeperLost:
+                raise
             except OSError as error:
                 if now.sends:
                     action, reason = Reuse.DISCARD, f"{escaped(error.filename or 'a file')} cannot be written"
@@ -490,8 +492,9 @@ class CommandSession:
         gone, late = await steps.commands(run).notes(journal) if needs_notes else ((), ())
         left = [each for each in result.left if (call, each[0]) not in gone]
         commands, driver = steps.commands(run), await steps.of(journal)
-        find = partial(leftovers.missing, left, self._root, {*commands.rewritten}, exactly=not result.saved)
-        missing = await asyncio.to_thread(find)
+        missing = await self._side.ask(
+            leftovers.missing, left, self._root, {*commands.rewritten}, exactly=not result.saved
+        )
         missing += [each[0] for each in left if commands.has_rewritten_more and not each[0].startswith("/")]
         if result.saved:
             steps.commands(run).track(call, self._root, [each for each in left if each[0] not in missing])
@@ -499,7 +502,7 @@ class CommandSession:
         return Situation(
             driver.facts.policy.sends,
             run.has_diverged and not (run.files is not None and await run.files.are_as_before(call)),
-            missing, any((each, PROCESSES) not in gone for each in servers), call in late, _this_host(),
+            missing, any((each, PROCESSES) not in gone for each in servers), call in late, self._host,
             not result.saved and await commands.writes_again(journal, driver.history, recording),
         )  # fmt: skip
 
@@ -541,18 +544,7 @@ class CommandSession:
                 raise ConnectionResetError("the command's stand-in is gone")
             asyncio.get_running_loop().call_soon(self._frames.send, "d")  # after the machine has noted it
 
-
-def _this_host() -> str:
-    return f"{host.boot_id()}/{host.network_id()}"
-
-
-def _is_running(process: psutil.Process) -> bool:
-    with suppress(psutil.Error):
-        return bool(process.status() != psutil.STATUS_ZOMBIE)
-    return False
-
-
-def _serves(processes: Callable[[], list[psutil.Process]], path: str) -> bool:
-    with suppress(psutil.Error):
-        return any(str(each.laddr) == path for process in processes() for each in process.net_connections("unix"))
-    return False
+    @property
+    def _host(self) -> str:
+        """Names the place where an unobserved command has left its files."""
+        return f"{host.boot_id()}/{host.network_id()}{self._side.container}"

@@ -29,7 +29,7 @@ class AgentProcess:
 
     Attributes:
         since: the link's ``refused_at``.
-        id: names it in journals, if the sidecar has started it and so is certain of its end. Otherwise "".
+        id: names it in journals, if it has a keeper, so that its end is certain to be seen. Otherwise "".
         is_hooked: the hook has said that it watches this process.
         rehearsed: by public id, the agent's task and context ids of the earlier tasks that it has been sent again.
         failures: by public context id, why a rehearsal has failed, and the agent's context id after that.
@@ -82,15 +82,18 @@ class LocalAgent:
         """The process that serves the agent's address now, or will next."""
         if self._process is None or self._process.since != self.link.refused_at:
             self._process = AgentProcess(
-                self.link.refused_at, secrets.token_hex(8) if self._env.config.command else ""
+                self.link.refused_at, secrets.token_hex(8) if self._env.is_supervised else ""
             )
         return self._process
 
     @property
     def hook_members(self) -> Json:
-        """The members of a new run's ``bound`` entry which say that the hook is known to watch its process."""
-        outlives = {} if self._env.config.command else {"outlives": True}
-        return {"hooked": True, **outlives} if self.process.is_hooked else {}
+        """The members of a new run's ``bound`` entry which say how its process is watched."""
+        outlives = {} if self._env.is_supervised else {"outlives": True}
+        hook = {"hooked": True, **outlives} if self.process.is_hooked else {}
+        if (side := self._env.agent_side).is_unattached:
+            return {**hook, "unattached": True}
+        return {**hook, "home": side.home} if side.home else hook
 
     @property
     def late_use_key(self) -> str:

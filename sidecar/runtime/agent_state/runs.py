@@ -384,6 +384,7 @@ class Runs:
         waiting: those of them that have ended a turn, and whose tasks may therefore run again.
         reserving: the slots in which ``traces.reserve_trace`` is at work.
         passes_state: whether the agent's calls carry their run's ``tracestate``; None before the first one.
+        on_change: called when a run becomes active, and when it no longer is.
     """
 
     def __init__(self, may_end_turn: TurnGuard = _may_always_end, outputs: OutputGuard | None = None) -> None:
@@ -396,6 +397,7 @@ class Runs:
         self.waiting = BoundedDict[str, Run](ENDED_MAX)
         self.reserving: set[str] = set()
         self.passes_state: bool | None = None
+        self.on_change: Callable[[Run], None] = lambda _: None
 
     def attach(self, journal: OwnedJournal, halt: Callable[[str], None]) -> Run:
         """Makes the newest run of a handoff active."""
@@ -405,6 +407,7 @@ class Runs:
         if handoff.calls is None or not handoff.calls.has_calls:
             run.history = History(number)
         self.active[run.token] = run
+        self.on_change(run)
         self.zombies.pop(run.token, None)
         self.waiting.pop(run.token, None)
         self.finished.pop(run.token, None)
@@ -416,6 +419,7 @@ class Runs:
         if self.active.get(run.token) is not run:
             return
         del self.active[run.token]
+        self.on_change(run)
         self.ended[run.token] = zombie is None and run.has_finished
         if run.journal is not None and (run.journal.handoff.cancel or run.journal.handoff.terminal):
             self.closed[run.token] = None
@@ -449,6 +453,7 @@ class Runs:
         """
         run = Run(task, 0, run_token(uuid4().hex), lambda: messages, recorded_only=True)
         self.active[run.token] = run
+        self.on_change(run)
         try:
             yield run
         finally:

@@ -17,6 +17,7 @@ from bridge.a2a.turns.repeats import is_declared
 from bridge.lifecycle import answered
 from bridge.lifecycle.states import State
 from bridge.protection import UNOBSERVED_REMEDY, remedy
+from sidecar.agent_side.client import KeeperLost
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import OwnedJournal
 from sidecar.util.command_line import visible
@@ -36,6 +37,7 @@ class Sample(NamedTuple):
 
     addresses: Collection[str] = ()
     may_be_hooked: bool = False
+    cpu_s: float = 0.0
 
 
 class UnrecordedWatch:
@@ -81,7 +83,7 @@ class UnrecordedWatch:
         handoff = journal.handoff
         if not (handoff.coverage.is_unconfirmed and handoff.state is State.RUNNING):
             return 0
-        return journal.write([answered.draft(answered.Hooked(outlives=not self._env.config.command))])
+        return journal.write([answered.draft(answered.Hooked(outlives=not self._env.is_supervised))])
 
     def note_seen(self, addresses: Collection[str], journals: Iterable[OwnedJournal] | None = None) -> None:
         """Logs and journals the addresses that some runs may have used; by default, all without the hook."""
@@ -97,28 +99,25 @@ class UnrecordedWatch:
 
     async def run_forever(self, sample: Callable[[], Sample]) -> None:
         """Samples the agent's sockets while a run without the hook is at work. ``sample`` blocks."""
-
-        def timed() -> tuple[Sample, float]:
-            began = time.thread_time()
-            return sample(), time.thread_time() - began
-
         config, paid_at = self._env.config, 0.0  # until when the samples so far have used up their share
         while await self._has_work.wait():
-            if not (config.command or config.recording):  # it costs a search, which a short task is not worth
+            if not (config.has_keeper or config.recording):  # it costs a search, which a short task is not worth
                 await asyncio.sleep(PAUSE_S)
             if not (before := self._at_work()):
                 self._has_work.clear()
                 continue
             try:
-                found, took_s = await asyncio.to_thread(timed)
+                found = await asyncio.to_thread(sample)
+            except KeeperLost:
+                found = Sample()
             except Exception:
                 log.warning("the agent's sockets cannot be read, and are no longer sampled", exc_info=True)
-                found, took_s, sample = Sample(), 0.0, Sample
+                found, sample = Sample(), Sample
             # A hook announces itself before the agent's first event.
             awaits_hook = found.may_be_hooked and config.recording
             unhooked = (each for each in before if not _is_watched(each))
             self.note_seen(found.addresses, [each for each in unhooked if _is_named(each) or not awaits_hook])
-            paid_at = max(paid_at, now := time.monotonic()) + took_s / CPU_SHARE
+            paid_at = max(paid_at, now := time.monotonic()) + found.cpu_s / CPU_SHARE
             await asyncio.sleep(max(PAUSE_S, paid_at - now - BURST_S / CPU_SHARE))
 
     def _at_work(self) -> list[OwnedJournal]:

@@ -251,8 +251,8 @@ class TaskAgentClient(StoredHeaders):
     async def guard_output(self, relay: Relay) -> None:
         """Has a relay's events checked; see ``OutputGuard``."""
         if (run := self.recorded_run) is not None and (guard := self._runs.outputs) is not None:
-            # Only a launched agent is certain to have ended when it refuses a connection.
-            await guard.prepare(run, self._agent.link.refused_at if self._env.config.command else 0)
+            # Only a supervised agent is certain to have ended when it refuses a connection.
+            await guard.prepare(run, self._agent.link.refused_at if self._env.is_supervised else 0)
             relay.check_output = partial(guard.check, run)
 
     def note_output(self) -> None:

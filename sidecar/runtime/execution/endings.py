@@ -166,8 +166,8 @@ class RunFinisher:
         unsent = {"unsent": True} if self._journal.bound_ahead else {}
         self._write(Kind.ORPHANED, {"reason": reason, "by": self._lease.name, **unsent, **fields})
         self._env.observer.count("orphaned", reason=reason)
-        # With a launched agent, the terminal gets the takeover's line instead.
-        level = logging.INFO if self._env.config.command and reason == "agent_gone" else logging.WARNING
+        # With a supervised agent, the terminal gets the takeover's line instead.
+        level = logging.INFO if self._env.is_supervised and reason == "agent_gone" else logging.WARNING
         self._log(level, "task %s: %s", notices.orphaned_message(reason))
 
     def _review(self, relay: Relay, body: Json) -> None:

@@ -149,7 +149,7 @@ class LiveFacts:
 
     @property
     def may_await_restart(self) -> bool:
-        return bool(self._env.config.command) and self._backlog.has_room(self._handoff)
+        return self._env.is_supervised and self._backlog.has_room(self._handoff)
 
     @property
     def draining(self) -> bool:

@@ -478,8 +478,8 @@ class AgentOperations:
         return not self._listeners <= await self._agent.link.listeners()
 
     def _has_died(self) -> bool:
-        """Returns whether a launched agent has ended since it was sent the run's last message."""
-        return bool(self._env.config.command) and self._refused_at not in (None, self._agent.link.refused_at)
+        """Returns whether a supervised agent has ended since it was sent the run's last message."""
+        return self._env.is_supervised and self._refused_at not in (None, self._agent.link.refused_at)
 
     def _same_process(self) -> bool:
         return self._stream is not None and self._stream.server_is_alive

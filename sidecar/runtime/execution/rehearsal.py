@@ -68,7 +68,7 @@ class Rehearsal:
         ``context`` is given the agent's ids for the context and for the hidden task. ``prepare`` gets its run.
 
         Raises:
-            AgentUnavailable: a launched agent has ended. Its next process has had none of this.
+            AgentUnavailable: a supervised agent has ended. Its next process has had none of this.
         """
         self.missed = False
         if any(turn.unasked for turn in task.turns):
@@ -85,7 +85,7 @@ class Rehearsal:
                 await asyncio.wait([playing, missed], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
                 failure = playing.result() if playing.done() else f"it did not end within {limit:g} s"
                 # Only under the hook does the journal show that its background work had no effect.
-                run.is_played = not (failure or run.miss) and bool(self._env.config.command)
+                run.is_played = not (failure or run.miss) and self._env.is_supervised
             finally:  # also if the new run is no longer wanted
                 missed.cancel()
                 if playing.cancel():
@@ -108,7 +108,7 @@ class Rehearsal:
                     part_ids.to_agent(params), ids, tagged(self._headers, run.token, rerun=True)
                 )
             except AgentError as error:
-                if isinstance(error, AgentUnavailable) and self._env.config.command and not ids.agent_task:
+                if isinstance(error, AgentUnavailable) and self._env.is_supervised and not ids.agent_task:
                     raise
                 return f"the agent did not run it: {error}"
             part_ids.to_public({"statusUpdate": {"status": status}})

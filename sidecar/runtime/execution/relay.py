@@ -191,7 +191,7 @@ class Relay:
         if not (coverage.has_gap or coverage.further or handoff.calls):
             return
         uses = repeated_uses(handoff, config.record.rules().repeatable, home())
-        if uses or (coverage.has_gap and (config.command or config.recording or coverage.asks_review)):
+        if uses or (coverage.has_gap and (config.has_keeper or config.recording or coverage.asks_review)):
             self._notices.warn_of_repeats(handoff.attempts, is_observed=not coverage.has_gap)
             self._notice_unrecorded = True
             facts = ["was not observed"] * coverage.has_gap + [in_words(uses)] * bool(uses)

@@ -134,7 +134,7 @@ class ConversationRestorer:
     @property
     def _needs_hook(self) -> bool:
         """Whether an earlier task is replayed only if the hook has watched it."""
-        return bool(self._env.config.command) or self._journal.handoff.coverage.asks_review
+        return self._env.config.has_keeper or self._journal.handoff.coverage.asks_review
 
     # --- Questions that the agent may still hold. ----------------------------------------------------------------
 
@@ -352,7 +352,7 @@ class ConversationRestorer:
         tasks, late_ms = self._lacking(conversation.tasks), await self._store.get_value(self._agent.late_use_key)
         # Without the hook, only a recorded call shows that the agent does not bypass the proxy.
         has_calls = any(each.sent for each in (calls, *(task.calls for task in tasks)) if each is not None)
-        if not (config.command or has_calls):
+        if not (config.has_keeper or has_calls):
             return "the earlier turns have no recorded calls"
         obstacle = repeats.replay_obstacle(tasks, self._repeatable, int(late_ms or 0), needs_hook=self._needs_hook)
         for task in tasks if obstacle.endswith(repeats.UNRECORDED) else ():
@@ -437,7 +437,7 @@ class ConversationRestorer:
     def _watches_history(self) -> bool:
         """Whether a shared history is looked for. With a workspace, the files may be what the agent remembers."""
         config = self._env.config
-        return self._mode == AUTO and bool(config.command) and not config.saves_files
+        return self._mode == AUTO and config.has_keeper and not config.saves_files
 
     async def before_send(self, process: AgentProcess | None, new_run: Run | None) -> bool:
         """Notes a message of the task, once its process may get it. Returns whether that may have taken long."""

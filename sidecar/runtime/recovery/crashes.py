@@ -46,7 +46,7 @@ class CrashGuard:
     def review(self, decision: Decision, handoff: Handoff, entries: Sequence[Entry]) -> Decision:
         """Returns the decision, or what must happen instead of a re-run."""
         config, task = self._env.config, handoff.task_id
-        if not (config.command and isinstance(decision, Resume) and handoff.charged):
+        if not (self._env.is_supervised and isinstance(decision, Resume) and handoff.charged):
             return decision
         crashes = crashes_suffered(entries, self._crashed)
         left = min(config.takeover.attempts_max - handoff.charged, self._crashes_max - crashes)

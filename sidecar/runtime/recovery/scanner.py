@@ -263,9 +263,11 @@ class SituationBuilder:
             return BoundRun.GONE
         if token_of_run(handoff.task_id, handoff.attempts) in self._agent.refused_runs:
             return BoundRun.GONE
-        # An agent that the sidecar starts dies with it, although its own store may still call the run working.
+        # A supervised agent's run ends with its sidecar, although the agent's store may still call it working.
         config, last = self._env.config, next(each for each in reversed(entries) if each.kind is Kind.BOUND)
-        died = config.command and not config.agent.url and last.fence.session != self._lease.session
+        # With a command and a URL, the server may be no process of that command.
+        is_own = self._env.is_supervised and (config.attaches or not config.agent.url)
+        died = is_own and last.fence.session != self._lease.session
         return BoundRun.GONE if died else BoundRun.UNKNOWN
 
     def _unacknowledged_ms(self, handoff: Handoff, entries: Sequence[Entry], orphaned_ms: int) -> int:

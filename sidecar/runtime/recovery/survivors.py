@@ -141,7 +141,7 @@ class Survivors:
 
     @property
     def _outlives_sidecar(self) -> bool:
-        return bool(self._env.config.agent.url or not self._env.config.command)
+        return bool(self._env.config.agent.url or not self._env.config.has_keeper)
 
     async def _find(self, row: HandoffRow) -> None:
         handoff, found = Handoff.absent(row.task), None

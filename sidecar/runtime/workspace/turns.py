@@ -175,7 +175,7 @@ class TaskWorkspace:
 
     async def _relaunch_if_needed(self, files: TaskFiles, position: int) -> TaskFiles:
         """Has a launched agent started again on the restored files, if it holds one of them open."""
-        if not self._config.command or self._options.per_context:
+        if not self._config.has_keeper or self._options.per_context:
             return files
         target = (restorer := self._restorer(files)).target(self._journal.history, position)
         paths, held = (

@@ -93,7 +93,7 @@ class KillTrial(Trial):
         def kill() -> None:
             self.uses = uses_of(sidecar.ownership.owners[plain.task].journal.handoff, repeatable)
             assert isinstance(sidecar.link, LaunchedLink)
-            _kill_descendants(sidecar.link.pid)
+            _kill_descendants(sidecar.link.side.pid)
 
         return Kill(**vars(plain), victim=victim, kill=kill, repeatable=repeatable, cost=self.cost)
 

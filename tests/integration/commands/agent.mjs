@@ -53,7 +53,8 @@ async function work(steps) {
       note('hold');
       while (!existsSync(`${NOTES}/go`)) await sleep(10);
     } else {
-      const { sh, how, ...options } = step;
+      const { sh, how = 'exec', model, ...options } = step;
+      if (model) await (await fetch(model, { method: 'POST', body: JSON.stringify({ model: 'm', messages: results }) })).text();
       results.push(await ways[how](sh, { cwd: process.env.WORK, ...options }));
     }
   }

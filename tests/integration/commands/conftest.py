@@ -18,7 +18,7 @@ import pytest
 
 from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import wait_for
-from tests.integration.launch.conftest import Launched, running
+from tests.integration.launch.conftest import Attached, Launched, running
 from tests.integration.support.puppet import command
 
 HERE = Path(__file__).parent
@@ -85,13 +85,16 @@ class Bench:
             *self.before,
         ]
 
-    async def start(self, *options, agent=PYTHON, workspace=True, directory=None):
+    async def start(self, *options, agent=PYTHON, workspace=True, directory=None, attached=False):
         directory, notes = directory or self.files, self.stage.directory
         given = [*options, *["--workspace", directory] * workspace]
-        self.sidecar = Launched(
-            notes, f"run{len(self.stage.processes)}", [*agent, notes], given, self._env(directory)
-        )
-        self.stage.processes.append(self.sidecar)
+        if attached:
+            self.sidecar = Attached(self.stage, [*agent, notes], given, self._env(directory))
+        else:
+            self.sidecar = Launched(
+                notes, f"run{len(self.stage.processes)}", [*agent, notes], given, self._env(directory)
+            )
+            self.stage.processes.append(self.sidecar)
         await self.stage.ready(self.sidecar)
 
     def alone(self, steps, agent=PYTHON):

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from sidecar import worker
-from sidecar.proxy.commands.shells import interpreter
+from sidecar.agent_side.shells import interpreter
 from sidecar.testing.processes import free_port
 from sidecar.util import host
 from tests.integration.commands.conftest import HERE

@@ -117,7 +117,7 @@ def test_only_the_agents_process_passes_without_the_password_and_it_gets_nothing
 
         assert (status(company.site.url), status(company.proxy.url)) == ("200 200", "000 200")
         assert (status(f"{proxy.url}/.dhp/ids"), proxy.notes.calls) == ("000 403", [])
-        proxy.server.processes.members = tuple
+        proxy.server.side.tree = SimpleNamespace(members=tuple)
         assert (status(company.site.url), status(company.proxy.url)) == ("407 000", "000 407")
 
 

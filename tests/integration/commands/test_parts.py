@@ -4,6 +4,7 @@ import json
 import shutil
 import signal
 import sys
+from contextlib import suppress
 
 import psutil
 import pytest
@@ -103,12 +104,19 @@ async def test_the_cli_of_a_dead_agent_starts_no_command(bench):
         await wait_for(lambda sign=sign: bench.count(sign))
     keeper = psutil.Process(bench.sidecar.notes("start")[-1]["pid"]).parent()
 
+    def waits_for_sidecar():
+        """Whether the late command's stand-in has introduced itself, after which it hides its arguments."""
+        with suppress(psutil.Error):
+            late = (each for each in keeper.children(recursive=True) if each.status() != psutil.STATUS_ZOMBIE)
+            return any(each.environ().get("PWD", "").endswith("/late") and "" in each.cmdline() for each in late)
+        return False
+
     keeper.suspend()  # as on a busy machine, the agent's other processes live on for a while
     try:
         bench.kill_agent()
         await wait_for(lambda: reasons(bench))
         (bench.stage.directory / "gate").touch()
-        await wait_for(lambda: bench.count("late") or bench.sidecar.logged("its agent has died"))
+        await wait_for(lambda: bench.count("late") or waits_for_sidecar())
     finally:
         keeper.resume()
 

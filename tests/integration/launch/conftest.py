@@ -27,7 +27,8 @@ class Launched(Process):
         self.port, self.control_port, self.directory = free_port(), free_port(), directory
         self.url, self.rpc_path = f"http://127.0.0.1:{self.port}", "/rpc"
         ports = ["--port", self.port, "--control-port", self.control_port, "--record-port", 0, "--grpc-port", 0]
-        run = [*before, sys.executable, "-m", "sidecar.cli", "run", *ports, *options, "--", *command]
+        run = [*before, sys.executable, "-m", "sidecar.cli", "run", *ports, *options]
+        run += ["--", *command] if command else []
         probe = f"http://127.0.0.1:{self.control_port}/readyz"
         super().__init__(name, map(str, run), {"XDG_STATE_HOME": str(directory)}, directory, probe)
 
@@ -50,6 +51,25 @@ class Launched(Process):
     def family(self):
         """All of the sidecar's descendants."""
         return psutil.Process(self.pid).children(recursive=True)
+
+
+class Attached(Launched):
+    """Like ``Launched``, but the agent runs apart, below the ``keeper`` of ``exec --attach``."""
+
+    def __init__(self, stage, command, options=(), before=()):
+        name, attach = (
+            f"run{len(stage.processes)}",
+            ["--attach", stage.directory / f"attach{len(stage.processes)}"],
+        )
+        super().__init__(stage.directory, name, (), [*attach, "--record-port", free_port(), *options])
+        words = map(str, [*before, sys.executable, "-m", "sidecar.cli", "exec", *attach, "--", *command])
+        variables = {"XDG_RUNTIME_DIR": str(stage.directory)}
+        self.keeper = Process(f"{name}-keeper", words, variables, stage.directory, self.probe)
+        stage.processes += [self.keeper, self]
+
+    def family(self):
+        """The keeper and its descendants."""
+        return [keeper := psutil.Process(self.keeper.pid), *keeper.children(recursive=True)]
 
 
 def running(processes):

@@ -271,7 +271,7 @@ def test_exceptions_and_credential_endpoints_are_not_recorded(servers):
 
 
 def test_a_server_in_the_agents_own_processes_is_not_recorded_and_learns_the_run(proxy, servers):
-    proxy.server.processes.members = lambda: [psutil.Process()]
+    proxy.server.side.tree = SimpleNamespace(members=lambda: [psutil.Process()])
     with client(proxy) as web:
         assert web.post(servers.plain.url, headers={"DHP-Run": "1"}).text == "hello"
     assert (servers.plain.seen[-1][2]["dhp-run"], proxy.notes.calls) == ("1", [])

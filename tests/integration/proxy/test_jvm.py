@@ -17,7 +17,7 @@ import pytest
 
 from sidecar import hook
 from sidecar.net.certs import write_files
-from sidecar.proxy import jvm
+from sidecar.proxy import jvm_options
 from sidecar.proxy.routes import Refusal
 from tests import runtimes
 from tests.architecture import jvm_jar
@@ -43,7 +43,7 @@ def servers(tmp_path_factory):
 @contextmanager
 def proxy_for(env, **flags):
     with serving({"PATH": os.environ["PATH"], **env}, **flags) as proxy:
-        proxy.server.processes.members = lambda: psutil.Process().children(recursive=True)
+        proxy.server.side.tree = SimpleNamespace(members=lambda: psutil.Process().children(recursive=True))
         yield proxy
 
 
@@ -63,14 +63,14 @@ def test_only_the_announced_server_is_recorded_without_the_secret_and_only_to_th
         announce = f"{proxy.url}/.dhp/jvm/call?scheme=http&server={servers.plain.url[7:]}"
         assert httpx.post(announce, headers=secret(proxy), trust_env=False).status_code == 204  # not the agent's
         httpx.post(servers.plain.url, proxy=proxy.env["HTTP_PROXY"], trust_env=False)  # so it counts as foreign
-        proxy.server.processes.members = lambda: [psutil.Process()]
+        proxy.server.side.tree = SimpleNamespace(members=lambda: [psutil.Process()])
         assert (httpx.post(announce, trust_env=False).status_code, status(servers.plain.url)) == (403, (200, 0))
         assert httpx.post(announce, headers=secret(proxy), trust_env=False).status_code == 200
         assert (status(servers.plain.url), status(servers.plain.url.replace("localhost", "127.0.0.1"))) == (
             (200, 1),
             (200, 0),
         )
-        proxy.server.processes.members = tuple
+        proxy.server.side.tree = SimpleNamespace(members=tuple)
         assert status(servers.plain.url) == (407, 0)
         with pytest.raises(Refusal):
             proxy.server.jvms.note_trust("unknown", b"")
@@ -79,7 +79,7 @@ def test_only_the_announced_server_is_recorded_without_the_secret_and_only_to_th
 async def test_a_socket_is_known_by_both_of_its_ends():
     with proxy_for({}) as proxy, socket.create_connection(("127.0.0.1", proxy.server.record.port)) as own:
         processes, (_, port) = proxy.server.processes, own.getsockname()
-        processes.members = lambda: [psutil.Process()]
+        proxy.server.side.tree = SimpleNamespace(members=lambda: [psutil.Process()])
         assert await processes.owner((own.getsockname(), own.getpeername())) == os.getpid()
         assert await processes.owner((("127.0.0.2", port), own.getpeername())) is None
 
@@ -90,8 +90,8 @@ def test_python_and_node_give_their_commands_the_users_options(users):
     programs = [[sys.executable, "-c", f"import os; os.system({show!r})"]]
     if node := shutil.which("node"):
         programs.append([node, "-e", f"require('child_process').execSync({show!r}, {{stdio: 'inherit'}})"])
-    with proxy_for({jvm.OPTIONS: users} if users else {}) as proxy:
-        assert proxy.env[jvm.OPTIONS] == f'"-javaagent:{hook.JAR}" {users or ""}'.strip()
+    with proxy_for({jvm_options.OPTIONS: users} if users else {}) as proxy:
+        assert proxy.env[jvm_options.OPTIONS] == f'"-javaagent:{hook.JAR}" {users or ""}'.strip()
         for each in programs:  # the fake recorder takes no commands
             assert subprocess.check_output(each, env=proxy.env | {"DHP_COMMANDS": ""}, text=True) == f"{users}\n"
 
@@ -103,7 +103,7 @@ def test_a_jvm_that_cannot_load_the_jar_does_not_get_it(tmp_path):
     with proxy_for({}) as proxy:
 
         def gets_it(program, **env):
-            return bool(jvm.variables(proxy.server.credentials, {"PATH": "", **env}, program))
+            return bool(jvm_options.jvm_variables(proxy.server.credentials.grant, {"PATH": "", **env}, program))
 
         cases = [(f"{tmp_path}/bin/launcher", {}), ("java", {"PATH": f"{tmp_path}/bin"})]
         cases.append(("./gradlew", {"JAVA_HOME": str(tmp_path)}))

@@ -7,7 +7,7 @@ import subprocess
 import psutil
 import pytest
 
-from sidecar.agent import listeners
+from sidecar.agent_side import listeners
 
 
 @pytest.mark.parametrize(("is_young", "shares_port"), [(True, False), (True, True), (False, False)])
@@ -25,5 +25,5 @@ def test_only_young_processes_and_their_parents_are_asked_for_sockets(monkeypatc
     ):
         births = {psutil.Process(1): 0, psutil.Process(): 0, psutil.Process(child.pid): 200 * is_young}
         monkeypatch.setattr(listeners, "_births", lambda: births)
-        found = listeners.has_young_child(f"http://127.0.0.1:{server.getsockname()[1]}", 100)
+        found = listeners.has_young_child(server.getsockname()[1], 100)
     assert (found, asked) == (is_young and not shares_port, [os.getpid(), child.pid] * is_young)

@@ -7,8 +7,7 @@ from itertools import count
 import psutil
 import pytest
 
-from sidecar.proxy.commands.ancestry import ancestry_of
-from sidecar.recording.journal import CallRefused
+from sidecar.agent_side.commands import ancestry_of
 
 KEEPER = """
 import os, subprocess, sys
@@ -54,13 +53,12 @@ def test_the_end_of_an_ancestor_does_not_hide_the_others(stand_in, monkeypatch, 
     assert found.parent
 
 
-def test_a_command_is_refused_if_its_ancestors_are_hidden(stand_in, monkeypatch):
+def test_a_command_has_no_ancestry_if_its_ancestors_are_hidden(stand_in, monkeypatch):
     def denied(process):
         raise psutil.AccessDenied(process.pid)
 
     monkeypatch.setattr(psutil.Process, "ppid", denied)
-    with pytest.raises(CallRefused):
-        ancestry_of(stand_in.pid, "mark")
+    assert ancestry_of(stand_in.pid, "mark") is None
 
 
 def test_an_id_from_a_sandbox_has_no_ancestors(stand_in):

@@ -7,20 +7,30 @@ import threading
 from unittest.mock import Mock
 
 import psutil
+import pytest
 
-from sidecar.proxy.processes import COMMAND, RUN, AgentProcesses, ServerOwner
+from sidecar.agent_side.client import AgentSideClient
+from sidecar.agent_side.processes import COMMAND, RUN
+from sidecar.proxy.processes import AgentProcesses, ServerOwner
 from sidecar.proxy.routes import Origin
 
 
-async def test_clients_that_connect_together_share_one_search() -> None:
-    processes = AgentProcesses()
-    processes.members = Mock(return_value=[])
+@pytest.fixture
+def side():
+    side = AgentSideClient()
+    side.tree = Mock()
+    return side
+
+
+async def test_clients_that_connect_together_share_one_search(side) -> None:
+    processes = AgentProcesses(side)
+    side.tree.members = Mock(return_value=[])
     found = await asyncio.gather(*(processes.listener(Origin("http", "127.0.0.1", 1), each) for each in range(20)))
-    assert (set(found), processes.members.call_count) == ({ServerOwner.FOREIGN}, 1)
+    assert (set(found), side.tree.members.call_count) == ({ServerOwner.FOREIGN}, 1)
 
 
-async def test_a_client_does_not_share_a_search_that_began_before_it_came() -> None:
-    processes, began, may_end = AgentProcesses(), threading.Event(), threading.Event()
+async def test_a_client_does_not_share_a_search_that_began_before_it_came(side) -> None:
+    processes, began, may_end = AgentProcesses(side), threading.Event(), threading.Event()
 
     def without_the_server():
         began.set()
@@ -28,17 +38,17 @@ async def test_a_client_does_not_share_a_search_that_began_before_it_came() -> N
         return []
 
     with socket.create_server(("127.0.0.1", 0)) as server:
-        origin, processes.members = Origin("http", *server.getsockname()), without_the_server
+        origin, side.tree.members = Origin("http", *server.getsockname()), without_the_server
         early = asyncio.ensure_future(processes.listener(origin))
         await asyncio.to_thread(began.wait, 30)
-        processes.members = lambda: [psutil.Process()]
+        side.tree.members = lambda: [psutil.Process()]
         late = asyncio.ensure_future(processes.listener(origin))
         await asyncio.sleep(0)
         may_end.set()
         assert (await early, await late) == (ServerOwner.FOREIGN, ServerOwner.AGENT)
 
 
-async def test_clients_that_share_a_search_each_learn_whether_the_server_is_their_commands() -> None:
+async def test_clients_that_share_a_search_each_learn_whether_the_server_is_their_commands(side) -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
         socket.create_connection(server.getsockname()) as own,
@@ -50,7 +60,7 @@ async def test_clients_that_share_a_search_each_learn_whether_the_server_is_thei
     ):  # fmt: skip
         command.stdin.write(b"\n")
         command.stdout.readline()  # it has started, so its variables can be read
-        processes, origin = AgentProcesses(), Origin("http", *server.getsockname())
-        processes.members = lambda: [psutil.Process(command.pid)]
+        processes, origin = AgentProcesses(side), Origin("http", *server.getsockname())
+        side.tree.members = lambda: [psutil.Process(command.pid)]
         found = await asyncio.gather(*(processes.listener(origin, each.getsockname()[1]) for each in (own, other)))
     assert found == [ServerOwner.SAME_COMMAND, ServerOwner.OTHER_COMMAND]

@@ -7,16 +7,17 @@ import re
 import socket
 import struct
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
+from functools import lru_cache
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import psutil
 
 from bridge.calls.coding_agents import UNNOTICED
-from sidecar.agent.address import split_address
-from sidecar.config.options import authority, is_loopback
+from sidecar.agent_side.tree import ProcessTree
 
 _DNS_PORT = 53
 _LIST_EVERY_S = 2.0
@@ -35,35 +36,49 @@ class _Sockets(NamedTuple):
     may_be_hooked: bool
 
 
+def sample(
+    tree: ProcessTree, port: int | None, life: int, sidecar: frozenset[int]
+) -> tuple[set[str], bool, float]:
+    """Returns the agent's servers, whether a process that listens could have the hook, and this call's CPU time.
+
+    Args:
+        tree: the processes of an agent with a keeper. Any other is found by its port.
+        port: the agent's, if it is on this host.
+        life: changes when the agent is restarted.
+        sidecar: the ports on which the sidecar listens.
+    """
+    began = time.thread_time()
+    return *_sampler(tree, port, life, sidecar).sample(), time.thread_time() - began
+
+
+@lru_cache(1)
+def _sampler(tree: ProcessTree, port: int | None, _life: int, sidecar: frozenset[int]) -> AgentSockets:
+    return AgentSockets(tree, port, sidecar)
+
+
+def own_ports() -> frozenset[int]:
+    """Returns the TCP ports on which this process listens."""
+    own = psutil.Process().net_connections("tcp")
+    return frozenset(each.laddr.port for each in own if each.status == psutil.CONN_LISTEN)
+
+
 class AgentSockets:
     """Finds the servers that an agent is connected to, apart from its sidecar and its own processes.
 
     The system's tables take milliseconds to read, so they are read when a process's sockets change.
-
-    Attributes:
-        members: returns the processes of an agent that the sidecar has started. Any other is found by its port.
     """
 
-    def __init__(self) -> None:
-        self.members: Callable[[], Collection[psutil.Process]] | None = None
-        self._life: tuple[str, int] | None = None
+    def __init__(self, tree: ProcessTree, port: int | None, sidecar: frozenset[int]) -> None:
+        self._tree, self._port, self._sidecar = tree, port, sidecar
         self._listeners: Collection[psutil.Process] | None = None
         self._known: dict[psutil.Process, _Sockets | None] = {}
         self._listed_at = 0.0
         self._served: set[int] = set()  # an accepted connection may outlast its listener
-        self._sidecar: set[int] = set()
 
-    def sample(self, url: str, life: int) -> tuple[set[str], bool]:
-        """Returns the addresses, and whether a process that listens could have the hook.
-
-        Args:
-            url: the agent's.
-            life: changes when the agent is restarted.
-        """
-        if (url, life) != self._life:
-            self._life, self._listeners, self._served, self._listed_at = (url, life), None, set(), 0.0
+    def sample(self) -> tuple[set[str], bool]:
+        """Returns the addresses, and whether a process that listens could have the hook."""
         if time.monotonic() > self._listed_at + _LIST_EVERY_S:
-            self._known = dict.fromkeys(self.members() if self.members else self._by_port(url))
+            self._known = dict.fromkeys(self._tree.members() if self._tree.keeper else self._by_port())
             self._listed_at = time.monotonic()
         found: list[_Sockets] = []
         for process in self._known:
@@ -83,9 +98,9 @@ class AgentSockets:
             known = self._known[process] = _Sockets(inodes, connections, bool(ports) and _may_be_hooked(process))
         return known
 
-    def _by_port(self, url: str) -> set[psutil.Process]:
+    def _by_port(self) -> set[psutil.Process]:
         if self._listeners is None or not all(each.is_running() for each in self._listeners):
-            self._listeners = {*_servers_at(url)}
+            self._listeners = {*_servers_at(self._port)}
         found = {*self._listeners}
         for each in self._listeners:
             with suppress(psutil.Error):
@@ -93,17 +108,14 @@ class AgentSockets:
         return found
 
     def _servers(self, connections: Collection[Any]) -> Iterator[str]:
-        if connections and not self._sidecar:
-            own = psutil.Process().net_connections("tcp")
-            self._sidecar = {each.laddr.port for each in own if each.status == psutil.CONN_LISTEN}
         for each in connections:
             is_inbound = each.type == socket.SOCK_STREAM and each.laddr and each.laddr.port in self._served
             if not each.raddr or is_inbound or each.raddr.port in (0, _DNS_PORT):
                 continue
             host = each.raddr.ip.removeprefix("::ffff:")
-            is_local = is_loopback(host) or each.raddr.ip == each.laddr.ip
+            is_local = ip_address(host).is_loopback or each.raddr.ip == each.laddr.ip
             if not (is_local and each.raddr.port in self._served | self._sidecar):
-                yield authority(host, each.raddr.port)
+                yield f"[{host}]:{each.raddr.port}" if ":" in host else f"{host}:{each.raddr.port}"
 
 
 def _may_be_hooked(process: psutil.Process) -> bool:
@@ -113,15 +125,13 @@ def _may_be_hooked(process: psutil.Process) -> bool:
     return has_variables and bool(_HOOKED.match(Path(process.exe()).name))
 
 
-def _servers_at(url: str) -> Iterator[psutil.Process]:
-    """Yields the processes that listen at a loopback URL's port, and the parents that share their sockets.
+def _servers_at(port: int | None) -> Iterator[psutil.Process]:
+    """Yields the processes that listen at a port, and the parents that share their sockets.
 
     One that has started this sidecar has other connections than an agent's, so it is left out.
     """
-    address = split_address(url)
-    port = address.port or (443 if address.scheme == "https" else 80)
     left_out = {psutil.Process(), *psutil.Process().parents()}
-    for each in psutil.net_connections("tcp") if is_loopback(address.hostname or "") else ():
+    for each in psutil.net_connections("tcp") if port else ():
         if each.pid and each.status == psutil.CONN_LISTEN and each.laddr and each.laddr.port == port:
             with suppress(psutil.Error, OSError):
                 listener, inodes = psutil.Process(each.pid), _socket_inodes(each.pid)

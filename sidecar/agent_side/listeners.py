@@ -9,29 +9,26 @@ from itertools import islice
 
 import psutil
 
-from sidecar.agent.address import split_address
-from sidecar.config.options import is_loopback
-
 _TICK_S = 0.01
 """Linux rounds a process's start time down to this."""
 
 
-def runs_as_this_user(url: str) -> bool:
-    """Returns whether a process of this process's user listens at a loopback URL's port."""
-    for process in listening_processes(url):
+def runs_as_this_user(port: int | None) -> bool:
+    """Returns whether a process of this process's user listens at a port."""
+    for process in listening_processes(port):
         with suppress(psutil.Error):
             if process.uids().effective == psutil.Process().uids().effective:
                 return True
     return False
 
 
-def listening_processes(url: str, born_before: float | None = None) -> frozenset[psutil.Process]:
-    """Returns the processes that listen at a loopback URL's port. Those of other users and containers are hidden.
+def listening_processes(port: int | None, born_before: float | None = None) -> frozenset[psutil.Process]:
+    """Returns the processes that listen at a port. Those of other users and containers are hidden.
 
     A process that shuts down closes this socket first, and one that reuses its pid is not equal to it. With
     ``born_before`` (see ``process_clock``) only the youngest is returned, and only if it started before then.
     """
-    if (port := _loopback_port(url)) is None:
+    if port is None:
         return frozenset()
     births = _births()
     found = (each for each in sorted(births, key=births.__getitem__, reverse=True) if _listens(each, port))
@@ -40,13 +37,18 @@ def listening_processes(url: str, born_before: float | None = None) -> frozenset
     return frozenset(found)
 
 
-def has_young_child(url: str, born_after: float) -> bool:
-    """Returns whether a listener at a loopback URL's port may be waiting for a command that it has started.
+def listener_ids(port: int | None, born_before: float | None = None) -> frozenset[tuple[int, int]]:
+    """Returns the id of each of ``listening_processes``, and a number that tells it from a later process."""
+    return frozenset((each.pid, hash(each)) for each in listening_processes(port, born_before))
+
+
+def has_young_child(port: int | None, born_after: float) -> bool:
+    """Returns whether a listener at a port may be waiting for a command that it has started.
 
     A stopped listener waits for nothing, and a child that listens at the port itself is a worker of the server.
     Only young processes and their parents are asked for their sockets: a busy agent gets this check often.
     """
-    if (port := _loopback_port(url)) is None:
+    if port is None:
         return False
     listens = cache(partial(_listens, port=port))
     for child in (each for each, born in _births().items() if born >= born_after - _TICK_S):
@@ -57,13 +59,6 @@ def has_young_child(url: str, born_after: float) -> bool:
             if not listens(child) and child.status() != psutil.STATUS_ZOMBIE:
                 return True
     return False
-
-
-def _loopback_port(url: str) -> int | None:
-    address = split_address(url)  # a gRPC address has no scheme
-    if not is_loopback(address.hostname or ""):
-        return None
-    return address.port or (443 if address.scheme == "https" else 80)
 
 
 def _births() -> dict[psutil.Process, float]:

@@ -1,4 +1,4 @@
-"""Finds, inspects and ends the processes of a launched agent.
+"""Finds, inspects and ends the processes of an agent that has a keeper.
 
 On Linux the keeper adopts orphans, so its descendants are all of them. Elsewhere, and once the keeper is dead, a
 process that has lost its parent is recognized by a variable in its environment.
@@ -6,10 +6,12 @@ process that has lost its parent is recognized by a variable in its environment.
 
 from __future__ import annotations
 
+import os
 import signal
 import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from typing import NamedTuple
 
 import psutil
 
@@ -24,29 +26,28 @@ KILL_WITHIN_S = 10.0
 KILL_POLL_S = 0.002
 
 
-class ProcessTree:
-    """The processes of one launch. All methods block.
+class ProcessTree(NamedTuple):
+    """The processes of one keeper. All methods block.
 
-    Args:
+    Attributes:
         mark: the beginning of ``MARK``'s value in their environment.
         keeper: the process id of their keeper, if it is alive.
         adopts: the keeper adopts orphans.
     """
 
-    def __init__(self, mark: str, keeper: int | None = None, *, adopts: bool = False) -> None:
-        self._mark, self._adopts = mark, adopts
-        self._keeper: psutil.Process | None = None
-        if keeper is not None:
-            with suppress(psutil.Error):
-                self._keeper = psutil.Process(keeper)
+    mark: str = ""
+    keeper: int = 0
+    adopts: bool = False
 
     def members(self, *, relays: bool = False) -> set[psutil.Process]:
         """Returns the processes, without the keeper. Relays and their descendants count only with ``relays``."""
-        found = _descendants([self._keeper] if self._keeper else [])
-        if not self._adopts:
-            marked = {each for each in psutil.process_iter() if _variable(each, MARK).startswith(self._mark)}
+        found = _descendants([psutil.Process(self.keeper)] if self.keeper else [])
+        if self.keeper == os.getpid():  # the keeper's own programs stay in its group
+            found = {each for each in found if _group_of(each) != os.getpgrp()}
+        if self.mark and not self.adopts:
+            marked = {each for each in psutil.process_iter() if variable_of(each, MARK).startswith(self.mark)}
             found |= marked | _descendants(marked - found)
-        if not relays and (spared := {each for each in found if _variable(each, RELAY) == "1"}):
+        if not relays and (spared := {each for each in found if variable_of(each, RELAY) == "1"}):
             found -= spared | _descendants(spared)
         return found
 
@@ -67,40 +68,37 @@ class ProcessTree:
             with suppress(psutil.Error):
                 process.send_signal(signal.SIGTERM)
 
-    def kill(
-        self,
-        *,
-        relays: bool,
-        pause: Callable[[float], None] = time.sleep,
-        spared: Callable[[], Collection[int]] = set,
-    ) -> list[int]:
-        """Kills the processes, including any that they start meanwhile, and waits until they are gone.
+    def is_empty(self) -> bool:
+        """Returns whether only relays are left."""
+        return not self.members()
+
+    def kill_once(self, spared: Collection[int] = (), *, relays: bool) -> tuple[list[int], list[int]]:
+        """Sends SIGKILL to the processes, and returns the ids of those that got it and of those that cannot.
 
         Args:
+            spared: the processes that stay, with their descendants.
             relays: also kill the relays and their descendants.
-            pause: waits for a number of seconds between two rounds.
-            spared: returns the processes that stay, with their descendants.
-
-        Returns:
-            The ids of the processes that are left.
         """
-        deadline, denied = time.monotonic() + KILL_WITHIN_S, set[psutil.Process]()
-
-        def due() -> set[psutil.Process]:
-            found, pids = self.members(relays=relays), spared()
-            kept = {each for each in found if each.pid in pids}
-            return found - kept - _descendants(kept) - denied
-
-        while (left := due()) and time.monotonic() < deadline:
-            for process in left:
-                try:
+        found, killed, denied = self.members(relays=relays), [], []
+        kept = {each for each in found if each.pid in spared}
+        for process in found - kept - _descendants(kept):
+            try:
+                with suppress(psutil.NoSuchProcess):  # it may have started another first
                     process.kill()
-                except psutil.AccessDenied:
-                    denied.add(process)
-                except psutil.NoSuchProcess:
-                    pass
+                killed.append(process.pid)
+            except psutil.AccessDenied:
+                denied.append(process.pid)
+        return killed, denied
+
+    def kill(self, pause: Callable[[float], None] = time.sleep) -> None:
+        """Kills the processes and the relays, including any that they start meanwhile, until they are gone.
+
+        Args:
+            pause: waits for a number of seconds between two rounds.
+        """
+        deadline = time.monotonic() + KILL_WITHIN_S
+        while self.kill_once(relays=True)[0] and time.monotonic() < deadline:
             pause(KILL_POLL_S)
-        return sorted(each.pid for each in left | denied)
 
 
 def _descendants(roots: Iterable[psutil.Process]) -> set[psutil.Process]:
@@ -112,7 +110,14 @@ def _descendants(roots: Iterable[psutil.Process]) -> set[psutil.Process]:
     return found
 
 
-def _variable(process: psutil.Process, name: str) -> str:
+def _group_of(process: psutil.Process) -> int | None:
+    with suppress(OSError):
+        return os.getpgid(process.pid)
+    return None
+
+
+def variable_of(process: psutil.Process, name: str) -> str:
+    """Returns the value that a process was started with, or ""."""
     try:
         return process.environ().get(name, "")
     except (psutil.Error, OSError):

@@ -9,7 +9,6 @@ import errno
 import os
 import re
 import stat
-import tempfile
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -17,22 +16,48 @@ from typing import Any
 
 from bridge.calls.coding_agents import CACHES
 from bridge.workspace.tree import escaped, unescaped
-from sidecar.recording.commands import DIRECTORY, holds, time_of
 
+DIRECTORY = 1
+"""In place of a time in ``Result.left``: a directory's time changes with what is in it."""
 FILES_MAX, FILE_BYTES_MAX = 8, 64 << 10
 LISTED_MAX = 32
 """With a workspace, the newest paths stand for the others: a package is not half there on another machine."""
 
 
-def temporary_directories(env: Mapping[str, str]) -> set[str]:
-    """Returns the directories in which a command with these variables may make temporary files."""
-    known = (env.get("TMPDIR"), tempfile.gettempdir(), "/tmp", "/var/tmp", "/dev/shm")  # noqa: S108
+def are_unchanged(left: Sequence[Sequence[Any]]) -> bool:
+    """Returns whether the absolute paths in ``Result.left`` are exactly as the command has left them."""
+    return all(holds(unescaped(path), time_ns, exactly=True) for path, time_ns in left)
+
+
+def time_of(path: str) -> int:
+    """Returns a path's time as ``Result.left`` has it."""
+    try:
+        found = os.lstat(path)
+    except (OSError, ValueError):
+        return 0
+    return DIRECTORY if stat.S_ISDIR(found.st_mode) else max(DIRECTORY, found.st_mtime_ns)
+
+
+def holds(path: str, time_ns: int, *, exactly: bool = False) -> bool:
+    """Returns whether a path is as a command has left it, or else has been written since."""
+    now = time_of(path)
+    return now == time_ns if exactly or not time_ns else now >= time_ns
+
+
+def times_of(paths: Sequence[str]) -> list[int]:
+    """Returns ``time_of`` for each path."""
+    return [*map(time_of, paths)]
+
+
+def undone(tracked: Mapping[tuple[int, str], tuple[str, int]]) -> list[tuple[int, str]]:
+    """Returns the keys of the paths and times for which ``holds`` is false."""
+    return [key for key, each in tracked.items() if not holds(*each)]
+
+
+def temporary_directories(own: str) -> set[str]:
+    """Returns the directories in which a command with this ``TMPDIR`` may make temporary files."""
+    known = (own, os.environ.get("TMPDIR"), "/tmp", "/var/tmp", "/dev/shm")  # noqa: S108
     return {os.path.realpath(each) for each in known if each}
-
-
-def resolved(paths: Sequence[str]) -> list[str]:
-    """Returns paths as the observer sees them."""
-    return [*map(os.path.realpath, paths)]
 
 
 def collect(

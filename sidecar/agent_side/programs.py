@@ -1,4 +1,4 @@
-"""Reads the network settings of a running program without the hook. It blocks, and runs on the agent's side."""
+"""Reads the network settings of a running program without the hook."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import psutil
 
-from sidecar.proxy.environment import CERTIFICATE
+from sidecar.agent_side.files import CERTIFICATE
 from sidecar.util.users import SIDECAR, User
 
 GIT_WITHIN_S = 30

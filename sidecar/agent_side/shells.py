@@ -5,22 +5,21 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-import socket
 import sys
 from collections.abc import Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 from sidecar import hook
+from sidecar.agent_side.processes import PART
 from sidecar.errors import ConfigError
 from sidecar.hook.commands.channel import SOCKET
-from sidecar.proxy.processes import PART
-from sidecar.util import host
-from sidecar.util.files import opened
 from sidecar.util.users import User
 
 DIRECTORY = "DHP_COMMANDS"
 """Tells a hook to start programs through the stand-in. The processes of a command lack it."""
 _USERS, _PASSED = "DHP_USERS_SHELL", "DHP_SHELL_PASSED"
+_NEED_PRIVILEGES = ("sudo", "doas", "newuidmap")
 
 _BASH_ENV = """\
 if [ -n "${{BASH_EXECUTION_STRING-}}" ] && [ "${{{passed}-}}" != "$$" ]; then
@@ -58,55 +57,78 @@ def interpreter(user: User) -> str:
     raise ConfigError(text, "install Python where every user can run it")
 
 
-class Shells:
-    """The files in a private directory that stand for the shells.
+def privileged_program() -> str:
+    """Returns a program that would not work in an observed command, or "". It needs Linux."""
+    is_free = os.geteuid() == 0 or "NoNewPrivs:\t1" in Path("/proc/self/status").read_text()
+    return "" if is_free else next(filter(shutil.which, _NEED_PRIVILEGES), "")
 
-    Args:
-        directory: is created.
-        env: the user's variables.
-        user: the agent's. It can use the files, but not change them.
-        python: runs the stand-in.
+
+class Shells(NamedTuple):
+    """The files that stand for the shells. The directory above them decides who can reach them.
 
     Attributes:
-        listener: the socket to which stand-ins connect. Only that user can reach it.
-
-    Raises:
-        ConfigError: the files cannot be written.
+        directory: holds them.
+        real: the paths of the real shells, by name.
     """
 
-    def __init__(self, directory: Path, env: Mapping[str, str], user: User, python: str) -> None:
-        self.directory, self._bin = directory, directory / "bin"
+    directory: str
+    real: Mapping[str, str]
+
+    @classmethod
+    def install(cls, directory: Path, listener: Path, env: Mapping[str, str], python: str) -> Shells:
+        """Writes the files, unless they are there.
+
+        Args:
+            directory: is created.
+            listener: the sidecar's socket for stand-ins.
+            env: the user's variables.
+            python: runs the stand-in.
+
+        Raises:
+            ConfigError: the files cannot be written.
+        """
         found = {name: shutil.which(name, path=env.get("PATH")) for name in ("sh", "bash", "zsh")}
-        self._real = {name: path for name, path in found.items() if path}
-        stand_in = shlex.join([python, "-I", "-S", str(hook.STAND_IN), str(directory), "{}"])
+        shells = cls(str(directory), {name: path for name, path in found.items() if path})
         try:
-            directory.mkdir(mode=0o700)
-            self._bin.mkdir()
-            (directory / "bash_env").write_text(_BASH_ENV.format(passed=_PASSED, users=_USERS, stand_in=stand_in))
-            for name, path in self._real.items():
-                script = f'#!/bin/sh\nexec {stand_in} {shlex.quote(path)} {shlex.quote(path)} "$@"\n'
-                (self._bin / name).write_text(script.replace("\nexec", f"\n{_PASSED}=$$ exec"))
-                (self._bin / name).chmod(0o700)
-            with opened(directory, os.O_RDONLY | os.O_DIRECTORY) as descriptor:
-                address = f"{host.socket_directory(directory, descriptor)}/{SOCKET}"
-                self.listener = socket.create_server(address, family=socket.AF_UNIX, backlog=socket.SOMAXCONN)
-            if user.is_other:
-                (directory / "parts").mkdir(mode=0o700)
-                (directory / SOCKET).chmod(0o600)
-                user.give(directory / "parts")
-                user.give(directory / SOCKET)
-                for each in (*self._bin.iterdir(), self._bin, directory / "bash_env", directory):
-                    each.chmod(0o755)
+            if not directory.exists():
+                shells._write(listener, python)
         except OSError as error:
             hint = "set --record-directory to a directory that this user can write"
             raise ConfigError(f"the files that record commands cannot be written: {error}", hint) from error
+        return shells
+
+    def _write(self, listener: Path, python: str) -> None:
+        directory = Path(self.directory)
+        stand_in = shlex.join([python, "-I", "-S", str(hook.STAND_IN), self.directory, "{}"])
+        for each, mode in ((directory, 0o755), (self._bin, 0o755), (self.parts, 0o777)):
+            each.mkdir()
+            each.chmod(mode)
+        (directory / SOCKET).symlink_to(listener)
+        (directory / "bash_env").write_text(_BASH_ENV.format(passed=_PASSED, users=_USERS, stand_in=stand_in))
+        (directory / "bash_env").chmod(0o644)
+        for name, path in self.real.items():
+            script, quoted = self._bin / name, shlex.quote(path)
+            script.write_text(f'#!/bin/sh\n{_PASSED}=$$ exec {stand_in} {quoted} {quoted} "$@"\n')
+            script.chmod(0o755)
+            if not os.access(script, os.X_OK):  # Docker mounts a tmpfs with noexec
+                script.rename(f"{script}.script")
+                script.symlink_to(hook.SCRIPT_RUNNER)
+
+    @property
+    def parts(self) -> Path:
+        """The directory in which the hook finds the coding agents that are watched."""
+        return Path(self.directory, "parts")
+
+    @property
+    def _bin(self) -> Path:
+        return Path(self.directory, "bin")
 
     def intercepting(self, env: Mapping[str, str], *, by_path: bool = False) -> dict[str, str]:
-        """Returns the variables that lead a program's shells here."""
+        """Returns the variables that lead a program's shells here. It reads the agent's files."""
         plain = {name: value for name, value in {**env, **self.plain(env)}.items() if value is not None}
-        found, shell = {"BASH_ENV": str(self.directory / "bash_env")}, Path(plain.get("SHELL", ""))
+        found, shell = {"BASH_ENV": f"{self.directory}/bash_env"}, Path(plain.get("SHELL", ""))
         can_run = os.access(self._bin / "sh", os.X_OK)  # the file system may forbid it
-        if can_run and shell.name in self._real and shell.resolve() == Path(self._real[shell.name]).resolve():
+        if can_run and shell.name in self.real and shell.resolve() == Path(self.real[shell.name]).resolve():
             found["SHELL"] = str(self._bin / shell.name)
         found |= {f"{_USERS}_{name}": plain[name] for name in found if name in plain}
         return found | ({"PATH": f"{self._bin}:{plain['PATH']}"} if by_path and "PATH" in plain else {})
@@ -116,7 +138,7 @@ class Shells:
         found = dict[str, str | None].fromkeys([DIRECTORY, PART, _PASSED])
         for name in ("SHELL", "BASH_ENV"):
             found[f"{_USERS}_{name}"] = None
-            if env.get(name, "").startswith(str(self.directory)):
+            if env.get(name, "").startswith(self.directory):
                 found[name] = env.get(f"{_USERS}_{name}")
         if str(self._bin) in (paths := env.get("PATH", "").split(":")):
             found["PATH"] = ":".join(each for each in paths if each != str(self._bin))

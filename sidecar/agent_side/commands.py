@@ -1,0 +1,114 @@
+"""Inspects and ends the processes of commands, any of which may end meanwhile."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+import psutil
+
+from sidecar.agent_side.processes import has_unix_socket, with_socket
+from sidecar.hook.commands.processes import are_alive
+
+_TRIES = 100
+"""A try fails only if an ancestor has ended, and the system then gives its children another parent."""
+
+
+class Ancestry(NamedTuple):
+    """Where a stand-in is in the tree of processes.
+
+    Attributes:
+        pids: its ancestors below the keeper, nearest first. There are none if its id is that of a sandbox.
+        parent: its parent's arguments.
+    """
+
+    pids: list[int]
+    parent: list[str]
+
+
+def ancestry_of(pid: int, argument: str) -> Ancestry | None:
+    """Returns the ancestry of a stand-in, which is known by one of its arguments; None if the system hides it."""
+    try:
+        is_stand_in = argument in psutil.Process(pid).cmdline()
+    except psutil.Error:
+        is_stand_in = False
+    if not is_stand_in:
+        return Ancestry([], [])
+    for _ in range(_TRIES):
+        with suppress(psutil.Error):
+            return _walk(pid)
+    return None
+
+
+def _walk(pid: int) -> Ancestry:
+    found = list[int]()
+    while (pid := psutil.Process(pid).ppid()) not in (0, 1, os.getpid()):
+        found.append(pid)
+    if not found and pid == os.getpid():  # the keeper has started or adopted it
+        found.append(pid)
+    return Ancestry(found, psutil.Process(found[0]).cmdline() if found else [])
+
+
+def all_alive(pids: Sequence[int]) -> bool:
+    """Returns whether none of some processes has ended, or is about to."""
+    return are_alive(pids)
+
+
+class Runner(NamedTuple):
+    """The parent of one command's processes.
+
+    Attributes:
+        pid: 0 if there is none.
+        uid: that of ``--user``. The agent names the runner, and must not have other users' processes killed.
+    """
+
+    pid: int
+    uid: int | None
+
+    def processes(self) -> list[psutil.Process]:
+        """Returns the command's processes."""
+        with suppress(psutil.Error):
+            if self.pid and self.uid in (None, (runner := psutil.Process(self.pid)).uids().real):
+                return runner.children(recursive=True)
+        return []
+
+    def has_processes(self) -> bool:
+        """Returns whether any is left."""
+        return bool(self.processes())
+
+    def server_cpu_s(self) -> float | None:
+        """Returns the command's CPU time if it listens on a port, or else None."""
+        processes = self.processes()
+        with suppress(psutil.Error):
+            sockets = (each for process in processes for each in process.net_connections("tcp"))
+            if any(each.status == psutil.CONN_LISTEN for each in sockets):
+                return float(sum(sum(each.cpu_times()[:4]) for each in processes))
+        return None
+
+    def serves_path(self, path: str) -> bool:
+        """Returns whether a Unix socket is the command's own."""
+        return any(has_unix_socket(each, path) for each in self.processes())
+
+    def kill(self) -> None:
+        """Kills the command's processes."""
+        while alive := [each for each in self.processes() if _is_running(each)]:
+            for each in alive:
+                try:
+                    each.kill()
+                except psutil.AccessDenied:
+                    return
+                except psutil.NoSuchProcess:
+                    continue
+
+
+def runner_with_socket(runners: Sequence[Runner], port: int, status: str) -> int:
+    """Returns the id of the runner whose command has a loopback socket, or 0."""
+    return next((each.pid for each in runners if with_socket(each.processes(), port, status)), 0)
+
+
+def _is_running(process: psutil.Process) -> bool:
+    with suppress(psutil.Error):
+        return bool(process.status() != psutil.STATUS_ZOMBIE)
+    return False

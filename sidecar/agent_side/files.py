@@ -1,0 +1,66 @@
+"""Looks at single files of the agent."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import ssl
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from sidecar.util import host
+
+CA_BYTES_MAX = 8 << 20
+CERTIFICATE = re.compile(rb"-----BEGIN [A-Z ]*CERTIFICATE-----[^-]+-----END [A-Z ]*CERTIFICATE-----")
+_SYSTEM_CAS = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
+_HASHED = re.compile(r"[0-9a-f]{8}\.\d+")
+"""OpenSSL looks only at these names in a directory of CAs."""
+
+
+def resolved(paths: Sequence[str]) -> list[str]:
+    """Returns paths without links."""
+    return [*map(os.path.realpath, paths)]
+
+
+def absent(paths: Sequence[str]) -> list[str]:
+    """Returns those of some paths at which there is nothing."""
+    return [each for each in paths if not os.path.exists(each)]  # noqa: PTH110 - does not raise
+
+
+def real_program(name: str, directory: str, path: str) -> str:
+    """Returns the file that a program's name leads to, or else that name."""
+    found = Path(directory, name) if "/" in name else shutil.which(name, path=path)
+    return os.path.realpath(found) if found else name
+
+
+def database_identity(path: Path, store: Path) -> str:
+    """Returns what tells a file from another at its path, or "" if it is unreadable or the sidecar's store.
+
+    The hook cannot open a database's file without losing its locks.
+    """
+    with suppress(OSError):
+        if not (os.path.exists(store) and store.samefile(path)):  # noqa: PTH110 - does not raise
+            with path.open("rb") as file:
+                return host.file_location(file.fileno())
+    return ""
+
+
+def system_ca_file() -> str:
+    """Returns the system's file of CAs, or "". The keeper's OpenSSL may be built for another distribution."""
+    return next(filter(os.path.isfile, (*_SYSTEM_CAS, ssl.get_default_verify_paths().openssl_cafile)), "")
+
+
+def read_cas(paths: Sequence[str], *, system: bool) -> list[bytes]:
+    """Returns the certificates in each of some files and directories that can be read, and in the system's."""
+    defaults, files = ssl.get_default_verify_paths(), list[Path]()
+    own = [defaults.cafile or system_ca_file(), defaults.capath] if system else []
+    for path in map(Path, filter(None, [*paths, *own])):
+        with suppress(OSError, ValueError):
+            files += [each for each in path.iterdir() if _HASHED.fullmatch(each.name)] if path.is_dir() else [path]
+    found: dict[bytes, None] = {}
+    for path in filter(os.path.isfile, files):
+        with suppress(OSError), path.open("rb") as file:
+            found |= dict.fromkeys(CERTIFICATE.findall(file.read(CA_BYTES_MAX)))
+    return [each + b"\n" for each in found]

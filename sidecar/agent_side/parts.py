@@ -1,0 +1,100 @@
+"""The processes of the coding agents that the agent has started; see ``sidecar.proxy.commands.parts``."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+from sidecar.agent_side.processes import COMMAND, PART
+from sidecar.agent_side.tree import ProcessTree
+from sidecar.hook.commands.processes import are_alive
+
+REPORT_WAIT_S = 1.0
+POLL_S = 0.005
+_STATE, _EXIT_CODE = 0, 49
+"""Positions in ``/proc/PID/stat`` after the name."""
+
+_watched: dict[int, psutil.Process] = {}
+"""Such an object tells its process from a later one with the same id."""
+
+
+class PartProcess(NamedTuple):
+    """A coding agent's process, and the directory of the files that mark those which are watched."""
+
+    pid: int
+    directory: Path
+
+    def watch(self) -> bool:
+        """Marks it as watched, and returns whether that has worked."""
+        with suppress(psutil.Error, OSError):
+            _watched[self.pid] = psutil.Process(self.pid)
+            (self.directory / str(self.pid)).touch()
+            return True
+        return False
+
+    def forget(self) -> None:
+        """Removes that mark."""
+        _watched.pop(self.pid, None)
+        with suppress(OSError):
+            (self.directory / str(self.pid)).unlink()
+
+    def is_running(self) -> bool:
+        """Returns whether its parent has yet to wait for it."""
+        return (process := _watched.get(self.pid)) is not None and process.is_running()
+
+    def unreported_status(self, *, awaits_report: bool) -> int | None:
+        """Returns its status if it has ended, and its parent has not noticed; see ``PartCheck``."""
+        deadline, marker = time.monotonic() + REPORT_WAIT_S, self.directory / str(self.pid)
+        while marker.exists() and not are_alive([self.pid]) and time.monotonic() < deadline:
+            if not (awaits_report or self.is_running()):
+                break
+            if (status := _status_of_zombie(self.pid)) is not None:
+                return status
+            time.sleep(POLL_S)
+        return None
+
+
+def kill_remains(
+    tree: ProcessTree, command: str, tokens: Collection[str], lost: Collection[int], spared: Collection[int]
+) -> bool:
+    """Sends SIGKILL to what is left of a coding agent, and returns whether there was anything.
+
+    Args:
+        tree: the agent's processes.
+        command: its value of ``COMMAND``.
+        tokens: those of its runs.
+        lost: the runners of commands that end with it.
+        spared: the other runners.
+    """
+    found, kept = set[psutil.Process](), set[psutil.Process]()
+    for process in tree.members(relays=True):
+        with suppress(psutil.Error, OSError):
+            if process.pid in spared:
+                kept |= {process, *process.children(recursive=True)}
+            elif process.status() != psutil.STATUS_ZOMBIE and (
+                process.pid in lost or _belongs_to(process, command, tokens)
+            ):
+                found |= {process, *process.children(recursive=True)}
+    for process in found - kept:
+        with suppress(psutil.Error):
+            process.kill()
+    return bool(found - kept)
+
+
+def _belongs_to(process: psutil.Process, command: str, tokens: Collection[str]) -> bool:
+    env = process.environ()
+    return env.get(PART) in tokens or env.get(COMMAND) == command != ""
+
+
+def _status_of_zombie(pid: int) -> int | None:
+    """Returns the status of an ended process, unless its parent has waited for it. It needs ``/proc``."""
+    with suppress(OSError, IndexError):
+        found = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+        if found[_STATE] == b"Z":
+            return -(int(found[_EXIT_CODE]) & 0x7F) or int(found[_EXIT_CODE]) >> 8
+    return None

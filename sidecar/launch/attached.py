@@ -1,0 +1,217 @@
+"""``run --attach DIRECTORY``: waits for keepers to connect, and supervises one keeper's agent at a time.
+
+An agent outlives its sidecar. The next one goes on with the same process if the last one has left a memo at the
+keeper. Otherwise it restarts that process, because half a turn in its memory would make a re-run differ.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Mapping
+from contextlib import closing, suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
+from sidecar import __version__, hook
+from sidecar.agent import AgentSettings
+from sidecar.agent_side.client import MESSAGE_BYTES_MAX, Channel, KeeperLost
+from sidecar.agent_side.tree import ProcessTree
+from sidecar.config import Config, listener_name
+from sidecar.config.agent_variables import for_agent
+from sidecar.errors import AgentExited, ConfigError
+from sidecar.launch import bundle
+from sidecar.launch.attach import EXIT_USAGE, SOCKET, has_keeper
+from sidecar.launch.discovery import Discovery
+from sidecar.launch.process import AgentProcess, Attachment, Hello, Memo, Program
+from sidecar.launch.supervision import STOP_GRACE_S, Services, Supervision
+from sidecar.proxy.server import ProxyServer
+from sidecar.proxy.setup import Place
+from sidecar.runtime.agent_state.memo import MemoWriter, ProcessMemo
+from sidecar.util import host
+from sidecar.util.background import cancel_and_wait, spawn
+from sidecar.util.unix_sockets import listen_at
+
+log = logging.getLogger(__name__)
+
+POLL_S, LOOK_S, REPORT_AFTER_S = 0.05, 0.5, 30.0
+HELLO_WITHIN_S = 30.0
+EXIT_TRY_AGAIN = 75  # EX_TEMPFAIL
+
+
+class AttachServices(NamedTuple):
+    """What an attached agent needs of its sidecar, besides ``Services``.
+
+    Attributes:
+        seed_key: see ``hook.hash_seed``.
+        is_busy: returns whether a task is at work at the agent.
+    """
+
+    proxy: ProxyServer
+    memos: MemoWriter
+    seed_key: bytes
+    is_busy: Callable[[], bool]
+
+
+def prepare_directory(config: Config) -> None:
+    """Creates the directory of ``--attach``, with the files that an agent's container needs.
+
+    Raises:
+        ConfigError: it cannot be written.
+    """
+    directory = config.attach_path
+    try:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        bundle.publish(directory, is_in_use=has_keeper(directory))
+    except OSError as error:
+        hint = "mount a volume there that the sidecar's user can write"
+        raise ConfigError(f"--attach {directory} cannot be written: {error.strerror or error}", hint) from None
+
+
+class AttachListener:
+    """Serves the agents that attach.
+
+    Raises:
+        ConfigError: the socket cannot be made, or another sidecar listens there.
+    """
+
+    def __init__(self, config: Config, services: Services, own: AttachServices) -> None:
+        self._config, self._services, self._own = config, services, own
+        self._link, self._side = services.link, services.link.side
+        self._listener = listen_at(config.attach_path / SOCKET)
+        self._listener.setblocking(False)
+        self._discovery = Discovery(AgentSettings.from_config(config), config.agent.url, ())
+        self._link.detach(NOT_ATTACHED)
+        self._has_served = False
+
+    async def run_forever(self) -> None:
+        """Supervises agents until cancelled. The last one runs on."""
+        looking = spawn(self._look_for_unattached())
+        try:
+            while True:
+                connection, _ = await asyncio.get_running_loop().sock_accept(self._listener)
+                streams = await asyncio.open_connection(sock=connection, limit=MESSAGE_BYTES_MAX)
+                with closing(Channel(*streams)) as channel, suppress(KeeperLost, TimeoutError):
+                    hello = await asyncio.wait_for(channel.receive(Hello), HELLO_WITHIN_S)
+                    await self._serve(channel, hello)
+        finally:
+            self._listener.close()
+            await cancel_and_wait(looking)
+
+    async def _look_for_unattached(self) -> None:
+        """Serves an agent that answers without a keeper, unless it may be what a killed keeper has left."""
+        directory, report_at = self._config.attach_path, time.monotonic() + REPORT_AFTER_S
+        while not self._has_served:
+            if await self._discovery.is_taken() and not has_keeper(directory):
+                log.warning("%s, so nothing that it does is recorded; %s", NOT_ATTACHED, HOW_TO_ATTACH)
+                self._side.forget_keeper()
+                self._link.refused_at = 0
+                self._own.proxy.may_serve.set()
+                await self._link.attach(self._config.agent.url)
+                self._services.serving(f"the agent runs at {self._link.endpoint}, and is not protected")
+                return
+            if time.monotonic() > report_at and not has_keeper(directory):
+                report_at = float("inf")
+                log.warning("%s; %s", NOT_ATTACHED, HOW_TO_ATTACH)
+            await asyncio.sleep(LOOK_S)
+
+    async def _serve(self, channel: Channel, hello: Hello) -> None:
+        """Supervises a keeper's agent, and then tells the keeper how to exit."""
+        try:
+            status = await self._supervise(channel, hello, await self._admit(hello))
+        except AgentExited as error:
+            # An entrypoint that is not dynamically linked may run other programs before the agent.
+            log.log(logging.WARNING if error.status else logging.INFO, "%s", error.message)
+            channel.send("exit", status=error.status, text=str(error) if error.status else "")
+        except (ConfigError, RuntimeError) as error:
+            log.error("an agent cannot attach: %s", error)  # noqa: TRY400 - the text has the cause
+            channel.send("exit", status=EXIT_USAGE, text=str(error))
+        else:
+            channel.send("exit", status=status)
+        finally:
+            if not self._side.is_unattached:
+                self._link.detach(NOT_ATTACHED)
+
+    async def _admit(self, hello: Hello) -> Attachment:
+        if hello.version != __version__ or (attachment := hello.attached()) is None:
+            text = f"the agent's keeper has version {hello.version[:20]!r}, and the sidecar {__version__}"
+            raise AgentExited(text, EXIT_TRY_AGAIN, "start the agent again, with the sidecar's version")
+        if attachment.network != host.network_id():
+            raise ConfigError(
+                "the agent and its sidecar do not share a network namespace",
+                "put them in one pod; in a compose file, give both the same network_mode: service:NAME",
+            )
+        if self._side.is_unattached:
+            await self._discovery.check_free()
+            self._link.detach()
+        return attachment
+
+    async def _supervise(self, channel: Channel, hello: Hello, attachment: Attachment) -> int:
+        side, seat = self._side, f"{listener_name(self._config.host, self._config.port)}-attached/"
+        process = AgentProcess(side, channel, hello, seat + attachment.id)
+        side.pid, side.uid = attachment.pid, attachment.uid
+        side.home, side.directory = attachment.home, attachment.directory
+        side.container = "" if attachment.mounts == host.mounts_id() else f"/{attachment.id}"
+        program = Program(attachment.command, await self._environment(attachment), Path(attachment.directory))
+        terms = sha256(ascii(sorted(program.env.items())).encode()).hexdigest()
+        if not (is_resumed := self._resume(attachment, terms)):
+            await process.kill(relays=True)
+            if attachment.pid:
+                await process.wait()
+            await side.ask(ProcessTree(seat).kill)  # if an earlier keeper was killed
+            await self._discovery.check_free()
+        self._own.proxy.may_serve.set()
+
+        def leave(memo: ProcessMemo | None) -> None:
+            self._has_served = True
+            whole = memo and Memo(terms, self._link.code, side.pid, memo)
+            channel.send("memo", memo=msgspec.to_builtins(whole), has_workspace=self._config.saves_files)
+
+        supervision = Supervision(self._config, program, self._services)
+        supervision.on_serving, self._own.memos.leave = self._own.memos.update, leave
+        stopping = spawn(self._stop_when_told(channel, supervision, process))
+        try:
+            end = await supervision.run(process, is_running=is_resumed)
+        finally:
+            await cancel_and_wait(stopping)
+        await process.stop(STOP_GRACE_S, asyncio.Event())
+        return end.code
+
+    async def _environment(self, attachment: Attachment) -> Mapping[str, str]:
+        env = attachment.env | for_agent(self._config, {})
+        place = Place(Path(attachment.files), Path(attachment.shared), attachment.python, attachment.command[0])
+        return await self._own.proxy.attach(place, env) | hook.hash_seed(env, self._own.seed_key)
+
+    def _resume(self, attachment: Attachment, terms: str) -> bool:
+        """Goes on with a process that has outlived the last sidecar, if that is safe."""
+        if not attachment.pid:
+            return False
+        if (memo := attachment.memo) is None or memo.pid != attachment.pid:
+            reason = "the last sidecar has ended during a turn, or with state that it could not pass on"
+        elif memo.terms != terms:
+            reason = "the recording's options or record.directory have changed"
+        else:
+            log.info("the agent has attached again", extra={"agent_pid": attachment.pid})
+            self._link.code = memo.code
+            self._own.memos.resume(memo.process)
+            return True
+        log.warning("the agent has attached again; restarting its process, because %s", reason)
+        return False
+
+    async def _stop_when_told(self, channel: Channel, supervision: Supervision, process: AgentProcess) -> None:
+        """Lets the running tasks finish. A busy agent is killed, because it may fail its tasks as it stops."""
+        await channel.stopping.wait()
+        supervision.is_stopping, deadline = True, time.monotonic() + self._config.drain_s
+        while self._own.is_busy() and time.monotonic() < deadline:  # noqa: ASYNC110 - there is no such event
+            await asyncio.sleep(POLL_S)
+        self._link.detach("the agent is stopping")
+        if self._own.is_busy():
+            with suppress(KeeperLost):
+                await process.kill()
+        else:
+            channel.send("terminate")

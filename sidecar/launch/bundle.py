@@ -1,0 +1,102 @@
+"""The files with which any image attaches: ``attach.so``, and a Python with its libraries and our code.
+
+The sidecar's image makes them with ``python -m sidecar.launch.bundle``, which needs gcc and patchelf. A sidecar
+copies them into the volume that it shares with its agent. Each build has a directory of its own there, so the
+files of a running agent are never overwritten.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from importlib import import_module
+from pathlib import Path
+
+from sidecar import __version__
+from sidecar.launch.attach import LIBRARY
+
+MOUNT = Path("/dhp")
+"""Where the agent's container has the volume. A program names its loader by an absolute path."""
+PACKAGES = ("bridge", "certifi", "orjson", "psutil", "sidecar")
+_BUILT = Path(sys.prefix, "share", "dhp-sidecar")
+_PREFIX = "runtime-"
+_UNUSED = shutil.ignore_patterns(
+    "__pycache__", "*-packages", "config-*", "sitecustomize.py", "test", "tests", "idlelib", "ensurepip",
+    "distutils", "pydoc_data", "turtle*", "*tkinter*", "*curses*", "*dbm*", "*sqlite3*", "readline*", "nis.*",
+    "lib2to3", "_test*", "_codecs_*",
+)  # fmt: skip
+_IMPORTS = """
+import pkgutil, runpy, sidecar.agent_side, sidecar.hook.commands
+import sidecar.launch.advice, sidecar.launch.attach, sidecar.launch.fingerprint, sidecar.proxy.setup
+import sidecar.hook.relay, sidecar.workspace.writers
+for package in (sidecar.agent_side, sidecar.hook.commands):
+    for each in pkgutil.iter_modules(package.__path__):
+        if each.name not in ("client", "__main__"):
+            __import__(f"{package.__name__}.{each.name}")
+"""
+"""Proves that the keeper's modules need nothing else, and compiles them: the volume is read-only."""
+
+
+def publish(directory: Path, *, is_in_use: bool) -> None:
+    """Copies this installation's bundle, if it has one. Older ones are removed unless a keeper ``is_in_use``.
+
+    Raises:
+        OSError: the directory cannot be written.
+    """
+    for built in _BUILT.glob(f"{_PREFIX}*"):
+        with tempfile.TemporaryDirectory(prefix=f"{_PREFIX}partial-", dir=directory) as partial:
+            if not (directory / built.name).exists():
+                shutil.copytree(built, Path(partial, built.name)).rename(directory / built.name)
+            Path(shutil.copy(built / LIBRARY, partial)).replace(directory / LIBRARY)
+        for older in () if is_in_use else directory.glob(f"{_PREFIX}*"):
+            if older.name != built.name:
+                shutil.rmtree(older, ignore_errors=True)
+
+
+def build() -> None:
+    """Makes the bundle from the running Python, at ``MOUNT``, and moves it into the installation."""
+    root = MOUNT / f"{_PREFIX}{__version__}-{secrets.token_hex(4)}"
+    python, standard = root / "bin" / "dhp-python", Path(sysconfig.get_path("stdlib"))
+    modules = root / "lib" / standard.name
+    shutil.copytree(standard, modules, ignore=_UNUSED)
+    for name in PACKAGES:
+        skipped = shutil.ignore_patterns("__pycache__", "tests")
+        shutil.copytree(import_module(name).__path__[0], modules / name, ignore=skipped)
+    python.parent.mkdir()
+    shutil.copy(sys.executable, python)
+    needed = _run("ldd", Path(sys.executable).resolve(), *modules.rglob("*.so"))
+    for library in set(re.findall(r"(/\S+) \(0x", needed)):
+        shutil.copy(library, root / "lib")
+    # The C library loads this one by name, when a thread ends.
+    shutil.copy(_run("gcc", "-print-file-name=libgcc_s.so.1"), root / "lib")
+    for each in (*modules.rglob("*.so"), *root.glob("lib/libpython*")):
+        _run("patchelf", "--remove-rpath", each)
+    loader = root / "lib" / Path(_run("patchelf", "--print-interpreter", python)).name
+    # Unlike RUNPATH, RPATH holds for every library, and goes before an image's LD_LIBRARY_PATH.
+    _run("patchelf", "--force-rpath", "--set-rpath", root / "lib", python)
+    _run("patchelf", "--set-interpreter", loader, python)
+    _run(
+        "gcc", "-shared", "-fPIC", "-nostdlib", "-ffreestanding", "-fno-stack-protector", "-O1", "-Wall",
+        "-Werror", f'-DPYTHON="{python}"', f'-DDIRECTORY="{MOUNT}"', "-o", root / LIBRARY,
+        Path(__file__).with_name("attach.c"),
+    )  # fmt: skip
+    _run(python, "-I", "-c", _IMPORTS)
+    # An image's layers and a volume need not keep the times by which Python checks compiled files.
+    used = [each.parent.parent / f"{each.name.partition('.')[0]}.py" for each in modules.rglob("*.pyc")]
+    _run(sys.executable, "-m", "compileall", "-qf", "--invalidation-mode", "unchecked-hash", *used)
+    _BUILT.mkdir(parents=True)
+    shutil.move(root, _BUILT)
+
+
+def _run(*command: str | os.PathLike[str]) -> str:
+    return subprocess.check_output(command, text=True).strip()  # noqa: S603 - fixed programs
+
+
+if __name__ == "__main__":
+    build()

@@ -1,0 +1,195 @@
+"""Keeps the agent running: starts it, attaches the link once it serves its card, and restarts it when it dies."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import signal
+import time
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from bridge.lifecycle.restarts import Restarts
+from sidecar.agent import AgentSettings
+from sidecar.agent.address import without_queries
+from sidecar.agent_side.client import KeeperLost
+from sidecar.config import Config
+from sidecar.errors import AgentExited
+from sidecar.launch.advice import start_advice
+from sidecar.launch.discovery import Discovery, Located, hinted_bases
+from sidecar.launch.fingerprint import fingerprint
+from sidecar.launch.link import LaunchedLink
+from sidecar.launch.process import AgentProcess, Exit, Program
+from sidecar.ports import Probe
+from sidecar.telemetry.context import PLAIN
+from sidecar.util.background import cancel_and_wait
+
+log = logging.getLogger(__name__)
+
+STOP_GRACE_S = 4.0
+"""The time between SIGTERM and SIGKILL. With the default drain, it fits into the usual 30 s for a stop."""
+REPORT_AFTER_S, REPORT_EVERY_S = 10.0, 60.0
+WATCH_S = 0.1
+RETURN_LEAST_S = 3.0
+"""A command that lives on without its server gets twice its start-up time to reload it, and at least this."""
+
+
+class Services(NamedTuple):
+    """What a supervised agent needs of its sidecar.
+
+    Attributes:
+        link: attached to the agent while it serves.
+        exited: called when a serving agent has ended, with whether it failed by itself.
+        serving: called with a line about the agent when it first serves.
+        before_start: awaited before each start, while none of the agent's processes is left.
+        spared: returns the processes that outlive a dead agent, with their descendants.
+    """
+
+    link: LaunchedLink
+    exited: Callable[[bool], None]
+    serving: Callable[[str], None]
+    before_start: Callable[[], Awaitable[None]]
+    spared: Callable[[], Awaitable[Collection[int]]]
+
+
+class Supervision:
+    """Runs one program as the sidecar's agent.
+
+    Attributes:
+        is_stopping: the agent is left down the next time that it ends.
+        on_serving: called whenever a new process serves.
+    """
+
+    def __init__(self, config: Config, program: Program, services: Services) -> None:
+        self._program, self._services = program, services
+        self._link, self._side = services.link, services.link.side
+        self._workspace = Path(config.workspace.directory).absolute() if config.saves_files else None
+        hints = hinted_bases(program.command, config.agent.endpoint)
+        self.discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints)
+        self._advises = config.recording and not config.offline
+        self._restarts = Restarts()
+        self.is_stopping = self._has_served = False
+        self.on_serving: Callable[[], None] = lambda: None
+        self._serving_since: float | None = None
+        self._return_s = RETURN_LEAST_S
+
+    async def run(self, process: AgentProcess, *, is_running: bool = False) -> Exit:
+        """Keeps the agent running until its keeper is gone or it has stopped, and returns its last end.
+
+        Raises:
+            AgentExited: the agent cannot start.
+            ConfigError: it is not clear which agent to serve.
+        """
+        while True:
+            self._serving_since = None
+            try:
+                failure = None if is_running else await self._start(process)
+                end = failure or await self._follow(process)
+            except KeeperLost:
+                end = Exit(-signal.SIGKILL)
+            await self._after(process, end)
+            if self.is_stopping or not process.has_keeper:
+                return end
+            is_running = False
+
+    async def _start(self, process: AgentProcess) -> Exit | None:
+        await self._services.before_start()
+        self._link.code = await self._side.ask_as_agent(fingerprint, *self._program, self._workspace)
+        if not (failure := await process.start(self._program)):
+            log.info("started the agent", extra={"agent_pid": self._side.pid})
+        return failure
+
+    async def _follow(self, process: AgentProcess) -> Exit:
+        ended, serving = asyncio.create_task(process.wait()), asyncio.create_task(self._serve(time.monotonic()))
+        try:
+            await asyncio.wait((ended, serving), return_when=asyncio.FIRST_COMPLETED)
+            if ended.done():
+                return ended.result()
+            serving.result()
+            log.warning("the agent's command still runs, but its server no longer answers; killing it")
+            await process.kill(spared=self._services.spared)
+            await ended
+            return Exit(-signal.SIGKILL)
+        finally:
+            await cancel_and_wait(ended, serving)
+
+    async def _after(self, process: AgentProcess, end: Exit) -> None:
+        """Cleans up after the agent's end, and waits until the next start is due."""
+        self._link.detach()
+        if self.is_stopping:
+            return
+        served_s = None if self._serving_since is None else time.monotonic() - self._serving_since
+        if served_s is not None:
+            self._services.exited(end.crashed)
+        with suppress(KeeperLost):
+            await process.kill(spared=self._services.spared)
+        delay_s = self._restarts.after_exit(served_s, killed=end.killed)
+        if delay_s is None:
+            raise self._failure(end)
+        if not process.has_keeper:
+            log.warning("the agent has ended with its keeper or its container", extra={"status": end.status})
+            return
+        when = f" in {delay_s:g} s" if delay_s else ""
+        log.warning("the agent %s; restarting it%s", end, when, extra={"status": end.status, "delay_s": delay_s})
+        await asyncio.sleep(delay_s)
+
+    def _failure(self, end: Exit) -> AgentExited:
+        if end.error:
+            return AgentExited(f"the agent's command {self._program.command[0]!r} {end}", end.status)
+        hint = "see its output above" if end.status else "the command must stay in the foreground while it serves"
+        again = ", several times in a row" if self._has_served or end.killed else ""
+        return AgentExited(f"the agent {end} before it served an agent card{again}", end.status, hint)
+
+    async def _serve(self, began: float) -> None:
+        """Keeps the link attached. Returns if the server is gone for good while the command lives on."""
+        located = await self._locate(began)
+        advice, port = [], urlsplit(located.url).port or 0
+        if self._advises and not self._has_served:
+            advice = await self._side.ask(start_advice, self._side.tree, port)
+        await self._link.attach(located.url)
+        self._serving_since = time.monotonic()
+        self.on_serving()
+        took_s = self._serving_since - began
+        self._return_s = max(RETURN_LEAST_S, 2 * took_s)
+        shown = without_queries(located.url)
+        extra = {"agent_pid": self._side.pid, "agent_url": shown, **(PLAIN if self._has_served else {})}
+        log.info("the agent answers at %s after %.1f s (pid %d)", shown, took_s, self._side.pid, extra=extra)
+        if not self._has_served:
+            self._has_served = True
+            self._services.serving(f"the agent {located.name!r} (pid {self._side.pid}) runs at {shown}")
+            for line in advice:
+                log.info("%s", line, extra=PLAIN)
+        while True:
+            await asyncio.sleep(WATCH_S)
+            if not (self._link.ready or self.is_stopping) and not await self._returns():
+                return
+
+    async def _returns(self) -> bool:
+        """Waits for a lost server to return, as it does under a reloader."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._return_s):
+                located = await self.discovery.locate(self._side, self._return_s / 2)
+                if not await self._link.attach(located.url):
+                    await asyncio.sleep(1)  # its card is unusable, which the link has reported
+                return True
+        probe = await self._link.probe()  # silence alone proves nothing: the agent may block in a long call
+        return self._link.ready or probe is Probe.ALIVE or (probe is Probe.HANGING and not self._link.is_hung)
+
+    async def _locate(self, began: float) -> Located:
+        """Waits for the card for as long as the agent lives, and says now and then what it is waiting for."""
+        search = asyncio.create_task(self.discovery.locate(self._side, self._return_s))
+        try:
+            wait_s = REPORT_AFTER_S
+            while not (await asyncio.wait([search], timeout=wait_s))[0]:
+                wait_s, problems = REPORT_EVERY_S, self.discovery.problems
+                found = "; ".join(f"{without_queries(url)}: {problem}" for url, problem in problems.items())
+                log.warning(
+                    "still waiting for the agent's card after %.0f s (%s); if it is served elsewhere, give "
+                    "--agent URL", time.monotonic() - began, found or "the agent listens on no port yet",
+                )  # fmt: skip
+            return search.result()
+        finally:
+            await cancel_and_wait(search)

@@ -1,0 +1,48 @@
+"""Unix sockets that outlast the process which listens at them."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import socket
+from pathlib import Path
+
+from sidecar.errors import ConfigError
+from sidecar.util import host
+from sidecar.util.files import opened
+
+
+def listen_at(path: Path) -> socket.socket:
+    """Listens at a path, for every user who can enter its directory.
+
+    An earlier socket is replaced in one step, so a client may be refused, but never misses the file.
+
+    Raises:
+        ConfigError: the directory cannot be written, or another process listens there.
+    """
+    try:
+        with (
+            opened(path.parent, os.O_RDONLY | os.O_DIRECTORY) as descriptor,
+            socket.socket(socket.AF_UNIX) as probe,
+        ):
+            directory = Path(host.socket_directory(path.parent, descriptor))
+            probe.setblocking(False)
+            if not path.is_symlink() and not probe.connect_ex(str(directory / path.name)):
+                raise ConfigError(f"another sidecar listens at {path}", "give each its own --attach directory")
+            partial = directory / secrets.token_hex(6)
+            listener = socket.create_server(str(partial), family=socket.AF_UNIX, backlog=socket.SOMAXCONN)
+            _open_to_all(partial)
+            partial.replace(directory / path.name)
+    except OSError as error:
+        hint = "let the sidecar's user write to that directory"
+        raise ConfigError(f"the socket {path} cannot be made: {error.strerror}", hint) from None
+    return listener
+
+
+def _open_to_all(path: Path) -> None:
+    """Changes a mode without following a link that the agent has put in the file's place."""
+    if host.PORTABLE:
+        path.chmod(0o666)
+        return
+    with opened(path, os.O_PATH | os.O_NOFOLLOW) as descriptor:
+        Path(f"/proc/self/fd/{descriptor}").chmod(0o666)

@@ -1,0 +1,76 @@
+"""The ways in which an agent fails to attach, and what its user is told."""
+
+import asyncio
+import json
+import subprocess
+import sys
+
+import pytest
+
+from bridge.lifecycle.handoff import Handoff
+from bridge.protection import NOT_ATTACHED, Protection
+from sidecar.testing.processes import Process, free_port, wait_for
+from tests.integration.launch.conftest import Attached
+
+
+async def cli(*words):
+    command = [sys.executable, "-m", "sidecar.cli", *map(str, words)]
+    done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60)
+    return done.returncode, done.stdout + done.stderr
+
+
+async def test_an_agent_without_a_keeper_is_served_and_named_in_the_log_doctor_and_verdict(stage, launch, agent):
+    url = f"http://127.0.0.1:{(port := free_port())}"
+    options = ["--attach", stage.directory / "attach", "--agent", url]
+    sidecar, card = launch((), *options), f"{url}/.well-known/agent-card.json"
+    stage.processes.append(Process("agent", [*agent, "--port", str(port)], {}, stage.directory, card))
+    await stage.ready()
+    seen = stage.send(sidecar, "hello")
+    await sidecar.noted("done")
+    task = await wait_for(lambda: seen.task_id)
+
+    verdict = Protection.of(Handoff.fold(task, await stage.journal(task)), "")
+    assert (verdict.verdict, verdict.as_json()["attached"]) == ("not_observed", False)
+    assert NOT_ATTACHED in verdict.lines[-1]
+    assert sidecar.logged(NOT_ATTACHED)
+    for words in (options, ["--production", "--control-port", sidecar.control_port]):
+        status, text = await cli("doctor", *words)
+        assert (status, NOT_ATTACHED in text) == (1, True)
+
+
+@pytest.mark.usefixtures("launch")
+async def test_a_failed_start_ends_the_keeper_with_its_status_and_the_sidecar_takes_the_next(stage, agent):
+    (stage.directory / "broken").touch()
+    sidecar = Attached(stage, agent)
+    assert await sidecar.keeper.exited() == 7
+    assert "API_KEY" in sidecar.keeper.log.read_text()
+
+    (stage.directory / "broken").unlink()
+    sidecar.keeper.start()
+    await stage.ready()
+
+    status, text = await cli("exec", "--attach", stage.directory / "attach0", "--", *agent)
+    assert (status, "another agent is attached" in text) == (2, True)
+
+
+@pytest.mark.usefixtures("launch")
+async def test_malformed_messages_and_other_versions_do_not_keep_the_agent_out(stage, agent, monkeypatch):
+    sidecar = Attached(stage, agent)
+    await stage.ready()
+    sidecar.keeper.kill()
+    monkeypatch.chdir(stage.directory / "attach0")
+    other = json.dumps({"version": "9.9", "keeper": 1, "adopts": True}).encode()
+    for line in (b"\xff", b"[1]", b'{"number": []}', b'{"version": 1}', b"[" * 100_000, other):
+        reader, writer = await asyncio.open_unix_connection("keeper.sock")
+        writer.write(line + b"\n")
+        assert (b"start the agent again" in await reader.read()) == (line == other)
+        writer.close()
+
+    sidecar.keeper.start()
+    await stage.ready()
+
+
+async def test_a_directory_that_holds_the_store_is_refused(stage, launch):
+    sidecar = launch((), "--attach", stage.directory)
+    assert await sidecar.exited() == 2
+    assert "the agent can read" in sidecar.log.read_text()
