@@ -195,7 +195,9 @@ class SidecarRequest:
                 was_sent, self._has_failed = was_sent or error.sent, True
                 await asyncio.sleep(next(self._pauses))
                 if self._is_last_try or not await self.await_sidecar(request):
-                    raise UpstreamFailed(str(error), sent=was_sent) from None
+                    if not was_sent:
+                        raise
+                    raise UpstreamFailed(str(error), sent=True) from None
             else:
                 return
             if parent := Parent.of(dict(request.headers)):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import copy
+import errno
 import ipaddress
 import socket
 import ssl
@@ -22,7 +23,7 @@ from sidecar.agent_side.client import AgentSideClient
 from sidecar.agent_side.files import read_cas
 from sidecar.config.options import is_loopback
 from sidecar.proxy.envelope import RawHeaders, Streams
-from sidecar.proxy.messages import UpstreamFailed
+from sidecar.proxy.messages import DialerFailed, UpstreamFailed
 from sidecar.proxy.routes import Origin, points_at
 from sidecar.proxy.trust import Trust
 from sidecar.util.caches import BoundedDict
@@ -32,6 +33,7 @@ CONNECT_WITHIN_S = 30.0
 NEXT_ADDRESS_S = 0.25  # RFC 8305, 5
 READ_BYTES = 256 << 10
 CONTEXTS_MAX = 32
+_OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 
 
 class UserProxy(NamedTuple):
@@ -114,7 +116,7 @@ class Dialer:
         self._own_port, self._proxies_loopback = own_port, False
         self.permits: Callable[[Origin], Awaitable[bool]] | None = None
         self.trust = Trust.usual(ca_files)
-        self._context = lru_cache(CONTEXTS_MAX)(partial(user.call, Trust.new_context))
+        self._context = lru_cache(CONTEXTS_MAX)(partial(user.call, tls_context))
 
     async def readable_trust(self) -> Trust:
         """Returns ``trust``, with the contents of the agent's files in place of their paths."""
@@ -225,6 +227,18 @@ class Dialer:
         return await _connect(url.hostname or "", url.port or (443 if tls else 80), tls)
 
 
+def tls_context(trust: Trust) -> ssl.SSLContext:
+    """Returns the context that verifies servers as a client does.
+
+    Raises:
+        DialerFailed: this Python's OpenSSL does not take the client's settings.
+    """
+    try:
+        return trust.new_context()
+    except Exception as error:
+        raise DialerFailed(f"the sidecar cannot set up TLS as the client does: {error!r}") from error
+
+
 async def _accepted(reader: asyncio.StreamReader, proxy: SplitResult) -> None:
     """Reads a proxy's answer to ``CONNECT``, and none of the bytes after it."""
     try:
@@ -254,7 +268,12 @@ async def _connect_errors(name: str, within_s: float | None) -> AsyncIterator[No
     try:
         async with asyncio.timeout(within_s):
             yield
-    except (OSError, ValueError) as error:
+    except DialerFailed:
+        raise
+    except Exception as error:
+        # A UnicodeError is about the host's name.
+        if not isinstance(error, OSError | UnicodeError) or getattr(error, "errno", 0) in _OUT_OF_RESOURCES:
+            raise DialerFailed(f"the sidecar has failed while it connected to {name}: {error!r}") from error
         reason = str(error) or type(error).__name__
         if isinstance(error, ssl.SSLCertVerificationError):
             reason = f"{error.verify_message}; name its CA in SSL_CERT_FILE, unless the client has CAs of its own"

@@ -27,7 +27,16 @@ from sidecar.ports import AgentLink, Observer, Probe
 from sidecar.proxy.capture import EVENT_STREAM, Capture, Chunks
 from sidecar.proxy.child_sidecars import RESUME_HEADER
 from sidecar.proxy.children import ChildCall, Children
-from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, with_header, without
+from sidecar.proxy.messages import (
+    DialerFailed,
+    Reply,
+    Request,
+    Response,
+    Send,
+    UpstreamFailed,
+    with_header,
+    without,
+)
 from sidecar.recording.driver import PendingStep
 from sidecar.recording.journal import CallJournal, CallRefused, fenced
 from sidecar.records import Json
@@ -241,7 +250,8 @@ class Exchange:
         return {"status": self._status, "ends": ends, **public}, private
 
     async def _broken(self, error: UpstreamFailed) -> None:
-        public, private = self._start(Ending.CUT if error.sent else Ending.REFUSED)
+        ending = Ending.CUT if error.sent else Ending.REFUSED
+        public, private = ({}, {}) if isinstance(error, DialerFailed) else self._start(ending)
         public |= {"detail": str(error)} | ({"reset": True} if error.was_reset else {})
         outcome, reason = (Outcome.UNKNOWN, "no answer") if error.sent else (Outcome.FAILED, "not sent")
         await self._fail(outcome, {"reason": reason, **public}, private)

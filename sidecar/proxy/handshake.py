@@ -10,8 +10,9 @@ The header is unpadded base64url of JSON. The proxy answers:
   has the server's certificate. If a replay may answer, the proxy has not connected yet.
 - 421: the server belongs to the client's own command, so the client connects directly.
 - 428: the client sends its CAs as PEM to ``POST /.dhp/cas``, and asks again.
-- 502: the client connects itself, and so raises its own error. If that succeeds, it asks once more, and then goes
-  on unrecorded.
+- 500: the sidecar itself has failed. The client raises an error, and nothing is journalled.
+- 502: the client connects itself. If that fails too, it tells ``GET /.dhp/unreachable?url=``, which journals the
+  failure, and raises its own error. Otherwise it asks once more, and then goes on unrecorded.
 - 504: the client raises its connect timeout.
 """
 
@@ -79,6 +80,7 @@ class Handshake(msgspec.Struct, frozen=True):
         run: the token of the run that connects, or "".
         a2a: the first request is one for an A2A agent.
         timeout: the seconds for which the client would wait for its connection.
+        confirms: the hook reports whether the client fails after a 502. That of release 0.4.0 does not.
     """
 
     tls: Tls | None = None
@@ -86,6 +88,7 @@ class Handshake(msgspec.Struct, frozen=True):
     run: str = ""
     a2a: bool = False
     timeout: Annotated[float, msgspec.Meta(ge=0)] | None = None
+    confirms: bool = False
 
 
 class ChangedSettings(msgspec.Struct, frozen=True):

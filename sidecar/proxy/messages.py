@@ -126,6 +126,13 @@ class UpstreamFailed(Exception):
         self.sent, self.was_reset, self.timed_out = sent, was_reset, timed_out
 
 
+class DialerFailed(UpstreamFailed):
+    """An error of the sidecar has prevented a connection. A re-run is never given this failure."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, sent=False)
+
+
 class AnswerUnusable(Exception):
     """``Reply`` could not give the agent a recorded answer, and may be called again."""
 

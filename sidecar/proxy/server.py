@@ -45,6 +45,7 @@ from sidecar.proxy.functions import FunctionCall
 from sidecar.proxy.mail import MailCall
 from sidecar.proxy.messages import (
     OMITTED_HEADER,
+    DialerFailed,
     Recorder,
     Request,
     Response,
@@ -82,6 +83,7 @@ _DOCUMENTS = (
     "/.dhp/database",
     "/.dhp/mail",
     "/.dhp/next",
+    "/.dhp/unreachable",
     *_REPORTS,
 )
 _ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected")
@@ -480,6 +482,10 @@ class _Session:
             target = dict(parse_qsl(query)).get("target", "")
             label = await self._recorder.next_on(headers.get("dhp-run", ""), target)
             await self._connection.finish(200, [_JSON], write({"label": label}))
+        elif path == "/.dhp/unreachable":
+            server, _ = split_target(dict(parse_qsl(query)).get("url", ""), "")
+            await self._note_not_connected(headers.get("dhp-run", ""), server)
+            await self._connection.finish(200, [_JSON], b"{}")
         elif path == "/.dhp/mail":
             streams = await self._connection.hand_over()
             await MailCall(self._recorder, headers.get("dhp-run", ""), streams, record.rules()).serve()
@@ -606,20 +612,23 @@ class _Session:
                         raise
                 await asyncio.sleep(REDIAL_S)
 
-        async def not_connected(*, timed_out: bool) -> None:
-            if not await self._parent():  # a command's result covers it
-                await self._recorder.note_not_connected(settings.run, origin.authority, timed_out=timed_out)
-
         try:
             if not await finishes_before(connect(), self._connection.on_hang_up(lambda: None)):
                 raise ConnectionResetError("the agent has closed the connection")
         except TimeoutError:
-            await not_connected(timed_out=True)
+            await self._note_not_connected(settings.run, origin, timed_out=True)
             raise Refusal(504, "proxy_not_connected", f"{origin.authority} has not answered in time") from None
+        except DialerFailed as error:
+            raise Refusal(500, "proxy_failed", str(error)) from None
         except UpstreamFailed as error:
             self._proxy.processes.note_closed(origin.port)
-            await not_connected(timed_out=False)
+            if not settings.confirms:
+                await self._note_not_connected(settings.run, origin)
             raise Refusal(502, "proxy_not_connected", str(error)) from None
+
+    async def _note_not_connected(self, token: str, server: Origin, *, timed_out: bool = False) -> None:
+        if not await self._parent():  # a command's result covers it
+            await self._recorder.note_not_connected(token, server.authority, timed_out=timed_out)
 
     async def _call(self, method: str, destination: Destination, envelope: Envelope, dialer: Dialer) -> None:
         proxy, connection, origin = self._proxy, self._connection, destination.origin

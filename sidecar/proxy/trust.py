@@ -65,7 +65,9 @@ class Trust(NamedTuple):
         """Returns a client's TLS context. CAs that cannot be read are not trusted."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.set_alpn_protocols(["http/1.1"])
-        context.minimum_version = ssl.TLSVersion(max(context.minimum_version, self.minimum_version))
+        # The default is negative in a Python that leaves it to the system's OpenSSL, as Debian's does.
+        if self.minimum_version and self.minimum_version > context.minimum_version:
+            context.minimum_version = ssl.TLSVersion(self.minimum_version)
         if self.maximum_version:
             context.maximum_version = ssl.TLSVersion(self.maximum_version)
         if self.ciphers:
@@ -84,7 +86,7 @@ class Trust(NamedTuple):
             with suppress(OSError, ValueError):
                 context.load_verify_locations(*((None, each) if Path(each).is_dir() else (each,)))
         for text in self.texts:
-            with suppress(OSError, ValueError):
+            with suppress(ssl.SSLError, ValueError):
                 if b"BEGIN TRUSTED" not in text:
                     context.load_verify_locations(cadata=text.decode("ascii", "ignore"))
                     continue

@@ -12,13 +12,14 @@ import re
 import ssl
 import weakref
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import lru_cache
 from typing import NamedTuple
 
+from sidecar.errors import ConfigError
 from sidecar.proxy.connection import PEEK_BYTES, Connection
 from sidecar.proxy.credentials import ProxyCredentials
-from sidecar.proxy.dialer import CONTEXTS_MAX, Dialer
+from sidecar.proxy.dialer import CONTEXTS_MAX, Dialer, tls_context
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.routes import Origin
 from sidecar.proxy.trust import Trust
@@ -29,6 +30,7 @@ PROBE_WITHIN_S = 5.0
 NOTED_MAX = 1000
 
 _HANDSHAKE, _CERTIFICATE_REQUEST, _ALPN = 22, 13, 16  # RFC 8446, 4 and 5.1; RFC 7301, 3.1
+_ROUND_TRIPS_MAX = 3
 _REQUEST_LINE = re.compile(rb"[A-Z-]+ [/h]")
 _OTHER_PROTOCOL = "they use gRPC or another protocol than HTTP/1.1"
 _DISTRUST = re.compile(r"ALERT_(UNKNOWN_CA|BAD_CERTIFICATE|CERTIFICATE_UNKNOWN)")
@@ -95,6 +97,9 @@ class Tunnels:
         credentials: issues the certificates.
         unprotected: notes the tunnels that cannot be read.
         discovers: hosts are recorded without being listed, so interception may break their clients.
+
+    Raises:
+        ConfigError: this Python cannot speak TLS as the proxy needs to.
     """
 
     def __init__(
@@ -105,6 +110,26 @@ class Tunnels:
         self._probe_context = lru_cache(CONTEXTS_MAX)(self._new_probe_context)
         self._distrusting: set[tuple[Origin, Hello]] = set()
         self._certificate_requested: weakref.WeakSet[ssl.SSLObject] = weakref.WeakSet()
+        try:
+            self._check_tls()
+        except Exception as error:
+            raise ConfigError(
+                f"the sidecar cannot record HTTPS calls on this Python, with {ssl.OPENSSL_VERSION}: {error}",
+                "install the sidecar on another Python, or give --no-record",
+            ) from error
+
+    def _check_tls(self) -> None:
+        """Has the proxy's TLS client shake hands with its TLS server, in memory."""
+        context = self._new_probe_context(Trust(texts=(self._credentials.certificate,)))
+        if not self._discovers:  # the CA is missing, or limited to the listed hosts
+            return
+        up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client = context.wrap_bio(down, up, server_hostname="localhost")
+        server = self._credentials.context("localhost").wrap_bio(up, down, server_side=True)
+        for side in (client, server) * _ROUND_TRIPS_MAX:
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+        client.do_handshake()
 
     async def copy(self, connection: Connection, origin: Origin, dialer: Dialer) -> None:
         """Connects the agent with a server that is not recorded.
@@ -203,7 +228,7 @@ class Tunnels:
             if (content, kind) == (_HANDSHAKE, _CERTIFICATE_REQUEST):
                 self._certificate_requested.add(session)
 
-        context = trust.new_context()
+        context = tls_context(trust)
         # The ssl module has no public way to see a handshake's messages.
         context._msg_callback = on_message  # type: ignore[attr-defined]  # noqa: SLF001
         return context

@@ -144,6 +144,7 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/mcp/command.py",
         "sidecar/ops/web/command.py",  # the directories for its local token
         "sidecar/ops/production.py",  # PGSSLMODE, as libpq reads it
+        "sidecar/proxy/programs.py",  # that of other processes
         "sidecar/store/postgres/connection.py",  # its defaults yield to libpq's own variables
         "sidecar/store/sqlite/migrations/env.py",
         "sidecar/worker/storage/client.py",  # a library has no command line for its token and certificates

@@ -5,8 +5,9 @@
 // first request, and the client's connection is closed unused. That also covers a tunnel through the user's proxy.
 'use strict';
 
+const { errorMonitor } = require('node:events');
 const { isForAgent, originOn } = require('./libraries/http_clients.cjs');
-const { replace } = require('./patching.cjs');
+const { guarded, replace } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const { Request } = require('./requests.cjs');
 const runs = require('./runs.cjs');
@@ -132,10 +133,20 @@ class Link {
     );
     this.#attempts -= 1;
     this.isReleased = status === 421;
+    if (status === 502 && this.#connect && run) this.#confirmFailure(run);
     if (!socket) return;
     if (!this.#connect) transport.retire();
     else if (certificate) transport.showCertificate(Buffer.from(certificate, 'base64'));
     transport.attach(socket);
+  }
+
+  /** Tells the sidecar if the client cannot connect either. Only then may a re-run be given that failure. */
+  #confirmFailure(run) {
+    const [socket, { route }] = [this.#socket, this];
+    const url = `${route.tls ? 'https' : 'http'}://${proxy.authorityOf(route)}`;
+    const confirm = () => guarded('a failed connection', () => proxy.report('unreachable', { url }, run.token));
+    socket.once(errorMonitor, confirm);
+    socket.once(socket.encrypted ? 'secureConnect' : 'connect', () => socket.off(errorMonitor, confirm));
   }
 
   #readRequests() {

@@ -149,7 +149,7 @@ function headOn(socket) {
  * connection that is opened.
  */
 async function open(server, trust, run, onSocket) {
-  const settings = { tls: trust?.settings, proxy: server.via, run: run?.token, a2a: server.a2a };
+  const settings = { tls: trust?.settings, proxy: server.via, run: run?.token, a2a: server.a2a, confirms: true };
   const headers = {
     Host: authorityOf(server),
     'DHP-Connect': Buffer.from(JSON.stringify(settings)).toString('base64url'),

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
+from contextlib import suppress
 
 from . import proxy, runs, trust
 from .patching import Refused, load, log_once
@@ -79,14 +80,19 @@ class Server:
         """Returns how long to wait for the proxy's answer."""
         return None if self.timeout is None else self.timeout + WAIT_S
 
+    def address(self) -> str:
+        """Returns ``HOST:PORT`` in ASCII."""
+        name = self.host if self.host.isascii() else self.host.encode("idna").decode()
+        return f"[{name}]:{self.port}" if ":" in name else f"{name}:{self.port}"
+
     def request(self) -> bytes:
         """Returns the request that asks the proxy to connect."""
         run = runs.current()
         settings = {"tls": self.tls, "timeout": self.timeout, "run": run.token if run else "", "a2a": self._is_a2a}
+        settings["confirms"] = True
         if self.via:
             settings["proxy"] = {"url": self.via, "headers": self.via_headers}
-        name = self.host if self.host.isascii() else self.host.encode("idna").decode()
-        address = f"[{name}]:{self.port}" if ":" in name else f"{name}:{self.port}"
+        address = self.address()
         return (
             f"CONNECT {address} HTTP/1.1\r\nHost: {address}\r\nProxy-Authorization: {proxy.AUTHORIZATION}\r\n"
             f"DHP-Connect: {proxy.encoded(settings)}\r\n\r\n"
@@ -218,17 +224,35 @@ async def connect(
         close: closes a connection of either kind.
         connect_alone: makes the client's own connection.
     """
+
+    async def try_alone(owner: runs.Run | None) -> Any:
+        try:
+            with runs.using(owner):
+                return await result_of(connect_alone())
+        except Exception:
+            await confirm_failure(server, exchange, close)
+            raise
+
     answer = await request_tunnel(server, exchange, close)
-    if answer is FAILED:
-        with runs.using(None):  # the connection is closed unused
-            await result_of(close(await result_of(connect_alone())))  # the server may have started just now
+    if answer is FAILED:  # the server may have started just now
+        await result_of(close(await try_alone(None)))  # no run uses this connection
         answer = await request_tunnel(server, exchange, close)
-    if answer is not FAILED and answer is not DIRECT:
+    if answer is DIRECT:
+        return await result_of(connect_alone()), False
+    if answer is not FAILED:
         return answer, True
-    own = await result_of(connect_alone())
-    if answer is FAILED:
-        note_unreachable(server)
+    own = await try_alone(runs.current())
+    note_unreachable(server)
     return own, False
+
+
+async def confirm_failure(server: Server, exchange: Exchange, close: Callable[[Any], Any]) -> None:
+    """Reports that the client cannot connect either. Only then may a re-run be given that failure."""
+    if (current := runs.current()) is not None:
+        with suppress(Exception):  # the client's own error follows, and a re-run tries again
+            url = f"{'http' if server.tls is None else 'https'}://{server.address()}"
+            connection, _ = await exchange(proxy.request(f"/.dhp/unreachable?url={url}", current.token))
+            await result_of(close(connection))
 
 
 def note_unreachable(server: Server) -> None:

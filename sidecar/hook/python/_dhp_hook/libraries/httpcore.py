@@ -145,23 +145,41 @@ class _Opener:
         answer = await connections.request_tunnel(server, self._exchange, self._close)
         if answer is not DIRECT and answer is not FAILED:
             return _Accepted(answer, is_async=self._is_async)
-        stream = await result_of(self._connect_alone(request))
+        if answer is DIRECT:
+            return await result_of(self._connect_alone(request))
+
+        async def confirming(step: Function, /, *args: Any, **kwargs: Any) -> Any:
+            try:
+                return await result_of(step(*args, **kwargs))
+            except Exception:
+                await connections.confirm_failure(server, self._exchange, self._close)
+                raise
+
+        stream, closer = await confirming(self._connect_alone, request), "aclose" if self._is_async else "close"
+
+        async def close() -> None:  # the client's proxy has refused the tunnel
+            delattr(stream, closer)
+            await result_of(self._close(stream))
+            await connections.confirm_failure(server, self._exchange, self._close)
 
         async def start_tls(*args: Any, **kwargs: Any) -> Any:
             del stream.start_tls
-            own = await result_of(stream.start_tls(*args, **kwargs))
+            vars(stream).pop(closer, None)
+            own = await confirming(stream.start_tls, *args, **kwargs)
             try:
                 again = await connections.request_tunnel(server, self._exchange, self._close)
-            except (OSError, connections.TimedOut):
-                again = FAILED
+            except (OSError, connections.TimedOut) as error:  # a timeout is journalled, so the client must see it
+                await result_of(self._close(own))
+                kind = self._module.ConnectError if isinstance(error, OSError) else self._module.ConnectTimeout
+                raise kind(error) from error
             if again is DIRECT or again is FAILED:
                 connections.note_unreachable(server)
                 return own
             await result_of(self._close(own))
             return again
 
-        if answer is FAILED:
-            stream.start_tls = start_tls if self._is_async else lambda *a, **k: connections.run(start_tls(*a, **k))
+        setattr(stream, closer, close if self._is_async else lambda: connections.run(close()))
+        stream.start_tls = start_tls if self._is_async else lambda *a, **k: connections.run(start_tls(*a, **k))
         return stream
 
     async def _exchange(self, request: bytes) -> tuple[Any, bytes]:
