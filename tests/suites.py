@@ -94,7 +94,7 @@ SUITES = (
     Suite("integration", 690, ("-n", "4", "--dist", "worksteal")),
     Suite("hosts", 300, PARALLEL),
     Suite("chaos", 150, PARALLEL),
-    Suite("package", 120, paired=True),  # includes installing into a clean environment
+    Suite("package", 180, paired=True),  # includes installing into a clean environment
     Suite("container", 240),  # skipped where no engine runs
     Suite("malformed", 65, PARALLEL, paired=True),  # nonsense at every endpoint
     Suite("kubernetes", 100, BY_GROUP),  # skipped where Helm or the API server is missing

@@ -23,27 +23,10 @@ from sidecar.testing import free_port, wait_for
 from tests.frameworks.environments import installers_variables, uv_program
 from tests.integration.support.puppet import Upstream
 from tests.integration.support.raw_agent import RawAgent
+from tests.package.conftest import PIPX, ROOT, locked_versions, run
 from tests.published import readme
 
 pytestmark = pytest.mark.timeout(900)  # it includes downloads
-
-ROOT = Path(__file__).resolve().parents[2]
-STRAYS = ("notes.txt", "cluster.secret", "certs/ca.key", "sidecar/journal.db", "examples/node_modules/a.js")
-PIPX = "pipx==1.21.8"
-
-
-def run(command, directory, **options):
-    done = subprocess.run(
-        command,
-        cwd=directory,
-        shell=isinstance(command, str),
-        capture_output=True,
-        text=True,
-        check=False,
-        **options,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
 
 
 class User:
@@ -53,9 +36,7 @@ class User:
         self.home, self.temporary = home, home / "tmp"
         self.temporary.mkdir()
         assert readme.commands("Quick start")[:2] == ["uv tool install .", "dhp-sidecar demo"]
-        # The locked versions, so that a new release of a library cannot fail this test.
-        pins = re.findall(r"^[\w-]+==[^\\\n]+", (ROOT / "requirements-runtime.lock").read_text(), re.MULTILINE)
-        (constraints := home / "pins").write_text("\n".join(pins))
+        (constraints := home / "pins").write_text(locked_versions())
         inherited = installers_variables().items()
         self.env = {name: value for name, value in inherited if not name.startswith(("DHP_", "PYTHON"))}
         self.env |= dict.fromkeys(("UV_TOOL_DIR", "PIPX_HOME", "PIPX_MAN_DIR"), str(home / "tools"))
@@ -85,35 +66,6 @@ class User:
             finally:
                 with suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
-
-
-@pytest.fixture(scope="module")
-def clone(tmp_path_factory):
-    """A repository whose one commit holds the working tree."""
-    if not shutil.which("git"):
-        pytest.skip("git is not installed")
-    directory = tmp_path_factory.mktemp("clone")
-    run("git init -q", directory)
-    run(["git", f"--work-tree={ROOT}", "add", "--all"], directory)
-    run("git -c user.name=test -c user.email=test@example.com commit -qm test && git reset -q --hard", directory)
-    return directory
-
-
-@pytest.fixture(scope="module")
-def sdist(clone):
-    for stray in STRAYS:
-        (clone / stray).parent.mkdir(exist_ok=True)
-        (clone / stray).touch()
-    run([sys.executable, "-m", "hatchling", "build", "-t", "sdist"], clone)
-    return next(clone.glob("dist/*.tar.gz"))
-
-
-@pytest.fixture(scope="module")
-def wheel(sdist):
-    """Built from the sdist, as pip does."""
-    pip = [sys.executable, "-m", "pip", "wheel", "--no-deps", "--no-build-isolation", "--no-cache-dir"]
-    run([*pip, sdist], sdist.parent)
-    return next(sdist.parent.glob("*.whl"))
 
 
 @pytest.fixture(scope="module")
