@@ -68,7 +68,7 @@ from sidecar.recording.values import REPORT_BYTES_MAX
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.util.background import cancel_and_wait, finishes_before, spawn
-from sidecar.util.unix_sockets import listen_at
+from sidecar.util.unix_sockets import listen_at, serve_at
 
 log = logging.getLogger(__name__)
 
@@ -215,7 +215,7 @@ class ProxyServer:
         ]
         if self._stand_ins is not None:
             accept = partial(self._accept, partial(self._serve_command, recorder))
-            servers.append(await asyncio.start_unix_server(accept, sock=self._stand_ins, backlog=socket.SOMAXCONN))
+            servers.append(await serve_at(self._stand_ins, accept))
         log.info(
             "recording the agent's calls at http://127.0.0.1:%d", record.port,
             extra={"record_port": record.port, "routes": ",".join(record.upstreams()), "hosts": record.hosts},

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import secrets
 import socket
+import sys
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 from sidecar.errors import ConfigError
 from sidecar.util import host
@@ -37,6 +41,14 @@ def listen_at(path: Path) -> socket.socket:
         hint = "let the sidecar's user write to that directory"
         raise ConfigError(f"the socket {path} cannot be made: {error.strerror}", hint) from None
     return listener
+
+
+async def serve_at(
+    listener: socket.socket, accept: Callable[[asyncio.StreamReader, asyncio.StreamWriter], None]
+) -> asyncio.Server:
+    """Serves a socket from ``listen_at``. Its name leads through a closed descriptor, and must not be used."""
+    options: dict[str, Any] = {"cleanup_socket": False} if sys.version_info >= (3, 13) else {}
+    return await asyncio.start_unix_server(accept, sock=listener, backlog=socket.SOMAXCONN, **options)
 
 
 def _open_to_all(path: Path) -> None:
