@@ -53,7 +53,7 @@ RUN ldconfig \
       -o -path '*/python-wheels' -o -path '*/bin/pip*' \) -prune -exec rm -rf {} + \
  && echo 'dhp:x:10001:' >> /etc/group \
  && echo 'dhp:x:10001:10001:dhp-sidecar:/nonexistent:/usr/sbin/nologin' >> /etc/passwd \
- && mkdir -m 0700 /var/lib/dhp-sidecar \
+ && mkdir -m 0770 /var/lib/dhp-sidecar \
  && chown 10001:10001 /var/lib/dhp-sidecar
 ENV PATH=/opt/dhp/bin:/usr/local/bin:/usr/local/sbin:/usr/bin:/usr/sbin:/bin:/sbin \
     PYTHONUNBUFFERED=1
@@ -78,8 +78,8 @@ LABEL org.opencontainers.image.title="dhp-sidecar" \
       org.opencontainers.image.licenses="MIT"
 COPY --from=builder /opt/dhp /opt/dhp
 COPY --from=bundle /opt/dhp/share/dhp-sidecar /opt/dhp/share/dhp-sidecar
-# A new volume gets this directory's owner.
-RUN install -d -o 10001 -g 10001 /dhp
+# A new volume gets this directory's owner. With a workspace, the sidecar runs as the agent's user in our group.
+RUN install -d -m 0775 -o 10001 -g 10001 /dhp
 RUN python -c 'import sidecar.cli, sidecar.main, sidecar.ops.inspect, sidecar.ops.probe, alembic.command, sidecar.ops.client, httpx, httpcore' \
  && python -c 'import sidecar.launch.keeper, sidecar.tools.send'
 # No DHP_SIDECAR_INSECURE here: callers must be authenticated, unless the operator declares the network trusted.

@@ -24,6 +24,8 @@ MOVED = {
     "sidecar.proxy.commands.ancestry": "sidecar.agent_side.commands",
     "sidecar.proxy.commands.leftovers": "sidecar.agent_side.leftovers",
     "sidecar.proxy.commands.shells": "sidecar.agent_side.shells",
+    "sidecar.workspace.repository": "sidecar.agent_side.repository",
+    "sidecar.workspace.writers": "sidecar.agent_side.writers",
     "bridge.calls.playback": "bridge.steps.playback",
     "bridge.a2a.dialect": "bridge.a2a.protocol.dialect",
     "bridge.a2a.extension": "bridge.a2a.protocol.extension",

@@ -53,7 +53,7 @@ from sidecar.front.exposure import ExposureGuard
 from sidecar.front.sidecars import with_inquiries, with_parent_probes
 from sidecar.front.signing import STRIPPED, SignaturePolicy, signatures_of
 from sidecar.launch.attached import AttachListener, AttachServices, prepare_directory
-from sidecar.launch.boundary import prepare_user
+from sidecar.launch.boundary import check_state_directory, prepare_user
 from sidecar.launch.launcher import Launcher
 from sidecar.launch.link import LaunchedLink
 from sidecar.launch.supervision import Services
@@ -603,6 +603,7 @@ async def serve(  # noqa: PLR0915
     signatures = signatures_of(config.front)  # first, so that a bad key leaves nothing open
     authenticator = authenticator_of(config.auth)
     prepare_user(config)
+    check_state_directory(config)
     if config.attaches:
         prepare_directory(config)
     secrets = [each.decode() for each in peer_secrets(config)]
@@ -749,7 +750,7 @@ def _keepers(
         return None
 
     async def before_start() -> None:
-        await restore_before_launch(config, sidecar.store, sidecar.runs, sidecar.agent.endpoint)
+        await restore_before_launch(sidecar.env, sidecar.store, sidecar.runs, sidecar.agent.endpoint)
 
     async def spared() -> set[int]:
         return await proxy.commands.spared() if proxy and proxy.commands else set()

@@ -134,6 +134,7 @@ class AgentSideClient:
         tree: that keeper's processes.
         pid: the process that it has started last, or 0.
         home, directory: the home and the working directory of an attached agent, or "".
+        outputs: the files of its standard output and error.
         container: names the agent's container, whose files end with it; "" if it is the sidecar's.
         is_unattached: the agent should have a keeper, but serves without one.
     """
@@ -143,7 +144,7 @@ class AgentSideClient:
         self.channel: Channel | None = None
         self.tree, self.pid = ProcessTree(), 0
         self.home = self.directory = self.container = ""
-        self.is_unattached = False
+        self.is_unattached, self.outputs = False, list[str]()
 
     def use_keeper(self, channel: Channel, tree: ProcessTree) -> None:
         """Sends all later calls to a new keeper."""

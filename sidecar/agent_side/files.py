@@ -24,6 +24,14 @@ def resolved(paths: Sequence[str]) -> list[str]:
     return [*map(os.path.realpath, paths)]
 
 
+def node_id(path: Path) -> tuple[int, int] | None:
+    """Returns the device and the inode at a path, if that leads through no link."""
+    with suppress(OSError):
+        if os.path.realpath(path) == str(path):
+            return (found := path.stat()).st_dev, found.st_ino
+    return None
+
+
 def absent(paths: Sequence[str]) -> list[str]:
     """Returns those of some paths at which there is nothing."""
     return [each for each in paths if not os.path.exists(each)]  # noqa: PTH110 - does not raise

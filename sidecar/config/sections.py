@@ -67,7 +67,7 @@ class AgentOptions:
     absent_timeout_s: float = option(
         4,
         "how long a request waits for an unreachable agent, or for a cluster that is still starting, before it "
-        "fails or, under run --, is queued", unit="s", at_least=0.1,
+        "fails or, under run -- or --attach, is queued", unit="s", at_least=0.1,
         less="clients notice a restart of the agent", more="clients with a 5 s limit give up first"
     )
     start_timeout_s: float = option(
@@ -178,7 +178,7 @@ class TakeoverOptions:
         5,
         "how many runs of one task may be lost, across all owners, before it becomes a dead letter; a run that is "
         "moved, drained, or lost while it waits for its client does not count", at_least=1,
-        shown="5; 30 with run -- COMMAND, of which 5 in crashes",
+        shown="5; 30 with run -- or --attach, of which 5 in crashes",
         less="a short outage ends tasks", more="a task that kills agents kills more of them"
     )
     stagger_ms: int = option(
@@ -213,7 +213,8 @@ class ConversationOptions:
     restore: Literal["auto", "none", "transcript", "replay"] = option(
         "auto",
         "how a restarted agent gets the earlier turns. none: it does not, and the task is flagged; auto: under "
-        "run --, by a replay if that repeats no effect; transcript: as text before the message; replay: by a "
+        "run -- or --attach, by a replay if that repeats no effect; transcript: as text before the message; "
+        "replay: by a "
         "replay, or else a transcript",
         flag="--conversation-restore"
     )

@@ -300,7 +300,10 @@ class Config:
         """
         kept_out = {f"the secret in {each}": Path(each) for each in self.secret_files}
         kept_out |= {} if self.store.remote else {"the store's directory": self.store_path.parent}
-        return self.workspace.path_for(context, kept_out)
+        if self.attaches:
+            kept_out |= {"record.directory": Path(self.record.directory)} if self.record.directory else {}
+            kept_out |= {"the directory of --attach": self.attach_path}
+        return self.workspace.path_for(context, kept_out, follows_links=not self.attaches)
 
     @property
     def exposed(self) -> bool:

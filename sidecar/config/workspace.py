@@ -57,6 +57,12 @@ class WorkspaceOptions:
         return CONTEXT in self.directory
 
     @property
+    def top(self) -> Path:
+        """The directory, or the one above all conversations' directories."""
+        fixed, mark, _ = self.directory.partition(CONTEXT)
+        return Path(os.path.split(fixed)[0] if mark else fixed).resolve()
+
+    @property
     def exclusions(self) -> Exclusions:
         """The paths that are left alone."""
         return Exclusions([each for each in self.exclude.split(",") if each])
@@ -88,12 +94,13 @@ class WorkspaceOptions:
         found = re.fullmatch(f"{pattern}(?:/(.*))?", path, re.DOTALL)
         return path if found is None else found[1] or "."
 
-    def path_for(self, context: str, kept_out: Mapping[str, Path]) -> Path:
+    def path_for(self, context: str, kept_out: Mapping[str, Path], *, follows_links: bool = True) -> Path:
         """Returns a conversation's directory, without links.
 
         Args:
             context: the id by which the agent knows the conversation.
             kept_out: the files and directories that a workspace must not hold, by their descriptions.
+            follows_links: the option's own path may have links. An attached agent could make one.
 
         Raises:
             ConfigError: the id is no plain name, or the directory must not be a workspace.
@@ -102,7 +109,8 @@ class WorkspaceOptions:
         if mark and not is_name(context):
             raise ConfigError("the contextId cannot name a directory", "use letters, digits, - and _")
         above, name = os.path.split(fixed) if mark else (fixed, "")
-        path = Path(above).resolve() / (name + mark + rest).replace(CONTEXT, context)
+        top = Path(above).resolve() if follows_links else Path(os.path.abspath(above))  # noqa: PTH100
+        path = top / (name + mark + rest).replace(CONTEXT, context)
         if path.resolve() != path:
             raise ConfigError(f"the workspace {path} leads through a link or ..", OWN_DIRECTORY)
         if path == path.parent:
@@ -115,7 +123,7 @@ class WorkspaceOptions:
             raise ConfigError(f"the workspace {path} is inside workspace.state_directory", OWN_DIRECTORY)
         if os.path.exists(path) and not os.path.isdir(path):  # noqa: PTH110, PTH112 - they do not raise
             raise ConfigError(f"the workspace {path} is not a directory", OWN_DIRECTORY)
-        if mark and _has_other_spelling(path, Path(above).resolve()):
+        if mark and _has_other_spelling(path, top):
             raise ConfigError(f"the file system takes {path} for another conversation's", "use another contextId")
         return path
 

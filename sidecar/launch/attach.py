@@ -29,6 +29,7 @@ from typing import NoReturn
 
 import psutil
 
+from sidecar.agent_side.writers import own_output
 from sidecar.hook.commands.processes import given_environment
 from sidecar.launch.keeper import Keeper
 from sidecar.util import host
@@ -60,7 +61,8 @@ class AttachedKeeper(Keeper):
         self._command, self._env, self._id = command, env, secrets.token_hex(8)
         self._files = _own_directory()
         self._memo: object = None
-        self._stop_signal, self._has_served, self._has_workspace = 0, False, False
+        self._stop_signal, self._has_served = 0, False
+        self._restorer = self._killed_ns = 0
         self._is_blind = sys.platform == "linux" and not os.geteuid() and "SYS_PTRACE" in missing_capabilities()
         self._user = SIDECAR
         if self._is_blind:  # a container's entrypoint may hand over to another user
@@ -74,15 +76,17 @@ class AttachedKeeper(Keeper):
             self.serve(self._connect(), attachment=self._about())
             if self._stop_signal:
                 self._on_terminate()
-            elif self._agent is None or (self._memo is None and self._has_workspace):
+            elif self._agent is None or (self._memo is None and self._restorer):
                 self.kill()  # a standby may be restoring the files that this run still writes
+                self._killed_ns = time.time_ns()
 
     def _about(self) -> dict[str, object]:
         return {
             "id": self._id, "command": self._command, "env": self._env, "directory": str(Path.cwd()),
             "home": host.home(), "files": self._files, "shared": str(self._directory), "python": sys.executable,
             "network": host.network_id(), "mounts": host.mounts_id(), "uid": os.geteuid(),
-            "pid": self._agent.pid if self._agent else 0, "memo": self._memo,
+            "pid": self._agent.pid if self._agent else 0, "memo": self._memo, "outputs": own_output(),
+            "restorer": self._restorer, "killed_ns": self._killed_ns,
         }  # fmt: skip
 
     def _connect(self) -> socket.socket:
@@ -106,8 +110,9 @@ class AttachedKeeper(Keeper):
             if is_second or self._sidecar is None or self._agent is None:
                 self._on_terminate()
 
-    def _on_memo(self, memo: object, has_workspace: bool) -> None:
-        self._memo, self._has_served, self._has_workspace = memo, True, has_workspace
+    def _on_memo(self, memo: object, restorer: int) -> None:
+        """``restorer`` is the process id of a sidecar that has a workspace, or 0."""
+        self._memo, self._has_served, self._restorer, self._killed_ns = memo, True, restorer, 0
 
     def _on_terminate(self) -> None:
         if self._agent is None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
@@ -27,6 +28,7 @@ from sidecar.config.agent_variables import for_agent
 from sidecar.errors import AgentExited, ConfigError
 from sidecar.launch import bundle
 from sidecar.launch.attach import EXIT_USAGE, SOCKET, has_keeper
+from sidecar.launch.boundary import check_shared_workspace
 from sidecar.launch.discovery import Discovery
 from sidecar.launch.process import AgentProcess, Attachment, Hello, Memo, Program
 from sidecar.launch.supervision import STOP_GRACE_S, Services, Supervision
@@ -36,6 +38,7 @@ from sidecar.runtime.agent_state.memo import MemoWriter, ProcessMemo
 from sidecar.util import host
 from sidecar.util.background import cancel_and_wait, spawn
 from sidecar.util.unix_sockets import listen_at
+from sidecar.workspace.pulse import recent_pulses
 
 log = logging.getLogger(__name__)
 
@@ -155,8 +158,11 @@ class AttachListener:
         side, seat = self._side, f"{listener_name(self._config.host, self._config.port)}-attached/"
         process = AgentProcess(side, channel, hello, seat + attachment.id)
         side.pid, side.uid = attachment.pid, attachment.uid
-        side.home, side.directory = attachment.home, attachment.directory
+        side.home, side.directory, side.outputs = attachment.home, attachment.directory, attachment.outputs
         side.container = "" if attachment.mounts == host.mounts_id() else f"/{attachment.id}"
+        await check_shared_workspace(self._config, side)
+        if attachment.killed_ns:
+            self._note_end(attachment.restorer, min(attachment.killed_ns, time.time_ns()))
         program = Program(attachment.command, await self._environment(attachment), Path(attachment.directory))
         terms = sha256(ascii(sorted(program.env.items())).encode()).hexdigest()
         if not (is_resumed := self._resume(attachment, terms)):
@@ -170,10 +176,13 @@ class AttachListener:
         def leave(memo: ProcessMemo | None) -> None:
             self._has_served = True
             whole = memo and Memo(terms, self._link.code, side.pid, memo)
-            channel.send("memo", memo=msgspec.to_builtins(whole), has_workspace=self._config.saves_files)
+            channel.send(
+                "memo", memo=msgspec.to_builtins(whole), restorer=os.getpid() if self._config.saves_files else 0
+            )
 
         supervision = Supervision(self._config, program, self._services)
         supervision.on_serving, self._own.memos.leave = self._own.memos.update, leave
+        supervision.on_ended = lambda: self._note_end(os.getpid(), time.time_ns())
         stopping = spawn(self._stop_when_told(channel, supervision, process))
         try:
             end = await supervision.run(process, is_running=is_resumed)
@@ -181,6 +190,12 @@ class AttachListener:
             await cancel_and_wait(stopping)
         await process.stop(STOP_GRACE_S, asyncio.Event())
         return end.code
+
+    def _note_end(self, sidecar: int, at_ns: int) -> None:
+        """Notes until when a sidecar's runs may have changed files. The keeper cannot reach those notes."""
+        if self._config.saves_files:
+            for pulse in recent_pulses(str(self._config.workspace.state_path), sidecar, at_ns):
+                pulse.beat(at_ns)
 
     async def _environment(self, attachment: Attachment) -> Mapping[str, str]:
         env = attachment.env | for_agent(self._config, {})

@@ -34,7 +34,7 @@ _UNUSED = shutil.ignore_patterns(
 _IMPORTS = """
 import pkgutil, runpy, sidecar.agent_side, sidecar.hook.commands
 import sidecar.launch.advice, sidecar.launch.attach, sidecar.launch.fingerprint, sidecar.proxy.setup
-import sidecar.hook.relay, sidecar.workspace.writers
+import sidecar.hook.relay
 for package in (sidecar.agent_side, sidecar.hook.commands):
     for each in pkgutil.iter_modules(package.__path__):
         if each.name not in ("client", "__main__"):

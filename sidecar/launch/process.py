@@ -90,6 +90,8 @@ class Attachment(msgspec.Struct):
         files, shared, python: see ``sidecar.proxy.setup.Place``.
         network, mounts: the ids of its namespaces.
         pid: the agent's process, if that has outlived an earlier sidecar; otherwise 0.
+        outputs: the files of its standard output and error.
+        restorer, killed_ns: the process id of that sidecar, and when the keeper has ended its run in a workspace.
     """
 
     id: Annotated[str, msgspec.Meta(pattern=r"\A\w{1,32}\Z")]
@@ -105,6 +107,9 @@ class Attachment(msgspec.Struct):
     uid: int
     pid: int
     memo: Memo | None
+    outputs: list[str]
+    restorer: int
+    killed_ns: int
 
 
 class Hello(msgspec.Struct):

@@ -61,6 +61,7 @@ class Supervision:
     Attributes:
         is_stopping: the agent is left down the next time that it ends.
         on_serving: called whenever a new process serves.
+        on_ended: called whenever a process has ended, and what it has started has been killed.
     """
 
     def __init__(self, config: Config, program: Program, services: Services) -> None:
@@ -73,6 +74,7 @@ class Supervision:
         self._restarts = Restarts()
         self.is_stopping = self._has_served = False
         self.on_serving: Callable[[], None] = lambda: None
+        self.on_ended: Callable[[], None] = lambda: None
         self._serving_since: float | None = None
         self._return_s = RETURN_LEAST_S
 
@@ -126,6 +128,7 @@ class Supervision:
             self._services.exited(end.crashed)
         with suppress(KeeperLost):
             await process.kill(spared=self._services.spared)
+        self.on_ended()
         delay_s = self._restarts.after_exit(served_s, killed=end.killed)
         if delay_s is None:
             raise self._failure(end)

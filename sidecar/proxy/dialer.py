@@ -19,7 +19,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 import h11
 from aiohappyeyeballs import start_connection
 
-from sidecar.agent_side.client import AgentSideClient
+from sidecar.agent_side.client import AgentSideClient, KeeperLost
 from sidecar.agent_side.files import read_cas
 from sidecar.config.options import is_loopback
 from sidecar.proxy.envelope import RawHeaders, Streams
@@ -124,7 +124,10 @@ class Dialer:
         if self._side is None or not (trust.paths or trust.system):
             return trust
         if trust not in self._readable:
-            texts = await self._side.ask(read_cas, trust.paths, system=trust.system)
+            try:
+                texts = await self._side.ask(read_cas, trust.paths, system=trust.system)
+            except KeeperLost as error:
+                raise DialerFailed(f"the agent's CAs cannot be read: {error}") from None
             self._readable[trust] = trust._replace(paths=(), system=False, texts=(*trust.texts, *texts))
         return self._readable[trust]
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -19,6 +18,7 @@ from contextlib import suppress
 from bridge.a2a.turns.repeats import APPENDED, is_declared, question_entry
 from bridge.calls.keys import COMMANDS
 from bridge.protection import is_effect
+from sidecar.agent_side.files import resolved
 from sidecar.config.options import authority
 from sidecar.errors import StoreError
 from sidecar.proxy.attribution import Attribution
@@ -126,7 +126,7 @@ class UnrecordedUses:
         if run is not None:
             run.files_reported += 1
         is_many = run is not None and run.files_reported > FILES_MAX
-        if root := self._workspace_of(run, path):
+        if root := await self._workspace_of(run, path):
             return _MORE | ({"within": root} if is_many else {})
         if is_declared(path, self._repeatable):
             return _MORE
@@ -138,10 +138,12 @@ class UnrecordedUses:
             return ({} if is_full else await self.note(token, verb, path, may_store=may_store)) or _MORE
         return await self.note(token, verb, path, may_store=may_store) or ({} if may_store else _MORE)
 
-    def _workspace_of(self, run: Run | None, path: str) -> str:
+    async def _workspace_of(self, run: Run | None, path: str) -> str:
         """Returns the workspace's directory if its snapshots have a file, or else ""."""
-        real, options = os.path.realpath(path), self._config.workspace
-        if not self._config.saves_files or (inside := options.relative(real)) == real:
+        if not self._config.saves_files:
+            return ""
+        [real], options = await self._side.ask(resolved, [path]), self._config.workspace
+        if (inside := options.relative(real)) == real:
             return ""
         if run is not None and run.files is not None and run.files.contains(real):
             is_saved = not run.files.exclusions().covers(inside)

@@ -26,9 +26,11 @@ from typing import NamedTuple
 from bridge.workspace.authors import NEW_DIRECTORY_MODE, NEW_FILE_MODE
 from bridge.workspace.excluded import is_cache
 from bridge.workspace.tree import Exclusions, Node, Tree, changes, escaped, is_below, is_directory, listed, same
+from sidecar.agent_side.client import AgentSideClient
 from sidecar.errors import WorkspaceError, WorkspaceTooLarge
 from sidecar.util.files import opened
 from sidecar.util.users import SIDECAR, User
+from sidecar.workspace.inspector import Inspector
 from sidecar.workspace.watcher import Watcher
 
 CHUNK_BYTES = 256 << 10
@@ -108,6 +110,7 @@ class Directory:
         root: its path, without links.
         exclusions: the paths that are left alone.
         user: everything is read and written with this one's rights.
+        inspector: knows the processes that use it.
         excluded: the ``excluded.Places`` of those that the last scan has met, except caches.
         times: those of the directories and links at the last scan.
         was_torn: a file kept changing while the last scan read it.
@@ -117,8 +120,10 @@ class Directory:
         WorkspaceError: from every method, if the file system refuses an operation.
     """
 
-    def __init__(self, root: Path, exclusions: Exclusions, user: User = SIDECAR) -> None:
-        self.user = user
+    def __init__(
+        self, root: Path, exclusions: Exclusions, user: User = SIDECAR, side: AgentSideClient | None = None
+    ) -> None:
+        self.user, self.inspector = user, Inspector(root, side or AgentSideClient(user))
         self.root, self.exclusions, self.was_torn = root, exclusions, False
         self.stopping = threading.Event()
         self.excluded: dict[str, list[int]] = {}
@@ -134,7 +139,14 @@ class Directory:
         self._parent: tuple[str, int] | None = None
         with self._translated("open"):
             user.make_directory(root)
-            self._fd = os.open(root, _DIRECTORY)
+            self._fd = self._open_root()
+
+    def _open_root(self) -> int:
+        """An agent in another container could lead the sidecar to its own files, by a link above the root."""
+        with opened(self.root, _DIRECTORY) as fd:
+            if self.inspector.side.container and Path(f"/proc/self/fd/{fd}").readlink() != self.root:
+                raise OSError(errno.ELOOP, "its path leads through a link")
+            return os.dup(fd)
 
     @property
     def inode(self) -> int:
@@ -292,7 +304,7 @@ class Directory:
         """Opens the root again if a tool has removed it or made a new one."""
         self.user.make_directory(self.root)
         if not os.path.samestat(self.root.lstat(), os.fstat(self._fd)):
-            old, self._fd = self._fd, os.open(self.root, _DIRECTORY)
+            old, self._fd = self._fd, self._open_root()
             os.close(old)
             self._stop_watching()
             if not self.try_lock():
@@ -473,7 +485,7 @@ class Directory:
                 self._unsettle(prefix)
         else:
             with self.user.suspended():  # other users' processes count too
-                prefixes, inodes = self._watcher.in_use()
+                prefixes, inodes = self._watcher.in_use(self.inspector)
             for prefix, listing in new.items():
                 if prefix in prefixes or any(each[1] in inodes for each in listing.signatures):
                     self._unsettle(prefix)
@@ -597,8 +609,10 @@ class Directory:
         except FileNotFoundError:
             return
         if stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:  # moving a directory writes its ".."
-            os.chmod(name, stat.S_IMODE(mode) | stat.S_IWUSR, dir_fd=parent)
+            _set_directory_mode(parent, name, stat.S_IMODE(mode) | stat.S_IWUSR)
         with self.user.inside(aside, create=announce) as reached:
+            if has_link(reached, path.rpartition("/")[0]):  # one that was displaced a moment ago
+                raise WorkspaceError(f"{escaped(path)} was changed while {self.root} was being restored")
             (place := reached / path).parent.mkdir(parents=True, exist_ok=True)
             try:
                 os.rename(name, place, src_dir_fd=parent)
@@ -668,13 +682,26 @@ class Directory:
             self._close_parent()
 
 
-def is_copy(one: Path, other: Path) -> bool:
-    """Returns whether two paths are files with equal content, or directories with equal names in them."""
+def has_link(root: Path, path: str) -> bool:
+    """Returns whether a path below a directory is a link, or leads through one."""
+    return any(os.path.islink(root / each) for each in (Path(path), *Path(path).parents) if each.name)  # noqa: PTH114
+
+
+def is_copy(root: Path, other_root: Path, path: str) -> bool:
+    """Returns whether two directories have equal files or links at a path, or directories with equal names."""
+    one, other = root / path, other_root / path
     with suppress(OSError):
+        if has_link(root, path) or has_link(other_root, path):
+            return one.readlink() == other.readlink()
         if one.is_dir():
             return {each.name for each in one.iterdir()} == {each.name for each in other.iterdir()}
         return filecmp.cmp(one, other, shallow=False)
     return False
+
+
+def _set_directory_mode(parent: int, name: str, mode: int) -> None:
+    with opened(name, _DIRECTORY, dir_fd=parent) as fd:
+        os.fchmod(fd, mode)
 
 
 def _unread(info: os.stat_result) -> Node:
@@ -721,7 +748,7 @@ def _remove(parent: int, name: str) -> None:
         os.unlink(name, dir_fd=parent)
         return
     if not mode & stat.S_IWUSR:
-        os.chmod(name, stat.S_IRWXU, dir_fd=parent)
+        _set_directory_mode(parent, name, stat.S_IRWXU)
     for fd, child in _children(parent, name):
         _remove(fd, child)
     os.rmdir(name, dir_fd=parent)

@@ -31,10 +31,13 @@ class Pulse:
         with suppress(OSError):
             self._alive.write_text(str(os.getpid()))
 
-    def beat(self) -> None:
-        """Notes that the run is still at work, unless it has ended."""
+    def beat(self, at_ns: int = 0) -> None:
+        """Notes that the run is still at work, or was at an earlier time, unless it has ended."""
         with suppress(OSError):
-            os.utime(self._alive)
+            if not at_ns:
+                os.utime(self._alive)
+            elif at_ns > self.last_ns():
+                os.utime(self._alive, ns=(at_ns, at_ns))
 
     def end(self) -> None:
         """Keeps the time from advancing."""
@@ -56,7 +59,8 @@ class Pulse:
         return False
 
 
-def recent_pulses(state: str, sidecar: int) -> list[Pulse]:
+def recent_pulses(state: str, sidecar: int, at_ns: int = 0) -> list[Pulse]:
     """Returns the pulses that the parent of a sidecar's agent may advance for as long as that agent lives."""
     found = [Pulse(each.parent) for each in Path(state).glob("*/alive")] if state else []
-    return [each for each in found if each.last_ns() > time.time_ns() - RECENT_S * 10**9 and each.is_of(sidecar)]
+    since_ns = (at_ns or time.time_ns()) - RECENT_S * 10**9
+    return [each for each in found if each.last_ns() > since_ns and each.is_of(sidecar)]

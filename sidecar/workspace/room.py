@@ -11,7 +11,6 @@ from hashlib import sha256
 from bridge.workspace import ignored
 from bridge.workspace.history import content_body
 from sidecar.workspace.directory import NODE_BYTES, Directory
-from sidecar.workspace.repository import ignored_and_tracked
 
 GROWTH_MAX = 1.35
 """Content that does not compress is stored in base64, with its digests."""
@@ -23,7 +22,7 @@ def beyond_tree(directory: Directory, bytes_max: int) -> list[str]:
     sizes = {path: NODE_BYTES + node.size for path, node in directory.survey().items()}
     if sum(sizes.values()) <= bytes_max:
         return []
-    found = ignored_and_tracked(directory.root, sizes, directory.user)
+    found = directory.inspector.ignored_and_tracked(sizes)
     return ignored.choose(sizes, *found, bytes_max, bytes_max * ignored.SMALL_SHARE)
 
 
@@ -45,7 +44,7 @@ def beyond_snapshots(directory: Directory, bytes_max: int, free: float, stored: 
     fits = GROWTH_MAX * sum(NODE_BYTES + tree[path].size for path in new) <= free
     if fits or sum(NODE_BYTES + each.size for each in tree.values()) > bytes_max:
         return []
-    found = ignored_and_tracked(directory.root, tree, directory.user)
+    found = directory.inspector.ignored_and_tracked(tree)
     if {*found[0]}.isdisjoint(new):
         return []
     sizes = dict.fromkeys(tree, 0)

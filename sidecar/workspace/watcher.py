@@ -16,7 +16,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Self
 
-from sidecar.workspace import writers
+from sidecar.workspace.inspector import Inspector
 
 READS_MAX = 64
 """A program may cause events as fast as they are read."""
@@ -114,11 +114,11 @@ class Watcher:
             is_lost = True
         return None if is_lost else found
 
-    def in_use(self) -> tuple[set[str], set[int]]:
+    def in_use(self, inspector: Inspector) -> tuple[set[str], set[int]]:
         """Returns the directories with open files, and the inodes of mapped files. They may change without events.
 
         Events alone would miss a file that was opened before its watch, or twice.
         """
         prefixes = {each for watch in self._open for each in self._prefixes.get(watch, ())}
-        prefixes.update(path[: path.rfind("/") + 1] for path in writers.open_for_writing(self._root))
-        return prefixes, writers.mapped_inodes()
+        prefixes.update(path[: path.rfind("/") + 1] for path in inspector.open_for_writing())
+        return prefixes, inspector.mapped_inodes()

@@ -156,8 +156,6 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/util/host.py",  # DHP_PORTABLE also applies to libraries, which have no configuration
         "sidecar/util/lineage.py",  # that of other processes
         "sidecar/worker/storage/store.py",  # expands the variables in a path
-        "sidecar/workspace/repository.py",  # git gets it without the secrets
-        "sidecar/workspace/writers.py",  # that of other processes
     }
     in_the_agent = {name for name in readers if name.startswith(("sidecar/hook/", "sidecar/agent_side/"))}
     in_the_agent.add("sidecar/worker/agents/decorator.py")

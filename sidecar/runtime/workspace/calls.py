@@ -22,7 +22,6 @@ from bridge.workspace.tree import Exclusions, Tree, changes, differing, escaped,
 from sidecar.errors import FilesInDoubt, StoreError, WorkspaceError
 from sidecar.records import Json
 from sidecar.runtime.workspace.files import FileJournal, TaskFiles, read_history
-from sidecar.workspace import writers
 
 
 def role_of(call: Call) -> str:
@@ -177,7 +176,7 @@ class RunFiles:
             if point is not None and point.run == self._journal.owned.handoff.attempts:
                 pass  # the call has changed the files itself
             elif point is not None and point.after not in (0, point.before):
-                open_files = await files.run(partial(writers.open_for_writing, files.root))
+                open_files = await files.run(files.inspector.open_for_writing)
                 current = await files.scan()
                 target, homes = replay.after_tool(point, current, open_files), history.excluded(point.after)
                 times = history.fitting_times(point.after, target)
@@ -204,7 +203,7 @@ class RunFiles:
             if times := newer(self._journal.history.times(replay.at), files.directory.times):
                 members["times"] = dict(islice(times.items(), CALL_TIMES_MAX))
             if not overlaps:
-                self._reflogs = files.reflogs()
+                self._reflogs = await files.reflogs()
             if role == MODEL and not (overlaps or marks["busy"]):
                 members |= await files.run(partial(self._idle_members, files))
             self._asked.update([id(call)] if role == MODEL else ())
@@ -226,7 +225,7 @@ class RunFiles:
                 return {}
             with suppress(WorkspaceError):  # the paths then stay unconfirmed
                 await files.run(partial(replay.after_live_tool, current))
-            members: Json = {"committed": True} if files.reflogs() != self._reflogs else {}
+            members: Json = {"committed": True} if await files.reflogs() != self._reflogs else {}
             before, left_out = self._tools.get(id(call), (0, frozenset[str]()))
             if new := files.exclusions.left_out - left_out:
                 self._left_count = 0
@@ -301,17 +300,17 @@ class RunFiles:
         """Returns whether a tool may be in the middle of its changes to some paths."""
 
         def has_writer() -> bool:
-            is_open = any(each in paths for each in writers.open_for_writing(files.root))
-            return is_open or writers.is_busy(files.root, self._began_s)
+            is_open = any(each in paths for each in files.inspector.open_for_writing())
+            return is_open or files.inspector.is_busy(self._began_s)
 
         return files.was_torn or (bool(paths) and await files.run(has_writer))
 
     def _idle_members(self, files: TaskFiles) -> Json:
         """Returns the members that make a model call a ``history.Wait``, unless a program is at work."""
-        if writers.is_busy(files.root, self._began_s):
+        if files.inspector.is_busy(self._began_s):
             return {}
         reflogs = {"reflogs": self._reflogs} if self._reflogs else {}
-        return {"idle": sorted(map(escaped, writers.open_for_writing(files.root))), **reflogs}
+        return {"idle": sorted(map(escaped, files.inspector.open_for_writing())), **reflogs}
 
     def _members(self, replay: FileReplay, **more: object) -> Json:
         return {"files": {"at": replay.at, **more, **({"unconfirmed": True} if replay.is_unconfirmed else {})}}

@@ -30,6 +30,9 @@ from bridge.workspace.excluded import PLACES_MAX, Places
 from bridge.workspace.history import History, chunks_of, content_body, ends_pack, snapshot_bodies
 from bridge.workspace.times import Times, newer
 from bridge.workspace.tree import Exclusions, Node, Tree, changed, changes, escaped, is_below, listed, without
+from sidecar.agent_side import writers
+from sidecar.agent_side.client import AgentSideClient
+from sidecar.agent_side.repository import Repository
 from sidecar.config.workspace import WorkspaceOptions
 from sidecar.errors import FilesInDoubt, StoreError, WorkspaceError, WorkspaceTooLarge
 from sidecar.failpoints import reach
@@ -37,11 +40,9 @@ from sidecar.ports import EntryReader
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.journals.journal import OwnedJournal, entries_of
-from sidecar.util.users import User
-from sidecar.workspace import room, writers
+from sidecar.workspace import room
 from sidecar.workspace.directory import Digests, Directory
 from sidecar.workspace.marker import Marker, Notes, displaced_places, forget_restores
-from sidecar.workspace.repository import Repository, outer_repositories
 
 log = logging.getLogger(__name__)
 
@@ -234,7 +235,7 @@ class TaskFiles:
 
     Attributes:
         root: the directory's path.
-        directory: its files. Use it in its thread, through ``run``.
+        directory, inspector: its files and its processes. Use them in its thread, through ``run``.
         notes: its place in the state directory.
         marker: the note of its last use, once ``try_lock`` has succeeded.
         pulse: the last sign of life of a run in it.
@@ -242,12 +243,15 @@ class TaskFiles:
         repositories: the outer ones, once ``checkouts`` has found them.
     """
 
-    def __init__(self, options: WorkspaceOptions, journal: FileSource, root: Path, user: User) -> None:
+    def __init__(self, options: WorkspaceOptions, journal: FileSource, root: Path, side: AgentSideClient) -> None:
         self.root, self._journal, self._bytes_max = root, journal, options.bytes_max
         patterns = options.exclusions.patterns if journal.history.exclude is None else journal.history.exclude
-        own_log = [f"/{glob.escape(each)}" for each in writers.own_output(root) if each == escaped(each)]
+        outputs = map(Path, (*writers.own_output(), *side.outputs))
+        logs = [str(each.relative_to(root)) for each in outputs if each.is_relative_to(root)]
+        own_log = [f"/{glob.escape(each)}" for each in logs if each == escaped(each)]
         exclusions = Exclusions([*dict.fromkeys((*patterns, *own_log))], journal.history.left_out)
-        self.directory = Directory(root, exclusions, user)
+        self.directory = Directory(root, exclusions, side.user, side)
+        self.inspector = self.directory.inspector
         self.notes = Notes(options.state_path, root)
         self.marker, self._opened_s = Marker(0), time.time()
         self.pulse, self.was_restored = self.notes.pulse, False
@@ -351,15 +355,18 @@ class TaskFiles:
         """Finds the outer repositories. Returns the member ``git`` of a snapshot that begins a run or a turn."""
 
         def read() -> Json:
-            self.repositories = outer_repositories(self.root, tree, self.directory.user)
-            states = {escaped(path): [*each.state()] for path, each in self.repositories.items()}
+            self.repositories = self.inspector.repositories(tree)
+            states = {
+                escaped(path): [*self.inspector.call(each.state)] for path, each in self.repositories.items()
+            }
             return {"git": states} if states else {}
 
         return await self.run(read)
 
-    def reflogs(self) -> dict[str, int]:
+    async def reflogs(self) -> dict[str, int]:
         """Returns the sizes of the outer repositories' reflogs."""
-        return {escaped(path): each.log()[0] for path, each in self.repositories.items()}
+        ask_or = self.inspector.side.ask_or
+        return {escaped(path): (await ask_or((0, 0), each.log))[0] for path, each in self.repositories.items()}
 
     async def is_empty(self) -> bool:
         """Returns whether the directory has nothing but excluded names."""

@@ -21,6 +21,7 @@ from sidecar.config import Config
 from sidecar.errors import StoreError, WorkspaceError
 from sidecar.ports import EntryReader
 from sidecar.runtime.agent_state.runs import Runs, token_of_run
+from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import entries_of
 from sidecar.runtime.workspace.files import FileSource, TaskFiles, read_history
 from sidecar.runtime.workspace.restores import Restorer
@@ -28,22 +29,23 @@ from sidecar.runtime.workspace.restores import Restorer
 POLL_S = 0.02
 
 
-async def restore_before_launch(config: Config, store: EntryReader, runs: Runs, endpoint: str) -> None:
+async def restore_before_launch(env: Environment, store: EntryReader, runs: Runs, endpoint: str) -> None:
     """Restores the directory if this sidecar's agent has lost a run in it. Otherwise it is left to the re-run.
 
     Args:
-        config: a launching sidecar's.
+        env: that of a sidecar whose agent has a keeper.
         store: has the task's journal.
         runs: may still have the lost run, whose open calls the sidecar finishes.
         endpoint: the agent's name in journals. Another agent may still be at work on its run.
     """
+    config = env.config
     if not config.saves_files or config.workspace.per_context:  # a starting agent knows of no conversation
         return
     root, task = config.workspace_for(""), FileSource("", store)
     deadline = time.monotonic() + config.workspace.wait_s
     try:
         while root.is_dir() and time.monotonic() < deadline:
-            with closing(TaskFiles(config.workspace, task, root, config.agent_user)) as files:
+            with closing(TaskFiles(config.workspace, task, root, env.agent_side)) as files:
                 is_locked = files.try_lock()
                 if not (holder := files.holder()):
                     return

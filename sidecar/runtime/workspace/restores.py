@@ -13,10 +13,10 @@ from bridge.workspace.displaced import Displaced
 from bridge.workspace.history import FIRST_TURN, History
 from bridge.workspace.outer import Checkout
 from bridge.workspace.tree import Tree, changed, differing, escaped, is_git_data, listed
+from sidecar.agent_side import writers
+from sidecar.agent_side.repository import Repository
 from sidecar.errors import WorkspaceError
 from sidecar.runtime.workspace.files import FileSource, TaskFiles
-from sidecar.workspace import writers
-from sidecar.workspace.repository import Repository, outer_repositories
 
 PROCESS_POLL_S = 0.25
 
@@ -48,10 +48,10 @@ class Restorer:
         began_s = None if files.marker.state in ("idle", "restored") else files.marker.began
 
         def find_writer() -> tuple[str, bool]:
-            if pids := writers.leftovers(files.root, began_s, self._tokens):
+            if pids := files.inspector.leftovers(began_s, self._tokens):
                 reason = f"the lost run's processes are still at work: {', '.join(map(str, pids))}"
-                return reason, writers.any_started_by(pids, files.pulse.last_ns() / 10**9)
-            held = [(path, pid) for path, pid in writers.open_for_writing(files.root).items() if path in paths]
+                return reason, files.inspector.call(writers.any_started_by, pids, files.pulse.last_ns() / 10**9)
+            held = [(path, pid) for path, pid in files.inspector.open_for_writing().items() if path in paths]
             return f"process {held[0][1]} has {listed([held[0][0]])} open for writing" if held else "", False
 
         logged, lived = "", False
@@ -171,25 +171,25 @@ class Restorer:
                 )
                 await files.run(partial(files.notes.write_restore, task.task, note))
                 task.log(logging.INFO, "setting %s back; its new commits stay at %s", repository.place, pin)
-            await files.run(partial(repository.rewind, old, now))
+            await files.run(partial(files.inspector.call, repository.rewind, old, now))
 
     def _rewinds(self, turn: str, position: int, current: Tree) -> list[tuple[Repository, Checkout, Checkout]]:
         """Returns the repositories to set back, each with its earlier and its current state."""
-        files, history, found = self._files, self._task.history, []
+        files, history, call, found = self._files, self._task.history, self._files.inspector.call, []
         directory, states = history.checkouts.get(turn, ("", {}))
         newest, is_decided = history.checkouts.get(history.turn, ("", {}))[1], bool(history.decision)
-        for path, repository in outer_repositories(files.root, current, files.directory.user).items():
+        for path, repository in files.inspector.repositories(current).items():
             link = f"{path}/.git".lstrip("/")
             if link in current and link not in history.tree(position) and not is_decided:
                 raise WorkspaceError(f"a restore would remove {escaped(link)}, but not its repository's changes")
             if not directory or (old := states.get(path)) is None:  # a fork has no claim to it
                 continue
             if directory != files.marker.id:  # its reflog is not the one that the task has seen
-                old = repository.state()._replace(commit=old.commit, staged=old.staged)
-            since = repository.since(old, files.pulse.last_ns() if directory == files.marker.id else 0)
+                old = call(repository.state)._replace(commit=old.commit, staged=old.staged)
+            since = call(repository.since, old, files.pulse.last_ns() if directory == files.marker.id else 0)
             if outer.is_unaffected(old, since):
                 continue
-            is_foreign = since.is_late or authors.moved_while_waiting(history, path, *repository.log())
+            is_foreign = since.is_late or authors.moved_while_waiting(history, path, *call(repository.log))
             reason = outer.obstacle(old, since._replace(is_late=is_foreign), is_decided=is_decided)
             if history.tool_committed:
                 reason = "a recorded tool has changed it, and would not do so again"

@@ -21,6 +21,7 @@ from bridge.workspace.replay import Unused
 from bridge.workspace.times import Times
 from bridge.workspace.tree import Tree, differing, escaped, listed
 from bridge.workspace.turns import common_state, final_snapshot, is_related, next_turn
+from sidecar.agent_side import writers
 from sidecar.config.workspace import OWN_DIRECTORY
 from sidecar.errors import AgentError, ConfigError, FilesInDoubt, WorkspaceError
 from sidecar.ports import AgentLink, EntryReader
@@ -35,7 +36,6 @@ from sidecar.runtime.workspace.displaced import displaced_notice, drop_spare_pin
 from sidecar.runtime.workspace.files import FileJournal, TaskFiles, read_history
 from sidecar.runtime.workspace.heartbeat import Heartbeat
 from sidecar.runtime.workspace.restores import PROCESS_POLL_S, Restorer
-from sidecar.workspace import writers
 
 POLL_S = 0.05
 AGENT_TIMEOUT_S = 2.0
@@ -63,7 +63,7 @@ class TaskWorkspace:
     ) -> None:  # fmt: skip
         self._config, self._options, self._link, self._runs = env.config, env.config.workspace, link, runs
         self._store, self._lookup, self._owned, self._viewer = store, lookup, journal, viewer
-        self.context = ""
+        self.context, self._side = "", env.agent_side
         self.on_unprotected: Callable[[str], None] = lambda _: None
         self.on_ignored: Callable[[Json], None] = lambda _: None
         self.on_displaced: Callable[[Json | None], None] = lambda _: None
@@ -132,7 +132,7 @@ class TaskWorkspace:
     async def _keep_changes(self, files: TaskFiles) -> None:
         """Saves what the starting agent, or a person, has changed since ``restore_before_launch``."""
         position, current = files.marker.position, await files.save()
-        held = await files.run(partial(writers.open_for_writing, files.root))
+        held = await files.run(files.inspector.open_for_writing)
         files.commit(position, current, kept=sorted(escaped(path) for path in held if path in current))
         await files.mark(state="running")
         files.was_restored = True
@@ -174,15 +174,17 @@ class TaskWorkspace:
             self.on_displaced(await files.run(partial(displaced_notice, files, history)))
 
     async def _relaunch_if_needed(self, files: TaskFiles, position: int) -> TaskFiles:
-        """Has a launched agent started again on the restored files, if it holds one of them open."""
-        if not self._config.has_keeper or self._options.per_context:
+        """Has a keeper's agent started again on the restored files, if it holds one of them open."""
+        if self._side.channel is None or self._options.per_context:
             return files
         target = (restorer := self._restorer(files)).target(self._journal.history, position)
         paths, held = (
             differing(await files.scan(), target),
-            await files.run(partial(writers.open_for_writing, files.root)),
+            await files.run(files.inspector.open_for_writing),
         )
-        if not (own := writers.launched({held[path] for path in paths if path in held})):
+        if not (
+            own := await self._side.ask_or([], writers.launched, {held[path] for path in paths if path in held})
+        ):
             return files
         await restorer.check(await self._last_user(files), target)
         self._journal.log(logging.INFO, "restarting the agent, which has files open that must be restored")
@@ -190,7 +192,7 @@ class TaskWorkspace:
         await self._owned.written()
         self._files, deadline = None, time.monotonic() + self._options.wait_s
         files.close()
-        writers.kill(own)
+        await self._side.ask_or(None, writers.kill, own)
         while not (self._link.ready and files.notes.read(files.marker.inode).state == "restored"):
             if time.monotonic() > deadline:
                 raise WorkspaceError(f"the agent has not started again on the restored {listed(paths)}")
@@ -329,6 +331,7 @@ class TaskWorkspace:
             more: Json = {"reset": True} if reset else {}
             more |= await files.checkouts(tree)
             more["place"] = self._options.place  # ``dhp-sidecar test`` puts the files where the agent looks
+            more["place"] |= {"cwd": self._side.directory} if self._side.directory else {}
             files.commit(history.at, tree, times, begins=turn, exclude=files.exclusions.patterns, **more)
         except WorkspaceError as error:
             self._journal.unprotect(error.message, reset=reset)
@@ -403,7 +406,7 @@ class TaskWorkspace:
         deadline, has_waited = time.monotonic() + self._options.wait_s, False
         parent = (handoff.dispatched.get("parent") or {}).get("task")
         while not (is_stopped() or journal.is_closed):
-            files = self._files = TaskFiles(self._options, journal, root, self._config.agent_user)
+            files = self._files = TaskFiles(self._options, journal, root, self._side)
             is_locked = files.try_lock()
             if is_locked and (time.monotonic() > deadline or not await self._is_awaited(files)):
                 return files

@@ -2,6 +2,7 @@
 
 import signal
 import socket
+import subprocess
 
 import pytest
 
@@ -105,3 +106,21 @@ async def test_a_keeper_that_is_told_to_stop_lets_the_task_finish(bench):
     assert (await bench.end()).attempts == 1
     assert await bench.sidecar.keeper.exited() == 0
     assert not running([bench.sidecar.notes("start")[0]["pid"]])
+
+
+@pytest.mark.parametrize("victim", ["keeper", "sidecar"])
+async def test_the_workspace_and_its_outer_repository_are_restored(bench, victim):
+    commit = "git add -A; git -c user.name=A -c user.email=a@example.com commit -q --allow-empty -m One"
+    subprocess.run(f"git init -q; mkdir app; {commit}", shell=True, cwd=bench.files, check=True)
+    await bench.start("--record-commands", "off", attached=True, directory=bench.files / "app")
+    await bench.send({"sh": f"echo line >> notes; {commit}"}, "hold")
+    await bench.seen.close()
+
+    process = bench.sidecar.keeper if victim == "keeper" else bench.sidecar
+    process.kill()
+    await wait_for(lambda: not running([bench.sidecar.notes("start")[0]["pid"]]))
+    process.start()
+
+    await bench.results()
+    assert (bench.files / "app/notes").read_text() == "line\n"
+    assert subprocess.check_output(["git", "rev-list", "--count", "HEAD"], cwd=bench.files) == b"2\n"

@@ -74,3 +74,10 @@ async def test_a_directory_that_holds_the_store_is_refused(stage, launch):
     sidecar = launch((), "--attach", stage.directory)
     assert await sidecar.exited() == 2
     assert "the agent can read" in sidecar.log.read_text()
+
+
+async def test_a_workspace_whose_notes_cannot_be_written_is_refused_at_the_start(stage, launch, agent):
+    before = ["env", "DHP_SIDECAR_WORKSPACE__STATE_DIRECTORY=/proc/notes"]
+    sidecar = launch(agent, "--workspace", stage.directory / "files", before=before)
+    assert await sidecar.exited() == 2
+    assert "workspace.state_directory /proc/notes cannot be written" in sidecar.log.read_text()

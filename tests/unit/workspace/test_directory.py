@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from bridge.workspace.tree import Exclusions
+from sidecar.agent_side import writers
 from sidecar.config import load, validate_for_run
 from sidecar.errors import ConfigError, WorkspaceError
 from sidecar.workspace import directory as engine
-from sidecar.workspace import writers
 from sidecar.workspace.directory import Directory
 from sidecar.workspace.marker import Marker, Notes
 

@@ -43,10 +43,9 @@ def mapped_inodes() -> set[int]:
     return {*map(int, found)}
 
 
-def own_output(root: Path) -> list[str]:
-    """Returns the relative paths of the files in a directory that are this process's standard output and error."""
-    paths = (Path(f"/proc/self/fd/{fd}").resolve() for fd in (1, 2))
-    return [str(each.relative_to(root)) for each in paths if each.is_relative_to(root)]
+def own_output() -> list[str]:
+    """Returns the paths of this process's standard output and error."""
+    return [os.path.realpath(f"/proc/self/fd/{fd}") for fd in (1, 2)]
 
 
 def _written(table: int, prefix: str) -> Iterator[str]:
@@ -64,8 +63,8 @@ def programs(root: Path, since_s: float) -> list[psutil.Process]:
 
     An MCP server behind a relay works only during a call, and a person's terminal is no tool, so neither counts.
     """
-    found = []
-    for pid in psutil.pids():
+    found, own = [], (os.getpid(), os.getppid())  # a new container's keeper, and its init
+    for pid in (each for each in psutil.pids() if each not in own):
         with suppress(OSError, psutil.Error):
             cwd = os.readlink(f"/proc/{pid}/cwd") if _HAS_PROC else psutil.Process(pid).cwd()  # noqa: PTH115
             if f"{cwd}/".startswith(f"{root}/") and _started_s(process := psutil.Process(pid)) >= since_s:
@@ -121,17 +120,17 @@ def any_started_by(pids: Collection[int], moment_s: float) -> bool:
     return False
 
 
-def launched(pids: Collection[int]) -> list[psutil.Process]:
+def launched(pids: Collection[int]) -> list[int]:
     """Returns those of some processes that belong to the agent which this process has started."""
     descendants = psutil.Process().children(recursive=True) if pids else []
-    return [each for each in descendants if each.pid in pids and not _is_relayed(each)]
+    return [each.pid for each in descendants if each.pid in pids and not _is_relayed(each)]
 
 
-def kill(processes: Collection[psutil.Process]) -> None:
-    """Kills processes."""
-    for each in processes:
+def kill(pids: Collection[int]) -> None:
+    """Kills those of some processes that are ``launched``."""
+    for each in launched(pids):
         with suppress(psutil.Error):
-            each.kill()
+            psutil.Process(each).kill()
 
 
 def _is_relayed(process: psutil.Process) -> bool:

@@ -18,25 +18,25 @@ from bridge.workspace.git import PINS
 from bridge.workspace.ignored import by_checkout
 from bridge.workspace.outer import REWIND_MESSAGE, Checkout, Since
 from bridge.workspace.tree import Tree, escaped
-from sidecar.config.agent_variables import without_secrets
 from sidecar.errors import WorkspaceError
 from sidecar.util.users import User
 
 GIT_TIMEOUT_S = 60
+_SIDECARS = ("DHP_", "PGPASSWORD")
+"""These variables may hold the sidecar's secrets."""
 _GIT = ("git", "--no-optional-locks", "-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false")
 
 
-def outer_repositories(root: Path, tree: Tree, user: User) -> dict[str, Repository]:
-    """Returns the checkouts in a directory whose git directories are outside it, by their relative paths."""
+def linked_checkouts(tree: Tree) -> list[str]:
+    """Returns the directories in a tree whose ``.git`` is a file."""
     links = [path for path, node in tree.items() if f"/{path}".endswith("/.git") and S_ISREG(node.mode)]
-    found = {
-        path: user.call(_git_directory, root / path) for path in {"", *(each[: -len("/.git")] for each in links)}
-    }
-    return {
-        path: Repository(root / path, place, user)
-        for path, place in found.items()
-        if place is not None and not place.is_relative_to(root)
-    }
+    return [each[: -len("/.git")] for each in links]
+
+
+def outer_places(root: Path, linked: Sequence[str], user: User) -> dict[str, str]:
+    """Returns the git directories that are outside a directory, by the relative paths of their checkouts."""
+    found = {path: user.call(_git_directory, root / path) for path in {"", *linked}}
+    return {path: str(place) for path, place in found.items() if place and not place.is_relative_to(root)}
 
 
 def ignored_and_tracked(root: Path, paths: Collection[str], user: User) -> tuple[list[str], list[str]]:
@@ -168,8 +168,8 @@ class Repository:
         return 0
 
     def _git(self, *arguments: str, given: str = "") -> str:
-        env = self._user.environment(without_secrets(os.environ))
-        env.pop("PGPASSWORD", None)
+        own = {name: value for name, value in os.environ.items() if not name.startswith(_SIDECARS)}
+        env = self._user.environment(own)
         try:
             with self._user.acting():  # the child enters its directory before it changes its user
                 done = subprocess.run(  # noqa: S603 - fixed arguments, and ids of commits
