@@ -3,6 +3,8 @@
 The sidecar's image makes them with ``python -m sidecar.launch.bundle``, which needs gcc and patchelf. A sidecar
 copies them into the volume that it shares with its agent. Each build has a directory of its own there, so the
 files of a running agent are never overwritten.
+
+``python -m sidecar.launch.bundle whole`` fills a volume with the whole sidecar, for ``test`` in any image.
 """
 
 from __future__ import annotations
@@ -25,10 +27,12 @@ MOUNT = Path("/dhp")
 """Where the agent's container has the volume. A program names its loader by an absolute path."""
 PACKAGES = ("bridge", "certifi", "orjson", "psutil", "sidecar")
 _BUILT = Path(sys.prefix, "share", "dhp-sidecar")
+_SITE = Path(sysconfig.get_path("platlib"))
+_PYTHON = Path("bin", "dhp-python")
 _PREFIX = "runtime-"
 _UNUSED = shutil.ignore_patterns(
     "__pycache__", "*-packages", "config-*", "sitecustomize.py", "test", "tests", "idlelib", "ensurepip",
-    "distutils", "pydoc_data", "turtle*", "*tkinter*", "*curses*", "*dbm*", "*sqlite3*", "readline*", "nis.*",
+    "distutils", "pydoc_data", "turtle*", "*tkinter*", "*curses*", "*dbm*", "readline*", "nis.*",
     "lib2to3", "_test*", "_codecs_*",
 )  # fmt: skip
 _IMPORTS = """
@@ -59,10 +63,25 @@ def publish(directory: Path, *, is_in_use: bool) -> None:
                 shutil.rmtree(older, ignore_errors=True)
 
 
+def publish_whole() -> None:
+    """Copies the bundle to ``MOUNT`` with all our dependencies, and adds the command ``dhp-sidecar``."""
+    publish(MOUNT, is_in_use=True)
+    [root] = (MOUNT / each.name for each in _BUILT.glob(f"{_PREFIX}*"))
+    packages, command = root / "packages", MOUNT / "dhp-sidecar"
+    shutil.copytree(_SITE, packages, dirs_exist_ok=True)
+    command.write_text(
+        f"#!{root / _PYTHON} -I\n"
+        f"import runpy, sys\n"
+        f"sys.path.append({str(packages)!r})\n"
+        f"runpy.run_module('sidecar.cli', run_name='__main__')\n"
+    )
+    command.chmod(0o755)
+
+
 def build() -> None:
     """Makes the bundle from the running Python, at ``MOUNT``, and moves it into the installation."""
     root = MOUNT / f"{_PREFIX}{__version__}-{secrets.token_hex(4)}"
-    python, standard = root / "bin" / "dhp-python", Path(sysconfig.get_path("stdlib"))
+    python, standard = root / _PYTHON, Path(sysconfig.get_path("stdlib"))
     modules = root / "lib" / standard.name
     shutil.copytree(standard, modules, ignore=_UNUSED)
     for name in PACKAGES:
@@ -70,9 +89,10 @@ def build() -> None:
         shutil.copytree(import_module(name).__path__[0], modules / name, ignore=skipped)
     python.parent.mkdir()
     shutil.copy(sys.executable, python)
-    needed = _run("ldd", Path(sys.executable).resolve(), *modules.rglob("*.so"))
+    needed = _run("ldd", Path(sys.executable).resolve(), *modules.rglob("*.so"), *_SITE.rglob("*.so"))
     for library in set(re.findall(r"(/\S+) \(0x", needed)):
-        shutil.copy(library, root / "lib")
+        if not library.startswith(str(_SITE)):
+            shutil.copy(library, root / "lib")
     # The C library loads this one by name, when a thread ends.
     shutil.copy(_run("gcc", "-print-file-name=libgcc_s.so.1"), root / "lib")
     for each in (*modules.rglob("*.so"), *root.glob("lib/libpython*")):
@@ -99,4 +119,4 @@ def _run(*command: str | os.PathLike[str]) -> str:
 
 
 if __name__ == "__main__":
-    build()
+    publish_whole() if sys.argv[1:] == ["whole"] else build()
