@@ -131,6 +131,7 @@ function install() {
   if (option && options?.includes(option))
     routed.push(['JAVA_TOOL_OPTIONS', options === option ? null : options.replace(`${option} `, '').replace(option, '')]);
   delete process.env.DHP_JVM_OPTION;
+  delete process.env.DHP_PROXY_CA;
   const shown = hidden.filter(([name]) => process.env[name] === ours[name]).map(([name, values]) => [name, values[1]]);
   for (const [name, value] of [...routed, ...shown]) set(process.env, name, value);
   addedFile = process.env[ADDED_CAS] && resolve(process.env[ADDED_CAS]);

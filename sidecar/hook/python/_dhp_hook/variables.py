@@ -62,6 +62,7 @@ def show_users_values() -> None:
         option,
     ):
         env["JAVA_TOOL_OPTIONS"] = options.replace(f"{option} ", "").replace(option, "")
+    env.pop("DHP_PROXY_CA", None)
     at_start.update(parse(env.get(HIDDEN) or "{}"))
     for name, (ours, own, _) in at_start.items():
         if env._data.get(key := name.encode()) == os.fsencode(ours):
