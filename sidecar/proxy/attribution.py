@@ -252,7 +252,11 @@ class Attribution:
         """
         if not is_run_token(token):
             return None
-        runs = self._runs
+        runs, process = self._runs, self._agent.process
+        if process.is_inherited and not any(
+            token in each for each in (runs.active, runs.zombies, process.stopped)
+        ):
+            runs.ended.setdefault(token, True)  # it has finished under an earlier sidecar
         deadline = time.monotonic() + (RECLAIM_S if token in runs.ended else REATTACH_S)
         while (run := runs.active.get(token)) is None or (run.journal is not None and run.journal.lost.is_set()):
             if run is None and runs.ended.get(token):
@@ -270,9 +274,16 @@ class Attribution:
         """Returns whether a token's run has finished, or its task will never run again.
 
         Raises:
-            CallRefused: the run has been given up, and another may take its place.
+            CallRefused: the run has been given up, and another may take its place. With a doubtful token, any
+                such run counts.
         """
-        return token in self._runs.closed or await self.with_token(token) is None
+        closed, name = self._runs.closed, token.removesuffix("?")
+        if name not in closed and await self.with_token(name) is not None:
+            return False
+        suspects = await self.candidates() if name != token else ()
+        if any(isinstance(each, Zombie) and each.token not in closed for each in suspects):
+            raise CallRefused("ambiguous", "it may come from a run that has been given up")
+        return True
 
     def waiting(self, token: str) -> Run | None:
         """Returns the run with a token if it has ended a turn, and its task waits for the client."""

@@ -153,7 +153,7 @@ class Commands:
                     await saved_sessions.prepare(steps.journal(starter), start, self.side)
             own = {PART: hint or "0", DIRECTORY: shells.directory}
             return await ask(shells.intercepting, env, by_path=True) | own
-        is_over = not orders and await recorder.is_over(hint)
+        is_over = not orders and await recorder.is_over(start.token or hint)
         if not (orders or (start.token and not is_of_coder)):
             for run in runs if is_of_coder and script_of(start.arguments) else ():
                 steps.commands(run).may_be_bypassed = True

@@ -35,6 +35,8 @@ class AgentProcess:
         failures: by public context id, why a rehearsal has failed, and the agent's context id after that.
         tokens: by public task id, the token of its last run or rehearsal.
         history: the order of its tasks, in case its conversations share one history.
+        is_inherited: it has outlived an earlier sidecar.
+        stopped: see ``ProcessMemo``.
     """
 
     since: int
@@ -44,6 +46,8 @@ class AgentProcess:
     failures: dict[str, tuple[str, str]] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
     tokens: dict[str, str] = field(default_factory=lambda: BoundedDict(REFUSED_RUNS_MAX))
     history: ProcessHistory = field(default_factory=ProcessHistory)
+    is_inherited: bool = False
+    stopped: set[str] = field(default_factory=set)
 
 
 class LocalAgent:

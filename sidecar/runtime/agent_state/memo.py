@@ -16,7 +16,11 @@ REPLAYS_MAX, TOKENS_MAX = 1000, 100
 
 
 class ProcessMemo(NamedTuple):
-    """The members of an ``AgentProcess``, and of its ``ProcessHistory``."""
+    """The members of an ``AgentProcess``, and of its ``ProcessHistory``.
+
+    Attributes:
+        stopped: the tokens of its runs that were canceled, or wait for an answer. All others have finished.
+    """
 
     since: int
     id: str
@@ -27,6 +31,7 @@ class ProcessMemo(NamedTuple):
     served: Served
     history_name: str
     history_failure: str
+    stopped: list[str]
 
 
 class MemoWriter:
@@ -50,7 +55,7 @@ class MemoWriter:
         """Leaves the memo that holds now."""
         process, history = self._agent.process, self._agent.process.history
         is_between_turns = not (self._runs.active or self._unsettled or process.id == self._interrupted)
-        is_small = len(process.rehearsed) + len(process.failures) <= REPLAYS_MAX
+        is_small = len(process.rehearsed) + len(process.failures) + len(process.stopped) <= REPLAYS_MAX
         if not (is_between_turns and is_small) or self._has_secrets():
             self.leave(None)
             return
@@ -58,7 +63,7 @@ class MemoWriter:
         self.leave(
             ProcessMemo(
                 process.since, process.id, process.is_hooked, {**process.rehearsed}, {**process.failures}, tokens,
-                history.served, history.name, history.failure,
+                history.served, history.name, history.failure, [*process.stopped],
             )
         )  # fmt: skip
 
@@ -68,6 +73,7 @@ class MemoWriter:
         process, history = self._agent.process, self._agent.process.history
         process.id, process.is_hooked = memo.id, memo.is_hooked
         process.rehearsed.update(memo.rehearsed)
+        process.stopped, process.is_inherited = {*memo.stopped}, True
         process.failures.update(memo.failures)
         process.tokens.update(reversed(memo.tokens.items()))
         history.served, history.name, history.failure = memo.served, memo.history_name, memo.history_failure
@@ -82,8 +88,12 @@ class MemoWriter:
     async def _settle(self, run: Run) -> None:
         """A turn whose end is not committed would run again."""
         process, is_over = self._agent.process, run.has_finished or run.token in self._runs.closed
+        process.stopped.discard(run.token)
+        is_own = process.tokens.get(run.task, run.token if process.is_inherited else "") == run.token
+        if is_own and (run.token in self._runs.waiting or not run.has_finished):
+            process.stopped.add(run.token)
         is_committed = run.journal is None or await run.journal.written()
-        if process.tokens.get(run.task) == run.token and not (is_over and is_committed):
+        if is_own and not (is_over and is_committed):
             self._interrupted = process.id
         self._unsettled.discard(run)
         self.update()

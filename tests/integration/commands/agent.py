@@ -15,6 +15,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import threading
 import time
 import urllib.request
 import uuid
@@ -126,6 +127,17 @@ def served(words, cwd, text):
         process = subprocess.Popen(words, cwd=cwd, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         KEPT[words[0]] = process, int(process.stdout.readline())
     return [urllib.request.urlopen(f"http://127.0.0.1:{KEPT[words[0]][1]}/prompt", text.encode()).status]
+
+
+def later(url, _cwd):
+    """Posts from a thread that outlives the task, once the file ``late`` is there."""
+
+    def post():
+        while not (NOTES / "late").exists():
+            time.sleep(0.01)
+        posted(url, "")
+
+    threading.Thread(target=post, daemon=True).start()
 
 
 def posted(url, _cwd):

@@ -124,3 +124,16 @@ async def test_the_workspace_and_its_outer_repository_are_restored(bench, victim
     await bench.results()
     assert (bench.files / "app/notes").read_text() == "line\n"
     assert subprocess.check_output(["git", "rev-list", "--count", "HEAD"], cwd=bench.files) == b"2\n"
+
+
+async def test_a_finished_tasks_background_work_goes_on_under_the_next_sidecar(bench):
+    await bench.start(attached=True, workspace=False)
+    await bench.send({"sh": f"{bench.url}/late", "how": "later"})
+    await bench.end()
+    bench.sidecar.signal(signal.SIGTERM)
+    await bench.sidecar.exited()
+    await bench.restart()
+
+    (bench.stage.directory / "late").touch()
+
+    await wait_for(lambda: bench.calls == ["/late"])

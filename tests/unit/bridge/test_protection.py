@@ -55,6 +55,12 @@ SEEN = noted(answered.Unobserved(("10.0.0.1:6379",)))
 HARMLESS = outside(OWN_SERVER, "a:1"), outside("started", "claude"), outside("wrote", f"{HOME}/.cache/x/y")
 
 
+def test_an_attached_agents_settings_are_judged_by_its_own_home():
+    cache, attached = outside("wrote", "/home/b/.cache/x/y"), (Kind.BOUND, KNOWN[1] | {"home": "/home/b"})
+    verdicts = [Protection.of(fold(each, cache), HOME).verdict for each in (attached, KNOWN)]
+    assert verdicts == ["protected", "protected_except"]
+
+
 @pytest.mark.parametrize(
     ("entries", "verdict", "is_reviewed"),
     [

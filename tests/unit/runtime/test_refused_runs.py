@@ -1,6 +1,6 @@
 """A run whose call was refused while its task had no owner is run again, because the refusal may fail it."""
 
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -11,7 +11,7 @@ from bridge.lifecycle.recovery import BoundRun, Limits
 from sidecar.proxy import attribution
 from sidecar.recording.journal import CallRefused
 from sidecar.runtime.agent_state.local_agent import LocalAgent
-from sidecar.runtime.agent_state.runs import Runs, token_of_run
+from sidecar.runtime.agent_state.runs import Runs, Zombie, token_of_run
 from sidecar.runtime.recovery.scanner import SituationBuilder
 from tests.unit.runtime.parts import Parts
 from tests.unit.runtime.test_new_journal import BODY, TASK
@@ -34,3 +34,22 @@ async def test_a_run_is_not_reattached_to_after_a_refusal(monkeypatch):
     with pytest.raises(CallRefused):
         await calls.with_token(token_of_run(TASK, 1))
     assert situations.build(handoff, entries, ["n"], 0).bound_run is BoundRun.GONE
+
+
+async def test_a_finished_runs_worker_starts_no_command_beside_a_run_that_may_run_again():
+    parts, runs, (finished, fenced) = (
+        Parts(MagicMock(voter_id="v")),
+        Runs(),
+        (token_of_run(TASK, n) for n in (1, 2)),
+    )
+    store = AsyncMock(**{"handoffs_at_work.return_value": [], "open_handoffs.return_value": []})
+    agent = LocalAgent(parts.env, MagicMock())
+    calls = attribution.Attribution(parts.env, parts.lease, agent, store, MagicMock(), runs, MagicMock())
+    runs.ended[finished] = True
+    runs.add_zombie(Zombie(TASK, fenced, [], "", {}, ""))
+
+    assert await calls.is_over(finished)
+    with pytest.raises(CallRefused):
+        await calls.is_over(f"{finished}?")
+    runs.closed[fenced] = None
+    assert await calls.is_over(f"{finished}?")
