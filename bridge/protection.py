@@ -71,6 +71,17 @@ def repeated_uses(handoff: Handoff, repeatable: Sequence[str], home: str) -> lis
     ]
 
 
+def moves_without_repeat(handoff: Handoff, repeatable: Sequence[str], home: str) -> bool:
+    """Returns whether recordings or checkpoints cover a task's work so far, so that a drain may hand it over.
+
+    An agent that saves checkpoints guards its work itself, but ``--unrecorded review`` does not rely on that.
+    """
+    coverage = handoff.coverage
+    if coverage.has_gap or coverage.is_unconfirmed:
+        return bool(handoff.cut) and not coverage.asks_review
+    return not repeated_uses(handoff, repeatable, home)
+
+
 def remedy(use: Use) -> str:
     """Returns how to protect a use, or to declare it harmless."""
     verb, name = use

@@ -764,7 +764,9 @@ def _keepers(
         return Launcher(config, proxy.agent_environment(env) | hook.hash_seed(env, seed_key), services)
     memos = MemoWriter(sidecar.agent, sidecar.runs, lambda: bool(sidecar.steps.secrets))
     return AttachListener(
-        config, services, AttachServices(proxy, memos, seed_key, lambda: sidecar.tasks_at_work > 0)
+        config,
+        services,
+        AttachServices(proxy, memos, sidecar.drainer, seed_key, lambda: sidecar.tasks_at_work > 0),
     )
 
 

@@ -61,6 +61,7 @@ class AttachedKeeper(Keeper):
         self._command, self._env, self._id = command, env, secrets.token_hex(8)
         self._files = _own_directory()
         self._memo: object = None
+        self._has_passed_signal = False
         self._stop_signal, self._has_served = 0, False
         self._restorer = self._killed_ns = 0
         self._is_blind = sys.platform == "linux" and not os.geteuid() and "SYS_PTRACE" in missing_capabilities()
@@ -75,7 +76,8 @@ class AttachedKeeper(Keeper):
         while True:
             self.serve(self._connect(), attachment=self._about())
             if self._stop_signal:
-                self._on_terminate()
+                if self._agent is None or not self._has_passed_signal:  # a second one may cut its shutdown short
+                    self._on_terminate()
             elif self._agent is None or (self._memo is None and self._restorer):
                 self.kill()  # a standby may be restoring the files that this run still writes
                 self._killed_ns = time.time_ns()
@@ -117,6 +119,7 @@ class AttachedKeeper(Keeper):
     def _on_terminate(self) -> None:
         if self._agent is None:
             self._on_exit(0)
+        self._has_passed_signal = True
         os.kill(self._agent.pid, self._stop_signal)
 
     def _on_exit(self, status: int, text: str = "") -> NoReturn:

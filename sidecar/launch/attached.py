@@ -35,6 +35,7 @@ from sidecar.launch.supervision import STOP_GRACE_S, Services, Supervision
 from sidecar.proxy.server import ProxyServer
 from sidecar.proxy.setup import Place
 from sidecar.runtime.agent_state.memo import MemoWriter, ProcessMemo
+from sidecar.runtime.ownership.lease import Drainer
 from sidecar.util import host
 from sidecar.util.background import cancel_and_wait, spawn
 from sidecar.util.unix_sockets import listen_at
@@ -42,7 +43,7 @@ from sidecar.workspace.pulse import recent_pulses
 
 log = logging.getLogger(__name__)
 
-POLL_S, LOOK_S, REPORT_AFTER_S = 0.05, 0.5, 30.0
+LOOK_S, REPORT_AFTER_S = 0.5, 30.0
 HELLO_WITHIN_S = 30.0
 EXIT_TRY_AGAIN = 75  # EX_TEMPFAIL
 
@@ -57,6 +58,7 @@ class AttachServices(NamedTuple):
 
     proxy: ProxyServer
     memos: MemoWriter
+    drainer: Drainer
     seed_key: bytes
     is_busy: Callable[[], bool]
 
@@ -219,14 +221,15 @@ class AttachListener:
         return False
 
     async def _stop_when_told(self, channel: Channel, supervision: Supervision, process: AgentProcess) -> None:
-        """Lets the running tasks finish. A busy agent is killed, because it may fail its tasks as it stops."""
+        """Drains. An agent that is still busy then is killed, because it may fail its tasks as it stops."""
         await channel.stopping.wait()
-        supervision.is_stopping, deadline = True, time.monotonic() + self._config.drain_s
-        while self._own.is_busy() and time.monotonic() < deadline:  # noqa: ASYNC110 - there is no such event
-            await asyncio.sleep(POLL_S)
-        self._link.detach("the agent is stopping")
-        if self._own.is_busy():
-            with suppress(KeeperLost):
-                await process.kill()
-        else:
-            channel.send("terminate")
+        supervision.is_stopping = True
+        log.info("the agent has been told to stop; its tasks get up to %g s", self._config.drain_s)
+        async with self._own.drainer.agent_drained():
+            self._link.detach("the agent is stopping")
+            if self._own.is_busy():
+                with suppress(KeeperLost):
+                    await process.kill()
+            else:
+                channel.send("terminate")
+            await asyncio.Event().wait()  # cancelled when the agent has ended

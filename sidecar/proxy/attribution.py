@@ -306,6 +306,10 @@ class Attribution:
         if not self._agent.process.is_hooked:
             self._agent.unrecorded.note_seen([address])
 
+    def is_drained(self, token: str) -> bool:
+        """Returns whether a drain has left the rest of a run's work to another run."""
+        return token in self._runs.drained and token not in self._runs.closed
+
     def needs_reports(self, token: str) -> bool:
         """Returns whether a run must use nothing that its journal lacks, because a review depends on that."""
         if (run := self._runs.active.get(token)) is not None:

@@ -196,6 +196,10 @@ class UnrecordedUses:
             )
             run.note_miss("its replay was about to use something that is not recorded")
             return {"refused": "an earlier turn is being replayed"}
+        if attribution.is_drained(token) and not is_harmless and is_effect(verb, name, self._side.home or home()):
+            if run is not None:
+                run.lose()  # the agent's reaction to the refusal must not end the task
+            return {"refused": "its task is being handed to another sidecar"}
         with suppress(CallRefused, StoreError):
             if run is not None:
                 await write(self._steps.journal(run))

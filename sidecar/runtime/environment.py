@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from bridge.lifecycle.envelope import beginning_known
 from bridge.lifecycle.handoff import Handoff
-from bridge.protection import review_before_rerun
+from bridge.protection import moves_without_repeat, review_before_rerun
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
 from sidecar.ports import Clock, Observer
@@ -44,6 +44,11 @@ class Environment:
         """Returns whether a task may be rerun: its first message is known and this is not observe mode."""
         is_whole = handoff.calls is None or not handoff.calls.is_copying  # a kill may have cut a fork short
         return beginning_known(handoff.dispatched) and is_whole and not self.config.observes
+
+    def may_move(self, handoff: Handoff) -> bool:
+        """Returns whether another agent could take a running task over without repeating any of its work."""
+        repeatable = self.config.record.rules().repeatable
+        return self.may_repeat(handoff) and moves_without_repeat(handoff, repeatable, host.home())
 
     def review_of_unrecorded(self, handoff: Handoff) -> Json | None:
         """Returns the review that ``--unrecorded review`` puts before a task's next run, or None."""

@@ -77,7 +77,7 @@ class RuntimeTaskService:
 
     async def send(self, call: SendCall) -> AcceptedMessage:
         """Journals a message and starts its work. During a drain, another sidecar runs it."""
-        if self._lease.draining and not await self._peers.others_ready():
+        if self._lease.is_stopping and not await self._peers.others_ready():
             text = "This sidecar is shutting down: send the message again to another sidecar."
             raise A2AFault("Internal", text, retryable("draining"))
         try:

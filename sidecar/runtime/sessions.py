@@ -25,7 +25,8 @@ class OwnLease:
         session: this process's boot nonce, 32 hex digits; part of every fence.
         group: the name shared by agents that can continue each other's tasks.
         term: the period that the last renewal covers.
-        draining: the sidecar is shutting down and starts no new work.
+        is_stopping: the sidecar is shutting down.
+        agent_is_stopping: its attached agent is, and another may follow.
         superseded: a newer sidecar of this name has started; this one owns nothing and only serves reads.
         claims_possible_until: the monotonic time until which a claim from the last lapse may still commit.
     """
@@ -34,9 +35,14 @@ class OwnLease:
         config, self._clock = env.config, env.clock
         self.name, self.session, self.group = config.name, session, config.group
         self.term = Lease(session, self.now_ms(), config.lease.ttl_ms, config.lease.margin_ms)
-        self.draining = self.superseded = False
+        self.is_stopping = self.agent_is_stopping = self.superseded = False
         self.claims_possible_until = 0.0
         self._renewed = asyncio.Event()
+
+    @property
+    def draining(self) -> bool:
+        """Whether the sidecar starts no new work, because it or its agent is shutting down."""
+        return self.is_stopping or self.agent_is_stopping
 
     @property
     def lapsed(self) -> bool:

@@ -194,7 +194,7 @@ class Run:
         messages: returns the client's messages that it was sent.
         journal: None for a rehearsal, which writes nothing and sends nothing.
         halt: stops following the run, and fails the task with the given text. An empty text starts a review.
-        lose: drops the run at once, because its coding agent was killed.
+        lose: drops the run at once, and reads none of its further events.
         on_children: called when ``CallLedger.waits_for`` may have changed.
         on_deploy: called when it is given an answer to other instructions. None if it must not be.
         on_prompt: is given its first model call's body, and whether it may have read anything before that.
@@ -382,6 +382,7 @@ class Runs:
         closed: those of them whose tasks have ended or are canceled, and so never run again.
         finished: those of them that finished by themselves, oldest first, without rehearsals.
         waiting: those of them that have ended a turn, and whose tasks may therefore run again.
+        drained: the runs that a drain hands over. The next run would repeat their further unrecorded work.
         reserving: the slots in which ``traces.reserve_trace`` is at work.
         passes_state: whether the agent's calls carry their run's ``tracestate``; None before the first one.
         on_change: called when a run becomes active, and when it no longer is.
@@ -395,6 +396,7 @@ class Runs:
         self.closed = BoundedDict[str, None](ENDED_MAX)
         self.finished = BoundedDict[str, Finished](ENDED_MAX)
         self.waiting = BoundedDict[str, Run](ENDED_MAX)
+        self.drained = BoundedDict[str, None](ENDED_MAX)
         self.reserving: set[str] = set()
         self.passes_state: bool | None = None
         self.on_change: Callable[[Run], None] = lambda _: None

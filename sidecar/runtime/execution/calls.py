@@ -239,6 +239,11 @@ class TaskAgentClient(StoredHeaders):
         if self._env.config.recording:
             self.recorded_run = self._runs.attach(self._journal, halt)
 
+    def note_drained(self) -> None:
+        """Adds the run to ``Runs.drained``."""
+        if self.recorded_run is not None:
+            self._runs.drained[self.recorded_run.token] = None
+
     async def hold_calls(self) -> None:
         """Holds back the task's recorded calls; see ``Runs.hold_calls``."""
         await self._runs.hold_calls(self._journal.task_id)

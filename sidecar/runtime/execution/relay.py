@@ -185,13 +185,14 @@ class Relay:
     def note_repeats(self, config: Config) -> None:
         """Warns, as a new run begins, if it may repeat something that is not recorded.
 
-        A sidecar that only stands beside its agent has promised no recording, so it warns only of what it saw.
+        If nothing is recorded, a run that goes on from a checkpoint is warned only of uses that were seen.
         """
         handoff, coverage = self.journal.handoff, self.journal.handoff.coverage
         if not (coverage.has_gap or coverage.further or handoff.calls):
             return
         uses = repeated_uses(handoff, config.record.rules().repeatable, home())
-        if uses or (coverage.has_gap and (config.has_keeper or config.recording or coverage.asks_review)):
+        trusts_checkpoint = handoff.cut and not (config.has_keeper or config.recording or coverage.asks_review)
+        if uses or (coverage.has_gap and not trusts_checkpoint):
             self._notices.warn_of_repeats(handoff.attempts, is_observed=not coverage.has_gap)
             self._notice_unrecorded = True
             facts = ["was not observed"] * coverage.has_gap + [in_words(uses)] * bool(uses)

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 
 from sidecar.errors import StoreError
 from sidecar.ports import AgentLink, Leases
 from sidecar.records import RenewalResult, Session, SessionRow
 from sidecar.runtime.environment import Environment
+from sidecar.runtime.ownership.owner import Owner
 from sidecar.runtime.ownership.registry import OwnerRegistry
 from sidecar.runtime.scheduling.scheduler import RunScheduler
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.telemetry.context import LogThrottle
-from sidecar.util.background import wait_for_event
+from sidecar.util.background import spawn, wait_for_event
 
 log = logging.getLogger(__name__)
 
@@ -185,6 +186,7 @@ class LeaseRenewer:
 
 DRAIN_POLL_S = 0.05
 LAST_RESPONSES_S = 1.0
+LAST_HANDOVERS_S = 1.0
 
 
 class Drainer:
@@ -201,40 +203,73 @@ class Drainer:
     ) -> None:  # fmt: skip
         self._env, self._lease, self._peers, self._link = env, lease, peers, link
         self._ownership, self._renewer = ownership, renewer
+        self._handovers: dict[Owner, asyncio.Task[None]] = {}
 
     async def drain(self, responses: Callable[[], int]) -> None:
-        """Hands running tasks over as soon as a standby is ready, and keeps serving open responses meanwhile.
+        """Hands tasks over as soon as a standby is ready, and keeps serving open responses meanwhile.
 
-        Without a standby, tasks keep running here until they end or ``drain_s`` expires. The next sidecar to start
-        claims the rest and reattaches to the runs that are still alive.
+        A run keeps going here, for at most ``drain_s``, if there is no standby or a handover would repeat its
+        work. The next sidecar claims the rest and reattaches to the runs that are still alive.
 
         Args:
             responses: returns the number of open responses.
         """
-        self._lease.draining = True
-        self._renewer.renew_now()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self._env.config.drain_s):
-                while await self._drain_step(responses):  # noqa: ASYNC110 - also polls the store
-                    await asyncio.sleep(DRAIN_POLL_S)
-                async with asyncio.timeout(LAST_RESPONSES_S):  # only responses of ended tasks can still finish
-                    while responses():  # noqa: ASYNC110 - they end by themselves
-                        await asyncio.sleep(DRAIN_POLL_S)
+        self._lease.is_stopping = True
+        await self._drain(responses)
         if responses():
             log.warning("the drain has ended: cutting off %d open responses to clients", responses())
 
-    async def _drain_step(self, responses: Callable[[], int]) -> bool:
-        """Hands over tasks if a standby is ready. Returns whether anything is left to wait for."""
+    @asynccontextmanager
+    async def agent_drained(self) -> AsyncIterator[None]:
+        """Drains for an agent that stops alone. The sidecar takes work again after the block."""
+        self._lease.agent_is_stopping = True
         try:
-            if not self._lease.superseded:
-                if not await self._peers.others_ready():
-                    for owner in list(self._ownership.owners.values()):
-                        owner.note_stopping()
-                    if self._env.config.gateway:  # its responses go on when a sidecar is ready again
-                        return responses() > 0
-                    return self._link.ready and any(each.working for each in self._ownership.owners.values())
-                await self._ownership.release_all("drain")
+            await self._drain(lambda: 0)
+            yield
+        finally:
+            self._lease.agent_is_stopping = False
+            self._renewer.renew_now()
+
+    async def _drain(self, responses: Callable[[], int]) -> None:
+        self._renewer.renew_now()
+        if await _poll_while(lambda: self._drain_step(responses), self._env.config.drain_s):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LAST_RESPONSES_S):  # only responses of ended tasks can still finish
+                    while responses():  # noqa: ASYNC110 - they end by themselves
+                        await asyncio.sleep(DRAIN_POLL_S)
+        elif unfinished := sum(each.must_finish_here for each in self._ownership.owners.values()):
+            log.warning("%d run(s) with unrecorded work have not finished in time; raise drain_s", unfinished)
+            # A handover cancels them, so that they do not go on beside their re-runs.
+            await _poll_while(lambda: self._drain_step(lambda: 0, is_overdue=True), LAST_HANDOVERS_S)
+
+    async def _drain_step(self, responses: Callable[[], int], *, is_overdue: bool = False) -> bool:
+        """Hands over tasks if a standby is ready. Returns whether anything is left to wait for."""
+        if self._lease.superseded:
+            return responses() > 0
+        try:
+            has_standby = await self._peers.others_ready()
         except StoreError as error:
             log.warning("handing over tasks failed; will retry: %s", error)
             return True
-        return responses() > 0
+        self._handovers = {owner: each for owner, each in self._handovers.items() if not each.done()}
+        owners = [each for each in self._ownership.owners.values() if not each.journal.lost.is_set()]
+        for owner in owners:
+            if not has_standby or owner.must_finish_here:
+                owner.note_stopping()
+            if has_standby and owner not in self._handovers:
+                self._handovers[owner] = spawn(owner.drain(is_overdue=is_overdue))
+        if self._handovers:
+            return True
+        if has_standby or self._env.config.gateway:  # a gateway's responses go on when a sidecar is ready again
+            return responses() > 0
+        return not is_overdue and self._link.ready and any(each.working for each in owners)
+
+
+async def _poll_while(step: Callable[[], Awaitable[bool]], limit_s: float) -> bool:
+    """Repeats a step until it returns False. Returns whether that happened in time."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(limit_s):
+            while await step():  # noqa: ASYNC110 - it polls the store
+                await asyncio.sleep(DRAIN_POLL_S)
+            return True
+    return False

@@ -101,6 +101,7 @@ async def input_was_refused(
 
 
 _UNTIL_RELEASED = OWNED | {RunPhase.RELEASING}
+_BEFORE_BINDING = {RunPhase.PREPARING, RunPhase.AWAITING_AGENT, RunPhase.QUEUED}
 _SENDING = {RunPhase.COMMITTING, RunPhase.RESTORING, RunPhase.STREAMING}
 
 
@@ -157,6 +158,13 @@ class Owner:
         """Whether the agent may have a run whose id is not committed, so that no other owner could find it."""
         is_named = bool((self.journal.handoff.bound or {}).get("task")) and not self.journal.awaits(Kind.BOUND)
         return self._driver.phase in _SENDING and not is_named
+
+    @property
+    def must_finish_here(self) -> bool:
+        """Whether a run is at work, and a handover would repeat some of that work."""
+        handoff = self.journal.handoff
+        is_at_work = self._driver.phase in ACTIVE - _BEFORE_BINDING and handoff.state is State.RUNNING
+        return is_at_work and not self._env.may_move(handoff)
 
     @property
     def is_idle(self) -> bool:
@@ -349,6 +357,12 @@ class Owner:
     def note_stopping(self) -> None:
         """Records once that this sidecar is shutting down, so that losing the run costs no attempt."""
         self._driver.feed(on.Draining())
+
+    async def drain(self, *, is_overdue: bool) -> None:
+        """Hands the task over, unless its run must finish here and still has time for that."""
+        if is_overdue or not self.must_finish_here:
+            self._driver.agent.client.note_drained()
+            await self.hand_over("drain")
 
     async def hand_over(self, reason: str, fields: Json | None = None) -> None:
         """Orphans the handoff so that another sidecar can claim it at once, and cancels the agent's run."""

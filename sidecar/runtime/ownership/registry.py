@@ -102,7 +102,8 @@ class OwnerRegistry:
         if ready and self.backlog.may_start(task, context):
             with self.backlog.slots.reserved(task, context):
                 return await self._create(task, body, key, call, home, ready=True)
-        if self.backlog.slots.is_limited and self._lease.group:
+        awaits_next_agent = self._lease.agent_is_stopping and not await self._peers.others_ready()
+        if (self.backlog.slots.is_limited or awaits_next_agent) and self._lease.group:
             return await self._enqueue(task, body, key, call, home)
         return await self._create(task, body, key, call, home, ready=False)
 
@@ -297,10 +298,6 @@ class OwnerRegistry:
         checks = [check(task, owner) for task, owner in self.owners.items()]
         for failure in filter(None, await asyncio.gather(*checks, return_exceptions=True)):
             raise failure
-
-    async def release_all(self, reason: str) -> None:
-        """Hands over every handoff, for a drain."""
-        await asyncio.gather(*(owner.hand_over(reason) for owner in list(self.owners.values())))
 
     async def close(self) -> None:
         """Stops all work for current and former handoffs without writing to their journals."""

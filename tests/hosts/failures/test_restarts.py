@@ -69,7 +69,7 @@ async def test_a_rolling_restart_of_the_hosts_is_not_noticed_at_the_third(stage:
 
 
 async def test_a_newer_host_of_the_same_name_can_start_while_the_older_one_drains(stage: Stage) -> None:
-    agents = [stage.agent("long") for _ in range(2)]
+    agents = [stage.agent("steady") for _ in range(2)]
     older, b, gate = hosts = cluster(stage, [agents[0], None, None])
     await stage.ready()
     streams = [stage.send(gate, TEXT) for _ in range(4)]

@@ -139,7 +139,7 @@ async def test_a_claim_names_the_evidence_of_the_owners_death(
     stage: Stage, number: signal.Signals, evidence: str
 ) -> None:
     """A session lasts 0.9 s instead of 3.3 s."""
-    agents = [stage.agent("long"), stage.agent("long")]
+    agents = [stage.agent("steady"), stage.agent("steady")]
     lease: dict[str, Any] = {"lease__ttl_ms": 800, "lease__margin_ms": 100}
     a, b = (stage.sidecar(each, **lease) for each in agents)
     await stage.ready()

@@ -1,4 +1,7 @@
-"""A draining sidecar accepts no new tasks and hands over its own without interrupting subscribers."""
+"""A draining sidecar accepts no new tasks and hands over its own without interrupting subscribers.
+
+Nothing is recorded here, so only the tasks of the agent "steady", which saves checkpoints, move at once.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ async def _reports_draining(stage: Stage, sidecar: SidecarProcess) -> bool:
 
 
 async def test_a_hundred_streams_hear_nothing_of_the_end_of_their_sidecar(stage: Stage) -> None:
-    agents = [stage.agent("long"), stage.agent("long")]
+    agents = [stage.agent("steady"), stage.agent("steady")]
     a, b = (stage.sidecar(each, name) for each, name in zip(agents, "ab", strict=True))
     gateway = stage.gateway()
     await stage.ready()
@@ -113,7 +116,7 @@ async def test_tasks_unfinished_at_the_deadline_are_recovered_by_the_next_start(
 
 
 async def test_a_standby_that_starts_during_a_drain_takes_the_running_tasks(stage: Stage) -> None:
-    agents = [stage.agent("long"), stage.agent("long")]
+    agents = [stage.agent("steady"), stage.agent("steady")]
     a = stage.sidecar(agents[0], "a")
     await stage.ready()
     seen = stage.send(a, TEXT)
@@ -153,7 +156,7 @@ async def test_a_second_signal_ends_a_drain_at_once(stage: Stage, again: int) ->
 
 
 async def test_an_agent_that_hangs_does_not_keep_its_sidecar(stage: Stage) -> None:
-    agents = [stage.agent("long"), stage.agent("long")]
+    agents = [stage.agent("steady"), stage.agent("steady")]
     a, _ = (stage.sidecar(each) for each in agents)
     await stage.ready()
     seen = stage.send(a, TEXT)
@@ -175,7 +178,7 @@ async def test_a_store_that_takes_no_writes_does_not_keep_a_sidecar(stage: Stage
     """The grace of 25 s is 1 s here. It can hand nothing over; the end of its process does."""
     with full_disk(tmp_path / "disk") as disk:
         stage.store = disk.store
-        agents = [stage.agent("long"), stage.agent("long")]
+        agents = [stage.agent("steady"), stage.agent("steady")]
         a, b = (stage.sidecar(each, drain_s=1) for each in agents)
         await stage.ready()
         seen = stage.send(a, TEXT)
@@ -240,10 +243,10 @@ async def test_an_answer_that_comes_during_a_drain_goes_where_it_can_run(stage: 
 
 @pytest.mark.parametrize("standby", [True, False])
 async def test_a_newer_sidecar_of_the_same_name_starts_during_the_drain(stage: Stage, standby: bool) -> None:
-    agent = stage.agent("long")
+    agent = stage.agent("steady")
     older = stage.sidecar(agent, "twin")
     if standby:
-        stage.sidecar(stage.agent("long"), "b")
+        stage.sidecar(stage.agent("steady"), "b")
     await stage.ready()
     seen = [stage.send(older, TEXT) for _ in range(6)]
     await asyncio.gather(*(each.at_least(5) for each in seen))

@@ -175,7 +175,7 @@ async def test_a_sidecar_that_wakes_after_its_lease_writes_nothing_any_more(stag
 
 
 async def test_a_stopping_sidecar_hands_its_tasks_to_a_standby(stage: Stage) -> None:
-    agents = [stage.agent("long"), stage.agent("long")]
+    agents = [stage.agent("steady"), stage.agent("steady")]
     a, b = (stage.sidecar(each) for each in agents)
     await stage.ready()
     seen = stage.send(a, "steps=20 pace=0.05")

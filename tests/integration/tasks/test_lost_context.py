@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from bridge.a2a.protocol.extension import ASKED_AGAIN, FORGOTTEN
+from bridge.a2a.protocol.extension import ASKED_AGAIN, FORGOTTEN, UNRECORDED
 from sidecar.ops import inspect
 from sidecar.ops.readonly import open_journals
 from tests.integration.support.chat_agent import CHAT
@@ -133,9 +133,9 @@ async def test_a_question_that_a_rerun_asks_in_other_words_is_flagged(stage):
     await seen.ended()
     assert seen.state == "TASK_STATE_INPUT_REQUIRED"
     assert seen.frames[-1].event["statusUpdate"]["metadata"][ASKED_AGAIN]["questions"] == [2]
-    assert [*(await stage.task(a, asked["id"]))["metadata"]] == [ASKED_AGAIN]
+    assert [*(await stage.task(a, asked["id"]))["metadata"]] == [UNRECORDED, ASKED_AGAIN]
     done = await say(stage, b, "write answer", taskId=asked["id"])
-    assert (answer(done), [*done["metadata"]]) == ("new", [ASKED_AGAIN])
+    assert (answer(done), [*done["metadata"]]) == ("new", [UNRECORDED, ASKED_AGAIN])
     assert await stage.metric(b, "questions_asked_again") == 1
     assert logged(b, "question asked again") == [asked["id"]]
     assert len(await warnings(stage, asked["id"])) == 1

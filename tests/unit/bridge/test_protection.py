@@ -12,7 +12,14 @@ from bridge.journal import Draft, Fence, Kind, chain
 from bridge.jsontext import write
 from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import Handoff
-from bridge.protection import OWN_SERVER, Protection, in_words, inheritance, review_before_rerun
+from bridge.protection import (
+    OWN_SERVER,
+    Protection,
+    in_words,
+    inheritance,
+    moves_without_repeat,
+    review_before_rerun,
+)
 
 HOME = "/home/a"
 FRESH, KNOWN = (Kind.BOUND, {"fresh": True}), (Kind.BOUND, {"fresh": True, "hooked": True})
@@ -128,3 +135,20 @@ def test_the_notice_reaches_the_task():
     (notices := Notices({}, {})).warn_of_repeats(2, is_observed=True)
     fold = advance(TaskFold.from_task({"id": "T", "status": {}}), Kind.BOUND, notices.of_run)
     assert fold.metadata[UNRECORDED]["reason"] == "used"
+
+
+@pytest.mark.parametrize(
+    ("entries", "moves"),
+    [
+        ((KNOWN, ASKS, INTENT, *HARMLESS), True),
+        ((KNOWN, used("declared:1")), True),
+        ((KNOWN, REDIS), False),
+        ((KNOWN, REDIS, (Kind.STEP, {"state": 1})), False),
+        ((FRESH,), False),
+        ((FRESH, NAMED), False),
+        ((FRESH, NAMED, SEEN, (Kind.STEP, {"state": 1})), True),
+        ((FRESH, ASKS, NAMED, (Kind.STEP, {"state": 1})), False),
+    ],
+)
+def test_a_drain_moves_only_work_that_is_recorded_or_has_a_checkpoint(entries, moves):
+    assert moves_without_repeat(fold(*entries), ["declared:1"], HOME) is moves
