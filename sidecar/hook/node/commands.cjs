@@ -12,7 +12,8 @@ const { DHP_COMMANDS: DIRECTORY, DHP_RELAY_PYTHON: PYTHON } = process.env;
 const STAND_IN = path.join(__dirname, '..', 'commands', '__main__.py');
 const SHELLS = ['sh', 'bash', 'dash', 'zsh', 'ksh'];
 const EXECUTABLE = /^(7f454c46|2321|cffaedfe|cafebabe)/;
-const VARYING = /^(DHP_|TRACE|OTEL_|BAGGAGE|SENTRY_|NODE_OPTIONS|(HTTPS?|NO)_PROXY$)|CA_?(BUNDLE|CERTS|INFO)$|^SSL_CERT/i;
+const VARYING =
+  /^(DHP_|TRACE|OTEL_|BAGGAGE|SENTRY_|NODE_OPTIONS|(HTTPS?|NO)_PROXY$)|CA_?(BUNDLE|CERTS|INFO)$|^SSL_CERT|^GIT_SSL_CAPATH$/i;
 
 function found(program, env, directory) {
   for (const each of program.includes('/') ? [''] : (env.PATH ?? '/usr/bin:/bin').split(':')) {
