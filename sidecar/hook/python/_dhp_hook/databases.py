@@ -60,7 +60,8 @@ class Channel:
     def take(cls, *, is_async: bool) -> Channel:
         """Returns an idle channel, or a new one."""
         try:
-            channel = _idle[os.getpid()].pop()
+            while (channel := _idle[os.getpid()].pop())._connection.is_hung_up():
+                channel.close()  # the agent has outlived that sidecar
         except LookupError:
             channel = cls()
         channel._connection.is_async = is_async

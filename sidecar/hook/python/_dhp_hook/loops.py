@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 import time
-from _socket import IPPROTO_TCP, TCP_NODELAY
+from _socket import IPPROTO_TCP, MSG_PEEK, TCP_NODELAY
 from contextlib import suppress
 
 from . import proxy, runs
@@ -89,6 +89,14 @@ class Connection:
     def is_closed(self) -> bool:
         """Whether ``close`` has been called."""
         return self._socket.fileno() < 0
+
+    def is_hung_up(self) -> bool:
+        """Returns whether the sidecar has closed its end. It does not wait."""
+        self._socket.setblocking(False)
+        try:
+            return not self._socket.recv(1, MSG_PEEK)
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
 
     def write(self, data: bytes) -> None:
         """Sends data. If that would block an event loop, the next ``read`` or ``close`` sends the rest."""
