@@ -1,18 +1,21 @@
-# Two images of one file:
+# Three images of one file:
 #
 #     docker build -t dhp-sidecar .                                    the sidecar
 #     docker build -t dhp-sidecar-examples --target examples .        what docker-compose.yml puts around it
+#     docker build -t dhp-example-agent --target agent .              an LLM agent, without our package
 #
 # BASE is any Debian image with Python 3.11 or newer on the PATH as `python`; where there is no registry, a local one.
 # docs/decisions/0006-container.md says why things are as they are.
 ARG BASE=python:3.13-slim
 
-FROM ${BASE} AS builder
+FROM ${BASE} AS libraries
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore
 WORKDIR /build
 COPY requirements.lock requirements-runtime.lock ./
 RUN python -m venv --without-pip /opt/dhp \
  && pip --python /opt/dhp/bin/python install -q --no-compile --require-hashes --no-deps -r requirements-runtime.lock
+
+FROM libraries AS builder
 # Of the lock with the development tools only what builds the wheel: pip cannot choose from a lock, so awk copies the
 # chosen entries, hashes included.
 RUN pick() { awk -v only="^($1)==" '/^[^ #]/ { keep = $0 ~ only } keep' requirements.lock; } \
@@ -44,7 +47,17 @@ RUN mkdir lib && if [ "$(uname -m)" = x86_64 ]; then \
    && tar --zstd --wildcards -xf pkg-*.tar.zst 'lib/libsqlite3.so.*'; \
     fi
 
-# What both images stand on: the base without its installer, and a user that owns nothing but the store.
+# Stands for your own image: an agent on the A2A SDK, with its own user and no part of the sidecar.
+FROM ${BASE} AS agent
+COPY --from=libraries /opt/dhp /opt/venv
+ENV PATH=/opt/venv/bin:$PATH
+WORKDIR /app
+COPY sidecar/tools/demo/accountant.py sidecar/tools/demo/serving.py ./
+RUN sed -i 's/^from sidecar.tools.demo import /import /' accountant.py && python -c 'import accountant'
+USER 1000:1000
+CMD ["python", "accountant.py"]
+
+# What our own images stand on: the base without its installer, and a user that owns nothing but the store.
 FROM ${BASE} AS bare
 COPY --from=sqlite /sqlite/lib /usr/local/lib
 RUN ldconfig \
@@ -67,7 +80,7 @@ COPY --from=builder /opt/dhp /opt/dhp
 WORKDIR /opt/examples
 COPY examples examples
 # Compiles what is imported and nothing else, the base's own modules too: at run time the file system is read-only.
-RUN python -c 'import examples.census, examples.pages, examples.demo.walk, sidecar.ops.probe'
+RUN python -c 'import examples.census, examples.pages, examples.demo.invoice, sidecar.ops.probe'
 ENV PYTHONDONTWRITEBYTECODE=1
 USER 10001:10001
 
@@ -78,8 +91,9 @@ LABEL org.opencontainers.image.title="dhp-sidecar" \
       org.opencontainers.image.licenses="MIT"
 COPY --from=builder /opt/dhp /opt/dhp
 COPY --from=bundle /opt/dhp/share/dhp-sidecar /opt/dhp/share/dhp-sidecar
-# A new volume gets this directory's owner. With a workspace, the sidecar runs as the agent's user in our group.
-RUN install -d -m 0775 -o 10001 -g 10001 /dhp
+# A new volume gets this directory's owner and files. With a workspace, the sidecar runs as the agent's user in our
+# group. The loader would skip a missing attach.so, so it is there before the sidecar runs, and waits for the rest.
+RUN install -d -m 0775 -o 10001 -g 10001 /dhp && cp /opt/dhp/share/dhp-sidecar/*/attach.so /dhp
 RUN python -c 'import sidecar.cli, sidecar.main, sidecar.ops.inspect, sidecar.ops.probe, alembic.command, sidecar.ops.client, httpx, httpcore' \
  && python -c 'import sidecar.launch.keeper, sidecar.tools.send'
 # No DHP_SIDECAR_INSECURE here: callers must be authenticated, unless the operator declares the network trusted.

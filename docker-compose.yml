@@ -1,23 +1,23 @@
+# An unmodified LLM agent in its own image with a sidecar beside it, a standby of both, and a gateway that clients call.
+# Each of the three stands for a host, with a volume of its own. BRIDGE_DEMO.md says what to kill meanwhile.
+#
+#     docker compose up -d && docker compose run --rm client
+#
+# An agent with checkpoints on one host, where all sidecars share a volume (profile "shared"):
+#
+#     docker compose up -d shared-gateway && docker compose run --rm shared-client
+#
+# The same with the journals in a database (profile "postgres"):
+#
+#     docker compose up -d postgres-gateway && docker compose run --rm postgres-client
+#
 # One container, in which the sidecar starts the agent and restarts it (profile "single"):
 #
 #     docker compose up -d single && docker compose exec single dhp-sidecar send "a story"
 #
-# The walk of BRIDGE_DEMO.md: two agents with a sidecar beside each, and a gateway that clients call. Each of the three
-# stands for a host: it has a volume of its own and is a peer of the other two.
-#
-#     docker compose up -d && docker compose run --rm client
-#
-# The same on one host, where all sidecars share a volume (profile "shared"):
-#
-#     docker compose up -d shared-gateway && docker compose run --rm shared-client
-#
-# The same with the journals in a database, and no state in the sidecars (profile "postgres"):
-#
-#     docker compose up -d postgres-gateway && docker compose run --rm postgres-client
-#
-# BASE: image to build on. CENSUS_PACE: seconds of rest a page, so that there is time to kill something.
+# BASE: image to build on. MODEL_PACE, CENSUS_PACE: seconds a word or a page, so that there is time to kill something.
 # SINGLE_PORT, GATEWAY_PORT, SHARED_PORT, POSTGRES_GATEWAY_PORT: on this host's loopback.
-# SIDECAR_IMAGE, EXAMPLES_IMAGE: built elsewhere, or to be called otherwise.
+# SIDECAR_IMAGE, AGENT_IMAGE, EXAMPLES_IMAGE: built elsewhere, or to be called otherwise.
 # POSTGRES_IMAGE: a Debian variant of the official image, version 13 to 17.
 name: dhp-walk
 
@@ -35,8 +35,6 @@ x-sidecar: &sidecar
     context: .
     target: sidecar
     args: {BASE: "${BASE:-python:3.13-slim}"}
-  # Engines reload their name server when a container comes or goes; a query lost then costs one second, not five.
-  dns_opt: &quick ["timeout:1", "attempts:5"]
   # Longer than drain_s (25 s).
   stop_grace_period: 35s
   healthcheck:
@@ -53,15 +51,41 @@ x-example: &example
     target: examples
     args: {BASE: "${BASE:-python:3.13-slim}"}
 
-x-agent: &agent
+# Holds the network of an agent and its sidecar, so that either can restart alone.
+x-pod: &pod
   <<: *example
+  entrypoint: [sleep, infinity]
+  init: true
+  # Engines reload their name server when a container comes or goes; a query lost then costs one second, not five.
+  dns_opt: &quick ["timeout:1", "attempts:5"]
+
+x-beside-agent: &beside-agent
+  <<: *sidecar
+  command: ["run", "--attach", "/dhp"]
+
+x-gateway: &gateway
+  <<: *sidecar
+  command: ["run", "--gateway"]
   dns_opt: *quick
-  command: ["python", "-m", "examples.census", "--host", "0.0.0.0", "--port", "9000", "--pace", "${CENSUS_PACE:-0.5}"]
-  healthcheck:
-    test: ["CMD", "python", "-m", "sidecar.ops.probe", "http://127.0.0.1:9000/.well-known/agent-card.json"]
-    interval: 2s
-    timeout: 3s
-    retries: 15
+
+x-accountant: &accountant
+  <<: *hardened
+  image: "${AGENT_IMAGE:-dhp-example-agent}"
+  build:
+    context: .
+    target: agent
+    args: {BASE: "${BASE:-python:3.13-slim}"}
+  environment:
+    LD_PRELOAD: /dhp/attach.so
+    OPENAI_BASE_URL: http://provider:9190/v1
+    BILLING_URL: http://provider:9190
+  stop_grace_period: 35s
+
+x-census: &census
+  <<: *example
+  command: ["python", "-m", "examples.census", "--pace", "${CENSUS_PACE:-0.5}"]
+  environment: {LD_PRELOAD: /dhp/attach.so}
+  stop_grace_period: 35s
 
 # Every port uses TLS, and callers need a key. The service "secret" makes these files.
 x-on-one-host: &on-one-host
@@ -77,6 +101,7 @@ x-on-one-host: &on-one-host
 # All sidecars of the cluster are told the same peers and the same secret.
 x-among-peers: &among-peers
   <<: *on-one-host
+  DHP_SIDECAR_GROUP: accountant
   DHP_SIDECAR_PEERS: https://gateway:8473,https://sidecar-b:8473,https://sidecar-c:8473
   DHP_SIDECAR_CLUSTER_SECRET_FILE: /run/cluster/secret
 
@@ -85,6 +110,9 @@ x-on-postgres: &on-postgres
   DHP_SIDECAR_STORE: postgresql://postgres@postgres/postgres?sslmode=verify-full&sslrootcert=/run/cluster/ca.pem
   PGPASSFILE: /run/cluster/pgpass
 
+x-made: &made
+  secret: {condition: service_completed_successfully}
+
 x-client: &client
   <<: *example
   restart: "no"
@@ -92,17 +120,37 @@ x-client: &client
   volumes: ["cluster:/run/cluster:ro"]
 
 services:
-  single:
-    <<: *sidecar
-    profiles: [single]
-    command: ["run", "--", "python", "-m", "sidecar.tools.demo.slow_writer", "--pace", "0.1",
-              "--pid-file", "/tmp/agent.pid"]
-    environment:
-      DHP_SIDECAR_PUBLIC_URL: "http://127.0.0.1:${SINGLE_PORT:-8470}"
-      # Only this host and this file's containers reach the port. The services below authenticate callers.
-      DHP_SIDECAR_INSECURE: "true"
-    volumes: ["journal-single:/var/lib/dhp-sidecar"]
-    ports: ["127.0.0.1:${SINGLE_PORT:-8470}:8470"]
+  agent-b:
+    <<: *accountant
+    network_mode: service:pod-b
+    volumes: ["dhp-b:/dhp:ro"]
+    depends_on: [sidecar-b]
+  sidecar-b:
+    <<: *beside-agent
+    network_mode: service:pod-b
+    environment: {<<: *among-peers, DHP_SIDECAR_NAME: sidecar-b, DHP_SIDECAR_PUBLIC_URL: "https://sidecar-b:8470"}
+    volumes: ["dhp-b:/dhp", "journal-b:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
+    depends_on: {<<: *made, pod-b: {condition: service_started}}
+  pod-b: {<<: *pod, networks: {default: {aliases: [sidecar-b]}}}
+
+  agent-c:
+    <<: *accountant
+    network_mode: service:pod-c
+    volumes: ["dhp-c:/dhp:ro"]
+    depends_on: [sidecar-c]
+  sidecar-c:
+    <<: *beside-agent
+    network_mode: service:pod-c
+    environment: {<<: *among-peers, DHP_SIDECAR_NAME: sidecar-c, DHP_SIDECAR_PUBLIC_URL: "https://sidecar-c:8470"}
+    volumes: ["dhp-c:/dhp", "journal-c:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
+    depends_on: {<<: *made, pod-c: {condition: service_started}}
+  pod-c: {<<: *pod, networks: {default: {aliases: [sidecar-c]}}}
+
+  # Stands in for the model and the billing service, and counts their calls.
+  provider:
+    <<: *example
+    command: ["python", "-m", "examples.provider", "--host", "0.0.0.0", "--pace", "${MODEL_PACE:-0.5}"]
+    init: true
 
   # Makes the secrets, the client's key and one certificate for all sidecars. A later start renews the certificate if
   # it is over a day old, and writes nothing else: Podman repeats this service while the sidecars read its files.
@@ -128,8 +176,7 @@ services:
     working_dir: /var/lib/dhp-sidecar
 
   gateway:
-    <<: *sidecar
-    command: ["run", "--gateway"]
+    <<: *gateway
     environment:
       <<: *among-peers
       # A name for each: names are kept by port, and in containers all have the same.
@@ -140,74 +187,50 @@ services:
     volumes: ["journal-gateway:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
     ports: ["127.0.0.1:${GATEWAY_PORT:-8470}:${GATEWAY_PORT:-8470}"]
     # Not until they are healthy: before all three have met once, none of them is.
-    depends_on: &made
-      secret: {condition: service_completed_successfully}
-
-  sidecar-b:
-    <<: *sidecar
-    environment:
-      <<: *among-peers
-      DHP_SIDECAR_NAME: sidecar-b
-      DHP_SIDECAR_AGENT: http://agent-b:9000
-      DHP_SIDECAR_PUBLIC_URL: https://sidecar-b:8470
-    volumes: ["journal-b:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
-    depends_on:
-      <<: *made
-      agent-b: {condition: service_healthy}
-
-  sidecar-c:
-    <<: *sidecar
-    environment:
-      <<: *among-peers
-      DHP_SIDECAR_NAME: sidecar-c
-      DHP_SIDECAR_AGENT: http://agent-c:9000
-      DHP_SIDECAR_PUBLIC_URL: https://sidecar-c:8470
-    volumes: ["journal-c:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
-    depends_on:
-      <<: *made
-      agent-c: {condition: service_healthy}
+    depends_on: *made
 
   shared-gateway:
-    <<: *sidecar
+    <<: *gateway
     profiles: [shared]
-    command: ["run", "--gateway"]
     environment:
       <<: *on-one-host
       DHP_SIDECAR_NAME: gateway
       DHP_SIDECAR_PUBLIC_URL: "https://127.0.0.1:${SHARED_PORT:-8480}"
       DHP_SIDECAR_PORT: "${SHARED_PORT:-8480}"
     # One store for all: journals, sessions and the kernel locks by which one sidecar learns of another's death.
-    volumes: &one ["journal:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
+    volumes: ["journal:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
     ports: ["127.0.0.1:${SHARED_PORT:-8480}:${SHARED_PORT:-8480}"]
-    depends_on:
-      shared-b: {condition: service_healthy}
-      shared-c: {condition: service_healthy}
+    depends_on: [shared-agent-b, shared-agent-c]
 
+  shared-agent-b:
+    <<: *census
+    profiles: [shared]
+    network_mode: service:shared-pod-b
+    volumes: ["shared-dhp-b:/dhp:ro"]
+    depends_on: [shared-b]
   shared-b:
-    <<: *sidecar
+    <<: *beside-agent
     profiles: [shared]
-    environment:
-      <<: *on-one-host
-      DHP_SIDECAR_NAME: sidecar-b
-      DHP_SIDECAR_AGENT: http://agent-b:9000
-      DHP_SIDECAR_PUBLIC_URL: https://shared-b:8470
-    volumes: *one
-    depends_on:
-      <<: *made
-      agent-b: {condition: service_healthy}
+    network_mode: service:shared-pod-b
+    environment: {<<: *on-one-host, DHP_SIDECAR_NAME: sidecar-b, DHP_SIDECAR_PUBLIC_URL: "https://shared-b:8470"}
+    volumes: ["shared-dhp-b:/dhp", "journal:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
+    depends_on: {<<: *made, shared-pod-b: {condition: service_started}}
+  shared-pod-b: {<<: *pod, profiles: [shared], networks: {default: {aliases: [shared-b]}}}
 
-  shared-c:
-    <<: *sidecar
+  shared-agent-c:
+    <<: *census
     profiles: [shared]
-    environment:
-      <<: *on-one-host
-      DHP_SIDECAR_NAME: sidecar-c
-      DHP_SIDECAR_AGENT: http://agent-c:9000
-      DHP_SIDECAR_PUBLIC_URL: https://shared-c:8470
-    volumes: *one
-    depends_on:
-      <<: *made
-      agent-c: {condition: service_healthy}
+    network_mode: service:shared-pod-c
+    volumes: ["shared-dhp-c:/dhp:ro"]
+    depends_on: [shared-c]
+  shared-c:
+    <<: *beside-agent
+    profiles: [shared]
+    network_mode: service:shared-pod-c
+    environment: {<<: *on-one-host, DHP_SIDECAR_NAME: sidecar-c, DHP_SIDECAR_PUBLIC_URL: "https://shared-c:8470"}
+    volumes: ["shared-dhp-c:/dhp", "journal:/var/lib/dhp-sidecar", "cluster:/run/cluster:ro"]
+    depends_on: {<<: *made, shared-pod-c: {condition: service_started}}
+  shared-pod-c: {<<: *pod, profiles: [shared], networks: {default: {aliases: [shared-c]}}}
 
   postgres:
     <<: *hardened
@@ -231,9 +254,8 @@ services:
     depends_on: *made
 
   postgres-gateway:
-    <<: *sidecar
+    <<: *gateway
     profiles: [postgres]
-    command: ["run", "--gateway"]
     environment:
       <<: *on-postgres
       DHP_SIDECAR_NAME: gateway
@@ -241,44 +263,53 @@ services:
       DHP_SIDECAR_PORT: "${POSTGRES_GATEWAY_PORT:-8490}"
     volumes: ["cluster:/run/cluster:ro"]
     ports: ["127.0.0.1:${POSTGRES_GATEWAY_PORT:-8490}:${POSTGRES_GATEWAY_PORT:-8490}"]
-    depends_on:
-      postgres-b: {condition: service_healthy}
-      postgres-c: {condition: service_healthy}
+    depends_on: [postgres-agent-b, postgres-agent-c]
 
+  postgres-agent-b:
+    <<: *census
+    profiles: [postgres]
+    network_mode: service:postgres-pod-b
+    volumes: ["postgres-dhp-b:/dhp:ro"]
+    depends_on: [postgres-b]
   postgres-b:
-    <<: *sidecar
+    <<: *beside-agent
     profiles: [postgres]
-    environment:
-      <<: *on-postgres
-      DHP_SIDECAR_NAME: sidecar-b
-      DHP_SIDECAR_AGENT: http://agent-b:9000
-      DHP_SIDECAR_PUBLIC_URL: https://postgres-b:8470
-    volumes: ["cluster:/run/cluster:ro"]
-    depends_on:
-      postgres: {condition: service_healthy}
-      agent-b: {condition: service_healthy}
+    network_mode: service:postgres-pod-b
+    environment: {<<: *on-postgres, DHP_SIDECAR_NAME: sidecar-b, DHP_SIDECAR_PUBLIC_URL: "https://postgres-b:8470"}
+    volumes: ["postgres-dhp-b:/dhp", "cluster:/run/cluster:ro"]
+    depends_on: {postgres: {condition: service_healthy}, postgres-pod-b: {condition: service_started}}
+  postgres-pod-b: {<<: *pod, profiles: [postgres], networks: {default: {aliases: [postgres-b]}}}
 
+  postgres-agent-c:
+    <<: *census
+    profiles: [postgres]
+    network_mode: service:postgres-pod-c
+    volumes: ["postgres-dhp-c:/dhp:ro"]
+    depends_on: [postgres-c]
   postgres-c:
-    <<: *sidecar
+    <<: *beside-agent
     profiles: [postgres]
+    network_mode: service:postgres-pod-c
+    environment: {<<: *on-postgres, DHP_SIDECAR_NAME: sidecar-c, DHP_SIDECAR_PUBLIC_URL: "https://postgres-c:8470"}
+    volumes: ["postgres-dhp-c:/dhp", "cluster:/run/cluster:ro"]
+    depends_on: {postgres: {condition: service_healthy}, postgres-pod-c: {condition: service_started}}
+  postgres-pod-c: {<<: *pod, profiles: [postgres], networks: {default: {aliases: [postgres-c]}}}
+
+  single:
+    <<: *sidecar
+    profiles: [single]
+    command: ["run", "--", "python", "-m", "sidecar.tools.demo.slow_writer", "--pace", "0.1",
+              "--pid-file", "/tmp/agent.pid"]
     environment:
-      <<: *on-postgres
-      DHP_SIDECAR_NAME: sidecar-c
-      DHP_SIDECAR_AGENT: http://agent-c:9000
-      DHP_SIDECAR_PUBLIC_URL: https://postgres-c:8470
-    volumes: ["cluster:/run/cluster:ro"]
-    depends_on:
-      postgres: {condition: service_healthy}
-      agent-c: {condition: service_healthy}
-
-  agent-b:
-    <<: *agent
-
-  agent-c:
-    <<: *agent
+      DHP_SIDECAR_PUBLIC_URL: "http://127.0.0.1:${SINGLE_PORT:-8470}"
+      # Only this host and this file's containers reach the port. The other services authenticate callers.
+      DHP_SIDECAR_INSECURE: "true"
+    volumes: ["journal-single:/var/lib/dhp-sidecar"]
+    ports: ["127.0.0.1:${SINGLE_PORT:-8470}:8470"]
 
   pages:
     <<: *example
+    profiles: [shared, postgres]
     command: ["python", "-m", "examples.pages", "--host", "0.0.0.0", "--port", "9180"]
     # An interpreter as process 1 hears SIGINT; SIGTERM has no default action there.
     stop_signal: SIGINT
@@ -294,11 +325,11 @@ services:
     <<: *client
     profiles: [client]
     network_mode: service:gateway
-    command: ["python", "-m", "examples.demo.walk", "https://127.0.0.1:${GATEWAY_PORT:-8470}", "http://pages:9180",
-              "--key-file", "/run/cluster/client.token"]
+    command: ["python", "-m", "examples.demo.invoice", "https://127.0.0.1:${GATEWAY_PORT:-8470}",
+              "http://provider:9190", "--key-file", "/run/cluster/client.token"]
     depends_on:
       gateway: {condition: service_healthy}
-      pages: {condition: service_healthy}
+      provider: {condition: service_started}
 
   shared-client:
     <<: *client
@@ -328,3 +359,9 @@ volumes:
   journal-c: {}
   journal-single: {}
   journal: {}
+  dhp-b: {}
+  dhp-c: {}
+  shared-dhp-b: {}
+  shared-dhp-c: {}
+  postgres-dhp-b: {}
+  postgres-dhp-c: {}

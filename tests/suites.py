@@ -95,7 +95,7 @@ SUITES = (
     Suite("hosts", 300, PARALLEL),
     Suite("chaos", 150, PARALLEL),
     Suite("package", 180, paired=True),  # includes installing into a clean environment
-    Suite("container", 240),  # skipped where no engine runs
+    Suite("container", 360),  # skipped where no engine runs
     Suite("malformed", 65, PARALLEL, paired=True),  # nonsense at every endpoint
     Suite("kubernetes", 100, BY_GROUP),  # skipped where Helm or the API server is missing
     Suite("contract", 130, PARALLEL, marks="not sqlite", paired=True),

@@ -10,6 +10,8 @@ extern int getpid(void);
 extern int open(const char *path, int flags, ...);
 extern long read(int file, void *buffer, unsigned long size);
 extern int close(int file);
+extern int access(const char *path, int mode);
+extern int usleep(unsigned microseconds);
 extern int execve(const char *path, char *const arguments[], char *const variables[]);
 extern int snprintf(char *text, unsigned long size, const char *format, ...);
 extern char *strrchr(const char *text, int character);
@@ -20,7 +22,7 @@ extern void *calloc(unsigned long count, unsigned long size);
 extern void perror(const char *text);
 extern void _exit(int status);
 
-enum { OWN_ARGUMENTS = 5, EXIT_CANNOT_RUN = 126 };
+enum { OWN_ARGUMENTS = 5, EXIT_CANNOT_RUN = 126, POLL_US = 50000, POLLS_MAX = 1200 };
 static char text[8 << 20]; /* more than the kernel allows a command line */
 
 /* Reads a file into `text`, and returns its size. */
@@ -56,6 +58,12 @@ static void rename_variable(void) {
         }
 }
 
+/* A new volume gets this library from the sidecar's image, and the Python only once that sidecar runs. */
+static void wait_for_python(void) {
+    for (int polls = 0; polls < POLLS_MAX && access(PYTHON, 0) && !access(DIRECTORY, 0); polls++)
+        usleep(POLL_US);
+}
+
 __attribute__((constructor)) static void attach(void) {
     if (!belongs_to_entrypoint())
         return;
@@ -67,6 +75,7 @@ __attribute__((constructor)) static void attach(void) {
     for (char *word = text; word < text + size; word += strlen(word) + 1)
         arguments[count++] = word;
     rename_variable();
+    wait_for_python();
     execve(PYTHON, arguments, environ);
     perror("dhp-sidecar: cannot run " PYTHON "; mount the sidecar's volume at " DIRECTORY ", without noexec");
     _exit(EXIT_CANNOT_RUN);

@@ -37,7 +37,7 @@ def test_copied_paths_are_not_in_dockerignore() -> None:
         line[1:].rstrip("/") for line in (ROOT / ".dockerignore").read_text().splitlines() if line[:1] == "!"
     }
     copies = re.findall(r"^COPY (?!--from)(.+) \S+$", DOCKERFILE, re.MULTILINE)
-    copied = {path for line in copies for path in line.split()}
+    copied = {path.partition("/")[0] for line in copies for path in line.split()}
     assert copied == allowed
     assert all((ROOT / path).exists() for path in copied)
 

@@ -1,15 +1,18 @@
-"""Three sets of containers for the tests of the walk: built once, one after the other started, and removed."""
+"""The engine, the stacks of docker-compose.yml, and the agents and services of the table of faults."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from functools import partial
+from contextlib import ExitStack, closing
+from functools import cache, partial
 
 import pytest
 
 from tests.container.engine import Engine, NoEngine, Project, find
+from tests.container.images import Agent
 from tests.container.walk import Walk, until
+from tests.container.world import running_world
 from tests.integration.support.agents import free_port
 
 PACE_S = 0.1
@@ -18,7 +21,7 @@ READY_S = 60.0
 
 @pytest.fixture(scope="session")
 def engine() -> Engine:
-    """The engine of this machine, with both images built; skips where there is none."""
+    """The engine of this machine, with the images built; skips where there is none."""
     try:
         engine = find()
         engine.build()
@@ -45,7 +48,7 @@ def project(engine: Engine, request: pytest.FixtureRequest) -> Iterator[Project]
         yield project
     finally:
         try:
-            for service in (*project.stack.sidecars, "agent-b", "agent-c"):
+            for service in (*project.stack.sidecars, *(f"{project.stack.prefix}agent-{each}" for each in "bc")):
                 sys.stderr.write("\n".join([f"== {service}", *project.logs(service)[-20:], ""]))
         finally:
             project.down()
@@ -53,10 +56,44 @@ def project(engine: Engine, request: pytest.FixtureRequest) -> Iterator[Project]
 
 @pytest.fixture
 def walk(project: Project, tmp_path: object) -> Iterator[Walk]:
-    """One client that streams one census."""
+    """One client that streams one task."""
     from pathlib import Path
 
     assert isinstance(tmp_path, Path)
     walk = Walk(project, tmp_path / "client.log")
     yield walk
     walk.close()
+
+
+@pytest.fixture(scope="session")
+def world(postgres_binaries, tmp_path_factory):
+    with running_world(tmp_path_factory.mktemp("world")) as world:
+        yield world
+
+
+@pytest.fixture(scope="session")
+def agents(world, tmp_path_factory):
+    """Returns a language's ``Agent``."""
+    with ExitStack() as stack:
+
+        @cache
+        def agent(language):
+            made = Agent(language, tmp_path_factory.mktemp(language), world.authority.pair.cert)
+            return stack.enter_context(closing(made))
+
+        yield agent
+
+
+@pytest.fixture(scope="session")
+def pairs_directory(tmp_path_factory):
+    return tmp_path_factory.mktemp("pairs")
+
+
+@pytest.fixture
+def logs(pairs_directory):
+    """The directory for processes' logs. A failed test shows the ends of what it has added to them."""
+    sizes = {each: each.stat().st_size for each in pairs_directory.glob("*.log")}
+    yield pairs_directory
+    for each in sorted(pairs_directory.glob("*.log")):
+        if added := each.read_bytes()[sizes.get(each, 0) :]:
+            sys.stderr.write(f"== {each}\n{added[-8000:].decode(errors='replace')}\n")

@@ -27,7 +27,11 @@ COMPOSE = Path(__file__).with_name("podman_compose.txt")
 STAND_IN = Path(__file__).with_name("postgres_stand_in.yml")
 #: The Dockerfile's default, and the image that .ci/setup makes without a registry.
 BASES = ("python:3.13-slim", "dhp-python-base")
-IMAGES = {"sidecar": "dhp-sidecar-under-test", "examples": "dhp-sidecar-examples-under-test"}
+IMAGES = {
+    "sidecar": "dhp-sidecar-under-test",
+    "examples": "dhp-sidecar-examples-under-test",
+    "agent": "dhp-example-agent-under-test",
+}
 PROBE = ("python", "-m", "sidecar.ops.probe", "http://127.0.0.1:8472/readyz")
 PROFILES = ("--profile", "client", "--profile", "shared", "--profile", "postgres", "--profile", "single")
 BUILD_S, COMMAND_S = 600, 60
@@ -76,8 +80,12 @@ class Engine:
         return BASES[0]
 
     def build(self) -> None:
-        """Build both images from the working tree."""
-        arguments = ["--build-arg", f"BASE={self.base()}"]
+        """Build the Dockerfile's images from the working tree."""
+        for target, tag in IMAGES.items():
+            self.build_image(tag, ROOT, "--target", target, "--build-arg", f"BASE={self.base()}")
+
+    def build_image(self, tag: str, context: Path, *arguments: str) -> None:
+        """Build one image."""
         if self.cli == "docker":
             command = ["docker", "build", *arguments]
         else:
@@ -96,8 +104,7 @@ class Engine:
             for path in ("/etc/ssl/certs", "/etc/xdg/pip", "/etc/pip.conf"):
                 command += ["-v", f"{path}:{path}:ro"] if Path(path).exists() else []
             command += arguments
-        for target, tag in IMAGES.items():
-            run_command(*command, "--target", target, "-t", tag, ".", timeout_s=BUILD_S)
+        run_command(*command, "-t", tag, str(context), timeout_s=BUILD_S)
 
 
 def find() -> Engine:
@@ -146,6 +153,8 @@ class Stack(NamedTuple):
         sidecar: of a sidecar, before its letter.
         started: what has to be named to start it.
         standalone: a service that keeps running and depends on no other.
+        prefix: of its agents and pods.
+        file: the compose file.
     """
 
     name: str
@@ -154,6 +163,8 @@ class Stack(NamedTuple):
     sidecar: str
     started: tuple[str, ...] = ()
     standalone: str = "pages"
+    prefix: str = ""
+    file: str = "docker-compose.yml"
 
     @property
     def sidecars(self) -> tuple[str, ...]:
@@ -161,9 +172,18 @@ class Stack(NamedTuple):
         return f"{self.sidecar}b", f"{self.sidecar}c", self.gateway
 
 
-PEERS = Stack("peers", "gateway", "client", "sidecar-")
-SHARED = Stack("shared", "shared-gateway", "shared-client", "shared-", ("shared-gateway", "pages"))
-POSTGRES = Stack("postgres", "postgres-gateway", "postgres-client", "postgres-", ("postgres-gateway", "pages"))
+PEERS = Stack("peers", "gateway", "client", "sidecar-", standalone="provider")
+SHARED = Stack(
+    "shared", "shared-gateway", "shared-client", "shared-", ("shared-gateway", "pages"), prefix="shared-"
+)
+POSTGRES = Stack(
+    "postgres",
+    "postgres-gateway",
+    "postgres-client",
+    "postgres-",
+    ("postgres-gateway", "pages"),
+    prefix="postgres-",
+)
 
 
 class Project:
@@ -185,10 +205,10 @@ class Project:
         self._name = f"{name}-{os.getpid()}"
         self._env = {
             "GATEWAY_PORT": str(port), "SHARED_PORT": str(port), "POSTGRES_GATEWAY_PORT": str(port),
-            "SINGLE_PORT": str(port),
+            "SINGLE_PORT": str(port), "MODEL_PACE": str(2 * pace), "AGENT_IMAGE": IMAGES["agent"],
             "CENSUS_PACE": str(pace), "SIDECAR_IMAGE": IMAGES["sidecar"], "EXAMPLES_IMAGE": IMAGES["examples"],
         }  # fmt: skip
-        self._files = ["-f", "docker-compose.yml"]
+        self._files = ["-f", stack.file]
         if stack is POSTGRES and engine.base() != BASES[0]:
             self._files += ["-f", str(STAND_IN)]
             self._env["POSTGRES_BINARIES"] = _postgres_binaries()

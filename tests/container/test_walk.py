@@ -1,7 +1,7 @@
 """The walk of BRIDGE_DEMO.md with real containers: an agent is killed, a sidecar is killed, a sidecar is drained.
 
-Each time a stock client streams 60 pages through the gateway and gets all of them, each once, in order, on the one
-stream that it opened; where each sidecar is a host of its own, where all share one host's volume, and on Postgres.
+Each time a stock client gets its whole answer on the one stream that it opened at the gateway: an LLM agent's
+report where each sidecar is a host of its own, and 60 pages where all share one volume or Postgres.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.matrix import matrix
 
 pytestmark = pytest.mark.timeout(900)
 
-KILL_AT = 3  # early, so that the task is still running when a busy machine has found its owner
+KILL_AT = 4  # the first step after the invoice
 READY_S = 60.0
 
 
@@ -40,6 +40,26 @@ def report(capsys: pytest.CaptureFixture[str], what: str) -> None:
         sys.stdout.flush()
 
 
+def begin(walk: Walk) -> tuple[str, str]:
+    """Runs a task up to its kill. Returns the letters of its owner and of the standby."""
+    walk.begin()
+    walk.wait_for_pages(1)
+    letters = walk.at_work()
+    walk.wait_for_pages(KILL_AT)
+    return letters
+
+
+def is_green(verdict: str, calls_max: int) -> bool:
+    _, is_report, calls = verdict.partition("WALK: GREEN: invoices sent: 1, model calls paid: ")
+    return int(calls) <= calls_max if is_report else "WALK: GREEN: 60 of 60" in verdict
+
+
+@on(PEERS)
+def test_the_agents_image_lacks_our_package(project: Project) -> None:
+    look = "from importlib.util import find_spec; print(find_spec('sidecar'), find_spec('bridge'))"
+    assert project.run_in("agent-b", "python", "-c", look) == "None None\n"
+
+
 @on(PEERS)
 def test_the_image_runs_as_nobody_without_tools(project: Project, capsys: pytest.CaptureFixture[str]) -> None:
     look = "id -u; command -v pip pip3 gcc cc make; python -c 'import pip' 2>&1; touch /x /opt/dhp/x 2>&1; "
@@ -54,7 +74,7 @@ def test_the_image_runs_as_nobody_without_tools(project: Project, capsys: pytest
     assert said.split("\n")[-1].split("\0")[1].endswith("/dhp-sidecar")
     size = int(run_command(project.engine.cli, "image", "inspect", IMAGES["sidecar"], "--format", "{{.Size}}"))
     base = int(run_command(project.engine.cli, "image", "inspect", project.engine.base(), "--format", "{{.Size}}"))
-    assert size - base < 180e6
+    assert size - base < 225e6  # 43 MB of it are the files for the volume /dhp
     report(capsys, f"image: {size / 1e6:.0f} MB, of which the base {base / 1e6:.0f} MB")
 
 
@@ -99,30 +119,26 @@ def test_the_gateway_needs_tls_and_a_key(project: Project) -> None:
 @on(PEERS, SHARED)
 @pytest.mark.matrix
 def test_the_agents_container_is_killed(walk: Walk, capsys: pytest.CaptureFixture[str]) -> None:
-    walk.begin()
-    walk.wait_for_pages(KILL_AT)
-    victim, other = walk.at_work()
-    walk.kill(f"agent-{victim}")
-    cost = walk.takeover(f"agent-{other}")
+    victim, other = begin(walk)
+    walk.kill(walk.agent(victim))
+    cost = walk.takeover(walk.agent(other))
     verdict = walk.end()
     report(capsys, f"docker kill agent-{victim}: {cost}\n{verdict}")
-    assert "WALK: GREEN: 60 of 60" in verdict
+    assert is_green(verdict, calls_max=6)
     assert walk.owners()[-2:] == [f"sidecar-{victim}", f"sidecar-{other}"]
     assert cost.called < 5000
-    walk.project.start(f"agent-{victim}")
+    walk.project.start(walk.agent(victim))
     until(lambda: walk.project.ready(walk.service(victim)), READY_S, "the sidecar is ready again")
 
 
 @on(PEERS, SHARED, POSTGRES)
 def test_the_sidecars_container_is_killed(walk: Walk, capsys: pytest.CaptureFixture[str]) -> None:
-    walk.begin()
-    walk.wait_for_pages(KILL_AT)
-    victim, other = walk.at_work()
+    victim, other = begin(walk)
     walk.kill(walk.service(victim))
-    cost = walk.takeover(f"agent-{other}")
+    cost = walk.takeover(walk.agent(other))
     verdict = walk.end()
     report(capsys, f"docker kill sidecar-{victim}: {cost}\n{verdict}")
-    assert "WALK: GREEN: 60 of 60" in verdict
+    assert is_green(verdict, calls_max=7)
     assert walk.owners()[-2:] == [f"sidecar-{victim}", f"sidecar-{other}"]
     if walk.project.stack is SHARED:  # by the kernel's lock, which another container held, not by the lease
         assert (walk.moves()[-1][1], cost.called < 1500) == ("lock", True)
@@ -135,15 +151,13 @@ def test_the_sidecars_container_is_killed(walk: Walk, capsys: pytest.CaptureFixt
 @on(PEERS)
 @pytest.mark.matrix
 def test_a_stopped_sidecar_hands_over(walk: Walk, capsys: pytest.CaptureFixture[str]) -> None:
-    walk.begin()
-    walk.wait_for_pages(KILL_AT)
-    victim, other = walk.at_work()
+    victim, other = begin(walk)
     began = time.monotonic()
     run_command(walk.project.engine.cli, "stop", "-t", "35", walk.project.container(walk.service(victim)))
     took = time.monotonic() - began
     verdict = walk.end()
     report(capsys, f"docker stop sidecar-{victim}: gone after {took:.1f} s\n{verdict}")
-    assert "WALK: GREEN: 60 of 60" in verdict
+    assert is_green(verdict, calls_max=6)
     assert walk.project.inspect(walk.service(victim))["State"]["ExitCode"] == 0
     assert walk.owners()[-1] == f"sidecar-{other}"
     walk.project.start(walk.service(victim))
@@ -156,7 +170,7 @@ def test_every_journal_verifies(project: Project) -> None:
         assert project.run_in(service, "dhp-sidecar", "verify")
     if project.stack is POSTGRES:
         for service in project.stack.sidecars:
-            assert not project.run_in(service, "ls", "-A", "/var/lib/dhp-sidecar")
+            assert set(project.run_in(service, "ls", "-A", "/var/lib/dhp-sidecar").split()) <= {"record"}
 
 
 @on(PEERS)

@@ -1,4 +1,4 @@
-"""One walk: a client that streams a census through the gateway, and what can be measured around it.
+"""One walk: a client that streams a report or a census through the gateway, and what can be measured around it.
 
 All times are the machine's monotonic clock, which its containers share: of the command that kills, of the death
 (told by the kernel), of the message's arrival at the other agent (written down by that agent) and of the client's
@@ -19,6 +19,7 @@ from tests.container.engine import Project, monotonic_lines
 
 WALK_S = 90.0
 POLL_S = 0.02
+PROGRESS = ("page ", "step ")
 
 
 def until(condition: Callable[[], object], within_s: float, what: str) -> None:
@@ -71,8 +72,8 @@ class Walk:
         return list(monotonic_lines(self._out.read_text(encoding="utf-8", errors="replace").splitlines()))
 
     def pages(self) -> int:
-        """How many pages the client has."""
-        return sum(said.startswith("page ") for _, said in self.said())
+        """How many pages, or steps of a report, the client has."""
+        return sum(said.startswith(PROGRESS) for _, said in self.said())
 
     def wait_for_pages(self, count: int) -> None:
         """Wait until the client has so many pages."""
@@ -120,6 +121,10 @@ class Walk:
         """The service of a sidecar."""
         return f"{self.project.stack.sidecar}{letter}"
 
+    def agent(self, letter: str) -> str:
+        """The service of an agent."""
+        return f"{self.project.stack.prefix}agent-{letter}"
+
     def kill(self, service: str) -> None:
         """``docker kill``."""
         self.killed = self.project.kill(service)
@@ -132,7 +137,7 @@ class Walk:
         called = self._called(other_agent, died)[0]
 
         def shown() -> list[float]:
-            return [at for at, what in self.said() if what.startswith("page ") and at > called]
+            return [at for at, what in self.said() if what.startswith(PROGRESS) and at > called]
 
         until(shown, 30, "the client has its next page")
         return Takeover((died - said) * 1000, (called - died) * 1000, (shown()[0] - died) * 1000)

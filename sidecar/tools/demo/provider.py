@@ -99,11 +99,12 @@ class Request(BaseHTTPRequestHandler):
 def main(argv: Sequence[str] | None = None) -> None:
     """Serves until Ctrl-C."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--port", type=int, default=9190, help="default 9190")
     parser.add_argument("--pace", type=float, default=0.02, help="seconds a word, default 0.02")
     parser.add_argument("--model", default=Provider.model, help="the name in its answers, which sets their price")
     args = parser.parse_args(argv)
-    with Provider(("127.0.0.1", args.port), args.pace) as server, suppress(KeyboardInterrupt):
+    with Provider((args.host, args.port), args.pace) as server, suppress(KeyboardInterrupt):
         server.model = args.model
         server.serve_forever()
 

@@ -1,0 +1,111 @@
+"""The services that the agents in ``agents/`` use. They count each step, and can hold its answer back."""
+
+import json
+import secrets
+import ssl
+import threading
+from collections import defaultdict
+from contextlib import ExitStack, contextmanager, suppress
+from http.server import BaseHTTPRequestHandler
+from socketserver import StreamRequestHandler, ThreadingTCPServer
+
+from sidecar.net.certs import Authority
+from sidecar.testing.postgres import PostgresServer
+from tests.integration.support.mail_server import mail_server
+
+STEPS = ("plan", "command", "payment", "summary")
+
+
+class World:
+    """A model and a payment service behind a private CA, Postgres, a mail server, and a port for commands.
+
+    Attributes:
+        answers: by step and order, one for each time that the step has arrived. No two are equal.
+        prompts: by order, the model's earlier answers that its last call has shown.
+        env: tells an agent the addresses.
+    """
+
+    def __init__(self, postgres, mail):
+        self.postgres, self._mail = postgres, mail
+        self.authority = Authority.create("shop")
+        self.answers, self.prompts, self._held = defaultdict(list), {}, {}
+        self.env = {"DATABASE_URL": postgres.url(), "MAIL_PORT": str(mail.ports["plain"])}
+        postgres.query("CREATE TABLE orders (name text)")
+
+    def hold(self, step, order):
+        self._held[step, order] = threading.Event()
+
+    def release(self):
+        for each in self._held.values():
+            each.set()
+
+    def answer(self, step, order):
+        self.answers[step, order].append(text := f"{step}-{secrets.token_hex(4)}.")
+        if held := self._held.get((step, order)):
+            held.wait()
+        return text
+
+    def counts(self, order):
+        """How often each step of an order has happened."""
+        inserts = self.postgres.query("SELECT name FROM orders").count((order,))
+        answered = {step: len(self.answers[step, order]) for step in STEPS}
+        return answered | {"insert": inserts, "mail": self._mail.subjects.count(order)}
+
+    def last_answers(self, order, *steps):
+        return [self.answers[step, order][-1] for step in steps]
+
+
+class Api(BaseHTTPRequestHandler):
+    def do_POST(self):
+        world, request = self.server.world, json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if self.path == "/payments":
+            answer = {"receipt": world.answer("payment", request["order"])}
+        else:
+            step, order = request["messages"][-1]["content"].split()
+            world.prompts[order] = [each["content"] for each in request["messages"][1::2]]
+            message = {"role": "assistant", "content": world.answer(step, order)}
+            answer = {"object": "chat.completion", "choices": [{"message": message, "finish_reason": "stop"}]}
+        body = json.dumps(answer).encode()
+        with suppress(OSError):  # the caller was killed
+            self.send_response_only(200)
+            self.send_header("Content-Type", "application/json")
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+
+class Shipping(StreamRequestHandler):
+    def handle(self):
+        self.server.world.answer("command", self.rfile.readline().decode().strip())
+        with suppress(OSError):
+            self.wfile.write(b"shipped\n")
+
+
+@contextmanager
+def _serving(world, handler, tls=None):
+    with ThreadingTCPServer(("127.0.0.1", 0), handler) as server:
+        server.world, server.daemon_threads = world, True
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield server.server_address[1]
+        finally:
+            world.release()
+            server.shutdown()
+
+
+@contextmanager
+def running_world(directory):
+    """Yields a ``World``."""
+    with ExitStack() as stack:
+        postgres = stack.enter_context(PostgresServer({"fsync": "off"}))
+        world = World(postgres, stack.enter_context(mail_server(directory)))
+        pair = world.authority.issue("api", ["127.0.0.1"])
+        (directory / "api.pem").write_bytes(pair.cert + pair.key)
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(directory / "api.pem")
+        world.env["API_URL"] = f"https://127.0.0.1:{stack.enter_context(_serving(world, Api, tls))}"
+        port = stack.enter_context(_serving(world, Shipping))
+        world.env["SHIP"] = f'exec 3<>/dev/tcp/127.0.0.1/{port} && echo "$0" >&3 && read -r <&3'
+        yield world
