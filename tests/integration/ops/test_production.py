@@ -18,6 +18,7 @@ from tests.integration.support.commands import command
 from tests.integration.support.processes import ROOT
 
 PAGE = (ROOT / "docs" / "production.md").read_text(encoding="utf-8")
+ATTACH = "/var/lib/dhp-attach"
 
 
 def topics(output, severity="gap"):
@@ -37,28 +38,33 @@ def turn_on_tls(server, directory):
 
 
 @pytest.mark.skipif(not (shutil.which("curl") and shutil.which("promtool")), reason="needs curl and promtool")
-async def test_the_page_leads_to_a_deployment_without_gaps(stage, postgres_server, tmp_path):
+async def test_the_page_leads_to_a_deployment_without_gaps(postgres_server, tmp_path):
     (home := tmp_path / "home").mkdir()
     turn_on_tls(postgres_server, home)
     shutil.copy(ROOT / "deploy/monitoring/alerts.yaml", home)
-    agent = stage.start_agent([sys.executable, "-m", "examples.echo", "--port", "{port}"])
-    page = PAGE.replace("0.0.0.0", "127.0.0.1").replace("http://127.0.0.1:9000", agent.url)
-    for name, kind in (("sidecar.toml", "toml"), ("prometheus.yml", "yaml")):
-        (home / name).write_text(re.search(rf"```{kind}\n([^`]+)", page)[1])
-    ports = {host: (free_port(), free_port()) for host in "ab"}
+    page = PAGE.replace("0.0.0.0", "127.0.0.1")
+    (home / "prometheus.yml").write_text(re.search(r"```yaml\n([^`]+)", page)[1])
+    ports = {host: [str(free_port()) for _ in range(4)] for host in "ab"}
+    for host, (*_, agent) in ports.items():
+        options = re.search(r"```toml\n([^`]+)", page)[1].replace("9000", agent)
+        (home / f"{host}.toml").write_text(options.replace(ATTACH, str(tmp_path / host)))
     script = ["set -e -o pipefail"]
     for block in re.findall(r"```console\n([^`]+)", PAGE):
         for host in "ba" if "$HOST" in block else "a":  # both hosts are this one, with ports of their own
-            port, control = map(str, ports[host])
+            port, control, record, agent = ports[host]
             script.append(
                 f"HOST={host}.example; export DHP_SIDECAR_PORT={port} DHP_SIDECAR_CONTROL_PORT={control}"
             )
             lines = re.sub(r"(?m)^\$ ", "", block).replace("8470", port).replace("8472", control)
+            lines = lines.replace("sidecar.toml", f"{host}.toml --record-port {record}")
+            lines = lines.replace(ATTACH, str(tmp_path / host))
+            lines = lines.replace("agent.py", f"-m examples.echo --port {agent}")
             lines = re.sub(r"(https://|--host )(a\.example|\$HOST)", r"\g<1>127.0.0.1", lines)
             script.append(lines.replace("db.example", f"127.0.0.1:{postgres_server.port}"))
     env = {
         "PATH": f"{Path(sys.executable).parent}:{find_binaries()}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT),
         "HOME": str(home), "ADMIN_URL": postgres_server.url(), "DHP_SIDECAR_GRPC_PORT": "0",
+        "RUNTIME_DIRECTORY": str(tmp_path),
     }  # fmt: skip
     with postgres_server.standby(synchronous=True), (tmp_path / "output").open("w") as output:
         shell = await asyncio.create_subprocess_exec(
@@ -79,6 +85,8 @@ async def test_the_page_leads_to_a_deployment_without_gaps(stage, postgres_serve
     shown = (tmp_path / "output").read_text()
     assert shell.returncode == 0, shown[-3000:]
     assert (topics(shown), topics(shown, "warning")) == (set(), {"agent"})
+    assert "runs as the sidecar's user" in shown
+    assert "a re-run repeats" not in shown
 
 
 @pytest.mark.matrix
