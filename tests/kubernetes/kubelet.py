@@ -1,7 +1,8 @@
 """Runs the pods of rendered manifests as local processes, in the order in which the kubelet starts and stops them.
 
 Commands, variables, mounted Secrets, probes and hooks come from the manifests. Only places are translated: a mount
-becomes a directory, and each port of a pod a free port on loopback.
+becomes a directory, and each port of a pod a free port on loopback. ``exec --attach`` stands in for ``attach.so``,
+which only the image has.
 """
 
 from __future__ import annotations
@@ -18,8 +19,9 @@ from sidecar.config import load, validate_for_run
 from sidecar.testing import Process, free_port, wait_for
 from tests.kubernetes.tools import named, workloads
 
-PORTS = {"PORT": 8470, "CONTROL_PORT": 8472, "PEER_PORT": 8473, "GRPC_PORT": 8474}
+PORTS = {"PORT": 8470, "CONTROL_PORT": 8472, "PEER_PORT": 8473, "GRPC_PORT": 8474, "RECORD_PORT": 8475}
 AGENT_PORT = 9000
+IMAGE_VARIABLES = {"DHP_SIDECAR_RECORD__DIRECTORY": "/var/lib/dhp-sidecar/record"}
 PATH = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
 
@@ -86,7 +88,9 @@ class Pod:
         await wait_for(started, 60)
 
     def start_agent(self, *more_arguments):
-        self._start(self.agent, [*self.agent["command"], *more_arguments])
+        library = self._variables(self.agent).get("LD_PRELOAD")
+        keeper = ["dhp-sidecar", "exec", "--attach", str(Path(library).parent), "--"] if library else []
+        self._start(self.agent, [*keeper, *self.agent["command"], *more_arguments])
 
     async def passes(self, probe):
         return await self._get(self.sidecar[probe]["httpGet"]) == 200
@@ -128,6 +132,7 @@ class Pod:
     def _start(self, container, command, suffix=""):
         env = {name: self._on_loopback(value) for name, value in self._variables(container).items()}
         env |= {f"DHP_SIDECAR_{name}": str(self.ports[port]) for name, port in PORTS.items()} | {"PATH": PATH}
+        env.pop("LD_PRELOAD", None)
         name = container["name"] + suffix
         process = Process(f"{self.name}-{name}", map(self._on_loopback, command), env, self.stage.directory, "")
         self.processes[name] = process
@@ -135,7 +140,7 @@ class Pod:
         return process
 
     def _variables(self, container):
-        env = {}
+        env = dict(IMAGE_VARIABLES) if container is self.sidecar else {}
         for source in container.get("envFrom", ()):
             env |= named(self.objects, "ConfigMap", source["configMapRef"]["name"])["data"]
         for entry in container.get("env", ()):
@@ -152,7 +157,8 @@ class Pod:
         for mount in container.get("volumeMounts", ()):
             if mount["mountPath"] != "/tmp":
                 directory = str(self.stage.directory / self.name / mount["name"])
-                env = {name: value.replace(mount["mountPath"], directory) for name, value in env.items()}
+                path = rf"(^|(?<=:///)){mount['mountPath']}(?=/|$)"
+                env = {name: re.sub(path, directory, value) for name, value in env.items()}
         return env
 
     def _on_loopback(self, text):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import secrets
@@ -13,6 +14,7 @@ import yaml
 import sidecar
 from sidecar.config import load
 from tests.architecture.sources import ROOT
+from tests.hosts.support.release import checked_out
 from tests.kubernetes.tools import CHART, EXAMPLE, api_server, named, workloads
 from tests.matrix import matrix
 
@@ -22,7 +24,8 @@ POSTGRES = {"shape": "postgres", "postgres": {"url": "postgresql://dhp:pass%22wo
 AUTOSCALED = POSTGRES | {"autoscaling": {"enabled": True}, "options": {"queue": {"running_max": 4}}}
 EVERYTHING = {
     "agent": {
-        "image": "registry.example/agent:1", "port": 8080, "args": ["--serve"],
+        "image": "registry.example/agent:1", "port": 8080, "args": ["--serve"], "attach": True,
+        "envFrom": [{"secretRef": {"name": "own"}}],
         "env": [{"name": "OPENAI_BASE_URL", "value": "http://127.0.0.1:8475/openai"}],
         "volumeMounts": [{"name": "scratch", "mountPath": "/tmp"}],
         "lifecycle": {"preStop": {"exec": {"command": ["/own-hook"]}}},
@@ -177,3 +180,130 @@ def test_the_guides_first_command_installs_the_chart(server, namespace):
     server.run(*(str(CHART) if each.startswith("deploy/") else each for each in command), "-n", namespace)
     installed = server.run("kubectl", "get", "statefulset", "-n", namespace, "-o", "yaml").stdout
     assert "image: registry.example/my-agent:1" in installed
+    assert "value: /dhp/attach.so" in installed
+    assert re.search(r"DHP_SIDECAR_UNRECORDED\s+value: review", installed)
+
+
+HOOKED = {"agent": {"hook": True}, "options": {"record": {"hosts": ["api.example"]}}}
+MOUNT = {"name": "dhp-attach", "mountPath": "/dhp", "readOnly": True}
+
+
+def variables(container):
+    return {each["name"]: each.get("value") for each in container.get("env", ())}
+
+
+def agents_pod(objects):
+    return named(objects, "StatefulSet")["spec"]["template"]["spec"]
+
+
+@pytest.fixture(scope="module")
+def released_chart(tmp_path_factory):
+    return checked_out("0.4.0", tmp_path_factory, ["deploy"]) / CHART.relative_to(ROOT)
+
+
+@pytest.fixture
+def install(server, namespace):
+    """Installs or upgrades a release, and returns its agents' pod. The notes must name the value if it lacks."""
+
+    def run(values, *flags, chart=CHART):
+        done = server.run("helm", "upgrade", "-i", "a", chart, "-n", namespace, *flags, "-f", "-", given=values)
+        found = server.run("kubectl", "get", "statefulsets", "-n", namespace, "-o=json").stdout
+        pod = agents_pod(json.loads(found)["items"])
+        assert chart != CHART or attaches(pod) != ("--set agent.attach=true" in done.stdout)
+        return pod
+
+    return run
+
+
+def attaches(pod):
+    is_awaited = "DHP_SIDECAR_ATTACH" in variables(pod["initContainers"][0])
+    assert is_awaited == ("LD_PRELOAD" in variables(pod["containers"][0]))
+    return is_awaited
+
+
+def test_a_new_release_attaches_until_its_user_turns_that_off(install):
+    assert attaches(pod := install({}))
+    assert pod["containers"][0]["volumeMounts"] == [MOUNT, {"name": "agent-tmp", "mountPath": "/tmp"}]
+    assert variables(pod["containers"][0]) == {"LD_PRELOAD": "/dhp/attach.so"}
+    assert install({}, "--reuse-values") == pod
+    assert attaches(install(HOOKED))
+    with pytest.raises(AssertionError, match=r"set agent\.attach=false"):
+        install({"image": {"tag": "0.3.0"}})
+    assert not attaches(install({"agent": {"attach": False}}))
+    assert not attaches(install({}, "--reset-values"))
+
+
+@pytest.mark.parametrize("values", matrix([HOOKED, {}]))
+def test_an_upgrade_keeps_the_pod_until_one_value_attaches_it(install, released_chart, values):
+    values = values | {"image": {"tag": "own"}}
+    before = install(values, chart=released_chart)
+    assert install({}, "--reuse-values") == before
+    assert install(values) == before
+    assert attaches(after := install({"agent": {"attach": True}}, "--reuse-values"))
+    assert "dhp-hook" not in json.dumps(after)
+    assert install(values) == after
+
+
+@pytest.mark.parametrize(
+    ("values", "is_attached"),
+    [
+        (HOOKED, False),
+        ({"options": {"record": {"routes": {"a": "https://a.example"}}}}, False),
+        ({"env": [{"name": "DHP_SIDECAR_RECORD_HOSTS", "value": "a.example"}]}, False),
+        ({"options": {"no_record": True}}, False),
+        ({"image": {"tag": "0.4.0"}}, False),
+        ({"image": {"tag": "0.10.0"}, "options": {"record": {"repeatable": ["a.example"]}}}, True),
+    ],
+)
+def test_a_new_release_keeps_a_chosen_scope_and_an_older_image(server, values, is_attached):
+    flags = ("-n", "not-created-yet", "--dry-run=server", "-f", "-")
+    rendered = server.run("helm", "install", "a", CHART, *flags, given=values).stdout
+    assert ("DHP_SIDECAR_ATTACH" in rendered) == is_attached
+
+
+def test_without_a_cluster_the_chart_keeps_its_objects_and_names_the_value(tools, released_chart):
+    values = {"existingSecret": "keys", "image": {"tag": "own"}}
+    old, new = (
+        tools.run("helm", "template", each, "-f-", given=values).stdout for each in (released_chart, CHART)
+    )
+    assert agents_pod(yaml.safe_load_all(new)) == agents_pod(yaml.safe_load_all(old))
+    assert "agent.attach=true" in new
+
+
+def test_the_chart_keeps_the_agents_own_preload(tools):
+    source = {"valueFrom": {"configMapKeyRef": {"name": "own", "key": "library"}}}
+    objects = tools.template({"agent": {"attach": True, "env": [{"name": "LD_PRELOAD", **source}]}})
+    own, joined = agents_pod(objects)["containers"][0]["env"]
+    assert own["valueFrom"] == source["valueFrom"]
+    assert joined == {"name": "LD_PRELOAD", "value": f"/dhp/attach.so:$({own['name']})"}
+
+    objects = tools.template({"agent": {"attach": True, "envFrom": [{"secretRef": {"name": "own"}}]}})
+    [agent] = agents_pod(objects)["containers"]
+    assert variables(agent) == {"LD_PRELOAD": "/dhp/attach.so:$(LD_PRELOAD)"}
+    assert named(objects, "ConfigMap", agent["envFrom"][0]["configMapRef"]["name"])["data"] == {"LD_PRELOAD": ""}
+
+
+def test_the_notes_of_a_workspace_end_with_the_pod_unless_they_are_given_a_place(tools):
+    def place(workspace):
+        [container] = agents_pod(tools.template({"options": {"workspace": workspace}}))["initContainers"]
+        return variables(container)["DHP_SIDECAR_WORKSPACE__STATE_DIRECTORY"]
+
+    assert place("/work") == place({"directory": "/work"}) == "/tmp/workspaces"
+    assert place({"directory": "/work", "state_directory": "/notes"}) == "/notes"
+
+
+def test_the_component_attaches_the_first_container_and_keeps_its_own_preload(tools, tmp_path):
+    agent, other = (next(yaml.safe_load_all((EXAMPLE / "agent.yaml").read_text())) for _ in range(2))
+    other["metadata"] = {"name": "other", "labels": {"dhp-sidecar": "disabled"}}
+    containers, mount = agent["spec"]["template"]["spec"]["containers"], {"name": "own", "mountPath": "/own"}
+    containers[0] |= {"env": [{"name": "LD_PRELOAD", "value": "/own.so"}], "volumeMounts": [mount]}
+    containers.append({"name": "logs", "image": "logs"})
+    (tmp_path / "all.yaml").write_text(yaml.safe_dump_all([agent, other]))
+    components = [os.path.relpath(EXAMPLE.parent / each, tmp_path) for each in ("dhp-sidecar", "dhp-attach")]
+    (tmp_path / "kustomization.yaml").write_text(f"resources: [all.yaml]\ncomponents: {components}")
+    objects = tools.kustomize(tmp_path)
+    assert named(objects, "Deployment", "other") == other
+    assert attaches(pod := named(objects, "Deployment", "writer")["spec"]["template"]["spec"])
+    assert variables(pod["containers"][0]) == {"LD_PRELOAD": "/dhp/attach.so:/own.so"}
+    assert pod["containers"][0]["volumeMounts"] == [mount, MOUNT]
+    assert pod["containers"][1:] == containers[1:]

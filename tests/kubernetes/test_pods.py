@@ -49,6 +49,7 @@ async def test_a_deleted_pod_hands_its_task_over_without_using_an_attempt(
     stage, tools, shape, request, monkeypatch
 ):
     values = {"shape": shape, "gateway": {"replicas": 1}, "tls": {"secretName": "tls"}, "options": OPTIONS}
+    values |= {"agent": {"attach": True}}
     if shape == "postgres":
         values |= {"replicas": 2, "postgres": {"url": request.getfixturevalue("postgres_url")}}
     write_files(certs := stage.directory / "certs", ["host"], [])

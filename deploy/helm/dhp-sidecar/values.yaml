@@ -27,11 +27,15 @@ image:
   tag: ""  # default: the chart's appVersion
   pullPolicy: IfNotPresent
 
-# Your agent's container. Besides `port` and `hook`, it takes any field of a container: command, args, env, resources, probes, ...
+# Your agent's container. Besides `port`, `attach` and `hook`, it takes any field of a container: command, args, env, resources, probes, ...
 agent:
   image: ""  # default: an example agent from the sidecar's image
   port: 9000
-  # Loads the hook into a Python or Node agent, so that its calls to options.record's routes and hosts are recorded.
+  # Attaches the agent to its sidecar, which then records its calls, SQL, mail and commands.
+  # By default a new `helm install` attaches, and an upgrade changes nothing. With `helm template` or Argo CD, set it to true.
+  # If the image sets LD_PRELOAD, repeat it in `env`.
+  attach: null
+  # Without `attach`: loads the hook into a Python or Node agent, to record only options.record's routes and hosts.
   # If the image sets PYTHONPATH or NODE_OPTIONS, repeat them in `env`.
   hook: false
   securityContext: &restricted
@@ -47,7 +51,7 @@ options:
     start_timeout_s: 3600  # the agent's image is pulled only after the sidecar has started
     exit_wait_s: 3  # in case the agent is stopped without its preStop hook
 
-# How long a stopping pod waits for its tasks if no other pod is ready, and then for its clients' streams.
+# How long a stopping pod waits for the tasks that cannot move, and then for its clients' streams.
 drainSeconds: 25
 
 # How long a stopping peer goes on voting while another one is down, so that an upgrade costs no majority.

@@ -1,4 +1,5 @@
 # Adds the sidecar to the Deployments of the kustomization that lists it under `components`.
+# List ../dhp-attach after it, or a re-run repeats the agent's work.
 # ../example shows the ConfigMap and the Secret that it needs, and docs/kubernetes.md explains them.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component

@@ -7,6 +7,7 @@ resources:
 
 components:
   - ../dhp-sidecar
+  - ../dhp-attach
 
 images:
   - {name: dhp-sidecar, newName: registry.example/dhp-sidecar}
@@ -16,6 +17,7 @@ configMapGenerator:
     literals:
       - DHP_SIDECAR_AGENT=http://127.0.0.1:9000
       - DHP_SIDECAR_PUBLIC_URL=http://writer
+      - DHP_SIDECAR_UNRECORDED=review
       # Omit these two if the agent authenticates its callers.
       - DHP_SIDECAR_AUTH__MODE=token
       - DHP_SIDECAR_AUTH__TOKEN_FILE=/etc/dhp-sidecar/keys/callers

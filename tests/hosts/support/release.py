@@ -14,7 +14,7 @@ from sidecar.testing import nursery
 from tests.integration.support.forking import PRELOADED, server_with
 from tests.integration.support.processes import ROOT, Process
 
-RELEASES = {"0.1.0": "5b6cee1", "0.2.0": "e70910f1", "0.3.0": "de954d72"}
+RELEASES = {"0.1.0": "5b6cee1", "0.2.0": "e70910f1", "0.3.0": "de954d72", "0.4.0": "80073b59"}
 IMPORTED = ("sidecar.cli", "sidecar.main", "alembic.command", "alembic.autogenerate", "alembic.config")
 
 

@@ -85,3 +85,13 @@ labels:
   {{- end -}}
 {{- end -}}
 {{- end }}
+
+{{/* Not empty if `options` or `env` sets a variable DHP_SIDECAR_PATTERN. Takes (list $ pattern). */}}
+{{- define "dhp.hasOption" -}}
+{{- $values := (first .).Values -}}
+{{- $pattern := printf "^DHP_SIDECAR_(%s)$" (last .) -}}
+{{- $variables := dict -}}
+{{- include "dhp.flatten" (list $variables "DHP_SIDECAR_" $values.options) -}}
+{{- range $values.env }}{{ $_ := set $variables .name (or .value .valueFrom) }}{{ end -}}
+{{- range $name, $value := $variables }}{{ if and $value (regexMatch $pattern $name) }}true{{ end }}{{ end -}}
+{{- end }}

@@ -44,7 +44,7 @@ spec:
     {{- if include "dhp.earlierGateways" $ }}
     - {{- include "dhp.gatewaysFirst" $ | nindent 6 }}
     {{- end }}
-    {{- if $.Values.agent.hook }}
+    {{- if and $.Values.agent.hook (not (include "dhp.attaches" $)) }}
     - {{- include "dhp.hook" $ | nindent 6 }}
     {{- end }}
   containers:
@@ -63,7 +63,9 @@ spec:
     {{- end }}
     {{- if eq $component "agent" }}
     - {name: agent-tmp, emptyDir: {}}
-    {{- if $.Values.agent.hook }}
+    {{- if include "dhp.attaches" $ }}
+    - {name: dhp-attach, emptyDir: {}}
+    {{- else if $.Values.agent.hook }}
     - {name: dhp-hook, emptyDir: {}}
     {{- end }}
     {{- end }}
@@ -116,6 +118,9 @@ volumeMounts:
   - {name: dhp-data, mountPath: /var/lib/dhp-sidecar}
   - {name: dhp-tmp, mountPath: /tmp}
   - {name: dhp-keys, mountPath: /etc/dhp-sidecar/keys, readOnly: true}
+  {{- if and (eq (last .) "agent") (include "dhp.attaches" $) }}
+  - {name: dhp-attach, mountPath: /dhp}
+  {{- end }}
   {{- if $.Values.tls.secretName }}
   - {name: dhp-tls, mountPath: /etc/dhp-sidecar/tls, readOnly: true}
   {{- end }}
@@ -195,6 +200,11 @@ volumeMounts:
   {{- $_ := set $options "gateway" true -}}
 {{- else -}}
   {{- $_ := set $options "agent" (printf "http://127.0.0.1:%d" (int $.Values.agent.port)) -}}
+  {{- if include "dhp.attaches" $ }}{{ $_ := set $options "attach" "/dhp" }}{{ end -}}
+  {{- if and (include "dhp.hasOption" (list $ "WORKSPACE(__DIRECTORY)?")) (not (include "dhp.hasOption" (list $ "WORKSPACE_+STATE_DIRECTORY"))) -}}
+    {{- /* Not on a peer's volume: with notes that outlast the pod, the next pod's files could pass for a person's edits. */ -}}
+    {{- $_ := set $options "workspace.state_directory" "/tmp/workspaces" -}}
+  {{- end -}}
 {{- end -}}
 {{- if eq $.Values.shape "peers" -}}
   {{- $_ := set $options "store" "sqlite:////var/lib/dhp-sidecar/journal.db" -}}
@@ -245,7 +255,7 @@ volumeMounts:
 {{- end }}
 
 {{- define "dhp.agent" -}}
-{{- $agent := omit .Values.agent "port" "hook" | deepCopy -}}
+{{- $agent := omit .Values.agent "port" "attach" "hook" | deepCopy -}}
 {{- if not $agent.image -}}
   {{- $command := list "python" "-m" "sidecar.tools.demo.slow_writer" "--pace" "0.2" "--port" (toString .Values.agent.port) -}}
   {{- $_ := merge $agent (dict "image" (include "dhp.image" .) "imagePullPolicy" .Values.image.pullPolicy "command" $command) -}}
@@ -254,7 +264,9 @@ volumeMounts:
   {{- /* Holds the agent's SIGTERM back until the sidecar has handed its tasks over. */ -}}
   {{- $_ := merge $agent (dict "lifecycle" (dict "preStop" (dict "httpGet" (include "dhp.get" "/drained" | fromYaml)))) -}}
 {{- end -}}
-{{- if .Values.agent.hook -}}
+{{- if include "dhp.attaches" . -}}
+  {{- include "dhp.attachAgent" (list . $agent) -}}
+{{- else if .Values.agent.hook -}}
   {{- $_ := set $agent "env" (include "dhp.hookedEnv" . | fromJson).env -}}
   {{- $mount := dict "name" "dhp-hook" "mountPath" "/dhp-hook" "readOnly" true -}}
   {{- $_ := set $agent "volumeMounts" (append ($agent.volumeMounts | default list) $mount) -}}

@@ -8,6 +8,9 @@
 {{- if int (include "dhp.voterWaitSeconds" (list . "agent")) }}
 {{- include "dhp.requireEarlierVoters" . }}
 {{- end }}
+{{- if not (include "dhp.attaches" .) }}
+# The agent does not attach, because {{ include "dhp.whyUnattached" . }}. To record all its work, set agent.attach=true.
+{{- end }}
 apiVersion: apps/v1
 kind: {{ $peers | ternary "StatefulSet" "Deployment" }}
 metadata: {{- include "dhp.metadata" (list . "") | nindent 2 }}
@@ -36,3 +39,12 @@ spec:
   strategy:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   {{- end }}
+{{- if and (include "dhp.attaches" .) .Values.agent.envFrom }}
+---
+{{- /* The agent's envFrom may set LD_PRELOAD. If nothing did, Kubernetes would leave $(LD_PRELOAD) unexpanded. */}}
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "dhp.metadata" (list . "-preload") | nindent 2 }}
+data:
+  LD_PRELOAD: ""
+{{- end }}

@@ -1,7 +1,9 @@
 apiVersion: v1
 kind: Service
 metadata: {{- include "dhp.metadata" (list . "") | nindent 2 }}
-  {{- with .Values.service.annotations }}
+  {{- $annotations := .Values.service.annotations | default dict | deepCopy }}
+  {{- if include "dhp.attaches" . }}{{ $_ := set $annotations "dhp-sidecar/attached" "true" }}{{ end }}
+  {{- with $annotations }}
   annotations: {{ toJson . }}
   {{- end }}
 spec:
