@@ -7,12 +7,14 @@ import threading
 from collections import defaultdict
 from contextlib import ExitStack, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler
+from pathlib import Path
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 
 from sidecar.net.certs import Authority
 from sidecar.testing.postgres import PostgresServer
 from tests.integration.support.mail_server import mail_server
 
+LOOPBACK = "127.0.0.1"
 STEPS = ("plan", "command", "payment", "summary")
 
 
@@ -22,22 +24,26 @@ class World:
     Attributes:
         answers: by step and order, one for each time that the step has arrived. No two are equal.
         prompts: by order, the model's earlier answers that its last call has shown.
+        callers: by order, the address from which that call has come.
         env: tells an agent the addresses.
     """
 
-    def __init__(self, postgres, mail):
-        self.postgres, self._mail = postgres, mail
+    def __init__(self, postgres, mail, host):
+        self.postgres, self._mail, self.host, self.callers = postgres, mail, host, {}
         self.authority = Authority.create("shop")
         self.answers, self.prompts, self._held = defaultdict(list), {}, {}
-        self.env = {"DATABASE_URL": postgres.url(), "MAIL_PORT": str(mail.ports["plain"])}
+        self.env = {"MAIL_HOST": host, "MAIL_PORT": str(mail.ports["plain"])}
+        self.env["DATABASE_URL"] = postgres.url().replace(LOOPBACK, host)
         postgres.query("CREATE TABLE orders (name text)")
 
     def hold(self, step, order):
         self._held[step, order] = threading.Event()
 
-    def release(self):
-        for each in self._held.values():
-            each.set()
+    def release(self, only=None):
+        """Sends the answers that are held back, of all orders or of one."""
+        for (_, order), each in self._held.items():
+            if only in (None, order):
+                each.set()
 
     def answer(self, step, order):
         self.answers[step, order].append(text := f"{step}-{secrets.token_hex(4)}.")
@@ -62,6 +68,7 @@ class Api(BaseHTTPRequestHandler):
             answer = {"receipt": world.answer("payment", request["order"])}
         else:
             step, order = request["messages"][-1]["content"].split()
+            world.callers[order] = self.client_address[0]
             world.prompts[order] = [each["content"] for each in request["messages"][1::2]]
             message = {"role": "assistant", "content": world.answer(step, order)}
             answer = {"object": "chat.completion", "choices": [{"message": message, "finish_reason": "stop"}]}
@@ -83,7 +90,7 @@ class Shipping(StreamRequestHandler):
 
 @contextmanager
 def _serving(world, handler, tls=None):
-    with ThreadingTCPServer(("127.0.0.1", 0), handler) as server:
+    with ThreadingTCPServer((world.host, 0), handler) as server:
         server.world, server.daemon_threads = world, True
         if tls:
             server.socket = tls.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
@@ -96,16 +103,20 @@ def _serving(world, handler, tls=None):
 
 
 @contextmanager
-def running_world(directory):
-    """Yields a ``World``."""
+def running_world(directory, host=LOOPBACK):
+    """Yields a ``World`` that listens at an address of this machine."""
     with ExitStack() as stack:
-        postgres = stack.enter_context(PostgresServer({"fsync": "off"}))
-        world = World(postgres, stack.enter_context(mail_server(directory)))
-        pair = world.authority.issue("api", ["127.0.0.1"])
+        settings = {"fsync": "off", "listen_addresses": ",".join({LOOPBACK, host})}
+        postgres = stack.enter_context(PostgresServer(settings))
+        if host != LOOPBACK:
+            Path(postgres.query("SHOW hba_file")[0][0]).write_text("host all all all scram-sha-256")
+            postgres.restart()
+        world = World(postgres, stack.enter_context(mail_server(directory, host)), host)
+        pair = world.authority.issue("api", [host])
         (directory / "api.pem").write_bytes(pair.cert + pair.key)
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(directory / "api.pem")
-        world.env["API_URL"] = f"https://127.0.0.1:{stack.enter_context(_serving(world, Api, tls))}"
+        world.env["API_URL"] = f"https://{host}:{stack.enter_context(_serving(world, Api, tls))}"
         port = stack.enter_context(_serving(world, Shipping))
-        world.env["SHIP"] = f'exec 3<>/dev/tcp/127.0.0.1/{port} && echo "$0" >&3 && read -r <&3'
+        world.env["SHIP"] = f'exec 3<>/dev/tcp/{host}/{port} && echo "$0" >&3 && read -r <&3'
         yield world

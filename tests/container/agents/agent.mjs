@@ -9,7 +9,7 @@ import express from 'express';
 import nodemailer from 'nodemailer';
 import pg from 'pg';
 
-const { PORT, API_URL, DATABASE_URL, MAIL_PORT, SHIP } = process.env;
+const { PORT, API_URL, DATABASE_URL, MAIL_HOST, MAIL_PORT, SHIP } = process.env;
 const { model } = globalThis.shopSettings; // loaded through NODE_OPTIONS
 const conversations = {};
 
@@ -31,7 +31,7 @@ async function book(order) {
   const database = new pg.Client(DATABASE_URL);
   await database.connect();
   await database.query('INSERT INTO orders VALUES ($1)', [order]).finally(() => database.end());
-  const mail = nodemailer.createTransport({ host: '127.0.0.1', port: MAIL_PORT, ignoreTLS: true });
+  const mail = nodemailer.createTransport({ host: MAIL_HOST, port: MAIL_PORT, ignoreTLS: true });
   await mail.sendMail({ from: 'shop@shop.test', to: 'ada@shop.test', subject: order, text: 'Thank you.' });
 }
 

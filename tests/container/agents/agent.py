@@ -37,7 +37,7 @@ async def ask(messages, text):
 def book(order):
     with psycopg.connect(os.environ["DATABASE_URL"]) as database:
         database.execute("INSERT INTO orders VALUES (%s)", [order])
-    with smtplib.SMTP("127.0.0.1", int(os.environ["MAIL_PORT"]), "shop.test") as mail:
+    with smtplib.SMTP(os.environ["MAIL_HOST"], int(os.environ["MAIL_PORT"]), "shop.test") as mail:
         mail.sendmail("shop@shop.test", "ada@shop.test", f"Subject: {order}\r\n\r\nThank you.")
 
 

@@ -58,7 +58,7 @@ class MailServer:
             await asyncio.Event().wait()
         return f"250 queued as {len(self.mails)}"
 
-    async def listen(self, tls):
+    async def listen(self, tls, host):
         from aiosmtpd.lmtp import LMTP
         from aiosmtpd.smtp import SMTP, AuthResult
 
@@ -76,7 +76,7 @@ class MailServer:
             ("tls", lambda: session(SMTP), tls),
             ("lmtp", lambda: session(LMTP), None),
         ):
-            self.listeners.append(await self.loop.create_server(make, "127.0.0.1", 0, ssl=context))
+            self.listeners.append(await self.loop.create_server(make, host, 0, ssl=context))
             self.ports[name] = self.listeners[-1].sockets[0].getsockname()[1]
 
     def stop_listening(self):
@@ -98,17 +98,17 @@ class MailServer:
 
 
 @contextmanager
-def mail_server(directory: Path):
+def mail_server(directory: Path, host="127.0.0.1"):
     """Yields a running ``MailServer``."""
     if (packages := str(overlay(PINS))) not in sys.path:
         sys.path.append(packages)
-    pair = Authority.create("mail").issue("mail", ["127.0.0.1"])
+    pair = Authority.create("mail").issue("mail", [host])
     (directory / "mail.pem").write_bytes(pair.cert + pair.key)
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(directory / "mail.pem")
     server = MailServer()
     (thread := threading.Thread(target=server.loop.run_forever, daemon=True)).start()
-    asyncio.run_coroutine_threadsafe(server.listen(tls), server.loop).result()
+    asyncio.run_coroutine_threadsafe(server.listen(tls, host), server.loop).result()
     try:
         yield server
     finally:

@@ -113,7 +113,7 @@ class Component:
             {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "dhp-sidecar"}, "stringData": keys}
         )
 
-    def apply(self, image="", source=DEPLOY, agent=None, variables=(), components=()):
+    def apply(self, image="", source=DEPLOY, agent=None, variables=(), components=None):
         """Applies the example of a source tree, with some fields of its agent's container replaced."""
         shutil.copytree(source / "kustomize", self.directory.parent, dirs_exist_ok=True)
         file, values = self.directory / "kustomization.yaml", image_values(image or setting("IMAGE"))
@@ -121,7 +121,9 @@ class Component:
         kustomization["images"] = [
             {"name": "dhp-sidecar", "newName": values["repository"], "newTag": values["tag"]}
         ]
-        kustomization["components"] += components
+        if components is not None:  # the agent is not attached, so every re-run would need a review
+            kustomization["components"][1:] = components
+            kustomization["configMapGenerator"][0]["literals"].remove("DHP_SIDECAR_UNRECORDED=review")
         lease = [f"DHP_SIDECAR_LEASE__TTL_MS={LEASE_MS}"] if LEASE_MS else []
         kustomization["configMapGenerator"][0]["literals"] += [*lease, *variables]
         pod = {

@@ -112,11 +112,11 @@ class Loaded:
 
 
 class Disruptions(Loaded):
-    def test_a_killed_agent_container(self, deployment, load):
+    def test_a_killed_agent(self, deployment, load):
         pod, namespace = busy_pod(deployment), deployment.namespace
-        kill = ("sh", "-c", "kill -KILL $(cat /tmp/pid)")
-        namespace.kubectl("exec", pod, "-c", deployment.agent_container, "--", *kill, check=False)
-        until(lambda: namespace.get("pod", pod)["status"]["containerStatuses"][0]["restartCount"], "a restart")
+        shell = ("exec", pod, "-c", deployment.agent_container, "--", "sh", "-c")
+        killed = namespace.kubectl(*shell, "cat /tmp/pid; kill -KILL $(cat /tmp/pid)")
+        until(lambda: namespace.kubectl(*shell, "cat /tmp/pid") != killed, "its keeper starts it again")
         load.assert_unharmed("a killed agent")
 
     def test_a_deleted_pod(self, deployment, load):

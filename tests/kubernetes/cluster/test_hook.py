@@ -61,7 +61,7 @@ def assert_paid_once(deployment):
 def test_the_chart_loads_the_hook(namespace):
     with database(namespace) as url:
         release = Release(namespace, url)
-        release.apply(replicas=0, gateway={"enabled": False})  # for its keys
+        release.apply(replicas=0, agent={"attach": False}, gateway={"enabled": False})  # for its keys
         address, agent = start_tools(release)
         record = {"routes": {"shop": f"http://{address}/shop"}, "hosts": [address]}
         options = release.values.get("options", {}) | {"record": record}
