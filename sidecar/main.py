@@ -755,7 +755,14 @@ def _keepers(
     async def spared() -> set[int]:
         return await proxy.commands.spared() if proxy and proxy.commands else set()
 
-    services = Services(sidecar.link, sidecar.supervisor.crash_guard.agent_exited, serving, before_start, spared)
+    services = Services(
+        sidecar.link,
+        sidecar.supervisor.crash_guard.agent_exited,
+        serving,
+        before_start,
+        spared,
+        sidecar.agent.workers,
+    )
     env = for_agent(config, os.environ)
     if proxy is None:
         return Launcher(config, env, services)

@@ -47,6 +47,7 @@ GROUPS = {
         "database drivers": partial(overlay, INTEGRATION / "databases" / "drivers.txt"),
         "Node drivers": partial(environments.node_modules, INTEGRATION / "local" / "node_drivers"),
         "event loops": partial(overlay, INTEGRATION / "databases" / "loops.txt"),
+        "gunicorn": partial(overlay, INTEGRATION / "workers" / "gunicorn.txt"),
         "mail server": partial(overlay, INTEGRATION / "support" / "aiosmtpd.txt"),
         "lowest SDK": partial(overlay, INTEGRATION / "compat" / "lowest_sdk.txt"),
     },

@@ -168,6 +168,7 @@ class AgentHttpClient:
         redirects: the agent's other known addresses.
         pacer: batches the reads of its streams.
         suspended: new connections are refused, because the address is not the agent's at the moment.
+        marks: further headers for A2A requests and probes.
     """
 
     def __init__(self, address: AgentAddress, settings: AgentSettings) -> None:
@@ -180,6 +181,7 @@ class AgentHttpClient:
         self._refused = False
         self.pool: Pool | None = None
         self.suspended = False
+        self.marks: dict[str, str] = {}
         self.pacer = ReadPacer()
 
     def move(self, address: AgentAddress) -> None:
@@ -280,7 +282,9 @@ class AgentHttpClient:
     def headers(self, view: CardView, headers: Mapping[str, str], version: str) -> dict[str, str]:
         """Builds a request's headers from the client's end-to-end headers."""
         credentials = self.credentials_for(headers)
-        return request_headers(headers, durable=view.durable, credentials=credentials, version=version)
+        return (
+            request_headers(headers, durable=view.durable, credentials=credentials, version=version) | self.marks
+        )
 
     def credentials_for(self, headers: Mapping[str, str]) -> Mapping[str, str]:
         """Returns the sidecar's own credentials for a request with these headers.

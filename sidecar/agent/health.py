@@ -94,6 +94,8 @@ class AgentMonitor:
                 pauses = backoff(settings.retry_min_s, settings.retry_max_s)
                 await asyncio.sleep(_REREAD_GAP_S)
                 await wait_for_event(self._recheck, settings.watch_s)
+                while not self._recheck.is_set() and await self._is_unchanged():
+                    await wait_for_event(self._recheck, settings.watch_s)
             else:
                 await asyncio.sleep(next(pauses) * random.uniform(0.5, 1.0))  # noqa: S311
 
@@ -153,6 +155,10 @@ class AgentMonitor:
     async def _is_reachable(self, view: CardView) -> bool:  # noqa: ARG002
         """Returns whether the chosen interface accepts connections. Checked only after a refusal or timeout."""
         return True
+
+    async def _is_unchanged(self) -> bool:
+        """Returns whether the agent is known to serve as before, so that its card need not be read."""
+        return False
 
     async def _choose(self, found: FoundCard) -> Endpoint:
         if self.chosen is not None and self.chosen.update(found):

@@ -6,10 +6,14 @@ import time
 from collections.abc import Callable
 
 from sidecar.agent import AgentSettings, HttpAgentLink
+from sidecar.agent.address import loopback_port
 from sidecar.agent.card import CardSearch
+from sidecar.agent_side import workers
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
 
+UNCOUNTED_HEADER = "dhp-uncounted"
+"""Has the hook keep a request out of a worker's limit, unless it is a client's message in a first run."""
 _STARTING = "the agent is starting"
 _UNKNOWN_URL = "http://127.0.0.1"  # never called
 
@@ -31,6 +35,7 @@ class LaunchedLink(HttpAgentLink):
         self.side, self._absence = side, _STARTING
         self.reason, self.is_hung, self.code = _STARTING, False, ""
         self._http.suspended = True
+        self._workers: set[int] = set()
         self.refused_at = time.time_ns() // 1_000_000  # unless a memo says otherwise, the process is new
 
     @property
@@ -50,8 +55,25 @@ class LaunchedLink(HttpAgentLink):
     def detach(self, reason: str = _STARTING) -> None:
         """Notes that the agent's process has ended."""
         self._http.suspended, self.is_hung, self._absence = True, False, reason
-        self.refused_at = time.time_ns() // 1_000_000
+        self.renew()
         self._lose(self._absence)
+
+    def renew(self) -> None:
+        """Notes that the next message reaches a process which has had none."""
+        self.refused_at = max(time.time_ns() // 1_000_000, self.refused_at + 1)
+
+    async def look_for_workers(self, port: int | None) -> bool:
+        """Asks the keeper for the workers at the agent's port. Returns whether they are the same as before."""
+        found = await self.side.ask_or(set[int](), workers.at_port, self.side.tree, port)
+        before, self._workers = self._workers, found
+        if found:
+            self._http.marks = {UNCOUNTED_HEADER: "1"}
+        return bool(found) and found == before
+
+    async def _is_unchanged(self) -> bool:
+        """A read of the card would count towards a worker's limit of requests."""
+        has_master = self.ready and bool(self._http.marks)
+        return has_master and await self.look_for_workers(loopback_port(self._served_at))
 
     async def refresh(self) -> bool:
         """Reads the card if the agent runs, and returns ``ready``."""

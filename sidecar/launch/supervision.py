@@ -24,6 +24,7 @@ from sidecar.launch.fingerprint import fingerprint
 from sidecar.launch.link import LaunchedLink
 from sidecar.launch.process import AgentProcess, Exit, Program
 from sidecar.ports import Probe
+from sidecar.runtime.agent_state.workers import WorkerWatch
 from sidecar.telemetry.context import PLAIN
 from sidecar.util.background import cancel_and_wait
 
@@ -46,6 +47,7 @@ class Services(NamedTuple):
         serving: called with a line about the agent when it first serves.
         before_start: awaited before each start, while none of the agent's processes is left.
         spared: returns the processes that outlive a dead agent, with their descendants.
+        workers: notices the end of a worker, which the command outlives.
     """
 
     link: LaunchedLink
@@ -53,6 +55,7 @@ class Services(NamedTuple):
     serving: Callable[[str], None]
     before_start: Callable[[], Awaitable[None]]
     spared: Callable[[], Awaitable[Collection[int]]]
+    workers: WorkerWatch
 
 
 class Supervision:
@@ -77,6 +80,19 @@ class Supervision:
         self.on_ended: Callable[[], None] = lambda: None
         self._serving_since: float | None = None
         self._return_s = RETURN_LEAST_S
+        self._must_restart = False
+        services.workers.supervisor = self
+
+    async def worker_replaced(self) -> None:
+        """See ``workers.Supervisor``. The new worker may have loaded other code."""
+        self._link.renew()
+        with suppress(KeeperLost):
+            await self._read_code()
+
+    def restart(self) -> None:
+        """See ``workers.Supervisor``."""
+        self._must_restart = True
+        self._link.detach()
 
     async def run(self, process: AgentProcess, *, is_running: bool = False) -> Exit:
         """Keeps the agent running until its keeper is gone or it has stopped, and returns its last end.
@@ -86,7 +102,7 @@ class Supervision:
             ConfigError: it is not clear which agent to serve.
         """
         while True:
-            self._serving_since = None
+            self._serving_since, self._must_restart = None, False
             try:
                 failure = None if is_running else await self._start(process)
                 end = failure or await self._follow(process)
@@ -99,10 +115,13 @@ class Supervision:
 
     async def _start(self, process: AgentProcess) -> Exit | None:
         await self._services.before_start()
-        self._link.code = await self._side.ask_as_agent(fingerprint, *self._program, self._workspace)
+        await self._read_code()
         if not (failure := await process.start(self._program)):
             log.info("started the agent", extra={"agent_pid": self._side.pid})
         return failure
+
+    async def _read_code(self) -> None:
+        self._link.code = await self._side.ask_as_agent(fingerprint, *self._program, self._workspace)
 
     async def _follow(self, process: AgentProcess) -> Exit:
         ended, serving = asyncio.create_task(process.wait()), asyncio.create_task(self._serve(time.monotonic()))
@@ -111,7 +130,8 @@ class Supervision:
             if ended.done():
                 return ended.result()
             serving.result()
-            log.warning("the agent's command still runs, but its server no longer answers; killing it")
+            problem = "its only worker has ended" if self._must_restart else "its server no longer answers"
+            log.warning("the agent's command still runs, but %s; killing it", problem)
             await process.kill(spared=self._services.spared)
             await ended
             return Exit(-signal.SIGKILL)
@@ -152,6 +172,7 @@ class Supervision:
         advice, port = [], urlsplit(located.url).port or 0
         if self._advises and not self._has_served:
             advice = await self._side.ask(start_advice, self._side.tree, port)
+        await self._link.look_for_workers(port)
         await self._link.attach(located.url)
         self._serving_since = time.monotonic()
         self.on_serving()
@@ -167,7 +188,10 @@ class Supervision:
                 log.info("%s", line, extra=PLAIN)
         while True:
             await asyncio.sleep(WATCH_S)
-            if not (self._link.ready or self.is_stopping) and not await self._returns():
+            if self.is_stopping:
+                continue
+            await self._services.workers.check()
+            if self._must_restart or not (self._link.ready or await self._returns()):
                 return
 
     async def _returns(self) -> bool:
@@ -175,7 +199,7 @@ class Supervision:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._return_s):
                 located = await self.discovery.locate(self._side, self._return_s / 2)
-                if not await self._link.attach(located.url):
+                if not (self._must_restart or await self._link.attach(located.url)):
                     await asyncio.sleep(1)  # its card is unusable, which the link has reported
                 return True
         probe = await self._link.probe()  # silence alone proves nothing: the agent may block in a long call

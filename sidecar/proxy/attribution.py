@@ -30,6 +30,7 @@ from sidecar.recording.journal import NOTE_COMMIT_S, CallRefused, fenced
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.runs import Run, Runs, Zombie, messages_of, token_of_run
 from sidecar.runtime.agent_state.traces import TraceReservations
+from sidecar.runtime.agent_state.workers import Admission
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.journals.credentials import ClientCredentials
@@ -289,7 +290,14 @@ class Attribution:
         """Returns the run with a token if it has ended a turn, and its task waits for the client."""
         return self._runs.waiting.get(token)
 
-    async def note_hook(self, token: str) -> None:
+    async def note_hook(self, token: str, pid: int) -> Admission:
+        """Takes a hook's report that its process has received a run's message. ``pid`` is 0 if it gives none."""
+        is_known = pid and self._env.is_supervised
+        admission = await self._agent.workers.admit(token, pid) if is_known else Admission.ALWAYS
+        await self._note_hooked(token)
+        return admission
+
+    async def _note_hooked(self, token: str) -> None:
         """Commits that the hook watches the process that has received an active run's message, and so all runs."""
         if token not in self._runs.active:
             return

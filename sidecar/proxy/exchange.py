@@ -414,7 +414,8 @@ class Exchange:
         ):
             await asyncio.sleep(DEATH_NOTICED_S)
             await self._run.check_parts(awaits_report=True)
-            has_died = self._run.halting or await self._shared.link.probe() is Probe.REFUSED
+            has_died = self._run.halting or await self._run.has_lost_worker()
+            has_died = has_died or await self._shared.link.probe() is Probe.REFUSED
             while self._run.is_wanted and time.monotonic() < deadline:
                 # An effect happens anyway, so its answer is worth having. A stream that the agent closed may not.
                 is_wanted = has_died or self._run.halting or (self._recording.effect and not self._streams)

@@ -56,6 +56,7 @@ from sidecar.recording.journal import CallRefused, fenced, journal_unavailable
 from sidecar.recording.values import ValueJournal
 from sidecar.records import Json
 from sidecar.runtime.agent_state.runs import HALT_S, Run
+from sidecar.runtime.agent_state.workers import Admission
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.sessions import OwnLease
 from sidecar.util.background import wait_for_event
@@ -166,13 +167,16 @@ class JournalRecorder:
         """See ``Recorder.watched_files``."""
         return run.watched_files if (run := self._run_of(token)) is not None else ()
 
-    async def note_hook(self, token: str) -> Json:
+    async def note_hook(self, token: str, pid: int = 0) -> Json:
         """See ``Recorder.note_hook``."""
-        await self._attribution.note_hook(token)
+        admission = await self._attribution.note_hook(token, pid)
+        if admission is Admission.REFUSED:
+            return {"refused": True, "again": True}
         if not self._env.is_supervised:  # the agent may outlive this sidecar, and the next one must hear it too
             return {"again": True}
         # An attached agent outlives its sidecar, and must use nothing unreported meanwhile.
-        return {"strict": True} if self._env.config.attaches or self._attribution.needs_reports(token) else {}
+        strict = {"strict": True} if self._env.config.attaches or self._attribution.needs_reports(token) else {}
+        return strict | ({"again": True} if admission is Admission.ONCE else {})
 
     def note_passed(self, address: str) -> None:
         """See ``Recorder.note_passed``."""

@@ -502,7 +502,8 @@ class _Session:
         if path == "/.dhp/local":
             return await self._recorder.note_local_change(token, report)
         if path == "/.dhp/hook":
-            return await self._recorder.note_hook(token)
+            sender = report.get("pid", "")[:9]
+            return await self._recorder.note_hook(token, int(sender) if sender.isdecimal() else 0)
         if path == "/.dhp/note":
             text = report.get("text", "")[:NOTE_CHARACTERS_MAX]
             self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))

@@ -17,7 +17,7 @@ const shared = new Set();
 let listed = 0;
 /** By run, the drivers that have been reported. */
 const reported = new WeakMap();
-let announcement;
+let isAnnounced = false;
 
 /** Reports the drivers that a run may use. `node:sqlite` shows only in Node's own list. */
 function noteDrivers(run) {
@@ -32,16 +32,19 @@ function noteDrivers(run) {
   }
 }
 
-/** Makes the reports that must precede a run's work. Returns a promise if that has to wait. */
+/** Makes the reports that must precede a run's work. If that has to wait, returns a promise of whether to drop the message. */
 function onMessage(run) {
   if (proxy.COMMAND) return undefined;
   guarded('a driver', () => noteDrivers(run));
+  if (isAnnounced) return undefined;
   const answered = (text) => {
-    proxy.reports.isStrict = text.includes('"strict"');
-    announcement = text.includes('"again"') ? undefined : false;
+    proxy.reports.isStrict ||= text.includes('"strict"');
+    isAnnounced = !text.includes('"again"');
+    return text.includes('"refused"');
   };
-  announcement ??= proxy.ask('/.dhp/hook', run.token).then(answered, () => (announcement = undefined));
-  return announcement || undefined;
+  // A stalled sidecar may yet refuse the message.
+  const failed = (error) => error.message === 'timeout' && process.env.DHP_PROXY_HOSTS === '*';
+  return proxy.ask(`/.dhp/hook?pid=${process.pid}`, run.token).then(answered, failed);
 }
 
 /** Reports a new driver for all runs that are at work, since any of them may use it. */

@@ -15,6 +15,7 @@ from sidecar.runtime.agent_state.activity import AgentActivity
 from sidecar.runtime.agent_state.openings import Openings
 from sidecar.runtime.agent_state.shared_history import ProcessHistory
 from sidecar.runtime.agent_state.unrecorded import UnrecordedWatch
+from sidecar.runtime.agent_state.workers import Pool, WorkerWatch
 from sidecar.runtime.environment import Environment
 from sidecar.util.caches import BoundedDict
 from sidecar.util.host import network_id
@@ -25,7 +26,7 @@ REMEMBERED_MAX = 100_000
 
 @dataclass(eq=False, slots=True)
 class AgentProcess:
-    """What the sidecar knows of the agent since its address last refused a connection.
+    """What the sidecar knows of the agent since it last refused a connection, or lost its last worker.
 
     Attributes:
         since: the link's ``refused_at``.
@@ -35,6 +36,7 @@ class AgentProcess:
         failures: by public context id, why a rehearsal has failed, and the agent's context id after that.
         tokens: by public task id, the token of its last run or rehearsal.
         history: the order of its tasks, in case its conversations share one history.
+        pool: the processes that serve it.
         is_inherited: it has outlived an earlier sidecar.
         stopped: see ``ProcessMemo``.
     """
@@ -46,6 +48,7 @@ class AgentProcess:
     failures: dict[str, tuple[str, str]] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
     tokens: dict[str, str] = field(default_factory=lambda: BoundedDict(REFUSED_RUNS_MAX))
     history: ProcessHistory = field(default_factory=ProcessHistory)
+    pool: Pool = field(default_factory=Pool)
     is_inherited: bool = False
     stopped: set[str] = field(default_factory=set)
 
@@ -57,6 +60,7 @@ class LocalAgent:
         activity: the signs that it is at work.
         openings: its runs that have sent no event yet.
         unrecorded: notes what it uses without a recording.
+        workers: knows which of its processes has each message.
         keeps_tasks: it knew its last task when that ended; None until it has been asked.
         stores_results: see ``bridge.run.state.Facts``.
         listener_search: lets one task at a time search the host's processes for the proof that it stores none.
@@ -72,6 +76,7 @@ class LocalAgent:
         self.activity = AgentActivity(env.clock.monotonic)
         self.openings = Openings()
         self.unrecorded = UnrecordedWatch(env)
+        self.workers = WorkerWatch(env, lambda: self.process.pool)
         self.keeps_tasks: bool | None = None
         self.stores_results: bool | None = None
         self.listener_search = asyncio.Lock()

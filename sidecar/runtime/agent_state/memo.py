@@ -7,8 +7,10 @@ from itertools import islice
 from typing import NamedTuple
 
 from bridge.a2a.turns.shared_history import Served
+from sidecar.agent_side.workers import ServingProcess
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.runs import Run, Runs
+from sidecar.runtime.agent_state.workers import Pool
 from sidecar.util.background import spawn
 
 REPLAYS_MAX, TOKENS_MAX = 1000, 100
@@ -16,7 +18,7 @@ REPLAYS_MAX, TOKENS_MAX = 1000, 100
 
 
 class ProcessMemo(NamedTuple):
-    """The members of an ``AgentProcess``, and of its ``ProcessHistory``.
+    """The members of an ``AgentProcess``, of its ``ProcessHistory`` and of its ``Pool``.
 
     Attributes:
         stopped: the tokens of its runs that were canceled, or wait for an answer. All others have finished.
@@ -31,6 +33,8 @@ class ProcessMemo(NamedTuple):
     served: Served
     history_name: str
     history_failure: str
+    members: list[ServingProcess]
+    has_several: bool
     stopped: list[str]
 
 
@@ -63,7 +67,8 @@ class MemoWriter:
         self.leave(
             ProcessMemo(
                 process.since, process.id, process.is_hooked, {**process.rehearsed}, {**process.failures}, tokens,
-                history.served, history.name, history.failure, [*process.stopped],
+                history.served, history.name, history.failure, [*process.pool.members.values()],
+                process.pool.has_several, [*process.stopped],
             )
         )  # fmt: skip
 
@@ -77,6 +82,7 @@ class MemoWriter:
         process.failures.update(memo.failures)
         process.tokens.update(reversed(memo.tokens.items()))
         history.served, history.name, history.failure = memo.served, memo.history_name, memo.history_failure
+        process.pool = Pool({each.pid: each for each in memo.members}, memo.has_several)  # some may have ended
 
     def _on_change(self, run: Run) -> None:
         if run.detached.is_set():

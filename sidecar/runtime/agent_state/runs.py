@@ -152,6 +152,10 @@ async def _has_no_parts(*, awaits_report: bool = False) -> None:
     pass
 
 
+async def _has_no_worker() -> bool:
+    return False
+
+
 class Turn(NamedTuple):
     """Where a run is in its task's conversation.
 
@@ -195,6 +199,7 @@ class Run:
         journal: None for a rehearsal, which writes nothing and sends nothing.
         halt: stops following the run, and fails the task with the given text. An empty text starts a review.
         lose: drops the run at once, and reads none of its further events.
+        has_lost_worker: returns whether a worker has taken its last message, and has ended since.
         on_children: called when ``CallLedger.waits_for`` may have changed.
         on_deploy: called when it is given an answer to other instructions. None if it must not be.
         on_prompt: is given its first model call's body, and whether it may have read anything before that.
@@ -236,6 +241,7 @@ class Run:
     halt: Callable[[str], None] = lambda _: None
     lose: Callable[[], None] = lambda: None
     check_parts: PartCheck = _has_no_parts
+    has_lost_worker: Callable[[], Awaitable[bool]] = _has_no_worker
     on_children: Callable[[], None] = lambda: None
     on_deploy: Callable[[], None] | None = None
     on_prompt: Callable[[object, bool], Awaitable[None]] | None = None

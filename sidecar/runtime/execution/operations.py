@@ -31,6 +31,7 @@ from sidecar.resources import memory
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup
 from sidecar.runtime.agent_state.runs import Turn
+from sidecar.runtime.agent_state.workers import SEVERAL_WORKERS, Delivery
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.calls import RequestBuilder, TaskAgentClient
@@ -81,6 +82,8 @@ class AgentOperations:
         self._conversation: ConversationCheck | None = None
         self._earlier = EarlierTasks()
         self._process: AgentProcess | None = None  # the one whose memory was checked for the newest run
+        self._delivery: Delivery | None = None  # of the last message
+        self._needs_memory = False  # that message continues a conversation
         self._overlap: OverlapFilter | None = None
         self._stream: TurnStream | None = None
         self._listeners: frozenset[object] = frozenset()
@@ -118,6 +121,7 @@ class AgentOperations:
         journal, relay = self._journal, self.relay
         self._close_requested = False
         self._note_progress()
+        await self._agent.workers.check()
         is_bound_already = self._requests.is_bound_already(request.kind)
         if request.kind is RequestKind.FOLLOW:
             self._adopt_rehearsal()
@@ -181,6 +185,7 @@ class AgentOperations:
     async def restore(self, request: Request) -> on.Input:
         """Carries out ``Restore``."""
         earlier, self._earlier = self._earlier, EarlierTasks()
+        self._needs_memory = earlier.previous != ""
         restorer, rehearses = self.restorer, self.restorer.may_rehearse(earlier)
         if await restorer.doubts_question(self.relay):
             return on.InDoubt(do.Restore(request))
@@ -250,6 +255,8 @@ class AgentOperations:
         """Returns False if a turn that ends with this event leaves effects unused. Otherwise saves its files."""
         if not await self.client.may_end_turn(is_question=(state_of(last) or COMPLETED) not in TERMINAL_STATES):
             return False
+        if self._delivery and self._delivery.changes_worker(self._viewer.context_id) and self._needs_memory:
+            self.relay.note_other_worker(SEVERAL_WORKERS)
         if self._workspace is not None:
             run = self.client.recorded_run
             await self._workspace.end_turn(run.history.expects if run and run.history else lambda _: False)
@@ -285,6 +292,14 @@ class AgentOperations:
             if not await self._journal.may_act():
                 return on.Fenced()
         self._listeners = await self._agent.link.listeners() if watch_server else frozenset()
+        self._needs_memory = not request.starts_run or (self._needs_memory and not self.restorer.has_transcript)
+        while True:
+            reply = await self._deliver(request)
+            if self._delivery is None or not self._delivery.is_refused:
+                return reply
+
+    async def _deliver(self, request: Request) -> on.Input:
+        self._delivery = None
         message = await self._message(request)
         if request.starts_run:
             has_waited = await self.restorer.before_send(self._process, self.client.recorded_run)
@@ -303,6 +318,7 @@ class AgentOperations:
         self._agent.unrecorded.note_sent(self._journal)
         if self.client.recorded_run is not None:
             self.client.recorded_run.recorded_only = self.restorer.replays(self.relay, request)
+            self._delivery = self._agent.workers.expect(self.client.recorded_run)
         handoff, shown = self._journal.handoff, self.relay.run.shown
         is_placeholder = not (handoff.accepted or shown.statuses or shown.artifacts)  # such as the queue shows
         self._refused_at = self._agent.link.refused_at
@@ -368,6 +384,11 @@ class AgentOperations:
         reply = await stream.finish(read_task=operation.read_task)
         denials = (on.ReadError.MISSING, on.ReadError.UNTOUCHED)
         if pause_ms >= LAG_MS and isinstance(reply, on.ResultUnread) and reply.error in denials:
+            if self._agent.process.pool.has_several and not await self._has_lost_worker():
+                if not self._agent.stores_results:
+                    return replace(reply, same_process=True)
+                self.relay.note_unread()  # the reads have missed its worker, which must not get the turn again
+                return await stream.finish(read_task=False)
             return replace(reply, same_process=reply.same_process or await self._listeners_predate(stream))
         return reply
 
@@ -414,7 +435,7 @@ class AgentOperations:
 
     async def probe(self, message: Request | None) -> on.Probed:
         """Carries out ``Probe``."""
-        if await self._agent.link.probe() is Probe.REFUSED:
+        if await self._agent.link.probe() is Probe.REFUSED or await self._has_lost_worker():
             return on.Probed(refused=True)
         hidden = message is not None and await self.client.hides_task_from_sender(
             self.relay.ids.agent_task, message
@@ -439,7 +460,7 @@ class AgentOperations:
             return on.ReadFailed(read_error(error), error.message)
         if task is None or not relay.ids.may_name(task):
             return await self._task_missing(supported=True)
-        if self._has_died() and state_of({"task": task}) not in ENDS_STREAM:
+        if state_of({"task": task}) not in ENDS_STREAM and (await self._has_lost_worker() or self._has_died()):
             return on.ReadFailed(on.ReadError.UNAVAILABLE, "the agent's store shows a run that died with it")
         if operation.checks and not await self._check_task(task):
             return on.InDoubt(operation)
@@ -467,7 +488,9 @@ class AgentOperations:
             self.relay.close_turn()
         return on.Ended()
 
-    async def _task_missing(self, *, supported: bool) -> on.TaskMissing:
+    async def _task_missing(self, *, supported: bool) -> on.TaskMissing | on.ReadFailed:
+        if await self._has_lost_worker():
+            return on.ReadFailed(on.ReadError.UNAVAILABLE, "the run has died with its worker")
         return on.TaskMissing(supported, self._same_process(), await self._restarted())
 
     async def _restarted(self) -> bool | None:
@@ -480,6 +503,9 @@ class AgentOperations:
     def _has_died(self) -> bool:
         """Returns whether a supervised agent has ended since it was sent the run's last message."""
         return self._env.is_supervised and self._refused_at not in (None, self._agent.link.refused_at)
+
+    async def _has_lost_worker(self) -> bool:
+        return self.client.recorded_run is not None and await self.client.recorded_run.has_lost_worker()
 
     def _same_process(self) -> bool:
         return self._stream is not None and self._stream.server_is_alive

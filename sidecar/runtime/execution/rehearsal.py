@@ -28,8 +28,9 @@ from bridge.a2a.turns.resume import Attempt, followup_message
 from bridge.a2a.turns.turn_end import TurnEnd
 from bridge.calls.attribution import tagged
 from sidecar.errors import AgentError, AgentUnavailable
-from sidecar.ports import AgentLink, EndKind
+from sidecar.ports import EndKind
 from sidecar.records import Json
+from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.runs import Run, Runs, Zombie
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.relay import Relay
@@ -55,11 +56,12 @@ class Rehearsal:
     """
 
     def __init__(
-        self, env: Environment, link: AgentLink, runs: Runs, relay: Relay, headers: Mapping[str, str]
+        self, env: Environment, agent: LocalAgent, runs: Runs, relay: Relay, headers: Mapping[str, str]
     ) -> None:
-        self._env, self._link, self._runs = env, link, runs
+        self._env, self._agent, self._link, self._runs = env, agent, agent.link, runs
         self._headers, self._tenant = headers, relay.viewer.caller.tenant
         self._on_deploy = None if relay.journal.handoff.fork else relay.note_redeployed
+        self._process = agent.process
         self.missed = self.has_played = False
 
     async def play(self, task: TaskTurns, context: IdMap, prepare: Callable[[Run], None]) -> str:
@@ -100,14 +102,19 @@ class Rehearsal:
     async def _send_turns(self, task: TaskTurns, ids: IdMap, run: Run) -> str:
         part_ids = PartIds(task.questions, self._env.config.record.rules().masks)
         for turn in task.turns:
+            if self._process.id and self._process is not self._agent.process:
+                raise AgentUnavailable("it has been restarted")
             params = followup_message(turn.params, ids, _FIRST_ATTEMPT) | (
                 {"tenant": self._tenant} if self._tenant else {}
             )
+            delivery = self._agent.workers.expect(run)
             try:
                 status = await self._send(
                     part_ids.to_agent(params), ids, tagged(self._headers, run.token, rerun=True)
                 )
             except AgentError as error:
+                if delivery.is_refused:
+                    raise AgentUnavailable("its message has reached another worker") from error
                 if isinstance(error, AgentUnavailable) and self._env.is_supervised and not ids.agent_task:
                     raise
                 return f"the agent did not run it: {error}"

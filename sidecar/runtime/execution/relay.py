@@ -28,6 +28,7 @@ from bridge.a2a.reconciliation.notices import (
     AGENT_RESTARTED,
     ASKED_AGAIN_TEXT,
     AUTO,
+    OTHER_AGENT,
     REDEPLOYED_TEXT,
     REPLAY,
     TRANSCRIPT,
@@ -172,6 +173,12 @@ class Relay:
         """Notes that the agent lacks the context's earlier turns. This is reported once it accepts the message."""
         self._notices.forget(reason, self.journal.handoff.attempts, obstacle)
         self._notice_unrecorded = True
+
+    def note_other_worker(self, obstacle: str) -> None:
+        """Notes that the turn before may have run at another worker, unless a stored session makes up for that."""
+        calls = self.journal.handoff.calls
+        if not (self._notices.forgotten or (calls is not None and calls.has_lasting_session)):
+            self.note_forgotten(OTHER_AGENT, obstacle)
 
     def note_local_changes(self) -> None:
         """Warns, as a new run begins, if an earlier one wrote files or started programs without a workspace."""

@@ -41,6 +41,7 @@ from sidecar.runtime.agent_state.lookups import (
 )
 from sidecar.runtime.agent_state.runs import Run, Runs
 from sidecar.runtime.agent_state.shared_history import find
+from sidecar.runtime.agent_state.workers import SEVERAL_WORKERS
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.rehearsal import Rehearsal
 from sidecar.runtime.execution.relay import Relay
@@ -195,6 +196,8 @@ class ConversationRestorer:
         if self._decision == DONE and relay.run.shown.last_answer is not None:
             relay.run.begin_at_turn()
         is_needed = self.may_rehearse(earlier) if self._mode == AUTO else earlier.lost or self._last_answer(relay)
+        if earlier.is_inherited and self._agent.process.pool.has_several:
+            is_needed = False  # the next worker may have some of those turns
         may_share = self._watches_history and (self._journal.handoff.attempts > 1 or bool(is_needed))
         self._expected = None
         self._is_first, self._previous = earlier.previous == "" and not references, earlier.previous or ""
@@ -202,7 +205,7 @@ class ConversationRestorer:
             if earlier.lost:
                 relay.note_forgotten(earlier.lost)
             return False
-        rehearsal = Rehearsal(self._env, self._agent.link, self._runs, relay, headers())
+        rehearsal = Rehearsal(self._env, self._agent, self._runs, relay, headers())
         try:
             shared = await self._replay_shared(relay.ids, earlier, rehearsal) if may_share else _Replayed()
             if shared.obstacle:
@@ -225,6 +228,11 @@ class ConversationRestorer:
             if earlier.lost:
                 relay.note_forgotten(earlier.lost)
         return rehearsal.has_played
+
+    @property
+    def has_transcript(self) -> bool:
+        """Whether the run's first message carries the earlier turns."""
+        return bool(self._transcript)
 
     def first_message_params(self, params: Json) -> Json:
         """Returns the run's first message, with the transcript if it needs one."""
@@ -347,6 +355,8 @@ class ConversationRestorer:
         config, calls = self._env.config, self._journal.handoff.calls
         if self.obstacle or not config.recording:
             return self.obstacle or "the recording proxy is off"
+        if conversation.tasks and self._agent.process.pool.has_several:
+            return SEVERAL_WORKERS
         if conversation.tasks and not conversation.is_complete:
             return f"the context has {RESTORED_TASKS_MAX} tasks or more"
         tasks, late_ms = self._lacking(conversation.tasks), await self._store.get_value(self._agent.late_use_key)
@@ -436,8 +446,8 @@ class ConversationRestorer:
     @property
     def _watches_history(self) -> bool:
         """Whether a shared history is looked for. With a workspace, the files may be what the agent remembers."""
-        config = self._env.config
-        return self._mode == AUTO and config.has_keeper and not config.saves_files
+        config, pool = self._env.config, self._agent.process.pool
+        return self._mode == AUTO and config.has_keeper and not (config.saves_files or pool.has_several)
 
     async def before_send(self, process: AgentProcess | None, new_run: Run | None) -> bool:
         """Notes a message of the task, once its process may get it. Returns whether that may have taken long."""

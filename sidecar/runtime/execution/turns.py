@@ -210,6 +210,8 @@ class ConversationCheck:
         return reason
 
     async def _lacks_previous(self, turns: Sequence[Binding]) -> bool:
+        if self._agent.process.pool.has_several:  # any of the workers may answer
+            return False
         previous = max(turns, key=lambda turn: turn.at, default=Binding())
         return bool(previous.task) and await self._agent_lacks_task(previous.task, previous.context)
 

@@ -192,7 +192,7 @@ class TaskWorkspace:
         await self._owned.written()
         self._files, deadline = None, time.monotonic() + self._options.wait_s
         files.close()
-        await self._side.ask_or(None, writers.kill, own)
+        await self._side.ask_or(None, writers.kill, [*own, self._side.pid])  # a master would live on
         while not (self._link.ready and files.notes.read(files.marker.inode).state == "restored"):
             if time.monotonic() > deadline:
                 raise WorkspaceError(f"the agent has not started again on the restored {listed(paths)}")

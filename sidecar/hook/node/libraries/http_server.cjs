@@ -63,7 +63,7 @@ function install() {
     if (!run || (isRequest && args[0].stream)) return runs.using(run, deliver);
     const waits = [presence.onMessage(run), ...(headers['dhp-rerun'] === '1' ? [run.fetchIds(), drawsOf(run)?.fetch()] : [])];
     if (!waits.some(Boolean)) return runs.using(run, deliver);
-    Promise.all(waits).then(() => process.nextTick(runs.using, run, deliver));
+    Promise.all(waits).then(([isRefused]) => (isRefused ? response.destroy() : process.nextTick(runs.using, run, deliver)));
     return true;
   }
 }

@@ -32,12 +32,14 @@ SERVERS = {
     "flask.app": "flask.patch",
     "grpc": "grpc.patch",
     "gunicorn.http.wsgi": "gunicorn.patch",
+    "gunicorn.workers.base": "gunicorn.patch_worker",
     "http.server": "http_server.patch",
     "hypercorn.app_wrappers": "hypercorn.patch",
     "langgraph_api.models.run": "langgraph.patch_runs",
     "langgraph_api.worker": "langgraph.patch_worker",
     "starlette.applications": "starlette.patch",
     "uvicorn.config": "uvicorn.patch",
+    "uvicorn.server": "uvicorn.patch_server",
 }
 PROCESSES = {
     "asyncio.subprocess": "asyncio.patch_subprocess",

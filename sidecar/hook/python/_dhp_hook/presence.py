@@ -2,23 +2,49 @@
 
 from __future__ import annotations
 
+import _socket
+import errno
+import os
+
 from . import proxy, runs
+from .patching import Refused
 
 _announced: list[bool] = []
 _drivers: list[str] = []
 
 
 def on_message(run: runs.Run) -> None:
-    """Makes the reports that must precede a run's work. A native driver's calls cannot be intercepted."""
+    """Makes the reports that must precede a run's work.
+
+    Raises:
+        Refused: the message is meant for a worker that has ended. Servers take this error for a lost connection.
+    """
+    if not (_announced or _is_admitted(run)):
+        raise Refused(errno.EPIPE, "dhp-sidecar sends this message again")
+    _note_drivers(run)
+
+
+def _is_admitted(run: runs.Run) -> bool:
     try:
-        if not _announced:
-            answer = proxy.fetch("/.dhp/hook", run.token)
-            proxy.is_strict = b'"strict"' in answer
-            if answer and b'"again"' not in answer:
-                _announced.append(True)
+        answer = proxy.fetch(f"/.dhp/hook?pid={os.getpid()}", run.token)
+    except _socket.timeout:
+        return not proxy.IS_PRIVATE  # a stalled sidecar may yet refuse it
+    except OSError:  # the sidecar takes the run for one that was not watched, or gives it up
+        return True
+    if b'"refused"' in answer:
+        return False
+    proxy.is_strict |= b'"strict"' in answer
+    if answer and b'"again"' not in answer:
+        _announced.append(True)
+    return True
+
+
+def _note_drivers(run: runs.Run) -> None:
+    """A native driver's calls cannot be intercepted."""
+    try:
         for name in _drivers:
             note_use(run, name)
-    except OSError:  # the sidecar takes the run for one that was not watched, or gives it up
+    except OSError:  # as above
         pass
 
 
@@ -30,7 +56,7 @@ def note_driver(module: str) -> None:
     if runs.IS_COMMAND:  # it is observed from outside
         return
     if (run := runs.current()) is not None:
-        on_message(run)
+        _note_drivers(run)
     if runs.has_served():
         try:  # noqa: SIM105
             proxy.notify("local", "loaded", name)  # for the other runs that are at work

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from . import runs
-from .patching import Harmless, load
+from .patching import Harmless, Refused, load
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -39,11 +39,16 @@ async def run_of_async(headers: Any) -> runs.Run | None:
     return run
 
 
+def is_uncounted(header: Function) -> bool:
+    """Whether the sidecar has added a request to its clients' own, so that it must not recycle a worker."""
+    return bool(header("dhp-uncounted") and (header("dhp-rerun") or not header("dhp-run")))
+
+
 def asgi_headers(scope: Any) -> dict[str, str]:
     return {
         name.decode(): value.decode("latin-1")
         for name, value in scope.get("headers") or ()
-        if name in (b"dhp-run", b"dhp-rerun", b"dhp-after")
+        if name in (b"dhp-run", b"dhp-rerun", b"dhp-after", b"dhp-uncounted")
     }
 
 
@@ -57,7 +62,12 @@ async def serve_asgi(app: Function, scope: Any, receive: Any, send: Any, *rest: 
             before_output(run, message.get("body"))
         return await send(message)
 
-    with runs.using(run := await run_of_async(asgi_headers(scope))):
+    try:
+        run = await run_of_async(asgi_headers(scope))
+    except Refused:
+        await send({"type": "http.response.start", "status": 503, "headers": []})
+        return await send({"type": "http.response.body"})
+    with runs.using(run):
         return await app(scope, receive, send_after_draws if runs.has_served() else send, *rest)
 
 

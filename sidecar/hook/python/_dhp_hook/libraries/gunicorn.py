@@ -3,14 +3,27 @@
 from __future__ import annotations
 
 from .. import runs
+from ..interfaces import require
 from ..patching import wrap
-from ..servers import before_output, run_of
+from ..servers import before_output, is_uncounted, run_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
     from ..patching import Function
+
+_worker: list[Any] = []
+
+
+def patch_worker(module: Any) -> None:
+    """Finds this process's limit of requests."""
+    require(module.Worker, "max_requests")
+
+    @wrap(module.Worker, "init_process")
+    def init_process(original: Function, worker: Any) -> Any:
+        _worker[:] = [worker]
+        return original(worker)
 
 
 def patch(module: Any) -> None:
@@ -20,6 +33,8 @@ def patch(module: Any) -> None:
     def create(original: Function, *args: Any, **kwargs: Any) -> Any:
         response, environ = original(*args, **kwargs)
         runs.enter(run_of(environ, "HTTP_DHP_RUN", "HTTP_DHP_RERUN"))
+        if _worker and is_uncounted(lambda name: environ.get("HTTP_" + name.upper().replace("-", "_"))):
+            _worker[0].max_requests += 1
         return response, environ
 
     @wrap(module.Response, "write")
