@@ -11,6 +11,7 @@ from sidecar.agent.card import CardSearch
 from sidecar.agent_side import workers
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
+from sidecar.ports import Probe
 
 UNCOUNTED_HEADER = "dhp-uncounted"
 """Has the hook keep a request out of a worker's limit, unless it is a client's message in a first run."""
@@ -69,6 +70,13 @@ class LaunchedLink(HttpAgentLink):
         if found:
             self._http.marks = {UNCOUNTED_HEADER: "1"}
         return bool(found) and found == before
+
+    async def lacks_workers(self) -> bool:
+        """Returns whether a master holds the agent's port, and has no worker to answer there."""
+        port, side = loopback_port(self._served_at), self.side
+        if not self._http.marks or await self.probe() is Probe.ALIVE:
+            return False
+        return not await side.ask_or(set[int](), workers.at_port, side.tree, port)
 
     async def _is_unchanged(self) -> bool:
         """A read of the card would count towards a worker's limit of requests."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import signal
 import time
 from collections.abc import Awaitable, Callable, Collection
@@ -80,12 +81,13 @@ class Supervision:
         self.on_ended: Callable[[], None] = lambda: None
         self._serving_since: float | None = None
         self._return_s = RETURN_LEAST_S
-        self._must_restart = False
+        self._must_restart, self._worker_due = False, math.inf
         services.workers.supervisor = self
 
-    async def worker_replaced(self) -> None:
+    async def worker_ended(self) -> None:
         """See ``workers.Supervisor``. The new worker may have loaded other code."""
         self._link.renew()
+        self._worker_due = time.monotonic() + self._return_s
         with suppress(KeeperLost):
             await self._read_code()
 
@@ -102,7 +104,7 @@ class Supervision:
             ConfigError: it is not clear which agent to serve.
         """
         while True:
-            self._serving_since, self._must_restart = None, False
+            self._serving_since, self._must_restart, self._worker_due = None, False, math.inf
             try:
                 failure = None if is_running else await self._start(process)
                 end = failure or await self._follow(process)
@@ -141,6 +143,7 @@ class Supervision:
     async def _after(self, process: AgentProcess, end: Exit) -> None:
         """Cleans up after the agent's end, and waits until the next start is due."""
         self._link.detach()
+        self._services.workers.command_ended()
         if self.is_stopping:
             return
         served_s = None if self._serving_since is None else time.monotonic() - self._serving_since
@@ -191,6 +194,10 @@ class Supervision:
             if self.is_stopping:
                 continue
             await self._services.workers.check()
+            if time.monotonic() > self._worker_due:
+                self._worker_due = math.inf
+                if await self._link.lacks_workers():  # a reloader starts none until a file changes
+                    self.restart()
             if self._must_restart or not (self._link.ready or await self._returns()):
                 return
 

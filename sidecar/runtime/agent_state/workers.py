@@ -86,7 +86,7 @@ class Admission(Enum):
 class Supervisor(Protocol):
     """Controls the agent's command."""
 
-    async def worker_replaced(self) -> None:
+    async def worker_ended(self) -> None:
         """Begins a new ``AgentProcess``, although the command goes on."""
         ...
 
@@ -110,12 +110,16 @@ class WorkerWatch:
         self.supervisor: Supervisor | None = None
         self._deliveries = BoundedDict[str, Delivery](DELIVERIES_MAX)
         self._lock = asyncio.Lock()
-        self._futile = 0
+        self._last_used, self._futile = Pool(), 0
 
     @property
-    def has_workers(self) -> bool:
-        """See ``Pool``."""
-        return self._pool().has_workers
+    def _watched(self) -> Pool:
+        """A cluster of Node closes its port with its last worker, which may begin a new pool before any check."""
+        return self._pool() if self._pool().members else self._last_used
+
+    def command_ended(self) -> None:
+        """Forgets the workers, which are about to be killed."""
+        self._last_used = Pool()
 
     def expect(self, run: Run) -> Delivery:
         """Notes that a run's next message is about to be sent."""
@@ -146,7 +150,7 @@ class WorkerWatch:
             log.warning("%s; so a lost conversation is flagged, and not replayed", SEVERAL_WORKERS)
         if delivery.detached.is_set() or (delivery.is_rehearsal and pool.has_several):
             return Admission.REFUSED
-        pool.members[process.pid] = process
+        pool.members[process.pid], self._last_used = process, pool
         if not delivery.is_rehearsal:
             self._futile = 0
         if not pool.has_workers:
@@ -161,17 +165,17 @@ class WorkerWatch:
             async with self._lock:
                 await self._forget_ended()
 
-        if self.has_workers or self._lock.locked():
+        if self._watched.has_workers or self._lock.locked():
             await asyncio.shield(spawn(locked()))
 
     async def _has_lost_worker(self, delivery: Delivery) -> bool:
         if delivery.worker is None:
             return False
         await self.check()
-        return delivery.worker not in self._pool().members.values()
+        return delivery.worker not in self._watched.members.values()
 
     async def _forget_ended(self) -> None:
-        pool, side = self._pool(), self._env.agent_side
+        pool, side = self._watched, self._env.agent_side
         if not pool.members or self.supervisor is None:
             return
         ended = await side.ask_or([], workers.ended, [*pool.members.values()])
@@ -179,15 +183,16 @@ class WorkerWatch:
             pool.members = survivors
             return
         needs_restart = await self._needs_restart(pool)
-        if pool is not self._pool():  # the whole agent has ended meanwhile
+        if pool is not self._watched:  # the whole agent has ended meanwhile
             return
+        pool.members = {}
         if needs_restart:
             self.supervisor.restart()
-            return
-        log.info("the agent's worker has ended, and its conversations with it", extra={"agent_pid": ended[0]})
-        await self.supervisor.worker_replaced()
-        self._futile += 1
-        self._pool().has_several = self._futile > FUTILE_MAX
+        elif pool is self._pool():
+            log.info("the agent's worker has ended, and its conversations with it", extra={"agent_pid": ended[0]})
+            await self.supervisor.worker_ended()
+            self._futile += 1
+            self._pool().has_several = self._futile > FUTILE_MAX
 
     async def _needs_restart(self, pool: Pool) -> bool:
         """Returns whether a dead worker has left programs or half-changed files, which its master ignores."""

@@ -1,6 +1,7 @@
 """An agent for WSGI and ASGI servers, which keeps its conversations and tasks in memory.
 
-It answers with the messages that it remembers. A message that begins with ``$`` is run in a shell first.
+It answers with the messages that it remembers. First it runs a message that begins with ``$`` in a shell, and
+calls one that is a model's URL. With the word "unnamed", it sends no event before that.
 """
 
 import asyncio
@@ -8,6 +9,7 @@ import json
 import os
 import subprocess
 import uuid
+from urllib.request import Request, urlopen
 
 LOG = os.open(os.environ["NOTES"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 INTERFACE = {"url": f"http://127.0.0.1:{os.environ['PORT']}/rpc", "protocolBinding": "JSONRPC"}
@@ -33,6 +35,8 @@ def work(message):
         yield {"task": task}
     if text.startswith("$"):
         subprocess.run(text[1:], shell=True, check=True, cwd=os.environ["WORK"])
+    if text.startswith("http"):
+        urlopen(Request(text, b'{"model": "m", "messages": []}', {"Content-Type": "application/json"})).read()
     if "unnamed" in text:
         yield {"task": task}
     artifact = {"artifactId": "a", "parts": [{"text": " ".join(conversations[context])}]}

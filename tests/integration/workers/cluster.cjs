@@ -30,6 +30,7 @@ async function serve(request, response) {
   note('turn', turns);
   await send({ task: { id: ids.taskId, contextId: ids.contextId, status: { state: 'TASK_STATE_WORKING' } } });
   if (text.startsWith('$')) await promisify(require('node:child_process').exec)(text.slice(1), { cwd: process.env.WORK });
+  if (text.startsWith('http')) await (await fetch(text, { method: 'POST', body: '{"model": "m", "messages": []}' })).text();
   await send({ artifactUpdate: { ...ids, artifact: { artifactId: 'a', parts: [{ text: turns.join(' ') }] } } });
   await send({ statusUpdate: { ...ids, status: { state: 'TASK_STATE_COMPLETED' } } });
   return response.end();

@@ -20,7 +20,8 @@ from tests.integration.support.stage import message
 from tests.matrix import matrix
 from tests.overlay import overlay
 
-HERE, SLOW_S = Path(__file__).parent, 25
+HERE, SLOW_S = Path(__file__).parent, 60
+UVICORN_WORKER = "gunicorn -k uvicorn.workers.UvicornWorker"
 SEVERAL = ["gunicorn --workers 2", "uvicorn --workers 2", "node 2"]
 
 
@@ -130,26 +131,24 @@ async def test_the_next_worker_is_given_the_conversation_once(served, server):
     await served.say("a")
     for expected in ("a b", "a b c"):
         os.kill(served.worker, signal.SIGKILL)
-        (served.code / "app.py").touch()
         assert await served.say(expected[-1]) == (expected, False)
     assert await served.say("d") == ("a b c d", False)
 
 
-@pytest.mark.parametrize("server", matrix(["gunicorn", "uvicorn --reload"], ci=["gunicorn"]))
+@pytest.mark.parametrize("server", matrix(["gunicorn", UVICORN_WORKER], ci=["gunicorn"]))
 async def test_a_message_that_waits_at_the_port_when_its_worker_dies_does_not_reach_the_next(served, server):
     await served.start(server)
     await served.say("a")
     os.kill(served.worker, signal.SIGSTOP)
-    seen = served.send("b")
+    seen = served.stage.send(served.sidecar, "b", contextId="c", metadata={"padding": "x" * 2000})
 
     def is_waiting():  # the read of the previous Task is shorter
         rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
         queues = [row[4] for row in rows if row[1].endswith(f":{served.port:04X}") and row[3] == "01"]
-        return any(int(each.partition(":")[2], 16) > 520 for each in queues)
+        return any(int(each.partition(":")[2], 16) > 2000 for each in queues)
 
     await wait_for(is_waiting, SLOW_S)
     os.kill(served.worker, signal.SIGKILL)
-    (served.code / "app.py").touch()
 
     assert await served.result(seen) == ("a b", False)
     assert served.noted("turn") == [["a"], ["a"], ["a", "b"]]
@@ -201,7 +200,7 @@ async def test_the_death_of_the_only_worker_spares_its_command_and_restores_its_
 @pytest.mark.parametrize(
     "server",
     matrix(
-        ["gunicorn --max-requests 10", "gunicorn --max-requests 10 -k uvicorn.workers.UvicornWorker"],
+        ["gunicorn --max-requests 10", f"{UVICORN_WORKER} --max-requests 10"],
         ci=["gunicorn --max-requests 10"],
     ),
 )
@@ -259,3 +258,44 @@ async def test_with_several_workers_a_lost_conversation_is_flagged_and_never_rep
             await served.sidecar.noted("start", 3)
     assert is_flagged
     assert "".join(each[-1] for each in served.noted("turn")) == turns
+
+
+@pytest.mark.matrix
+async def test_a_conversation_outlasts_a_reload(served):
+    await served.start("uvicorn --reload")
+    await served.say("a")
+
+    def has_reloaded():  # the reloader misses a change before its first scan
+        if is_running := running([served.worker]):
+            (served.code / "app.py").touch()
+        return not is_running
+
+    await wait_for(has_reloaded, SLOW_S)
+    assert await served.say("b") == ("a b", False)
+    assert len({*served.noted("start")}) == 1
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("server", ["gunicorn", "node 1", "attached gunicorn --workers 2"])
+@pytest.mark.parametrize("name", ["x", "unnamed"])
+async def test_a_model_call_is_paid_once_if_its_worker_dies(served, server, name):
+    calls = []
+
+    async def answer(reader, writer):
+        calls.append(await reader.readuntil(b"}"))
+        await wait_for((served.stage.directory / "go").exists, SLOW_S)
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}")
+        writer.close()
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as model:
+        await served.start(server)
+        seen = served.send(f"http://127.0.0.1:{model.sockets[0].getsockname()[1]}/{name}/chat/completions")
+        await wait_for(lambda: calls, SLOW_S)
+        starts = len(served.noted("start"))
+        os.kill(served.worker, signal.SIGKILL)
+        await served.sidecar.noted("start", starts + 1)
+        await asyncio.sleep(1)  # the model takes longer than a call that its agent has closed is kept
+        served.stage.go()
+
+        await served.result(seen)
+        assert (len(calls), await served.attempts(seen), len({*served.noted("start")})) == (1, 2, 1)
