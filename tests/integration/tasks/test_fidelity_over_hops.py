@@ -13,6 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
+from bridge.a2a.protocol.extension import UNRECORDED
 from tests.integration.support.corpus import (
     VALUES,
     differing,
@@ -121,6 +122,12 @@ def everything() -> Json:
     return sent
 
 
+def drop_notice(body: Json) -> None:
+    """Remove the notice that a re-run of unrecorded work gets."""
+    if body.get("metadata", {}).pop(UNRECORDED, None) and not body["metadata"]:
+        del body["metadata"]
+
+
 def has_arrived(sent: Json, heard: list[Json], seen: list[Json]) -> None:
     """Assert that agents have heard what was sent, and that the client has seen what they said, once."""
     for each in heard:
@@ -128,6 +135,7 @@ def has_arrived(sent: Json, heard: list[Json], seen: list[Json]) -> None:
             assert same(value, VALUES), f"{place}: {differing(value)}"
         assert each["message"]["parts"][2:4] == sent["message"]["parts"][2:4]
     for event, due in zip(seen, EVENTS, strict=True):
+        drop_notice(*event.values())
         assert same(without_ids(event), without_ids(due)), without_ids(due).keys()
 
 
@@ -138,6 +146,7 @@ async def assert_in_stored_task(stage: Stage, at: SidecarProcess, binding: str, 
         done = read((await stage.web.post(f"{at.url}/rpc", json=call, headers=V1, timeout=30)).content)["result"]
     else:
         done = read((await stage.web.get(f"{at.url}/rest/tasks/{task}", headers=V1, timeout=30)).content)
+    drop_notice(done)
     assert same(done["metadata"], VALUES), differing(done["metadata"])
     due = [each["artifactUpdate"]["artifact"]["parts"] for each in EVENTS if "artifactUpdate" in each]
     assert same([each["parts"] for each in done["artifacts"]], due)
