@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import ANY
 
 import httpx
 
-from bridge.a2a.protocol.extension import STATUS, URI
+from bridge.a2a.protocol.extension import STATUS, UNRECORDED, URI
 from sidecar.testing.processes import free_port
 from tests.integration.support.agent_card import NEW, OLD, REST_PATH, RPC_PATH
 from tests.integration.support.grpc_client import V1 as V1_OVER_GRPC
@@ -68,9 +69,9 @@ async def test_a_takeover_is_reported_on_request_over_every_binding(stage: Stage
     assert (second["attempt"], second["host"]) == (2, "b")
     assert second["fence"] > 1
     assert reported_owners(late) == [first, second]
-    assert URI not in str(silent.frames)
+    assert URI not in str(silent.frames).replace(UNRECORDED, "")  # every client gets that notice
     said = await tasks_by_every_way(a, port, asks.task_id, asks=True)
-    assert said == {way: {STATUS: second} for way in said}
+    assert said == {way: {STATUS: second, UNRECORDED: ANY} for way in said}
     unasked = await tasks_by_every_way(a, port, asks.task_id, asks=False)
-    assert unasked == {way: {} for way in said}
+    assert unasked == {way: {UNRECORDED: ANY} for way in said}
     await stage.verify()
