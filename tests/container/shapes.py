@@ -143,8 +143,8 @@ class ContainerPair(Pair):
         await self.create_sidecar()
         self.create_agent([*RESTRICTED, "--memory=400m", "--memory-swap=400m"])
 
-    async def create_sidecar(self):
-        mounts = ["--tmpfs", "/tmp:mode=1777", "-v", f"{self.name}:/dhp"]
+    async def create_sidecar(self, options=()):
+        mounts = [*options, "--tmpfs", "/tmp:mode=1777", "-v", f"{self.name}:/dhp"]
         self._add("sidecar", [*RESTRICTED, *mounts, IMAGES["sidecar"], "run", "--attach=/dhp", *self.options], {})
         await wait_for(lambda: get(self._probe), READY_S, "the sidecar has started")
 
