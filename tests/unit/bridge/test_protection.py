@@ -63,7 +63,7 @@ HARMLESS = outside(OWN_SERVER, "a:1"), outside("started", "claude"), outside("wr
 
 
 def test_an_attached_agents_settings_are_judged_by_its_own_home():
-    cache, attached = outside("wrote", "/home/b/.cache/x/y"), (Kind.BOUND, KNOWN[1] | {"home": "/home/b"})
+    cache, attached = outside("wrote", "/srv/b/.cache/x/y"), (Kind.BOUND, KNOWN[1] | {"home": "/srv/b"})
     verdicts = [Protection.of(fold(each, cache), HOME).verdict for each in (attached, KNOWN)]
     assert verdicts == ["protected", "protected_except"]
 
