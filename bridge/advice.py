@@ -561,7 +561,7 @@ def _declaration(mark: Mark, call: str) -> str:
         database = _place_pattern(mark.get("database", "DATABASE"))
         if not (mark.get("reason") == "diverged" and "use" in mark):
             return f"{start} --record-repeatable {quoted(database)}"
-        # A repeatable database is still replayed. Without a scheme, a server's would be taken for a URL.
+        # A repeatable database is still replayed. Without a scheme, HOST:PORT/NAME is read as a URL.
         scheme = "" if database.startswith("/") else "postgresql://"
         return f"{start} --record-except {quoted(scheme + database)}"
     return f"{start} {_call_option(mark, call)}"
@@ -589,7 +589,7 @@ def _call_option(mark: Mark, call: str) -> str:
 
 
 def _with_changes_marked(label: str, earlier: str, *, is_cut: bool) -> str:
-    """Returns a label with ``_CHANGED`` for each number or id that an earlier run had otherwise.
+    """Returns a label with ``_CHANGED`` for each number or id that differs from an earlier run's.
 
     It returns "" if there is none, or if the two differ in anything else, such as a word, a host or a program.
     """

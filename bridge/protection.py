@@ -25,7 +25,7 @@ UNOBSERVED_REMEDY: Final = (
 )
 NOT_ATTACHED: Final = "the agent has not attached"
 HOW_TO_ATTACH: Final = (
-    "give its container the volume /dhp, LD_PRELOAD=/dhp/attach.so and process ids of its own, or start it with "
+    "give its container the volume /dhp, LD_PRELOAD=/dhp/attach.so and its own PID namespace, or start it with "
     "dhp-sidecar exec --attach DIRECTORY; a static program, such as a Go binary, ignores LD_PRELOAD"
 )
 _NAMED_MAX: Final = 20

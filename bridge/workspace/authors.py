@@ -2,7 +2,7 @@
 
 A file does not show who changed it, but its status time shows when, and no program can set that time.
 
-The time is compared with the run's last sign of life: the end of the agent's last process under ``run --``, or
+The time is compared with the run's last sign of life: the end of the agent's last process below a keeper, or
 else the end of its stream, or the sidecar's last heartbeat. A missing path has the time of its directory.
 """
 

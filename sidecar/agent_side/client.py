@@ -117,7 +117,7 @@ class Channel:
                 elif (call := self._calls.get(message["number"])) is not None and not call.done():
                     call.set_result(message)
         except (ValueError, TypeError, RecursionError, asyncio.LimitOverrunError):
-            log.warning("the agent's keeper is disconnected, because its message is too long or no JSON object")
+            log.warning("the agent's keeper is disconnected, because its message is too long or malformed")
         except (OSError, EOFError):
             pass
         finally:
@@ -155,7 +155,7 @@ class AgentSideClient:
         self.channel, self.tree, self.pid, self.is_unattached = None, ProcessTree(), 0, True
 
     def pinned(self) -> AgentSideClient:
-        """Returns a copy that stays with the present keeper. In a new container, an id means another process."""
+        """Returns a copy that stays with the present keeper. In a new container, a pid means another process."""
         return copy.copy(self)
 
     async def ask(
@@ -174,7 +174,7 @@ class AgentSideClient:
         self, if_gone: Result, function: Callable[Arguments, Result], /, *args: Arguments.args,
         **kwargs: Arguments.kwargs,
     ) -> Result:  # fmt: skip
-        """Like ``ask``, for a question whose answer is known if the agent has ended with its keeper."""
+        """Like ``ask``, but returns ``if_gone`` if the keeper is gone."""
         try:
             return await self.ask(function, *args, **kwargs)
         except KeeperLost:

@@ -20,7 +20,7 @@ _HASHED = re.compile(r"[0-9a-f]{8}\.\d+")
 
 
 def resolved(paths: Sequence[str]) -> list[str]:
-    """Returns paths without links."""
+    """Returns the paths with their symbolic links resolved."""
     return [*map(os.path.realpath, paths)]
 
 
@@ -33,7 +33,7 @@ def node_id(path: Path) -> tuple[int, int] | None:
 
 
 def absent(paths: Sequence[str]) -> list[str]:
-    """Returns those of some paths at which there is nothing."""
+    """Returns the paths that do not exist."""
     return [each for each in paths if not os.path.exists(each)]  # noqa: PTH110 - does not raise
 
 
@@ -44,7 +44,7 @@ def real_program(name: str, directory: str, path: str) -> str:
 
 
 def database_identity(path: Path, store: Path) -> str:
-    """Returns what tells a file from another at its path, or "" if it is unreadable or the sidecar's store.
+    """Returns an id that changes when a file is replaced, or "" if it is unreadable or the sidecar's store.
 
     The hook cannot open a database's file without losing its locks.
     """

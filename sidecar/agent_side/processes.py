@@ -29,7 +29,7 @@ class Program(NamedTuple):
 
 
 class Server(NamedTuple):
-    """A process that listens, and whether it is no command's."""
+    """A process that listens, and whether it belongs to the agent itself rather than to a command."""
 
     pid: int
     is_agents: bool

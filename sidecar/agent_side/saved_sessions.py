@@ -1,4 +1,4 @@
-"""Sets the file of a coding agent's saved session back."""
+"""Rewinds the file of a coding agent's saved session to the start of the turn."""
 
 from __future__ import annotations
 

@@ -214,8 +214,7 @@ class ConversationOptions:
         "auto",
         "how a restarted agent gets the earlier turns. none: it does not, and the task is flagged; auto: under "
         "run -- or --attach, by a replay if that repeats no effect; transcript: as text before the message; "
-        "replay: by a "
-        "replay, or else a transcript",
+        "replay: by a replay, or else a transcript",
         flag="--conversation-restore"
     )
     transcript_bytes_max: int = option(

@@ -49,7 +49,7 @@ class Config:
 
     agent: AgentOptions = field(default_factory=AgentOptions)
     attach: str = option(
-        "", "directory through which an agent that runs apart attaches, to be protected as under run --; in a "
+        "", "directory through which a separately run agent attaches, to be protected as under run --; in a "
         "container, a volume at /dhp", flag="--attach", shown="none"
     )
     user: str = option(

@@ -1,4 +1,4 @@
-"""The keeper that takes the place of an agent's command, and attaches to a sidecar that runs apart from it.
+"""The keeper that takes the place of an agent's command, and attaches to a separately run sidecar.
 
 ``exec --attach`` starts it, or in a container ``attach.so``. It holds a lock on the sidecar's directory, so there
 is one at a time, and a new sidecar knows that it must wait for it. It adds these messages to those of ``keeper``:
@@ -6,8 +6,9 @@ is one at a time, and a new sidecar knows that it must wait for it. It adds thes
 | The sidecar | The keeper |
 |---|---|
 | ``memo``: what the next sidecar needs to go on with this process, or None | returns it in its next ``Hello`` |
-| ``terminate``: pass that signal on | after ``stopping``: it has been told to stop |
-| ``exit``, with a status and a text | |
+| | ``stopping``: it has received a stop signal, and holds it back |
+| ``terminate``, after the drain | passes that signal to the agent |
+| ``exit``, with a status and a text | prints the text, and exits |
 """
 
 from __future__ import annotations
@@ -64,9 +65,10 @@ class AttachedKeeper(Keeper):
         self._has_passed_signal = False
         self._stop_signal, self._has_served = 0, False
         self._restorer = self._killed_ns = 0
-        self._is_blind = sys.platform == "linux" and not os.geteuid() and "SYS_PTRACE" in missing_capabilities()
+        is_root = sys.platform == "linux" and not os.geteuid()
+        self._lacks_ptrace = is_root and "SYS_PTRACE" in missing_capabilities()
         self._user = SIDECAR
-        if self._is_blind:  # a container's entrypoint may hand over to another user
+        if self._lacks_ptrace:  # a container's entrypoint may hand over to another user
             os.chmod(self._files, 0o1777)  # noqa: PTH101, S103
         if not os.isatty(0):
             self.stdin = None
@@ -74,7 +76,7 @@ class AttachedKeeper(Keeper):
     def run(self) -> NoReturn:
         """Serves one sidecar after another."""
         while True:
-            self.serve(self._connect(), attachment=self._about())
+            self.serve(self._connect(), attachment=self._attachment())
             if self._stop_signal:
                 if self._agent is None or not self._has_passed_signal:  # a second one may cut its shutdown short
                     self._on_terminate()
@@ -82,7 +84,7 @@ class AttachedKeeper(Keeper):
                 self.kill()  # a standby may be restoring the files that this run still writes
                 self._killed_ns = time.time_ns()
 
-    def _about(self) -> dict[str, object]:
+    def _attachment(self) -> dict[str, object]:
         return {
             "id": self._id, "command": self._command, "env": self._env, "directory": str(Path.cwd()),
             "home": host.home(), "files": self._files, "shared": str(self._directory), "python": sys.executable,
@@ -142,7 +144,7 @@ class AttachedKeeper(Keeper):
 
     def _call(self, work: bytes) -> object:
         """Root in a container sees the sockets of another user's processes only with that user's ids."""
-        if self._is_blind and not self._has_served:
+        if self._lacks_ptrace and not self._has_served:
             self._user = self._first_other_user()
         return self._user.call(super()._call, work)
 
@@ -181,7 +183,7 @@ def become_keeper(directory: Path, command: Sequence[str], env: Mapping[str, str
 
 
 def keep() -> NoReturn:
-    """Goes on after ``become_keeper``."""
+    """Runs the keeper, in the Python that ``become_keeper`` has executed."""
     env = given_environment()
     directory, lock, command, hidden, _ = json.loads(env.pop(_REQUEST))
     os.set_inheritable(lock, False)
@@ -231,7 +233,7 @@ def _is_started_by_server() -> bool:
 
 
 def _after_preload(directory: str, *command: str) -> NoReturn:
-    """Goes on after ``attach.c``, which has moved ``LD_PRELOAD`` to another variable."""
+    """The entry point for ``attach.c``, which has moved ``LD_PRELOAD`` to another variable."""
     env = given_environment()
     libraries = env.pop(_PRELOAD, "").replace(":", " ").split()
     if others := [each for each in libraries if Path(each).name != LIBRARY]:

@@ -1,6 +1,6 @@
 """``run --attach DIRECTORY``: waits for keepers to connect, and supervises one keeper's agent at a time.
 
-An agent outlives its sidecar. The next one goes on with the same process if the last one has left a memo at the
+An agent outlives its sidecar. The next one keeps the same process if the last one has left a memo at the
 keeper. Otherwise it restarts that process, because half a turn in its memory would make a re-run differ.
 """
 
@@ -109,7 +109,7 @@ class AttachListener:
             await cancel_and_wait(looking)
 
     async def _look_for_unattached(self) -> None:
-        """Serves an agent that answers without a keeper, unless it may be what a killed keeper has left."""
+        """Serves an agent that answers without a keeper, unless it may be a killed keeper's orphan."""
         directory, report_at = self._config.attach_path, time.monotonic() + REPORT_AFTER_S
         while not self._has_served:
             if await self._discovery.is_taken() and not has_keeper(directory):
@@ -166,8 +166,8 @@ class AttachListener:
         if attachment.killed_ns:
             self._note_end(attachment.restorer, min(attachment.killed_ns, time.time_ns()))
         program = Program(attachment.command, await self._environment(attachment), Path(attachment.directory))
-        terms = sha256(ascii(sorted(program.env.items())).encode()).hexdigest()
-        if not (is_resumed := self._resume(attachment, terms)):
+        env_digest = sha256(ascii(sorted(program.env.items())).encode()).hexdigest()
+        if not (is_resumed := self._resume(attachment, env_digest)):
             await process.kill(relays=True)
             if attachment.pid:
                 await process.wait()
@@ -177,7 +177,7 @@ class AttachListener:
 
         def leave(memo: ProcessMemo | None) -> None:
             self._has_served = True
-            whole = memo and Memo(terms, self._link.code, side.pid, memo)
+            whole = memo and Memo(env_digest, self._link.code, side.pid, memo)
             channel.send(
                 "memo", memo=msgspec.to_builtins(whole), restorer=os.getpid() if self._config.saves_files else 0
             )
@@ -204,13 +204,13 @@ class AttachListener:
         place = Place(Path(attachment.files), Path(attachment.shared), attachment.python, attachment.command[0])
         return await self._own.proxy.attach(place, env) | hook.hash_seed(env, self._own.seed_key)
 
-    def _resume(self, attachment: Attachment, terms: str) -> bool:
-        """Goes on with a process that has outlived the last sidecar, if that is safe."""
+    def _resume(self, attachment: Attachment, env_digest: str) -> bool:
+        """Keeps a process that has outlived the last sidecar, if that is safe."""
         if not attachment.pid:
             return False
         if (memo := attachment.memo) is None or memo.pid != attachment.pid:
             reason = "the last sidecar has ended during a turn, or with state that it could not pass on"
-        elif memo.terms != terms:
+        elif memo.env_digest != env_digest:
             reason = "the recording's options or record.directory have changed"
         else:
             log.info("the agent has attached again", extra={"agent_pid": attachment.pid})

@@ -1,4 +1,4 @@
-"""Finds the URL of a launched agent: one of its processes listens on a port, and serves a card there.
+"""Finds the URL of a supervised agent: one of its processes listens on a port, and serves a card there.
 
 Only ports of the agent's own processes are asked, so another program's card is never taken for the agent's.
 """

@@ -11,7 +11,7 @@ The sidecar's orders are pickled, each after its length. The keeper's messages a
 ``sidecar.launch.attach`` adds to these. Under ``run --``, the connection is the standard input. The kernel closes
 it however the sidecar ends, and the keeper then kills the agent.
 
-Only the keeper sees when the agent's last process ends, so it notes that time in the workspaces' ``state``.
+Only the keeper sees when the agent's last process ends, so it notes that time in the workspaces' state directory.
 """
 
 from __future__ import annotations

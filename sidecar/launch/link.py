@@ -60,7 +60,7 @@ class LaunchedLink(HttpAgentLink):
         self._lose(self._absence)
 
     def renew(self) -> None:
-        """Notes that the next message reaches a process which has had none."""
+        """Notes that the next message reaches a new process."""
         self.refused_at = max(time.time_ns() // 1_000_000, self.refused_at + 1)
 
     async def look_for_workers(self, port: int | None) -> bool:
@@ -92,12 +92,12 @@ class LaunchedLink(HttpAgentLink):
         return self.ready
 
     def hung(self) -> None:
-        """Marks the agent as hung, so that the launcher replaces it."""
+        """Marks the agent as hung, so that the supervision replaces it."""
         self.is_hung = True
         super().hung()
 
     def _report_gain(self) -> None:
-        self.is_hung = False  # the launcher reports each start
+        self.is_hung = False  # the supervision reports each start
 
     def _report_loss(self, reason: str, kind: str) -> None:
         is_exit = kind == "AgentUnavailable" or self._http.suspended  # the supervision reports each

@@ -67,22 +67,22 @@ class Program(NamedTuple):
 
 
 class Memo(NamedTuple):
-    """What a sidecar leaves at an attached keeper.
+    """The state that an attached keeper holds for the next sidecar.
 
     Attributes:
-        terms: a digest of the variables with which the agent was started.
+        env_digest: a digest of the variables with which the agent was started.
         code: its ``fingerprint``.
         pid: its process.
     """
 
-    terms: str
+    env_digest: str
     code: str
     pid: int
     process: ProcessMemo
 
 
 class Attachment(msgspec.Struct):
-    """What an attached keeper says of itself. The sidecar opens none of these paths.
+    """An attached keeper's description of itself. The sidecar opens none of these paths.
 
     Attributes:
         id: is new for each keeper.
@@ -91,7 +91,8 @@ class Attachment(msgspec.Struct):
         network, mounts: the ids of its namespaces.
         pid: the agent's process, if that has outlived an earlier sidecar; otherwise 0.
         outputs: the files of its standard output and error.
-        restorer, killed_ns: the process id of that sidecar, and when the keeper has ended its run in a workspace.
+        restorer: the process id of the earlier sidecar if it had a workspace, or 0.
+        killed_ns: when the keeper killed the agent's processes after losing that sidecar, or 0.
     """
 
     id: Annotated[str, msgspec.Meta(pattern=r"\A\w{1,32}\Z")]
@@ -113,7 +114,7 @@ class Attachment(msgspec.Struct):
 
 
 class Hello(msgspec.Struct):
-    """A keeper's first message. It and the order ``exit`` keep their form, so that any version can be refused."""
+    """A keeper's first message. Its format and that of ``exit`` are fixed, so that any version can be refused."""
 
     version: str
     keeper: int
@@ -138,7 +139,7 @@ async def _none_spared() -> Collection[int]:
 
 
 class AgentProcess:
-    """Runs the agent below one keeper, once at a time. Every method raises ``KeeperLost`` if that is gone.
+    """Runs the agent below one keeper, one start at a time. Every method raises ``KeeperLost`` if that is gone.
 
     Args:
         side: leads to this keeper from now on.

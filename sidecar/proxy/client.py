@@ -43,13 +43,13 @@ class Client:
         ends: its address and the proxy's.
         dialer: the sidecar's own.
         credentials: the proxy's.
-        processes: None unless the sidecar has started the agent.
+        processes: None unless the agent has a keeper.
         default_cas: see ``environment.default_cas``.
 
     Attributes:
         dialer: connects as the client would.
         admitted: it has shown the proxy's secret.
-        is_proven: it has not, but it is one of the agent's processes. Its calls only pass through.
+        is_proven: it has shown no secret, but is one of the agent's processes. Its calls only pass through.
         direct: it is an MCP server over stdio, whose calls are part of a tool call that is recorded.
         function: the token of the ``@recorded`` function that has started it, or "".
         own_cas: it was given other CAs or a pin, so it would refuse the proxy's certificate.

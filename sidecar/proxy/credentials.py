@@ -1,7 +1,7 @@
 """The proxy's secret, and the CA with which it reads HTTPS calls.
 
 For an agent that the sidecar starts, both are new at every start and stay in memory. An attached agent outlives
-its sidecar, so its are files that only the sidecar reads. Otherwise they are files that the proxy shares with
+its sidecar, so they are stored where only the sidecar reads them. Otherwise the proxy shares their files with
 ``dhp-sidecar exec``. Either process may start first, so each creates those that are missing.
 """
 
@@ -47,7 +47,7 @@ class ProxyCredentials:
         env: the environment, for the default directory.
         private: makes a secret and a CA for any host.
         user: the agent's.
-        attach: the directory of an attached agent, for which those are kept.
+        attach: the directory of ``--attach``. If given, the secret and the CA are stored for the next sidecar.
 
     Attributes:
         directory: holds the files.
@@ -75,7 +75,7 @@ class ProxyCredentials:
         self._authority = Authority.create(f"dhp-sidecar recording {secrets.token_hex(8)}") if private else None
         try:
             if attach:
-                self._keep(attach, None)
+                self._load_or_create(attach, None)
             elif private:
                 self._claim_directory()
                 if user.is_other:  # its hook adds files, but cannot replace the sidecar's
@@ -83,7 +83,7 @@ class ProxyCredentials:
                     self.directory.chmod(0o1770)
             else:
                 names = sorted({each.name for each in record.recorded_hosts()})
-                self._keep(",".join(names), names)  # a CA is limited to its hosts, so each list has its own
+                self._load_or_create(",".join(names), names)  # a CA is limited to its list of hosts
         except (OSError, UnicodeError, ConfigError) as error:
             if private or record.hosts:  # routes work without files, as in a read-only container
                 raise ConfigError(
@@ -112,7 +112,7 @@ class ProxyCredentials:
             self.directory = Path(tempfile.mkdtemp(prefix="dhp-sidecar-"))
         weakref.finalize(self, shutil.rmtree, self.directory, ignore_errors=True)
 
-    def _keep(self, purpose: str, names: list[str] | None) -> None:
+    def _load_or_create(self, purpose: str, names: list[str] | None) -> None:
         """Reads or creates the files of a secret, and of a CA for some hosts, or with None for all."""
         digest = sha256(os.fsencode(purpose)).hexdigest()[:16]
         cert, key, secret = (self.directory / f"{digest}-{each}" for each in ("ca.pem", "ca.key", "secret"))
@@ -137,7 +137,7 @@ class ProxyCredentials:
 
     @property
     def grant(self) -> Grant:
-        """What the agent gets."""
+        """The proxy's password and the CA's certificate, for the agent."""
         pem = self.certificate
         subject = x509.load_pem_x509_certificate(pem).subject.public_bytes() if pem else b""
         return Grant(self.userinfo, pem, subject, self.agent_directory, self.user)

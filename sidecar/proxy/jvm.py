@@ -45,7 +45,7 @@ class Jvms:
     Args:
         dialer: the sidecar's own.
         certificate: that of the proxy's CA, in PEM.
-        private: the sidecar has started the agent. Otherwise its processes are not told apart, and all have id 0.
+        private: the agent has a keeper. Otherwise its processes are not told apart, and all have id 0.
     """
 
     def __init__(self, dialer: Dialer, certificate: bytes, *, private: bool) -> None:

@@ -319,7 +319,7 @@ class JournalRecorder:
     async def _answer(
         self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
     ) -> None:
-        """Answers a call. One that the end of its own run has overtaken counts as made after that."""
+        """Answers a call. If its run finishes before it is sent, it is treated as background work."""
         origin, is_sent = await self._attribution.origin_of(call, headers), False
 
         def noting(sent: Request) -> AbstractAsyncContextManager[Response]:

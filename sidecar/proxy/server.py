@@ -126,7 +126,7 @@ class ProxyServer:
             )
         if not attach:
             self.may_serve.set()
-        self._lead(self._routes_for(env), Dialer(self.record.port))
+        self._set_routes(self._routes_for(env), Dialer(self.record.port))
         self.default_cas = environment.default_cas({})
         self.commands: Commands | None = None
         self._connections: set[asyncio.Task[None]] = set()
@@ -171,7 +171,7 @@ class ProxyServer:
     def _use(self, terms: Terms, setup: Setup) -> dict[str, str]:
         config, side, port = self.config, self.side, self.record.port
         dialer = Dialer(port, setup.ca_files, side.user, setup.proxies, side if config.attaches else None)
-        self._lead(terms.routes, dialer)
+        self._set_routes(terms.routes, dialer)
         if any(each.url.scheme not in ("http", "https") for each in dialer.proxies.values()):
             hint = "set HTTP_PROXY and HTTPS_PROXY to an HTTP proxy, or give --no-record"
             raise ConfigError("the agent's calls cannot be recorded through a SOCKS proxy", hint)
@@ -180,7 +180,7 @@ class ProxyServer:
             self.commands = Commands(config, setup.shells, port, side, setup.privileged)
         return setup.env
 
-    def _lead(self, routes: Routes, dialer: Dialer) -> None:
+    def _set_routes(self, routes: Routes, dialer: Dialer) -> None:
         """Decides where the calls on new connections go."""
         if self.config.offline:
             dialer.proxies, dialer.permits = {}, self._is_agents_server

@@ -1,4 +1,4 @@
-"""Prepares an agent's start: writes its files of CAs and its shells, and works out its variables.
+"""Prepares an agent's start: writes its CA bundles and shell wrappers, and computes its variables.
 
 It reads the agent's own files, so the keeper of an attached agent runs it.
 """

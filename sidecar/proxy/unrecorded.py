@@ -85,7 +85,7 @@ class UnrecordedUses:
         try:
             runs = await self._attribution.runs_behind(token, is_shared=is_shared)
         except (CallRefused, StoreError):
-            return {"refused": "it may be that of a run that must not reach the outside"}
+            return {"refused": "it may belong to a run that was given up, or that may only replay"}
         for run in runs:
             is_covered = is_in_step and run.token == token and run.journal is not None
             if not is_covered and (refusal := await self.note_connection(run.token, address)):

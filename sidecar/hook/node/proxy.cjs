@@ -103,7 +103,7 @@ function askNow(...args) {
   return undefined;
 }
 
-/** With `isStrict`, a review depends on the reports of unrecorded uses, so a use fails if its report gets no answer. */
+/** With `isStrict` (`--attach` or `--unrecorded review`), an unrecorded use fails if its report gets no answer. */
 const reports = { isStrict: false };
 
 /** Like `askNow`, for something that a run is about to do. Returns the answer, with an `error` if the run must not. */

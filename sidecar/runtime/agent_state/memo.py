@@ -1,4 +1,4 @@
-"""What a sidecar knows of an attached agent's process, in a form that the next sidecar can go on with."""
+"""The memo: a sidecar's state about an attached agent's process, which the keeper holds for the next sidecar."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class MemoWriter:
         runs.on_change = self._on_change
 
     def update(self) -> None:
-        """Leaves the memo that holds now."""
+        """Sends the keeper the current memo, or None if the next sidecar must restart the process."""
         process, history = self._agent.process, self._agent.process.history
         is_between_turns = not (self._runs.active or self._unsettled or process.id == self._interrupted)
         is_small = len(process.rehearsed) + len(process.failures) + len(process.stopped) <= REPLAYS_MAX
@@ -73,7 +73,7 @@ class MemoWriter:
         )  # fmt: skip
 
     def resume(self, memo: ProcessMemo) -> None:
-        """Takes the agent's process for the one that an earlier sidecar has described."""
+        """Restores the state about the agent's process from an earlier sidecar's memo."""
         self._agent.link.refused_at = memo.since
         process, history = self._agent.process, self._agent.process.history
         process.id, process.is_hooked = memo.id, memo.is_hooked

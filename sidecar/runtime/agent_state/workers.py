@@ -1,7 +1,7 @@
-"""Knows which of a supervised agent's processes hold its memory, and keeps a message from one that lacks it.
+"""Tracks the agent's worker processes, so that a new worker gets no message before its conversation.
 
 A worker's hook holds each message back until the sidecar has admitted it. The agent counts as restarted once all
-processes that were admitted a message have ended. A message that was prepared before that is refused, and is sent
+processes that have received a message have ended. A message that was prepared before that is refused, and is sent
 again after its conversation has been restored.
 """
 
@@ -55,8 +55,8 @@ class Delivery:
     """One message on its way to the agent.
 
     Attributes:
-        pool: the one that it was prepared for.
-        detached: its run's.
+        pool: the pool that it was prepared for.
+        detached: set when its run is no longer active.
         worker: the worker that has taken it, if any.
         is_refused: the hook has dropped it before the agent's code saw it.
     """

@@ -1,4 +1,4 @@
-"""Keeps a task that crashes a launched agent from using up the attempts of the tasks beside it."""
+"""Keeps a task that crashes a supervised agent from using up the attempts of the tasks beside it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RECHECK_MS = 250
 
 
 class CrashGuard:
-    """Applies the rules in ``bridge.lifecycle.restarts`` to the re-runs at an agent that the sidecar starts.
+    """Applies the rules in ``bridge.lifecycle.restarts`` to the re-runs at an agent with a keeper.
 
     Its memory ends with the sidecar; ``takeover.attempts_max`` counts in the journal and always holds.
 

@@ -328,7 +328,7 @@ class RecoveryScanner:
 
     Attributes:
         inbox_consumer: processes the inbox of handoffs owned here.
-        crash_guard: limits the re-runs at an agent that the sidecar starts.
+        crash_guard: limits the re-runs at an agent with a keeper.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917

@@ -77,7 +77,7 @@ async function step(options, mail, send) {
 /** Whether a transport is given what `step` expects. The class of a message is not in a transport's own file. */
 const fits = ([mail, callback]) => adapt('nodemailer', () => {
   need(mail.message, 'createReadStream', 'getEnvelope', 'messageId');
-  if (typeof callback !== 'function') throw new TypeError('send has got other arguments');
+  if (typeof callback !== 'function') throw new TypeError('send got unknown arguments');
   return true;
 });
 

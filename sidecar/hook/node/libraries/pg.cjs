@@ -242,7 +242,7 @@ function coverStores(stores) {
 }
 
 function install() {
-  if (process.env.DHP_PROXY_HOSTS !== '*') return; // only under `run --`
+  if (process.env.DHP_PROXY_HOSTS !== '*') return; // only under `run --` or `--attach`
   onLoad('pg/lib', 'client.js', coverClient);
   onLoad('pg/lib/native', 'client.js', coverNative);
   onLoad('pg-pool', 'index.js', coverPool);

@@ -61,7 +61,7 @@ DATABASES = {
     "psycopg2": "psycopg2.patch",
     "sqlite3.dbapi2": "sqlite3.patch",
 }
-"""These are for the own processes of an agent that the sidecar has started."""
+"""These apply only to the agent's own processes, under ``run --`` or ``--attach``."""
 MAIL = {"email.utils": "smtplib.patch_ids", "smtplib": "smtplib.patch"}
 SESSIONS = {
     "agents.memory.session": "openai_agents.patch_sessions",

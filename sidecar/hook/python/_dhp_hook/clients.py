@@ -1,7 +1,7 @@
 """Describes an HTTP client by what it is configured to reach, and as whom, for the calls of ``@recorded``.
 
 Only the members that are known not to matter are left out. So those of a subclass, or of a library's next release,
-are compared like any data, and cause a review if they are none.
+are compared like any data, and cause a review if they are not plain data.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _CONNECTOR_STATE = (
 
 
 def settings(value: Any) -> dict[str, Any] | None:
-    """Returns the state that counts of a client or of one of its parts, or None for any other object."""
+    """Returns the settings by which a client or its component is compared, or None for any other object."""
     for kind in type(value).__mro__:
         package = str(kind.__module__).partition(".")[0].removesuffix("2")  # httpx2 and httpcore2 are forks
         if describe := _KINDS.get(f"{package}.{kind.__name__}"):

@@ -68,9 +68,9 @@ def refitted(
     args: tuple[Any, ...],
     kwargs: dict[str, Any],
 ) -> tuple[tuple[Any, ...], dict[str, Any]] | None:
-    """Returns arguments that a replacement has refused in a form that it takes after ``first``.
+    """Turns keyword arguments into positional ones until a replacement accepts them after ``first``.
 
-    With None, the original must get them. It then raises its own error, or else does something unrecorded.
+    Returns None if it never does. The caller then calls the original, which raises or runs unrecorded.
     """
     if not accepts(original, *args, **kwargs):
         return None
@@ -82,5 +82,5 @@ def refitted(
         if accepts(replacement, *first, *args, **kwargs):
             return args, kwargs
     home = getattr(getattr(original, "__objclass__", original), "__module__", None)
-    note_unsupported(home or "a library", f"{getattr(original, '__name__', 'a function')} has got other arguments")
+    note_unsupported(home or "a library", f"{getattr(original, '__name__', 'a function')} got unknown arguments")
     return None

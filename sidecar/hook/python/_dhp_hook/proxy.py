@@ -50,9 +50,9 @@ AUTHORIZATION = basic(_userinfo)
 OFFLINE = bool(variables.HOOK["DHP_PROXY_OFFLINE"])
 """No call may leave, not even one that the proxy cannot carry."""
 IS_PRIVATE = variables.HOOK["DHP_PROXY_HOSTS"] == "*"
-"""The sidecar has started the agent."""
+"""The agent runs under ``run --`` or ``--attach``."""
 is_strict = False
-"""A review depends on the reports of unrecorded uses, so a use fails if its report gets no answer."""
+"""An unrecorded use fails if its report gets no answer. Set under ``--attach`` or ``--unrecorded review``."""
 _RECORDED, _EXCEPTED = _listed("DHP_PROXY_HOSTS"), _listed("DHP_PROXY_EXCEPT")
 
 

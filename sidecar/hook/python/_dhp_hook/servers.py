@@ -40,7 +40,7 @@ async def run_of_async(headers: Any) -> runs.Run | None:
 
 
 def is_uncounted(header: Function) -> bool:
-    """Whether the sidecar has added a request to its clients' own, so that it must not recycle a worker."""
+    """Whether a request is the sidecar's own, and so must not count towards a worker's request limit."""
     return bool(header("dhp-uncounted") and (header("dhp-rerun") or not header("dhp-run")))
 
 
