@@ -84,6 +84,7 @@ class Pair:
         self.control = f"http://127.0.0.1:{self.control_port}"
         self._probe, self._env = f"{self.control}/readyz", world.env | {"PORT": str(agent_port)}
         self._state = {"XDG_STATE_HOME": str(directory / self.name), "XDG_RUNTIME_DIR": str(directory)}
+        self._state["HOME"] = str(directory)  # a bash that Node starts would run the developer's .bashrc
         self.options = [
             f"--name={self.name}", "--host=127.0.0.1", f"--port={port}", f"--control-port={self.control_port}",
             f"--record-port={free_port()}", "--grpc-port=0", *options,
