@@ -96,11 +96,12 @@ class Shop(Release):
         await talk.seen.ended(WAIT_S)
 
     def _confirm_payment(self, talk):
-        [gateway], [receipt] = self.pods(self.gateways).values(), self.world.answers["payment", talk.order]
-        review = partial(self.namespace.kubectl, "exec", gateway, "--", "dhp-sidecar", "review")
-        listed = review("list")
+        self.namespace.settle()
+        pod, [receipt] = min(self.pods().values()), self.world.answers["payment", talk.order]
+        review = partial(self.namespace.kubectl, "exec", pod, "--", "dhp-sidecar", "review")
+        listed = review("show", talk.seen.task_id)
         assert "/payments" in listed, listed
-        [step] = {*re.findall(r"call-\d+", listed)}
+        [step] = {*re.findall(r"--not-done (call-\d+)", listed)}
         review("resolve", talk.seen.task_id, "--done", f"{step}={json.dumps({'receipt': receipt})}")
 
 
