@@ -203,7 +203,7 @@ def released_chart(tmp_path_factory):
 
 @pytest.fixture
 def install(server, namespace):
-    """Installs or upgrades a release, and returns its agents' pod. The notes must name the value if it lacks."""
+    """Installs or upgrades a release, and returns its agents' pod. The notes name the value if it is off."""
 
     def run(values, *flags, chart=CHART):
         done = server.run("helm", "upgrade", "-i", "a", chart, "-n", namespace, *flags, "-f", "-", given=values)
