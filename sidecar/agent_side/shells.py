@@ -93,7 +93,7 @@ class Shells(NamedTuple):
             if not directory.exists():
                 shells._write(listener, python)
         except OSError as error:
-            hint = "set --record-directory to a directory that this user can write"
+            hint = "set --record-directory, or an attached agent's XDG_RUNTIME_DIR, to a writable directory"
             raise ConfigError(f"the files that record commands cannot be written: {error}", hint) from error
         return shells
 

@@ -17,6 +17,7 @@ from sidecar.config.options import (
     with_scheme,
 )
 from sidecar.config.paths import SIDECAR_FILE, SQLITE, state_home
+from sidecar.config.recording import RecordOptions
 from sidecar.config.sections import PEERS_TAKE_BYTES
 from sidecar.config.settings import OPTIONS, Config
 from sidecar.errors import ConfigError
@@ -65,6 +66,12 @@ def _with_schemes(config: Config) -> Config:
     return replace(
         config, public_url=public_url, peers=peers(config.peers), pair=peers(config.pair), join=peers(config.join)
     )
+
+
+def record_directory(record: RecordOptions, env: Mapping[str, str]) -> Path:
+    """Returns ``record.directory``, which by default is beside the default store."""
+    state = Path(default_store(env).removeprefix("sqlite:///")).parent
+    return Path(record.directory or state / "record").expanduser().absolute()
 
 
 def default_store(env: Mapping[str, str]) -> str:

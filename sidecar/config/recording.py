@@ -276,6 +276,12 @@ class RecordOptions:
         )
         return routed or ((listed or every_host) and not excepted)
 
+    def relative_paths(self) -> list[str]:
+        """Returns the items that name a file from the working directory or the home directory."""
+        items = f"{self.idempotent},{self.repeatable},{self.effects},{self.except_hosts}".split(",")
+        paths = (each for each in items if _names_database(each) and _is_path(each))
+        return [each for each in paths if not declared_form(each).startswith("/")]
+
     def excepted_hosts(self) -> tuple[RecordedHost, ...]:
         """Returns the items of ``except_hosts``.
 
@@ -291,11 +297,15 @@ def _names_database(item: str) -> bool:
     return declared_form(item) != item.rstrip("/") or item.startswith(("/", "./", "../", "~/"))
 
 
+def _is_path(item: str) -> bool:
+    found = declared_form(item)
+    return found.startswith(("/", ".", "~")) or (item.lower().startswith("sqlite") and found != item)
+
+
 def _places(item: str) -> list[str]:
     """Returns the names of a database or a file. The hook reports some paths with their links unresolved."""
     found = declared_form(item)
-    is_path = found.startswith(("/", ".", "~")) or (item.lower().startswith("sqlite") and found != item)
-    if not is_path:
+    if not _is_path(item):
         return [found]
     path = Path(found).expanduser()
     return [*dict.fromkeys(map(str, (path.resolve(), path.absolute())))]

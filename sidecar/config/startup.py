@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import os
 import secrets
 from contextlib import suppress
 from dataclasses import replace
@@ -12,6 +13,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from sidecar.config.cluster_secrets import cluster_secret, strong_cluster_secret
+from sidecar.config.loading import record_directory
 from sidecar.config.options import (
     is_loopback,
 )
@@ -99,8 +101,11 @@ def _check_attach(config: Config) -> None:
         raise ConfigError("--attach records the agent's work, which --no-record forbids", "remove one of them")
     if config.peer_urls and not cluster_secret(config):
         raise ConfigError("with --attach, the agent could pass for a peer", "give --cluster-secret-file")
+    if relative := config.record.relative_paths():
+        hint = "give the absolute path that the agent sees"
+        raise ConfigError(f"with --attach, the sidecar cannot tell which file {relative[0]!r} is", hint)
     store = "" if config.store.remote else str(config.store_path)
-    private = [*config.secret_files, config.record.directory, store]
+    private = [*config.secret_files, str(record_directory(config.record, os.environ)), store]
     for each in filter(None, private):
         if Path(each).resolve().is_relative_to(config.attach_path.resolve()):
             raise ConfigError(

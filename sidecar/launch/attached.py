@@ -177,7 +177,8 @@ class AttachListener:
 
         def leave(memo: ProcessMemo | None) -> None:
             self._has_served = True
-            whole = memo and Memo(env_digest, self._link.code, side.pid, memo)
+            parts = commands.parts.marks() if (commands := self._own.proxy.commands) else {}
+            whole = memo and Memo(env_digest, self._link.code, side.pid, memo, parts)
             channel.send(
                 "memo", memo=msgspec.to_builtins(whole), restorer=os.getpid() if self._config.saves_files else 0
             )
@@ -190,6 +191,8 @@ class AttachListener:
             end = await supervision.run(process, is_running=is_resumed)
         finally:
             await cancel_and_wait(stopping)
+        if not (process.has_keeper or side.container):  # only the command's first process dies with its keeper
+            await asyncio.to_thread(ProcessTree(seat).kill)
         await process.stop(STOP_GRACE_S, asyncio.Event())
         return end.code
 
@@ -216,6 +219,9 @@ class AttachListener:
             log.info("the agent has attached again", extra={"agent_pid": attachment.pid})
             self._link.code = memo.code
             self._own.memos.resume(memo.process)
+            if memo.parts and (commands := self._own.proxy.commands):
+                commands.has_parts = True
+                commands.parts.resume(memo.parts)
             return True
         log.warning("the agent has attached again; restarting its process, because %s", reason)
         return False

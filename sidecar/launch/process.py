@@ -73,12 +73,14 @@ class Memo(NamedTuple):
         env_digest: a digest of the variables with which the agent was started.
         code: its ``fingerprint``.
         pid: its process.
+        parts: the ``Parts.marks`` of the coding agents that it has started.
     """
 
     env_digest: str
     code: str
     pid: int
     process: ProcessMemo
+    parts: dict[int, tuple[str, str]]
 
 
 class Attachment(msgspec.Struct):
@@ -124,7 +126,7 @@ class Hello(msgspec.Struct):
     def attached(self) -> Attachment | None:
         """Returns ``attachment``, unless it has another version's form."""
         with suppress(msgspec.ValidationError):
-            return msgspec.convert(self.attachment, Attachment)
+            return msgspec.convert(self.attachment, Attachment, str_keys=True)
         return None
 
 

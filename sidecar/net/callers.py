@@ -41,7 +41,7 @@ class Caller(NamedTuple):
         uid: the user that it works for. For a sidecar's proxy, that is the agent's.
         socket_uid: the user that has opened the connection.
         is_agent: it is one of an agent's processes, or has hung up before that could be ruled out.
-        is_hidden: its process cannot be seen, as in another container.
+        is_hidden: its process cannot be seen, as in another container or behind this sidecar's proxy.
     """
 
     uid: int | None = None
@@ -89,8 +89,9 @@ def find_caller(client: Sequence[Any] | None, server: Sequence[Any] | None) -> C
         agent = agent_user(pid) if pid else None
     except (ConnectionAbortedError, psutil.Error):
         return Caller(is_agent=True)
+    is_hidden = pid in (0, os.getpid())
     # A process can change its mark, so the mark only ever takes rights away.
-    return Caller(agent if agent is not None and can_read_store(uid) else uid, uid, agent is not None, not pid)
+    return Caller(agent if agent is not None and can_read_store(uid) else uid, uid, agent is not None, is_hidden)
 
 
 def _address(address: Sequence[Any]) -> _Address:

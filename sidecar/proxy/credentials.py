@@ -26,7 +26,7 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from sidecar.config import default_store
+from sidecar.config.loading import record_directory
 from sidecar.config.recording import RecordOptions
 from sidecar.errors import ConfigError
 from sidecar.net.certs import Authority
@@ -69,8 +69,7 @@ class ProxyCredentials:
         attach: str = "",
     ) -> None:
         self.user = user
-        state = Path(default_store(env).removeprefix("sqlite:///")).parent
-        self.directory = Path(record.directory or state / "record").expanduser().absolute()
+        self.directory = record_directory(record, env)
         self.secret = secrets.token_hex(16)
         self._authority = Authority.create(f"dhp-sidecar recording {secrets.token_hex(8)}") if private else None
         try:

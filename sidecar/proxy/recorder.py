@@ -174,8 +174,7 @@ class JournalRecorder:
             return {"refused": True, "again": True}
         if not self._env.is_supervised:  # the agent may outlive this sidecar, and the next one must hear it too
             return {"again": True}
-        # An attached agent outlives its sidecar, and must use nothing unreported meanwhile.
-        strict = {"strict": True} if self._env.config.attaches or self._attribution.needs_reports(token) else {}
+        strict = {"strict": True} if self._attribution.needs_reports(token) else {}
         return strict | ({"again": True} if admission is Admission.ONCE else {})
 
     def note_passed(self, address: str) -> None:

@@ -154,7 +154,8 @@ class ProxyServer:
         """Like ``agent_environment``, for the agent of a keeper that has just attached."""
         self.credentials.agent_directory = place.files
         terms = self._terms(env)
-        return self._use(terms, await self.side.ask(prepare, terms, place, env))
+        # Its processes outlive the sidecar, and must use nothing unreported meanwhile.
+        return self._use(terms, await self.side.ask(prepare, terms, place, env)) | {"DHP_PROXY_STRICT": "1"}
 
     def _terms(self, env: Mapping[str, str]) -> Terms:
         has_commands = self._stand_ins is not None
@@ -173,7 +174,7 @@ class ProxyServer:
         dialer = Dialer(port, setup.ca_files, side.user, setup.proxies, side if config.attaches else None)
         self._set_routes(terms.routes, dialer)
         if any(each.url.scheme not in ("http", "https") for each in dialer.proxies.values()):
-            hint = "set HTTP_PROXY and HTTPS_PROXY to an HTTP proxy, or give --no-record"
+            hint = "set HTTP_PROXY and HTTPS_PROXY to an HTTP proxy, or without --attach give --no-record"
             raise ConfigError("the agent's calls cannot be recorded through a SOCKS proxy", hint)
         self.default_cas = setup.default_cas
         if setup.shells is not None:

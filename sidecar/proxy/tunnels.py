@@ -115,7 +115,7 @@ class Tunnels:
         except Exception as error:
             raise ConfigError(
                 f"the sidecar cannot record HTTPS calls on this Python, with {ssl.OPENSSL_VERSION}: {error}",
-                "install the sidecar on another Python, or give --no-record",
+                "install the sidecar on another Python, or without --attach give --no-record",
             ) from error
 
     def _check_tls(self) -> None:

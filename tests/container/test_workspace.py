@@ -16,19 +16,19 @@ pytestmark = pytest.mark.timeout(900)
 @pytest.fixture
 def volume(tmp_path):
     tmp_path.chmod(0o777)
-    return ["-v", f"{tmp_path}:/work"]
+    return ["-v", f"{tmp_path}:/files"]
 
 
 @pytest.fixture
 async def pair(engine, agents, world, logs, volume, language):
-    with closing(ContainerPair(engine, agents(language), world, logs, ["--workspace=/work"])) as pair:
+    with closing(ContainerPair(engine, agents(language), world, logs, ["--workspace=/files"])) as pair:
         await pair.create_sidecar([f"--user={UID}:10001", *volume])
         yield pair
 
 
 @pytest.mark.parametrize("language", matrix(["node", "python"], ["python"]))
 async def test_a_command_edits_its_file_once_when_the_container_is_killed(pair, world, volume, tmp_path):
-    ship = f'echo "$0" >> /work/shipped && {world.env["SHIP"]}'
+    ship = f'echo "$0" >> /files/shipped && {world.env["SHIP"]}'
     agent = pair.create_agent([*RESTRICTED, *volume, f"--env=SHIP={ship}"])
     await pair.start()
     await (talk := Conversation(world, pair.url)).send_until("payment")
@@ -42,7 +42,7 @@ async def test_a_command_edits_its_file_once_when_the_container_is_killed(pair, 
 
 @pytest.mark.parametrize("language", ["node"])
 async def test_an_agent_that_could_not_use_restored_files_is_refused(pair, volume):
-    agent = pair.create_agent([*RESTRICTED, "--tmpfs=/work:mode=1777"])
-    await wait_for(lambda: "do not share the workspace /work" in agent.log.read_text())
+    agent = pair.create_agent([*RESTRICTED, "--tmpfs=/files:mode=1777"])
+    await wait_for(lambda: "do not share the workspace /files" in agent.log.read_text())
     agent = pair.create_agent([*RESTRICTED, *volume, f"--user={UID + 1}"])
     await wait_for(lambda: f"user {UID + 1}" in agent.log.read_text())

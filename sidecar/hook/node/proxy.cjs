@@ -104,7 +104,7 @@ function askNow(...args) {
 }
 
 /** With `isStrict` (`--attach` or `--unrecorded review`), an unrecorded use fails if its report gets no answer. */
-const reports = { isStrict: false };
+const reports = { isStrict: Boolean(process.env.DHP_PROXY_STRICT) };
 
 /** Like `askNow`, for something that a run is about to do. Returns the answer, with an `error` if the run must not. */
 function report(path, members, token) {

@@ -67,6 +67,15 @@ class Parts:
             self._parts[start.pid] = part
             self._serve(part, run)
 
+    def marks(self) -> dict[int, tuple[str, str]]:
+        """Returns the marks of the watched parts, by process id."""
+        return {pid: each.marks for pid, each in self._parts.items()}
+
+    def resume(self, marks: Mapping[int, tuple[str, str]]) -> None:
+        """Goes on watching the parts that have outlived an earlier sidecar."""
+        for pid, each in marks.items():
+            self._parts[pid] = _Part(PartProcess(pid, self._directory), self._side.pinned(), each)
+
     async def note_work(self, env: Mapping[str, str], run: Run | None) -> None:
         """Notes that a process with these variables works for a run. A part may outlive its first run."""
         for part in [*self._parts.values()]:

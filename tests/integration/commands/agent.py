@@ -7,6 +7,7 @@ With ``model``, that URL is first asked with the results so far, and orders the 
 import asyncio
 import itertools
 import json
+import multiprocessing
 import os
 import pty
 import shlex
@@ -162,6 +163,21 @@ def pooled(port, _cwd, way):
     return KEPT[way].run_until_complete(use())
 
 
+def spawned(steps, cwd):
+    """Takes some steps in a new Python process."""
+    (child := multiprocessing.get_context("spawn").Process(target=work, args=(json.dumps(steps), cwd))).start()
+    child.join()
+    return [child.exitcode]
+
+
+def kept(program, _cwd, line):
+    """Exchanges a line with a program that lives on between turns."""
+    if program not in KEPT or KEPT[program].poll() is not None:
+        KEPT[program] = subprocess.Popen([program], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    print(line, file=KEPT[program].stdin, flush=True)
+    return [KEPT[program].stdout.readline() or KEPT[program].wait()]
+
+
 def native(script, cwd):
     """Has a program without the hook run the script, as Claude's CLI does, and reads its last directory."""
     last = Path(os.environ["TMPDIR"], f"cwd-{uuid.uuid4().hex[:8]}-{os.getpid()}")
@@ -245,6 +261,6 @@ class Agent(BaseHTTPRequestHandler):
 
 if sys.argv[2:]:  # the control, without a sidecar
     work(Path(sys.argv[2]).read_text(), os.environ["WORK"])
-else:
+elif __name__ == "__main__":
     note("start")
     ThreadingHTTPServer(("127.0.0.1", 0), Agent).serve_forever()

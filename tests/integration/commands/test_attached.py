@@ -64,10 +64,13 @@ async def test_no_step_goes_out_while_the_sidecar_is_down_and_the_task_then_comp
     assert (bench.count("a"), bench.count("b"), len(bench.calls)) == (1, 1, 1 + (kind == "call"))
 
 
-async def test_an_unrecorded_connection_fails_while_the_sidecar_is_down(bench):
+@pytest.mark.parametrize("in_child", [False, True])
+async def test_an_unrecorded_connection_fails_while_the_sidecar_is_down(bench, in_child):
     await bench.start(attached=True, workspace=False)
     with socket.create_server(("127.0.0.1", 0)) as server:
-        await bench.send("hold", {"sh": server.getsockname()[1], "how": "pooled", "way": "plain"})
+        steps = ["hold", {"sh": server.getsockname()[1], "how": "pooled", "way": "plain"}]
+        await bench.send(*([{"sh": steps, "how": "spawned"}] if in_child else steps))
+        await bench.sidecar.noted("hold")
         await bench.seen.close()
         bench.sidecar.kill()
         bench.stage.go()

@@ -75,6 +75,26 @@ async def test_a_run_whose_cli_is_killed_runs_again_in_the_same_process(bench, a
     assert (await reasons(bench), len(bench.sidecar.notes("start")), running([child])) == (["cli_killed"], 1, [])
 
 
+async def test_the_next_sidecar_watches_a_cli_that_has_outlived_the_last_one(bench):
+    wait = f"until [ -e {bench.stage.directory}/go ]; do sleep 0.01; done"
+    turn = f"curl -so /dev/null $url; echo $$ >> {bench.outside}/pids; {wait}; echo whole"
+    cli = program(bench, "codex", f"#!/bin/sh\nwhile read url; do {turn}; done\n")
+    await bench.start(attached=True, workspace=False)
+    await bench.send({"sh": cli, "how": "kept", "line": f"{bench.url}/first"})
+    await bench.end()
+    [process] = await processes_of_cli(bench)
+    bench.sidecar.signal(signal.SIGTERM)
+    await bench.sidecar.exited()
+    await bench.restart()
+    await bench.send({"sh": cli, "how": "kept", "line": f"{bench.url}/second"})
+    await wait_for(lambda: bench.count("pids") == 2)
+
+    process.kill()
+
+    assert await bench.results() == [["whole\n"]]
+    assert await reasons(bench) == ["cli_killed"]
+
+
 async def test_the_command_of_a_killed_cli_is_finished_for_the_rerun(bench):
     await bench.start()
     wait = f"until [ -e {bench.stage.directory}/go ]; do sleep 0.01; done"

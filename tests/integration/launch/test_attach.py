@@ -2,15 +2,17 @@
 
 import asyncio
 import json
+import secrets
 import subprocess
 import sys
 
+import httpx
 import pytest
 
 from bridge.lifecycle.handoff import Handoff
 from bridge.protection import NOT_ATTACHED, Protection
 from sidecar.testing.processes import Process, free_port, wait_for
-from tests.integration.launch.conftest import Attached
+from tests.integration.launch.conftest import Attached, running
 
 
 async def cli(*words):
@@ -74,6 +76,38 @@ async def test_a_directory_that_holds_the_store_is_refused(stage, launch):
     sidecar = launch((), "--attach", stage.directory)
     assert await sidecar.exited() == 2
     assert "the agent can read" in sidecar.log.read_text()
+
+
+async def test_the_default_place_of_the_cas_key_must_not_be_shared_either(stage, launch):
+    sidecar = launch((), "--attach", stage.directory / "dhp-sidecar", "--store", stage.directory / "other.db")
+    assert await sidecar.exited() == 2
+    assert "dhp-sidecar/record" in sidecar.log.read_text()
+
+
+@pytest.mark.parametrize("option", ["--record-except=sqlite:///users.db", "--record-repeatable=~/cache.db"])
+async def test_a_path_that_depends_on_the_agents_directories_is_refused(stage, launch, option):
+    sidecar = launch((), "--attach", stage.directory / "attach", option)
+    assert await sidecar.exited() == 2
+    assert "give the absolute path" in sidecar.log.read_text()
+
+
+@pytest.mark.usefixtures("launch")
+async def test_a_server_below_a_wrapper_ends_with_its_killed_keeper(stage, agent):
+    sidecar = Attached(stage, ["sh", "-c", '"$@"; exit', "sh", *agent])
+    await stage.ready()
+    family = sidecar.family()
+    sidecar.keeper.kill()
+    await wait_for(lambda: not running(family))
+
+
+@pytest.mark.usefixtures("launch")
+async def test_the_proxy_does_not_lend_the_sidecars_rights_to_the_agent(stage, agent):
+    (secret := stage.directory / "secret").write_text(secrets.token_hex(32))
+    sidecar = Attached(stage, agent, ["--cluster-secret-file", secret])
+    await stage.ready()
+    url = f"http://127.0.0.1:{sidecar.control_port}/v1/handoffs/none"
+    async with httpx.AsyncClient(proxy=sidecar.family()[1].environ()["DHP_PROXY"], trust_env=False) as web:
+        assert (await web.get(url)).status_code == 403
 
 
 async def test_a_workspace_whose_notes_cannot_be_written_is_refused_at_the_start(stage, launch, agent):

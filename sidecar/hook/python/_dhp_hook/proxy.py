@@ -51,7 +51,7 @@ OFFLINE = bool(variables.HOOK["DHP_PROXY_OFFLINE"])
 """No call may leave, not even one that the proxy cannot carry."""
 IS_PRIVATE = variables.HOOK["DHP_PROXY_HOSTS"] == "*"
 """The agent runs under ``run --`` or ``--attach``."""
-is_strict = False
+is_strict = bool(variables.HOOK["DHP_PROXY_STRICT"])
 """An unrecorded use fails if its report gets no answer. Set under ``--attach`` or ``--unrecorded review``."""
 _RECORDED, _EXCEPTED = _listed("DHP_PROXY_HOSTS"), _listed("DHP_PROXY_EXCEPT")
 

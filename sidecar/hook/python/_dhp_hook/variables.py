@@ -19,7 +19,8 @@ HIDDEN = "DHP_PROXY_HIDDEN"
 HOOK = {
     name: os.environ.get(name, "")
     for name in (
-        "DHP_PROXY", "DHP_PROXY_HOSTS", "DHP_PROXY_EXCEPT", "DHP_PROXY_OFFLINE", "DHP_RELAY_PYTHON", "DHP_COMMANDS"
+        "DHP_PROXY", "DHP_PROXY_HOSTS", "DHP_PROXY_EXCEPT", "DHP_PROXY_OFFLINE", "DHP_PROXY_STRICT",
+        "DHP_RELAY_PYTHON", "DHP_COMMANDS",
     )
 }  # fmt: skip
 """The hook's own variables. A test may have cleared the environment by the time that they are needed."""
