@@ -100,7 +100,6 @@ RUN python -c 'import sidecar.cli, sidecar.main, sidecar.ops.inspect, sidecar.op
 ENV PYTHONDONTWRITEBYTECODE=1 \
     DHP_SIDECAR_HOST=0.0.0.0 \
     DHP_SIDECAR_RECORD__DIRECTORY=/var/lib/dhp-sidecar/record \
-    DHP_SIDECAR_WORKSPACE__STATE_DIRECTORY=/var/lib/dhp-sidecar/workspaces \
     DHP_SIDECAR_STORE=sqlite:////var/lib/dhp-sidecar/journal.db
 USER 10001:10001
 VOLUME /var/lib/dhp-sidecar

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -43,14 +44,21 @@ def load(flags: Mapping[str, str], env: Mapping[str, str], command: Sequence[str
     path = str(overrides.get("config", ""))
     content = read_toml(Path(path)) if path else {}
     found: dict[str, Any] = {"store.url": default_store(env)}
-    found["workspace.state_directory"] = str(state_home(env) / "dhp-sidecar" / "workspaces")
     if env.get("NO_COLOR"):
         found["log.colour"] = "never"
     settings = {**from_file(OPTIONS, content, path, env), **overrides}
+    found["workspace.state_directory"] = str(_workspace_state(env, settings.get("record.directory", "")))
     if command or settings.get("attach"):  # a kill costs every task of the process an attempt; see ``CrashGuard``
         found["takeover.attempts_max"] = LAUNCHED_ATTEMPTS_MAX
     values = {**found, **settings, "command": tuple(command), "explicit": frozenset(settings)}
     return _validate(_with_schemes(build(Config, values)))
+
+
+def _workspace_state(env: Mapping[str, str], record: str) -> Path:
+    """Returns the default state directory. Without a writable home, as in our image, it is beside ``record``."""
+    usual = (state_home(env) / "dhp-sidecar" / "workspaces").absolute()
+    existing = next(each for each in (usual, *usual.parents) if os.access(each, os.F_OK))
+    return Path(record).parent / "workspaces" if record and not os.access(existing, os.W_OK) else usual
 
 
 def _with_schemes(config: Config) -> Config:

@@ -238,7 +238,8 @@ def _after_preload(directory: str, *command: str) -> NoReturn:
     libraries = env.pop(_PRELOAD, "").replace(":", " ").split()
     if others := [each for each in libraries if Path(each).name != LIBRARY]:
         env["LD_PRELOAD"] = ":".join(others)
-    if not _is_started_by_server():
+    is_ours = command[0] == sys.executable  # such as ``test``, which starts the agent itself
+    if not (is_ours or _is_started_by_server()):
         become_keeper(Path(directory), command, env)
         _say(f"{command[0]!r} is not protected, because another program is attached to the sidecar")
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and the command would inherit that

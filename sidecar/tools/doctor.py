@@ -107,9 +107,13 @@ def run(config: Config, message: str | None, wait_s: float | None) -> int:
         ConfigError: no agent is named.
     """
     if not config.agent.url:
-        if config.attaches and not has_keeper(config.attach_path):
+        if not config.attaches:
+            hint = "give --agent http://HOST:PORT or set DHP_SIDECAR_AGENT; or give the sidecar's --attach"
+            raise ConfigError("no agent is configured", hint)
+        if not has_keeper(config.attach_path):
             raise ConfigError(NOT_ATTACHED, HOW_TO_ATTACH)
-        raise ConfigError("no agent is configured", "give --agent http://HOST:PORT or set DHP_SIDECAR_AGENT")
+        sys.stdout.write("the agent is set up to attach; to check its card too, give --agent http://HOST:PORT\n")
+        return 0
     logging.disable()  # the report has the same information, escaped
     try:
         report = asyncio.run(examine(config, message, wait_s))

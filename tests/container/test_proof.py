@@ -49,7 +49,8 @@ async def test_an_exported_task_survives_each_kill_in_its_image(engine, agents, 
         "--kill": f"--kill --allow {world.host}:{urlsplit(world.env['DATABASE_URL']).port}",
     })  # fmt: skip
     (profile := tmp_path / "seccomp.json").write_text(json.dumps(NO_NAMESPACES))
-    options = [f"--env={key}={value}" for key, value in (world.env | {"PORT": free_port()}).items()]
+    variables = world.env | {"PORT": free_port(), "LD_PRELOAD": "/dhp/attach.so"}
+    options = [f"--env={key}={value}" for key, value in variables.items()]
     run_command(engine.cli, "run", "--network=none", *fill)
     try:
         command = [engine.cli, "run", f"--security-opt=seccomp={profile}", *options, *test]

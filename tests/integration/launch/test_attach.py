@@ -51,6 +51,7 @@ async def test_a_failed_start_ends_the_keeper_with_its_status_and_the_sidecar_ta
     sidecar.keeper.start()
     await stage.ready()
 
+    assert (await cli("doctor", "--attach", stage.directory / "attach0"))[0] == 0
     status, text = await cli("exec", "--attach", stage.directory / "attach0", "--", *agent)
     assert (status, "another agent is attached" in text) == (2, True)
 

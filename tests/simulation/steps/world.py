@@ -17,6 +17,7 @@ from bridge.calls.ledger import CallLedger
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.lifecycle.states import State
 from bridge.steps.kinds.command import Identity, body_of, identify
+from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
 from sidecar.config.recording import RecordOptions
 from sidecar.errors import SecretUnreadable, StoreError
@@ -171,10 +172,11 @@ class World:
     def _recorder(self):
         observer = SimpleNamespace(count=lambda *_, **__: None)
         env = SimpleNamespace(config=config(), clock=self, observer=observer, may_repeat=lambda _: True)
+        env.agent_side = AgentSideClient()
         attribution = SimpleNamespace(
             origin_of=self.origin_of, at_work=lambda *_: nullcontext(), note_refusal=lambda _: None,
             old_session=lambda *_: "", runs_of=lambda _: [self.run], with_token=self.with_token,
-            note_late_use=lambda _: asyncio.sleep(0),
+            note_late_use=lambda _: asyncio.sleep(0), note_refused_effect=lambda *_: asyncio.sleep(0),
         )  # fmt: skip
         self.steps = StepDrivers(env, self.journal, self)
 

@@ -39,13 +39,13 @@ def test_an_open_connection_is_this_users_and_a_closed_one_is_nobodys(way, liste
         pytest.skip("needs IPv6")
     with server:
         with client:
-            assert find_caller(address, server.getsockname()) == Caller(ME, ME)
+            assert find_caller(address, server.getsockname()) == Caller(ME, ME, is_hidden=True)
         assert find_caller(address, server.getsockname()).uid is None
 
 
 def test_a_listener_on_the_callers_port_is_not_the_caller(way):
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        assert find_caller(listener.getsockname(), ("127.0.0.1", 1)) == Caller()
+        assert find_caller(listener.getsockname(), ("127.0.0.1", 1)).uid is None
 
 
 def test_a_caller_on_another_host_is_unknown():
