@@ -182,7 +182,7 @@ async def test_a_hidden_agent_that_never_shows_a_task_gets_one_more_run(monkeypa
         error = {"code": -32001, "message": "gone"} if exchange.rpc["method"] == "GetTask" else None
         await exchange.answer(exchange.frame(WORKING, error))
 
-    monkeypatch.setattr("sidecar.agent.link.listening_processes", lambda *_: frozenset())
+    monkeypatch.setattr("sidecar.agent.link.listener_ids", lambda *_: frozenset())
     async with Linked(script, FAST, streaming=False) as (link, _):
         for kind in (EndKind.BROKEN, EndKind.RPC_FAILURE):
             await drain(run := await link.start(PARAMS, {}))
