@@ -136,6 +136,7 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/cli.py",
         "sidecar/config/loading.py",
         "sidecar/config/paths.py",  # expands the variables in a path
+        "sidecar/config/startup.py",  # the default of record.directory
         "sidecar/launch/advice.py",  # that of the agent's processes
         "sidecar/launch/launcher.py",  # hands it on to the keeper
         "sidecar/launch/attach.py",  # it runs in the agent's place

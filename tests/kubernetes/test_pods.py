@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import secrets
+import shutil
 
 import pytest
 
@@ -12,7 +14,7 @@ from sidecar.net.certs import write_files
 from sidecar.testing import Stage, message, wait_for
 from sidecar.tools.demo.slow_writer import STORY
 from tests.kubernetes.kubelet import pods_of, read_secret, secret
-from tests.kubernetes.tools import named
+from tests.kubernetes.tools import EXAMPLE, named
 from tests.matrix import matrix
 
 NAME = "writer-dhp-sidecar"
@@ -101,10 +103,21 @@ async def test_the_only_pod_finishes_its_task_before_its_agent_is_stopped(stage,
     await assert_whole(seen)
 
 
-async def test_the_component_drains_although_the_agent_has_exited_before_any_hook(stage, tools, postgres_url):
+def unattached_example(directory):
+    """Returns a copy of the example as it was in 0.4.0."""
+    file = shutil.copytree(EXAMPLE.parent, directory / "kustomize") / EXAMPLE.name / "kustomization.yaml"
+    file.write_text(re.sub(r".*(dhp-attach|UNRECORDED).*\n", "", file.read_text()))
+    return file.parent
+
+
+@pytest.mark.parametrize("attaches", [False, True])
+async def test_the_component_drains_although_the_agent_has_exited_before_any_hook(
+    stage, tools, postgres_url, attaches
+):
+    example = EXAMPLE if attaches else unattached_example(stage.directory)
     key = add_key(str(callers := stage.directory / "callers"), "alice")
     keys = {"secret-key": secrets.token_hex(), "operator-token": secrets.token_hex(), "postgres-url": postgres_url}
-    objects = [*tools.kustomize(), secret("dhp-sidecar", callers=callers.read_text(), **keys)]
+    objects = [*tools.kustomize(example), secret("dhp-sidecar", callers=callers.read_text(), **keys)]
     first, second = pods_of(stage, objects).values()
     defaults = named(objects, "ConfigMap", first.sidecar["envFrom"][0]["configMapRef"]["name"])["data"]
     defaults["DHP_SIDECAR_AGENT__EXIT_WAIT_S"] += "0"  # ten times as long, for a busy machine
@@ -116,6 +129,9 @@ async def test_the_component_drains_although_the_agent_has_exited_before_any_hoo
     seen = await begin_story(stage, first, key)
 
     await first.stop_agent()
-    assert not seen.done
+    if attaches:  # its keeper has begun the drain
+        await seen.ended()
+    else:
+        assert not seen.done
     await first.delete()
     await assert_whole(seen)

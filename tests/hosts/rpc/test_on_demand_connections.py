@@ -21,7 +21,7 @@ def visiting() -> TemporaryLinks:
 
 
 async def test_a_message_reaches_a_member_without_a_permanent_link(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "IDLE_S", 0.2)
+    monkeypatch.setattr(module, "WAIT_S", 30)
     async with port() as south:
         visits = visiting()
         used: list[PeerLink] = []
@@ -30,7 +30,10 @@ async def test_a_message_reaches_a_member_without_a_permanent_link(monkeypatch: 
         await until(lambda: len(used) == 2)
         assert await used[0].gossip(b"news") == b"swen"
         assert used[0] is used[1], "it is dialled once"
-        await until(lambda: not len(visits) and not used[0].connected)
+        with monkeypatch.context() as patch:  # only now, because a link's idle time includes its dialling
+            patch.setattr(module, "IDLE_S", 0.2)
+            visits.send_to(south.url, lambda _: None, lambda: None)
+            await until(lambda: not len(visits) and not used[0].connected)
         visits.send_to(south.url, used.append, lambda: None)
         await until(lambda: len(used) == 3)
         visits.close()
