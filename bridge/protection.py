@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from bridge.a2a.turns.repeats import is_declared, unrecorded_uses
 from bridge.advice import described, repeatable_option
-from bridge.calls.coding_agents import is_coding_agent
+from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.jsontext import Json
 from bridge.lifecycle import answered
 from bridge.lifecycle.coverage import UNRECORDED, Use

@@ -234,7 +234,7 @@ def _split_command(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[st
 
 
 def _exec(config: Config, args: argparse.Namespace, env: Mapping[str, str]) -> int:
-    from sidecar.proxy.launcher import install, launch  # noqa: PLC0415 - cryptography
+    from sidecar.proxy.startup.launcher import install, launch  # noqa: PLC0415 - cryptography
 
     if config.user:
         raise ConfigError("exec cannot run an agent as --user", "use run --, or start exec as that user")

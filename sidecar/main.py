@@ -71,7 +71,7 @@ from sidecar.ops.reviews import note_control_options
 from sidecar.ops.web.deps import PEER_REQUEST, ClusterAccess, ConsoleDeps
 from sidecar.ops.web.mount import LazyConsole
 from sidecar.ports import Store
-from sidecar.proxy.attribution import Attribution
+from sidecar.proxy.admission.attribution import Attribution
 from sidecar.proxy.offline import OfflineRecorder
 from sidecar.proxy.recorder import JournalRecorder
 from sidecar.proxy.server import ProxyServer

@@ -8,10 +8,10 @@ from itertools import zip_longest
 from typing import Final
 
 from bridge.advice import places
-from bridge.calls.apis import MODELS
-from bridge.calls.fresh import masked
-from bridge.calls.prompts import Message, prompt_of, settings_of
-from bridge.calls.requests import StoredRequest
+from bridge.calls.content.prompts import Message, prompt_of, settings_of
+from bridge.calls.identity.fresh import masked
+from bridge.calls.services.apis import MODELS
+from bridge.calls.stored.requests import StoredRequest
 from bridge.jsontext import write
 
 SHOWN_MAX: Final = 2

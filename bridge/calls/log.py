@@ -8,12 +8,12 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
 
-from bridge.calls.apis import MODELS, is_model_path
-from bridge.calls.commands import result_in
-from bridge.calls.keys import COMMANDS, Effect
-from bridge.calls.ledger import CallPhase, step_of
-from bridge.calls.requests import StoredRequest, StoredRequests, diff
+from bridge.calls.identity.keys import COMMANDS, Effect
+from bridge.calls.services.apis import MODELS, is_model_path
 from bridge.calls.spend import Cost, PriceList, Spend, cost_of
+from bridge.calls.stored.commands import result_in
+from bridge.calls.stored.ledger import CallPhase, step_of
+from bridge.calls.stored.requests import StoredRequest, StoredRequests, diff
 from bridge.errors import BridgeError
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json, parse_stored

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from bridge.calls import answers
-from bridge.calls.answers import AnswerReader, request_ids, with_ids
-from bridge.calls.apis import MODELS, Api, classify, is_model_path
-from bridge.calls.usage import Usage
+from bridge.calls.content import answers
+from bridge.calls.content.answers import AnswerReader, request_ids, with_ids
+from bridge.calls.content.usage import Usage
+from bridge.calls.services.apis import MODELS, Api, classify, is_model_path
 
 __all__ = [
     "MODELS", "Api", "StreamEnd", "Usage", "is_complete", "is_model_path", "recognize", "usage", "with_request_id",

@@ -18,10 +18,10 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from bridge.calls.apis import MODELS, is_model_path
-from bridge.calls.keys import Call
-from bridge.calls.ledger import CallPhase
-from bridge.calls.usage import UsageReader
+from bridge.calls.content.usage import UsageReader
+from bridge.calls.identity.keys import Call
+from bridge.calls.services.apis import MODELS, is_model_path
+from bridge.calls.stored.ledger import CallPhase
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json, object_at, parse_stored
 

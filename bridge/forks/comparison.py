@@ -14,9 +14,9 @@ from typing import Any, Final
 from bridge.a2a.protocol.dialect import COMPLETED
 from bridge.a2a.task.journal_fold import refold
 from bridge.a2a.task.listing import is_withdrawn
-from bridge.calls.fresh import Fresh
-from bridge.calls.keys import MASKS
-from bridge.calls.requests import StoredRequest
+from bridge.calls.identity.fresh import Fresh
+from bridge.calls.identity.keys import MASKS
+from bridge.calls.stored.requests import StoredRequest
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 

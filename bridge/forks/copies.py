@@ -13,10 +13,17 @@ from typing import Any, Final
 
 from bridge.a2a.protocol.dialect import WORKING
 from bridge.a2a.reconciliation.shown import ShownOutput
-from bridge.calls.keys import COMMANDS, Effect
-from bridge.calls.ledger import COMMANDS_FORMAT, FORMAT_ENTRY, STEPS_FORMAT, STORES_FORMAT, CallPhase, step_of
-from bridge.calls.requests import RequestWriter, StoredRequests
-from bridge.calls.sessions import valid_marks
+from bridge.calls.identity.keys import COMMANDS, Effect
+from bridge.calls.stored.ledger import (
+    COMMANDS_FORMAT,
+    FORMAT_ENTRY,
+    STEPS_FORMAT,
+    STORES_FORMAT,
+    CallPhase,
+    step_of,
+)
+from bridge.calls.stored.requests import RequestWriter, StoredRequests
+from bridge.calls.stored.sessions import valid_marks
 from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle.envelope import MessageKey, task_id

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 from bridge.advice import avoided, declared, repeatable_option
 from bridge.calls import drift
-from bridge.calls.keys import COMMANDS, DATABASES, Call, differences, outline
-from bridge.calls.requests import StoredRequest
+from bridge.calls.identity.keys import COMMANDS, DATABASES, Call, differences, outline
+from bridge.calls.stored.requests import StoredRequest
 from bridge.forks.regression import Comparison, Expected, Match
 from bridge.steps.history import History
 from bridge.steps.kinds.catalog import kind_of

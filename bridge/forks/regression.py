@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from bridge.calls.apis import MODELS
-from bridge.calls.keys import Call, differences
-from bridge.calls.requests import StoredRequest, diff
+from bridge.calls.identity.keys import Call, differences
+from bridge.calls.services.apis import MODELS
+from bridge.calls.stored.requests import StoredRequest, diff
 from bridge.forks.comparison import Tolerance
 from bridge.jsontext import Json
 from bridge.steps.history import History

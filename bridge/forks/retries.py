@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from bridge.calls.commands import result_in
-from bridge.calls.keys import COMMANDS, Effect
-from bridge.calls.ledger import CallPhase
+from bridge.calls.identity.keys import COMMANDS, Effect
+from bridge.calls.stored.commands import result_in
+from bridge.calls.stored.ledger import CallPhase
 from bridge.forks.copies import Copy, Original
 from bridge.journal import Draft
 from bridge.jsontext import Json, without_members

@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import quote, quote_plus, unquote_to_bytes
 
-from bridge.calls.credentials import secret_spans
+from bridge.calls.identity.credentials import secret_spans
 
 PASSWORD, URL_PASSWORD, PRIVATE_KEY, TOKEN = (
     "a password",

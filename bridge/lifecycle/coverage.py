@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from bridge.calls.ledger import CallPhase
+from bridge.calls.stored.ledger import CallPhase
 from bridge.lifecycle import answered
 
 UNRECORDED: Final = "unrecorded"

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from bridge.calls.ledger import REVIEW_ENTRY, CallLedger
+from bridge.calls.stored.ledger import REVIEW_ENTRY, CallLedger
 from bridge.errors import BrokenChain, IllegalTransition
 from bridge.journal import NO_FENCE, REVIEWS, TERMINAL, UNLOADED, Entry, Fence, Kind, Tip, check_link, genesis
 from bridge.jsontext import parse_stored

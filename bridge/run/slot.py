@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import Enum, auto
 
-from bridge.calls.children import depth_of
+from bridge.calls.services.children import depth_of
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.slots import Slots
 from bridge.lifecycle.states import State

@@ -1,4 +1,4 @@
-"""Decides which run has asked for a step, from the evidence of ``bridge.calls.attribution``.
+"""Decides which run has asked for a step, from the evidence of ``bridge.calls.identity.attribution``.
 
 A token names the run. Without one, a call belongs to the only run at the agent, or to the only run whose message
 it holds. The text of a call may put its token in doubt, but never gives the call to another run.
@@ -17,9 +17,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
-from bridge.calls.apis import MODELS
-from bridge.calls.attribution import is_run_token, quoted_run
-from bridge.calls.keys import Call
+from bridge.calls.identity.attribution import is_run_token, quoted_run
+from bridge.calls.identity.keys import Call
+from bridge.calls.services.apis import MODELS
 
 REFUSED_KEY: Final = "refused effect "
 """With a task's id, it names the stored time at which an effect that may be that task's was first refused."""

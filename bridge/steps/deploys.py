@@ -14,9 +14,9 @@ from hashlib import sha256
 from math import inf
 from typing import Final
 
-from bridge.calls import instructions
-from bridge.calls.fresh import masked
-from bridge.calls.keys import Call, key_without_fresh
+from bridge.calls.identity import instructions
+from bridge.calls.identity.fresh import masked
+from bridge.calls.identity.keys import Call, key_without_fresh
 from bridge.canonical import canonical
 from bridge.jsontext import Json
 from bridge.steps.history import History

@@ -13,8 +13,8 @@ from itertools import islice
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from bridge.calls.keys import Effect
-from bridge.calls.ledger import DIVERGED, SESSION_LOST, CallPhase, step_of
+from bridge.calls.identity.keys import Effect
+from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, CallPhase, step_of
 from bridge.journal import Kind
 from bridge.jsontext import Json
 from bridge.review import DONE

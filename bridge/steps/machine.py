@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Any, Final
 
-from bridge.calls.keys import Effect
-from bridge.calls.ledger import DIVERGED, SESSION_LOST, STEPS_FORMAT, UNKNOWN_EFFECT, CallPhase, step_of
+from bridge.calls.identity.keys import Effect
+from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, STEPS_FORMAT, UNKNOWN_EFFECT, CallPhase, step_of
 from bridge.jsontext import Json
 from bridge.steps import actions as do
 from bridge.steps import inputs as on

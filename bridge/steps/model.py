@@ -6,8 +6,8 @@ from collections.abc import Callable, Collection, Sequence
 from enum import Enum, StrEnum, auto
 from typing import NamedTuple
 
-from bridge.calls.fresh import Fresh
-from bridge.calls.keys import Effect
+from bridge.calls.identity.fresh import Fresh
+from bridge.calls.identity.keys import Effect
 
 
 class Step(NamedTuple):

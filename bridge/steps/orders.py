@@ -10,8 +10,8 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from bridge.calls.coding_agents import INSERTIONS, name_of
-from bridge.calls.streams import events_of
+from bridge.calls.content.streams import events_of
+from bridge.calls.services.coding_agents import INSERTIONS, name_of
 
 SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh"})
 

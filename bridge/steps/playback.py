@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from bridge.calls.answers import operator_answer
-from bridge.calls.apis import Api
-from bridge.calls.keys import Call
-from bridge.calls.ledger import is_server_failure
-from bridge.calls.local_output import LocalOutput
+from bridge.calls.content.answers import operator_answer
+from bridge.calls.identity.keys import Call
+from bridge.calls.identity.local_output import LocalOutput
+from bridge.calls.services.apis import Api
+from bridge.calls.stored.ledger import is_server_failure
 from bridge.steps.history import NEAREST_OF, History, OldSession, generated_key
 from bridge.steps.kinds import http, mcp, model
 from bridge.steps.model import Delivery, Outcome

@@ -1,4 +1,4 @@
-"""A recorded step, as its ``call`` entries describe it. ``bridge.calls.ledger`` lists those entries."""
+"""A recorded step, as its ``call`` entries describe it. ``bridge.calls.stored.ledger`` lists those entries."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from bridge.calls.keys import Effect
-from bridge.calls.ledger import DIVERGED, SESSION_LOST, is_server_failure
+from bridge.calls.identity.keys import Effect
+from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, is_server_failure
 from bridge.jsontext import Json
 from bridge.steps.model import Delivery, Ending, Outcome, Step
 

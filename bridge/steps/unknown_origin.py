@@ -10,7 +10,7 @@ from collections.abc import MutableMapping, Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from bridge.calls.keys import Effect
+from bridge.calls.identity.keys import Effect
 from bridge.jsontext import Json
 from bridge.steps.history import History
 from bridge.steps.inputs import Facts

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from stat import S_IMODE
 
-from bridge.calls.keys import COMMANDS
+from bridge.calls.identity.keys import COMMANDS
 from bridge.workspace.git import is_bookkeeping, is_stored
 from bridge.workspace.history import TICK_MS, History, Wait
 from bridge.workspace.tree import Node, Tree, differing, escaped, is_directory, is_git_data, same

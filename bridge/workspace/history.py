@@ -31,7 +31,7 @@ from hashlib import sha256
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from bridge.calls.ledger import WORKSPACE, CallPhase
+from bridge.calls.stored.ledger import WORKSPACE, CallPhase
 from bridge.errors import MalformedJson
 from bridge.journal import CONTENT_BEGINS, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from bridge.calls.ledger import step_of
+from bridge.calls.stored.ledger import step_of
 from bridge.jsontext import Json
 from bridge.workspace.history import History, Snapshot
 from bridge.workspace.tree import differing, escaped, is_directory, is_git_data

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import psutil
 
-from bridge.calls.coding_agents import is_coding_agent
+from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.steps.orders import script_of
 from sidecar.agent_side.tree import ProcessTree, variable_of
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
 
-from bridge.calls.coding_agents import NEWEST, SavedSession, Session
+from bridge.calls.services.coding_agents import NEWEST, SavedSession, Session
 
 _HEAD_BYTES = 8192
 

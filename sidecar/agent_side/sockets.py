@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import psutil
 
-from bridge.calls.coding_agents import UNNOTICED
+from bridge.calls.services.coding_agents import UNNOTICED
 from sidecar.agent_side.tree import ProcessTree
 
 _DNS_PORT = 53

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Literal
 from urllib.parse import urlsplit
 
-from bridge.calls.keys import COMMANDS, DATABASES, FUNCTIONS, MASKS, CallRules
+from bridge.calls.identity.keys import COMMANDS, DATABASES, FUNCTIONS, MASKS, CallRules
 from bridge.steps.kinds.transaction import declared_form, is_declared
 from sidecar.config.options import authority, is_loopback, option, plain_url
 from sidecar.errors import ConfigError

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Literal
 from urllib.parse import urlsplit
 
-from bridge.calls.ledger import FILES_TARGET
+from bridge.calls.stored.ledger import FILES_TARGET
 from sidecar.config.callers import AuthOptions, LimitOptions
 from sidecar.config.options import (
     Option,

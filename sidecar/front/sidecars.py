@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from bridge.calls.children import GROUP_HEADER, PARENT_HEADER
+from bridge.calls.services.children import GROUP_HEADER, PARENT_HEADER
 from sidecar.errors import SecretUnreadable
 from sidecar.front.asgi import Receive, Scope, Send, problem, respond
 from sidecar.net.bodies import BadEncoding, BodyTooLarge, ClientGone, read_body

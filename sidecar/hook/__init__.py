@@ -62,7 +62,7 @@ def parse_sql(text: str) -> dict[str, Any]:
 @cache
 def _sql() -> Any:
     """Loads that module without its package, which belongs in the agent's process."""
-    spec = spec_from_file_location("_dhp_sql", _HERE / "python" / "_dhp_hook" / "sql.py")
+    spec = spec_from_file_location("_dhp_sql", _HERE / "python" / "_dhp_hook" / "database" / "sql.py")
     assert spec is not None
     assert spec.loader is not None
     spec.loader.exec_module(module := module_from_spec(spec))

@@ -33,7 +33,7 @@ from sidecar.launch.discovery import Discovery
 from sidecar.launch.process import AgentProcess, Attachment, Hello, Memo, Program
 from sidecar.launch.supervision import STOP_GRACE_S, Services, Supervision
 from sidecar.proxy.server import ProxyServer
-from sidecar.proxy.setup import Place
+from sidecar.proxy.startup.setup import Place
 from sidecar.runtime.agent_state.memo import MemoWriter, ProcessMemo
 from sidecar.runtime.ownership.lease import Drainer
 from sidecar.util import host

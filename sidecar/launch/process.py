@@ -89,7 +89,7 @@ class Attachment(msgspec.Struct):
     Attributes:
         id: is new for each keeper.
         command, env, directory, home: the agent's.
-        files, shared, python: see ``sidecar.proxy.setup.Place``.
+        files, shared, python: see ``sidecar.proxy.startup.setup.Place``.
         network, mounts: the ids of its namespaces.
         pid: the agent's process, if that has outlived an earlier sidecar; otherwise 0.
         outputs: the files of its standard output and error.

@@ -8,13 +8,13 @@ from contextlib import suppress
 from functools import cached_property
 from itertools import islice, takewhile
 
-from bridge.calls.commands import ending, result_in
-from bridge.calls.keys import COMMANDS, DATABASES
-from bridge.calls.ledger import content_of, step_of
+from bridge.calls.content.prompts import Message, pretty, prompt_of, reply_of, settings_of
+from bridge.calls.content.streams import events_of
+from bridge.calls.identity.keys import COMMANDS, DATABASES
 from bridge.calls.log import CallLog, CallRow, Source
-from bridge.calls.prompts import Message, pretty, prompt_of, reply_of, settings_of
-from bridge.calls.requests import StoredRequest
-from bridge.calls.streams import events_of
+from bridge.calls.stored.commands import ending, result_in
+from bridge.calls.stored.ledger import content_of, step_of
+from bridge.calls.stored.requests import StoredRequest
 from bridge.journal import Entry
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, NoSuchTask, read_journal, resolve

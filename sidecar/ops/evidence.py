@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from bridge.a2a.task.journal_fold import refold
-from bridge.calls.ledger import CallPhase, step_of
+from bridge.calls.stored.ledger import CallPhase, step_of
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.work import is_worker_journal

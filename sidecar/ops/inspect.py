@@ -16,7 +16,7 @@ from heapq import merge
 from typing import BinaryIO, TextIO
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, TASK_STATES
-from bridge.calls.ledger import step_of
+from bridge.calls.stored.ledger import step_of
 from bridge.errors import BridgeError, BrokenChain
 from bridge.forks.copies import possible_forks
 from bridge.forks.retries import RETRY

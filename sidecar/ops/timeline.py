@@ -16,10 +16,10 @@ from bridge.a2a.protocol import dialect
 from bridge.a2a.protocol.extension import ASKED_AGAIN, DISPLACED_FILES
 from bridge.a2a.reconciliation.notices import describe_restored
 from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
-from bridge.calls.commands import ending, result_in
-from bridge.calls.keys import COMMANDS
-from bridge.calls.ledger import REVIEW_ENTRY, step_of
+from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.log import CallLog, Source
+from bridge.calls.stored.commands import ending, result_in
+from bridge.calls.stored.ledger import REVIEW_ENTRY, step_of
 from bridge.errors import BridgeError
 from bridge.journal import TERMINAL, Entry, Kind, is_bulk
 from bridge.jsontext import parse_stored

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import AsyncIterator
 from http import HTTPStatus
 
-from bridge.calls.answers import AnswerReader
-from bridge.calls.keys import Call
-from bridge.calls.storage import stored_answer
+from bridge.calls.content.answers import AnswerReader
+from bridge.calls.identity.keys import Call
+from bridge.calls.stored.storage import stored_answer
 from bridge.jsontext import write
 from sidecar.proxy.messages import OMITTED_HEADER, Request, Response, without
 from sidecar.records import Json

@@ -13,20 +13,18 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 
-from bridge.calls.answers import AnswerReader
-from bridge.calls.apis import MODELS, Api
-from bridge.calls.headers import SESSION_HEADER, own_key
-from bridge.calls.keys import Call, Effect
+from bridge.calls.content.answers import AnswerReader
+from bridge.calls.content.usage import Usage, UsageReader
+from bridge.calls.identity.headers import SESSION_HEADER, own_key
+from bridge.calls.identity.keys import Call, Effect
+from bridge.calls.services.apis import MODELS, Api
 from bridge.calls.spend import is_paid_for, meter_of
-from bridge.calls.usage import Usage, UsageReader
 from bridge.steps import inputs as on
 from bridge.steps.kinds.catalog import kind_of
 from bridge.steps.model import Ending, Outcome
 from bridge.steps.records import HUNG_UP
 from sidecar.ports import AgentLink, Observer, Probe
 from sidecar.proxy.capture import EVENT_STREAM, Capture, Chunks
-from sidecar.proxy.child_sidecars import RESUME_HEADER
-from sidecar.proxy.children import ChildCall, Children
 from sidecar.proxy.messages import (
     DialerFailed,
     Reply,
@@ -37,6 +35,8 @@ from sidecar.proxy.messages import (
     with_header,
     without,
 )
+from sidecar.proxy.outbound.child_sidecars import RESUME_HEADER
+from sidecar.proxy.outbound.children import ChildCall, Children
 from sidecar.recording.driver import PendingStep
 from sidecar.recording.journal import CallJournal, CallRefused, fenced
 from sidecar.records import Json

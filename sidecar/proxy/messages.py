@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from bridge.calls.keys import Call, CallContext
+from bridge.calls.identity.keys import Call, CallContext
 from bridge.steps.records import Recording
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal

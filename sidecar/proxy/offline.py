@@ -8,12 +8,12 @@ from contextlib import ExitStack
 from functools import cached_property
 from typing import NoReturn
 
-from bridge.calls.keys import Call
+from bridge.calls.identity.keys import Call
 from bridge.forks.regression import Comparison
 from bridge.steps.kinds.value import Report
-from sidecar.proxy import local_output
 from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, single_chunk
 from sidecar.proxy.recorder import JournalRecorder
+from sidecar.proxy.replay import local_output
 from sidecar.proxy.steps import StepCall
 from sidecar.recording.journal import CallRefused
 from sidecar.recording.values import ValueJournal

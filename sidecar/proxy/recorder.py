@@ -13,12 +13,12 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 
-from bridge.calls.answers import AnswerReader
-from bridge.calls.apis import Api
-from bridge.calls.attribution import RUN_HEADER, token_in, traces_of
-from bridge.calls.credentials import issued_identities
-from bridge.calls.headers import SESSION_HEADER
-from bridge.calls.keys import Call, CallContext, describe
+from bridge.calls.content.answers import AnswerReader
+from bridge.calls.identity.attribution import RUN_HEADER, token_in, traces_of
+from bridge.calls.identity.credentials import issued_identities
+from bridge.calls.identity.headers import SESSION_HEADER
+from bridge.calls.identity.keys import Call, CallContext, describe
+from bridge.calls.services.apis import Api
 from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
 from bridge.protection import OWN_SERVER
@@ -27,11 +27,10 @@ from bridge.steps.kinds.catalog import kind_of
 from bridge.steps.kinds.value import Report
 from sidecar.errors import StoreError
 from sidecar.ports import AgentLink, EntryReader, PushSender
-from sidecar.proxy import replies
-from sidecar.proxy.attribution import Attribution, Origin
-from sidecar.proxy.child_sidecars import RESUME_HEADER
-from sidecar.proxy.children import Children
+from sidecar.proxy.admission.attribution import Attribution, Origin
+from sidecar.proxy.admission.unrecorded import UnrecordedUses
 from sidecar.proxy.exchange import Exchanges
+from sidecar.proxy.kinds.sessions import StoredSessions
 from sidecar.proxy.messages import (
     FUNCTION_TOKEN,
     OWN_HEADERS,
@@ -45,11 +44,12 @@ from sidecar.proxy.messages import (
     with_header,
     without,
 )
-from sidecar.proxy.secret_reuse import checked_send, unattributed_send, unshared_send, watched_reply
-from sidecar.proxy.sessions import StoredSessions
+from sidecar.proxy.outbound.child_sidecars import RESUME_HEADER
+from sidecar.proxy.outbound.children import Children
+from sidecar.proxy.replay import replies
+from sidecar.proxy.replay.secret_reuse import checked_send, unattributed_send, unshared_send, watched_reply
 from sidecar.proxy.steps import StepCall
 from sidecar.proxy.unknown_origin import OwnedJournalOf, UnattributedEffects
-from sidecar.proxy.unrecorded import UnrecordedUses
 from sidecar.recording import connections
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallRefused, fenced, journal_unavailable

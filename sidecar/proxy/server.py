@@ -18,10 +18,10 @@ from urllib.parse import parse_qsl, urlsplit
 import h11
 import psutil
 
-from bridge.calls.attribution import is_run_token
-from bridge.calls.coding_agents import UNNOTICED
-from bridge.calls.headers import SESSION_HEADER
-from bridge.calls.keys import COMMANDS
+from bridge.calls.identity.attribution import is_run_token
+from bridge.calls.identity.headers import SESSION_HEADER
+from bridge.calls.identity.keys import COMMANDS
+from bridge.calls.services.coding_agents import UNNOTICED
 from bridge.calls.spend import leads_to_model
 from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
@@ -32,17 +32,20 @@ from sidecar.config import Config
 from sidecar.config.options import authority, is_loopback
 from sidecar.errors import ConfigError, StoreError
 from sidecar.net.server import ClientLimits, bind
-from sidecar.proxy import environment, handshake, jvm
-from sidecar.proxy.addresses import Addresses
-from sidecar.proxy.client import Client
 from sidecar.proxy.commands.service import Commands
 from sidecar.proxy.commands.session import CommandSession
-from sidecar.proxy.connection import READ_BYTES, Connection
-from sidecar.proxy.credentials import ProxyCredentials
-from sidecar.proxy.dialer import Dialer
 from sidecar.proxy.envelope import TRUST_HEADER, Envelope, Streams
-from sidecar.proxy.functions import FunctionCall
-from sidecar.proxy.mail import MailCall
+from sidecar.proxy.inbound import handshake
+from sidecar.proxy.inbound.addresses import Addresses
+from sidecar.proxy.inbound.client import Client
+from sidecar.proxy.inbound.connection import READ_BYTES, Connection
+from sidecar.proxy.inbound.processes import AgentProcesses, ServerOwner
+from sidecar.proxy.inbound.tunnels import Tunnels, UnprotectedWarnings
+from sidecar.proxy.inbound.uploads import read_body
+from sidecar.proxy.kinds.functions import FunctionCall
+from sidecar.proxy.kinds.mail import MailCall
+from sidecar.proxy.kinds.stdio import StdioServers
+from sidecar.proxy.kinds.transactions import DatabaseSession, take_reads
 from sidecar.proxy.messages import (
     OMITTED_HEADER,
     DialerFailed,
@@ -55,15 +58,13 @@ from sidecar.proxy.messages import (
     with_header,
     without,
 )
-from sidecar.proxy.processes import AgentProcesses, ServerOwner
+from sidecar.proxy.outbound.dialer import Dialer
+from sidecar.proxy.outbound.trust import Trust
+from sidecar.proxy.outbound.upstream import UpstreamClient
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Refusal, Routes, refuse_web_pages, split_target
-from sidecar.proxy.setup import COMMANDS_SOCKET, Place, Setup, Terms, prepare
-from sidecar.proxy.stdio import StdioServers
-from sidecar.proxy.transactions import DatabaseSession, take_reads
-from sidecar.proxy.trust import Trust
-from sidecar.proxy.tunnels import Tunnels, UnprotectedWarnings
-from sidecar.proxy.uploads import read_body
-from sidecar.proxy.upstream import UpstreamClient
+from sidecar.proxy.startup import environment, jvm
+from sidecar.proxy.startup.credentials import ProxyCredentials
+from sidecar.proxy.startup.setup import COMMANDS_SOCKET, Place, Setup, Terms, prepare
 from sidecar.recording.values import REPORT_BYTES_MAX
 from sidecar.records import Json
 from sidecar.resources import memory

@@ -9,11 +9,11 @@ from http import HTTPStatus
 
 from bridge.advice import CREDENTIALS, ENVIRONMENT, SERVER_ARGUMENTS
 from bridge.calls import drift
-from bridge.calls.keys import COMMANDS, DATABASES, Call, Effect, differences, outline
-from bridge.calls.ledger import step_of
-from bridge.calls.requests import StoredRequest
+from bridge.calls.identity.keys import COMMANDS, DATABASES, Call, Effect, differences, outline
 from bridge.calls.spend import is_paid_for, job_of, model_of
-from bridge.calls.storage import fits_request
+from bridge.calls.stored.ledger import step_of
+from bridge.calls.stored.requests import StoredRequest
+from bridge.calls.stored.storage import fits_request
 from bridge.jsontext import object_at
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
@@ -24,10 +24,10 @@ from bridge.steps.model import Ending, Outcome
 from bridge.steps.records import Recording
 from bridge.workspace.tree import escaped
 from sidecar.errors import FilesInDoubt
-from sidecar.proxy import deploys, local_output, replies
-from sidecar.proxy.children import ChildCall, with_aliases
 from sidecar.proxy.exchange import Exchange, Exchanges, SessionLost
 from sidecar.proxy.messages import AnswerUnusable, Reply, Request, Send, UpstreamFailed
+from sidecar.proxy.outbound.children import ChildCall, with_aliases
+from sidecar.proxy.replay import deploys, local_output, replies
 from sidecar.recording.driver import PendingStep, StepDriver
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.records import Json

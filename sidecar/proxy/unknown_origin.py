@@ -9,10 +9,10 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from uuid import uuid4
 
-from bridge.calls.fresh import Fresh
-from bridge.calls.headers import own_key
-from bridge.calls.keys import Call, outline
-from bridge.calls.ledger import CallPhase, is_server_failure
+from bridge.calls.identity.fresh import Fresh
+from bridge.calls.identity.headers import own_key
+from bridge.calls.identity.keys import Call, outline
+from bridge.calls.stored.ledger import CallPhase, is_server_failure
 from bridge.steps import unknown_origin as rules
 from bridge.steps.history import History, generated_key
 from bridge.steps.kinds.catalog import kind_of

@@ -7,8 +7,8 @@ from http import HTTPStatus
 import aiohttp
 from yarl import URL
 
-from bridge.calls.children import ChildMessage, Parent, Progress, child_alias, task_with_message
-from bridge.calls.streams import decoded
+from bridge.calls.content.streams import decoded
+from bridge.calls.services.children import ChildMessage, Parent, Progress, child_alias, task_with_message
 from sidecar.ports import CHILD_NOT_FOUND, DeliveryResult
 from sidecar.records import Json
 

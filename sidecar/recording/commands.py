@@ -8,9 +8,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from bridge.calls.commands import result_in
-from bridge.calls.keys import COMMANDS, Effect
-from bridge.calls.ledger import COMMANDS_FORMAT, CallPhase, content_of
+from bridge.calls.identity.keys import COMMANDS, Effect
+from bridge.calls.stored.commands import result_in
+from bridge.calls.stored.ledger import COMMANDS_FORMAT, CallPhase, content_of
 from bridge.steps.history import History
 from bridge.steps.kinds.command import PROCESSES
 from bridge.steps.model import Step

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Self
 
-from bridge.calls.ledger import STEPS_FORMAT
-from bridge.calls.local_output import LocalOutput
+from bridge.calls.identity.local_output import LocalOutput
+from bridge.calls.stored.ledger import STEPS_FORMAT
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps.deploys import Deploys

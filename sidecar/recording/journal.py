@@ -9,10 +9,11 @@ from contextlib import suppress
 from copy import deepcopy
 from http import HTTPStatus
 
-from bridge.calls.apis import Api
-from bridge.calls.children import Progress
-from bridge.calls.keys import COMMANDS, DATABASES, Call
-from bridge.calls.ledger import (
+from bridge.calls.identity.keys import COMMANDS, DATABASES, Call
+from bridge.calls.services.apis import Api
+from bridge.calls.services.children import Progress
+from bridge.calls.spend import Spend, unmetered
+from bridge.calls.stored.ledger import (
     COMMANDS_FORMAT,
     FORMAT,
     FORMAT_ENTRY,
@@ -22,9 +23,8 @@ from bridge.calls.ledger import (
     CallPhase,
     step_of,
 )
-from bridge.calls.requests import StoredRequest, StoredRequests
-from bridge.calls.spend import Spend, unmetered
-from bridge.calls.storage import PRIVATE, needs_format_2
+from bridge.calls.stored.requests import StoredRequest, StoredRequests
+from bridge.calls.stored.storage import PRIVATE, needs_format_2
 from bridge.journal import Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.push import Outbox, children_body

@@ -7,8 +7,8 @@ import logging
 import time
 from collections.abc import AsyncIterator, Iterable, Sequence
 
-from bridge.calls.keys import Call
-from bridge.calls.ledger import STEPS_FORMAT
+from bridge.calls.identity.keys import Call
+from bridge.calls.stored.ledger import STEPS_FORMAT
 from bridge.journal import CONTENT_BEGINS, Kind
 from bridge.jsontext import parse_stored
 from bridge.steps.kinds.secret import ProcessSecrets, Replayed

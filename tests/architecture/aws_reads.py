@@ -1,4 +1,4 @@
-"""Generates ``bridge/calls/aws_reads.py`` from botocore's service models.
+"""Generates ``bridge/calls/services/aws_reads.py`` from botocore's service models.
 
     python -m tests.architecture.aws_reads OLD/botocore NEW/botocore
 
@@ -16,7 +16,7 @@ from collections import defaultdict
 from pathlib import Path
 from textwrap import wrap
 
-TARGET = Path(__file__).parents[2] / "bridge/calls/aws_reads.py"
+TARGET = Path(__file__).parents[2] / "bridge/calls/services/aws_reads.py"
 SERVICES = (
     "acm athena autoscaling batch bedrock-agent bedrock-agent-runtime bedrock-agentcore ce cloudformation "
     "cloudtrail cloudwatch codebuild codepipeline cognito-idp comprehend dynamodb dynamodbstreams ec2 ecr ecs "

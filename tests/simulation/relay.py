@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from bridge.a2a.reconciliation.outcomes import Outcome, Replay, Rewind, Step, drafts
 from bridge.a2a.reconciliation.run_reconciler import RunReconciler
 from bridge.a2a.reconciliation.shown import ShownOutput
-from bridge.calls.ledger import DIVERGED, WORKSPACE
+from bridge.calls.stored.ledger import DIVERGED, WORKSPACE
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.states import TRANSITIONS, State

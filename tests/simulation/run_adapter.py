@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from bridge.a2a.protocol.dialect import CANCELED, FAILED, TERMINAL_STATES, state_of
 from bridge.a2a.protocol.faults import error_object
 from bridge.a2a.reconciliation.shown import history_contains
-from bridge.calls.ledger import DIVERGED, CallPhase
+from bridge.calls.stored.ledger import DIVERGED, CallPhase
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle import answered

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from bridge.calls.children import depth_of
+from bridge.calls.services.children import depth_of
 from bridge.consensus.placement import MEMBERS
 from bridge.consensus.proposal import Event
 from bridge.consensus.session import Renewal

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from bridge.calls.children import OpenChildren, Parent, Progress, child_alias, parse_child_alias
-from bridge.calls.keys import CallRules, describe
-from bridge.calls.ledger import CallPhase
+from bridge.calls.identity.keys import CallRules, describe
+from bridge.calls.services.children import OpenChildren, Parent, Progress, child_alias, parse_child_alias
+from bridge.calls.stored.ledger import CallPhase
 from bridge.journal import TERMINAL, Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.push import DeliveryStatus, Outbox, children_body

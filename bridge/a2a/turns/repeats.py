@@ -16,7 +16,7 @@ from typing import Final
 from bridge.a2a.protocol.dialect import INPUT_REQUIRED, state_of
 from bridge.a2a.task.journal_fold import message_of
 from bridge.advice import repeatable_option
-from bridge.calls.ledger import OPEN_QUESTION, STORED_SESSION, STORES_FORMAT, CallLedger, CallPhase
+from bridge.calls.stored.ledger import OPEN_QUESTION, STORED_SESSION, STORES_FORMAT, CallLedger, CallPhase
 from bridge.errors import FormatNewer
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json, parse_stored

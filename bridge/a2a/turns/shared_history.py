@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from bridge.a2a.task.content import text_of
-from bridge.calls.ledger import CallPhase
+from bridge.calls.stored.ledger import CallPhase
 from bridge.jsontext import Json, parse, write
 
 PREFIX: Final = "history/"

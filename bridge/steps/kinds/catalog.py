@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from bridge.calls.apis import MODELS, Api
-from bridge.calls.keys import COMMANDS, DATABASES, FUNCTIONS, Call
+from bridge.calls.identity.keys import COMMANDS, DATABASES, FUNCTIONS, Call
+from bridge.calls.services.apis import MODELS, Api
 from bridge.jsontext import Json
 from bridge.steps.kinds import child, command, function, http, mcp, model, transaction
 from bridge.steps.model import Outcome, Step

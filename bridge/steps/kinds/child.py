@@ -1,9 +1,12 @@
-"""A message to another agent. A re-run reattaches to the task that it has begun; see ``bridge.calls.children``."""
+"""A message to another agent. A re-run reattaches to the task that it has begun.
+
+See ``bridge.calls.services.children``.
+"""
 
 from __future__ import annotations
 
-from bridge.calls.answers import request_ids
-from bridge.calls.keys import Call
+from bridge.calls.content.answers import request_ids
+from bridge.calls.identity.keys import Call
 from bridge.jsontext import Json
 from bridge.steps.kinds import http
 from bridge.steps.model import Step

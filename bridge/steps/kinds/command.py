@@ -14,12 +14,12 @@ from enum import Enum, auto
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
-from bridge.calls import keys
-from bridge.calls.coding_agents import CACHES, UNNOTICED
-from bridge.calls.commands import Result
-from bridge.calls.credentials import secrets_of, without_secrets
-from bridge.calls.fresh import Fresh
-from bridge.calls.keys import COMMANDS, Call, CallContext, CallRules, Effect
+from bridge.calls.identity import keys
+from bridge.calls.identity.credentials import secrets_of, without_secrets
+from bridge.calls.identity.fresh import Fresh
+from bridge.calls.identity.keys import COMMANDS, Call, CallContext, CallRules, Effect
+from bridge.calls.services.coding_agents import CACHES, UNNOTICED
+from bridge.calls.stored.commands import Result
 from bridge.jsontext import Json
 from bridge.steps.kinds import http
 from bridge.workspace.tree import Exclusions, escaped

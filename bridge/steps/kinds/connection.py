@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bridge.calls.keys import Effect
+from bridge.calls.identity.keys import Effect
 from bridge.jsontext import Json
 from bridge.steps.history import History
 from bridge.steps.model import Ending, Step

@@ -6,9 +6,9 @@ import re
 from dataclasses import replace
 from typing import Final
 
-from bridge.calls import keys
-from bridge.calls.fresh import FRESH_HEADER
-from bridge.calls.keys import FUNCTIONS, Call, CallContext, CallRules, Effect
+from bridge.calls.identity import keys
+from bridge.calls.identity.fresh import FRESH_HEADER
+from bridge.calls.identity.keys import FUNCTIONS, Call, CallContext, CallRules, Effect
 from bridge.steps.kinds import http
 
 IS_TOOL = True

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from bridge.calls.answers import operator_answer
-from bridge.calls.keys import Call
-from bridge.calls.ledger import is_server_failure
+from bridge.calls.content.answers import operator_answer
+from bridge.calls.identity.keys import Call
+from bridge.calls.stored.ledger import is_server_failure
 from bridge.jsontext import Json
 from bridge.steps.model import Outcome, Step
 

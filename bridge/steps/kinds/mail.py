@@ -9,10 +9,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from bridge.calls import keys
-from bridge.calls.apis import Api
-from bridge.calls.fresh import FRESH_HEADER
-from bridge.calls.keys import Call, CallContext, CallRules, Effect
+from bridge.calls.identity import keys
+from bridge.calls.identity.fresh import FRESH_HEADER
+from bridge.calls.identity.keys import Call, CallContext, CallRules, Effect
+from bridge.calls.services.apis import Api
 from bridge.jsontext import Json
 
 SEND: Final = "mail"

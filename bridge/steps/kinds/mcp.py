@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bridge.calls.keys import Call
+from bridge.calls.identity.keys import Call
 from bridge.jsontext import object_at
 from bridge.steps.kinds import http
 from bridge.steps.model import Outcome, Step

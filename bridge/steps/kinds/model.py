@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from bridge.calls.frames import Frames, Result
-from bridge.calls.keys import Call, key_without_fresh
-from bridge.calls.local_output import LocalOutput
+from bridge.calls.identity.frames import Frames, Result
+from bridge.calls.identity.keys import Call, key_without_fresh
+from bridge.calls.identity.local_output import LocalOutput
 from bridge.jsontext import Json
 from bridge.steps.history import History
 from bridge.steps.kinds import http

@@ -15,11 +15,11 @@ from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
-from bridge.calls import keys
-from bridge.calls.credentials import without_secrets
-from bridge.calls.fresh import FRESH_HEADER
-from bridge.calls.keys import DATABASES, Call, CallContext, CallRules, Effect
-from bridge.calls.ledger import CallPhase
+from bridge.calls.identity import keys
+from bridge.calls.identity.credentials import without_secrets
+from bridge.calls.identity.fresh import FRESH_HEADER
+from bridge.calls.identity.keys import DATABASES, Call, CallContext, CallRules, Effect
+from bridge.calls.stored.ledger import CallPhase
 from bridge.jsontext import Json, write
 from bridge.steps.history import History
 from bridge.steps.kinds import http

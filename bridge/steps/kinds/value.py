@@ -28,9 +28,9 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from bridge.calls.apis import MODELS
-from bridge.calls.keys import Call
-from bridge.calls.ledger import SECRET_SHARED, CallPhase
+from bridge.calls.identity.keys import Call
+from bridge.calls.services.apis import MODELS
+from bridge.calls.stored.ledger import SECRET_SHARED, CallPhase
 from bridge.journal import TERMINAL, Kind
 from bridge.jsontext import Json, object_at
 from bridge.review import DONE

@@ -1,5 +1,5 @@
-// A run's side of the conversation about its databases. `sidecar/proxy/transactions.py` describes the requests, and
-// `_dhp_hook/databases.py` and `statements.py` are the same for Python.
+// A run's side of the conversation about its databases. `sidecar/proxy/kinds/transactions.py` describes the requests, and
+// `_dhp_hook/database/databases.py` and `statements.py` are the same for Python.
 'use strict';
 
 const frames = require('./frames.cjs');
@@ -52,7 +52,7 @@ async function ask(request) {
 
 const parsed = new Map();
 
-/** Returns what a text does, as `_dhp_hook/sql.py` describes it. */
+/** Returns what a text does, as `_dhp_hook/database/sql.py` describes it. */
 async function parse(text) {
   if (parsed.has(text)) return parsed.get(text);
   const statement = await ask({ op: 'parse', token: '', text });

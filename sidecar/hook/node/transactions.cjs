@@ -1,4 +1,4 @@
-// Records and replays the transactions of one connection to Postgres. It follows `_dhp_hook/transactions.py`.
+// Records and replays the transactions of one connection to Postgres. It follows `_dhp_hook/database/transactions.py`.
 //
 // A live statement runs as it does alone, and its outcome is kept until its transaction ends. A replayed one is not
 // sent. But BEGIN, COMMIT, savepoints, settings and session locks always are, so the next transaction can be a live one.

@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 from bridge.a2a.protocol import dialect
 from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
-from bridge.calls.apis import is_model_path
-from bridge.calls.keys import COMMANDS
-from bridge.calls.ledger import CallPhase
+from bridge.calls.identity.keys import COMMANDS
+from bridge.calls.services.apis import is_model_path
+from bridge.calls.stored.ledger import CallPhase
 from bridge.consensus.lease import Evidence
 from bridge.errors import BridgeError
 from bridge.journal import TERMINAL, Entry, Kind

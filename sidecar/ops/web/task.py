@@ -13,8 +13,8 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from bridge.calls.ledger import CallLedger, step_of
 from bridge.calls.log import CallLog
+from bridge.calls.stored.ledger import CallLedger, step_of
 from bridge.forks.copies import possible_forks
 from bridge.forks.retries import RETRY
 from bridge.journal import Entry, Kind

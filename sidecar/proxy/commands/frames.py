@@ -22,7 +22,7 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from bridge.calls.coding_agents import is_coding_agent
+from bridge.calls.services.coding_agents import is_coding_agent
 from sidecar.proxy.envelope import Streams
 from sidecar.records import Json
 

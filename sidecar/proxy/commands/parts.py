@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from bridge.calls.coding_agents import killing_signal
+from bridge.calls.services.coding_agents import killing_signal
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.agent_side.parts import POLL_S, PartProcess, kill_remains
 from sidecar.agent_side.processes import COMMAND, PART

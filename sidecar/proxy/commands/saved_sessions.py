@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import logging
 
-from bridge.calls.coding_agents import SavedSession, earlier_state, session_of
-from bridge.calls.ledger import CallPhase
+from bridge.calls.services.coding_agents import SavedSession, earlier_state, session_of
+from bridge.calls.stored.ledger import CallPhase
 from bridge.workspace.tree import escaped
 from sidecar.agent_side.client import AgentSideClient, KeeperLost
 from sidecar.agent_side.saved_sessions import rewind

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import psutil
 
-from bridge.calls.coding_agents import is_coding_agent, known_name
-from bridge.calls.keys import COMMANDS
+from bridge.calls.identity.keys import COMMANDS
+from bridge.calls.services.coding_agents import is_coding_agent, known_name
 from bridge.steps.kinds.command import Identity
 from bridge.steps.orders import script_of, wrapper_paths
 from sidecar.agent_side import files, leftovers

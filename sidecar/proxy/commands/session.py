@@ -14,10 +14,10 @@ from typing import NamedTuple, Protocol
 
 import psutil
 
-from bridge.calls.attribution import RUN_HEADER
-from bridge.calls.commands import Result
-from bridge.calls.keys import COMMANDS
-from bridge.calls.ledger import CallPhase, content_of, step_of
+from bridge.calls.identity.attribution import RUN_HEADER
+from bridge.calls.identity.keys import COMMANDS
+from bridge.calls.stored.commands import Result
+from bridge.calls.stored.ledger import CallPhase, content_of, step_of
 from bridge.steps.kinds import command
 from bridge.steps.kinds.command import PROCESSES, Identity, Reuse, Situation
 from bridge.steps.records import Recording

@@ -15,11 +15,11 @@ from typing import Any, NamedTuple, Protocol
 from uuid import uuid4
 
 from bridge.a2a.task.journal_fold import message_of
-from bridge.calls.apis import MODELS
-from bridge.calls.attribution import run_token
-from bridge.calls.keys import Call
-from bridge.calls.requests import RequestWriter
+from bridge.calls.identity.attribution import run_token
+from bridge.calls.identity.keys import Call
+from bridge.calls.services.apis import MODELS
 from bridge.calls.spend import Spend
+from bridge.calls.stored.requests import RequestWriter
 from bridge.forks.retries import RETRY
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State

@@ -16,7 +16,7 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import NamedTuple, Protocol
 
-from bridge.calls.attribution import AFTER_HEADER, client_trace, tagged
+from bridge.calls.identity.attribution import AFTER_HEADER, client_trace, tagged
 from bridge.jsontext import parse_stored, write
 from sidecar.errors import StoreError
 from sidecar.ports import EntryReader, KeyValue

@@ -16,7 +16,7 @@ from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, FAILED, TERMINAL
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY, TRANSCRIPT
 from bridge.a2a.reconciliation.shown import history_contains
 from bridge.a2a.turns.overlap import OverlapFilter
-from bridge.calls.ledger import REVIEW_ENTRY
+from bridge.calls.stored.ledger import REVIEW_ENTRY
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.run import actions as do

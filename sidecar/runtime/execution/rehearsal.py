@@ -26,7 +26,7 @@ from bridge.a2a.task.ids import IdMap
 from bridge.a2a.turns.conversation import TaskTurns
 from bridge.a2a.turns.resume import Attempt, followup_message
 from bridge.a2a.turns.turn_end import TurnEnd
-from bridge.calls.attribution import tagged
+from bridge.calls.identity.attribution import tagged
 from sidecar.errors import AgentError, AgentUnavailable
 from sidecar.ports import EndKind
 from sidecar.records import Json

@@ -22,8 +22,8 @@ from bridge.a2a.turns import repeats, shared_history
 from bridge.a2a.turns.conversation import TaskTurns, Transcript, with_transcript
 from bridge.a2a.turns.repeats import TaskRecord
 from bridge.a2a.turns.shared_history import Sample, Served
-from bridge.calls.keys import DATABASES
-from bridge.calls.ledger import FORMAT_ENTRY, STORES_FORMAT
+from bridge.calls.identity.keys import DATABASES
+from bridge.calls.stored.ledger import FORMAT_ENTRY, STORES_FORMAT
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.review import DONE

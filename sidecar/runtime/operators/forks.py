@@ -9,7 +9,7 @@ from uuid import uuid4
 
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import message_of, submitted_event
-from bridge.calls.ledger import (
+from bridge.calls.stored.ledger import (
     FILES_TARGET,
     FORK_FORMAT,
     FORMAT_ENTRY,

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from bridge.calls.children import OpenChildren
+from bridge.calls.services.children import OpenChildren
 from bridge.journal import Kind
 from bridge.jsontext import parse_stored
 from sidecar.ports import CHILD_NOT_FOUND, EntryReader, PushSender

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
 
 from bridge.a2a.protocol.dialect import FAILED, context_id_of
-from bridge.calls.children import depth_of
+from bridge.calls.services.children import depth_of
 from bridge.consensus.lease import Evidence
 from bridge.journal import Entry, Kind, Tip
 from bridge.jsontext import parse_stored

@@ -14,7 +14,7 @@ from typing import Protocol
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, state_of
 from bridge.a2a.task.journal_fold import message_of
-from bridge.calls.children import result_of, task_with_message
+from bridge.calls.services.children import result_of, task_with_message
 from bridge.errors import BridgeError
 from bridge.journal import Fence, Kind
 from bridge.jsontext import objects_in, parse, write

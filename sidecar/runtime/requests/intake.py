@@ -17,7 +17,7 @@ from bridge.a2a.auth.access import may_repeat
 from bridge.a2a.protocol import extension
 from bridge.a2a.protocol.dialect import TERMINAL_STATES
 from bridge.a2a.protocol.faults import A2AFault
-from bridge.calls.children import CHILD_HIDDEN, Parent, parse_child_alias
+from bridge.calls.services.children import CHILD_HIDDEN, Parent, parse_child_alias
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.envelope import (
     MessageKey,

@@ -13,7 +13,7 @@ from typing import Protocol
 
 from bridge.a2a.auth.credentials import digest
 from bridge.a2a.protocol.faults import error_object
-from bridge.calls.children import Parent, depth_of
+from bridge.calls.services.children import Parent, depth_of
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.queue import CHILDREN, Place, QueueSize, at_depth, label, lane_of

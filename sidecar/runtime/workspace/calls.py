@@ -10,8 +10,8 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from bridge.calls.apis import MODELS
-from bridge.calls.keys import COMMANDS, Call
+from bridge.calls.identity.keys import COMMANDS, Call
+from bridge.calls.services.apis import MODELS
 from bridge.steps.kinds.catalog import kind_of
 from bridge.workspace import ignored
 from bridge.workspace.git import is_bookkeeping

@@ -19,7 +19,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
-from bridge.calls.ledger import COMMANDS_FORMAT, FILES_FORMAT, FORMAT_ENTRY, KEPT_FORMAT, CallPhase
+from bridge.calls.stored.ledger import COMMANDS_FORMAT, FILES_FORMAT, FORMAT_ENTRY, KEPT_FORMAT, CallPhase
 from bridge.errors import MalformedJson
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write

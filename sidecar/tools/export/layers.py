@@ -19,7 +19,7 @@ from contextlib import suppress
 from itertools import accumulate, pairwise
 from typing import AnyStr
 
-from bridge.calls.streams import decoded as parsed
+from bridge.calls.content.streams import decoded as parsed
 from sidecar.util.encoding import decoded
 
 Edit = Callable[[bytes, str], bytes]

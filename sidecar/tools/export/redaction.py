@@ -12,14 +12,14 @@ from hashlib import sha256
 from itertools import islice, product
 from typing import Any
 
-from bridge.calls import keys
-from bridge.calls.apis import MODELS, Api
-from bridge.calls.commands import Result
-from bridge.calls.credentials import REDACTED
-from bridge.calls.ledger import CallPhase, content_members, content_of, step_of
-from bridge.calls.requests import RequestWriter, StoredRequest, StoredRequests
-from bridge.calls.storage import names_secret_store
-from bridge.calls.streams import decoded as parsed
+from bridge.calls.content.streams import decoded as parsed
+from bridge.calls.identity import keys
+from bridge.calls.identity.credentials import REDACTED
+from bridge.calls.services.apis import MODELS, Api
+from bridge.calls.stored.commands import Result
+from bridge.calls.stored.ledger import CallPhase, content_members, content_of, step_of
+from bridge.calls.stored.requests import RequestWriter, StoredRequest, StoredRequests
+from bridge.calls.stored.storage import names_secret_store
 from bridge.forks.secrets import UNKNOWN, StandIns, kind_of_member, random_values
 from bridge.journal import CONTENT_BEGINS, REDACTION, Draft, Entry, Kind, chain, tip_of
 from bridge.jsontext import Json, object_at, parse_stored, write

@@ -18,8 +18,8 @@ from typing import ClassVar
 import uvloop
 
 from bridge.advice import quoted
-from bridge.calls.ledger import CallPhase, step_of
-from bridge.calls.requests import diff_values
+from bridge.calls.stored.ledger import CallPhase, step_of
+from bridge.calls.stored.requests import diff_values
 from bridge.forks.comparison import Tolerance, result_of
 from bridge.forks.copies import Copy
 from bridge.forks.regression import Comparison, Expected

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from bridge.a2a.turns.repeats import DRIVER, is_declared, unrecorded_uses
 from bridge.advice import quoted
-from bridge.calls.coding_agents import is_coding_agent
-from bridge.calls.keys import DATABASES
+from bridge.calls.identity.keys import DATABASES
+from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.journal import Kind
 from bridge.protection import settings_directory
 from sidecar.config import Config

@@ -14,7 +14,7 @@ import psutil
 
 from bridge.a2a.turns.shared_history import TASKS_MAX
 from bridge.advice import advice
-from bridge.calls.keys import DATABASES
+from bridge.calls.identity.keys import DATABASES
 from bridge.forks.comparison import result_of, with_numbered_ids
 from bridge.forks.kills import Cost, Fault, Kill, faults_of, sample
 from bridge.forks.regression import Comparison

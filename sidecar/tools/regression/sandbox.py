@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from bridge.calls.apis import MODELS
+from bridge.calls.services.apis import MODELS
 from sidecar.config.workspace import CONTEXT
 from sidecar.errors import ConfigError
 from sidecar.records import Json

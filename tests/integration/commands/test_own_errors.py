@@ -11,9 +11,9 @@ import pytest
 from sidecar.config.recording import RecordOptions
 from sidecar.errors import ConfigError
 from sidecar.net.certs import write_files
-from sidecar.proxy import trust
-from sidecar.proxy.credentials import ProxyCredentials
-from sidecar.proxy.tunnels import Tunnels, UnprotectedWarnings
+from sidecar.proxy.inbound.tunnels import Tunnels, UnprotectedWarnings
+from sidecar.proxy.outbound import trust
+from sidecar.proxy.startup.credentials import ProxyCredentials
 from tests.integration.commands.conftest import NODE, PYTHON
 from tests.integration.proxy.test_every_host import CompanyProxy, Tool
 from tests.integration.support.origin import origin
@@ -22,7 +22,7 @@ from tests.matrix import matrix
 FAULTS = """
 import errno, os, ssl, sys
 from sidecar import cli
-from sidecar.proxy.dialer import Dialer
+from sidecar.proxy.outbound.dialer import Dialer
 
 switch, handshake = sys.argv[1], Dialer.handshake
 
@@ -151,7 +151,7 @@ async def test_a_failure_that_the_client_has_seen_is_replayed(bench, shop, clien
 @pytest.mark.matrix
 @pytest.mark.parametrize("client", CLIENTS)
 async def test_an_error_of_the_hook_leaves_the_call_unrecorded(bench, shop, client):
-    prelude = "import _dhp_hook.trust; _dhp_hook.trust.of_context = None"
+    prelude = "import _dhp_hook.network.trust; _dhp_hook.network.trust.of_context = None"
     if client == "node":
         module = Path(trust.__file__).parents[1] / "hook/node/trust.cjs"
         prelude = f"import trust from '{module}'; trust.isOwn = null;"

@@ -10,7 +10,7 @@ import httpx
 import psycopg
 import pytest
 
-from bridge.calls.ledger import STORES_FORMAT
+from bridge.calls.stored.ledger import STORES_FORMAT
 from sidecar.testing.processes import wait_for
 from tests.integration.databases.conftest import Database
 from tests.integration.local.conftest import AGENT

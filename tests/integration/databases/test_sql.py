@@ -8,7 +8,7 @@ import pytest
 from sidecar import hook
 
 spec = importlib.util.spec_from_file_location(
-    "sql", Path(hook.__file__).parent / "python" / "_dhp_hook" / "sql.py"
+    "sql", Path(hook.__file__).parent / "python" / "_dhp_hook" / "database" / "sql.py"
 )
 spec.loader.exec_module(sql := importlib.util.module_from_spec(spec))
 

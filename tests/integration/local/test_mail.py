@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bridge.calls.ledger import STORES_FORMAT
+from bridge.calls.stored.ledger import STORES_FORMAT
 from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port, wait_for
 from tests.frameworks.environments import node_modules

@@ -8,7 +8,7 @@ import re
 import pytest
 import pytest_asyncio
 
-from bridge.calls.requests import StoredRequests
+from bridge.calls.stored.requests import StoredRequests
 from bridge.journal import Kind
 from sidecar.ops import calls, inspect, tasks
 from tests.integration.support.browser import CHROMIUM, NARROW, chromium

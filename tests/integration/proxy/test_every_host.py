@@ -28,10 +28,10 @@ import uvloop
 from sidecar.config import load
 from sidecar.errors import ConfigError
 from sidecar.net.certs import write_files
-from sidecar.proxy.environment import TRUST_VARIABLES
 from sidecar.proxy.messages import forward
 from sidecar.proxy.routes import Origin
 from sidecar.proxy.server import ProxyServer
+from sidecar.proxy.startup.environment import TRUST_VARIABLES
 from sidecar.testing.processes import free_port
 from tests.integration.support.origin import Handler, origin
 

@@ -17,8 +17,8 @@ import pytest
 
 from sidecar import hook
 from sidecar.net.certs import write_files
-from sidecar.proxy import jvm_options
 from sidecar.proxy.routes import Refusal
+from sidecar.proxy.startup import jvm_options
 from tests import runtimes
 from tests.architecture import jvm_jar
 from tests.integration.proxy.test_every_host import CompanyProxy, Tool, secret, serving, warnings

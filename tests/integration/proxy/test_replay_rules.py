@@ -16,7 +16,7 @@ import jwt
 import pytest
 import pytest_asyncio
 
-from bridge.calls.attribution import run_token
+from bridge.calls.identity.attribution import run_token
 from bridge.lifecycle.handoff import Handoff
 from sidecar.ops import inspect, tasks
 from tests.integration.support.puppet import Upstream, puppet_behind_sidecar

@@ -4,7 +4,7 @@ import uuid
 
 import pytest
 
-from bridge.calls.children import PARENT_HEADER, Parent
+from bridge.calls.services.children import PARENT_HEADER, Parent
 from tests.integration.support.large_agent import LargeAgent, large_message
 from tests.integration.support.overload import rpc
 from tests.integration.support.raw_agent import RawAgent

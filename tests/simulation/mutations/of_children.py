@@ -17,7 +17,7 @@ CHILDREN = (
     Mutation(
         "a child whose id is not known is not canceled",
         "a cancel reaches every child",
-        (Edit("bridge.calls.children", "if child not in ended]", "if child not in ended and each[1]]"),),
+        (Edit("bridge.calls.services.children", "if child not in ended]", "if child not in ended and each[1]]"),),
         TREES,
     ),
     Mutation(

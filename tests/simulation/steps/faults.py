@@ -18,12 +18,12 @@ NO_ORDER = Edit(MACHINE, "or earlier.stalls or earlier.resolved:", "or True:")
 NO_RULE_3 = Edit(MACHINE, "    if history.is_allowed(step.target):", "    if True:")
 NO_RULE_4 = Edit(MACHINE, "if self.history.is_overruled or not facts.policy.sends:", "if True:")
 NO_HIDDEN_TRY = Edit(MACHINE, "request.in_doubt and is_unseen and", "False and")
-MASKED_CLOCKS = Edit("bridge.calls.keys", "return call.fresh.replays_clocks and", "return False and")
+MASKED_CLOCKS = Edit("bridge.calls.identity.keys", "return call.fresh.replays_clocks and", "return False and")
 NO_CLOCKS = Edit(
     "bridge.steps.kinds.value", 'each.get("clocks", {}) | each.get("drawn", {})', 'each.get("drawn", {})'
 )
 NO_RESOURCES = Edit(
-    "bridge.calls.apis",
+    "bridge.calls.services.apis",
     "return Api.MCP_CALL\n    if _is(_READ_METHODS",
     "return Api.MCP_SESSION\n    if _is(_READ_METHODS",
 )

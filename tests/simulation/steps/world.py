@@ -11,9 +11,9 @@ from functools import cache, partial
 from types import SimpleNamespace
 from unittest import mock
 
-from bridge.calls.commands import Result
-from bridge.calls.keys import COMMANDS
-from bridge.calls.ledger import CallLedger
+from bridge.calls.identity.keys import COMMANDS
+from bridge.calls.stored.commands import Result
+from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.lifecycle.states import State
 from bridge.steps.kinds.command import Identity, body_of, identify
@@ -22,7 +22,7 @@ from sidecar.config import Config
 from sidecar.config.recording import RecordOptions
 from sidecar.errors import SecretUnreadable, StoreError
 from sidecar.ports import Probe
-from sidecar.proxy.attribution import Origin
+from sidecar.proxy.admission.attribution import Origin
 from sidecar.proxy.messages import AnswerUnusable, Request, Response, UpstreamFailed, single_chunk
 from sidecar.proxy.recorder import JournalRecorder
 from sidecar.recording.driver import StepDrivers

@@ -11,8 +11,8 @@ import pytest
 import bridge
 from bridge.a2a.turns import repeats
 from bridge.advice import CASES, SERVER_ARGUMENTS, advice, case_of, quoted, repeatable_option
-from bridge.calls.keys import FUNCTIONS, CallRules, Effect, describe
-from bridge.calls.ledger import CallLedger
+from bridge.calls.identity.keys import FUNCTIONS, CallRules, Effect, describe
+from bridge.calls.stored.ledger import CallLedger
 from bridge.review import resolution
 from bridge.run import transitions
 from bridge.steps.kinds import command, transaction

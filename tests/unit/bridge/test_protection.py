@@ -7,7 +7,7 @@ from bridge.a2a.reconciliation.notices import Notices
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import advance
 from bridge.advice import advice
-from bridge.calls.ledger import FORMAT_ENTRY, REVIEW_ENTRY, CallLedger
+from bridge.calls.stored.ledger import FORMAT_ENTRY, REVIEW_ENTRY, CallLedger
 from bridge.journal import Draft, Fence, Kind, chain
 from bridge.jsontext import write
 from bridge.lifecycle import answered

@@ -4,7 +4,7 @@ import pytest
 
 from bridge.a2a.turns import shared_history as shared
 from bridge.a2a.turns.shared_history import Sample, Served
-from bridge.calls.ledger import CallLedger
+from bridge.calls.stored.ledger import CallLedger
 
 OLD, NEW = "Pay the invoice.", "Order some tea."
 

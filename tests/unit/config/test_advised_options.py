@@ -6,7 +6,7 @@ import shlex
 import pytest
 
 from bridge.advice import CASES, advice
-from bridge.calls.keys import Effect, describe
+from bridge.calls.identity.keys import Effect, describe
 from sidecar.config.recording import RecordOptions
 from tests.overlay import ROOT
 from tests.unit.bridge.test_advice import INSERT, review

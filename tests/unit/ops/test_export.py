@@ -11,7 +11,7 @@ from base64 import b64decode, b64encode, encodebytes
 
 import pytest
 
-from bridge.calls.streams import events_of
+from bridge.calls.content.streams import events_of
 from bridge.forks.secrets import StandIns
 from bridge.journal import Kind, chain, genesis
 from sidecar.front.auth.tokens import add_key

@@ -10,10 +10,10 @@ from sidecar.cli import build
 from sidecar.config import load, validate_for_run
 from sidecar.config.recording import RecordedHost, RecordOptions
 from sidecar.errors import ConfigError
-from sidecar.proxy.credentials import ProxyCredentials
-from sidecar.proxy.environment import route_variables
-from sidecar.proxy.launcher import exec_environment
 from sidecar.proxy.routes import Origin, Routes
+from sidecar.proxy.startup.credentials import ProxyCredentials
+from sidecar.proxy.startup.environment import route_variables
+from sidecar.proxy.startup.launcher import exec_environment
 
 BOTH = {"a": "http://a.example/v1", "b": "https://b.example"}
 LOCAL = "http://127.0.0.1:8475"

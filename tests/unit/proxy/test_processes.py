@@ -11,7 +11,7 @@ import pytest
 
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.agent_side.processes import COMMAND, RUN
-from sidecar.proxy.processes import AgentProcesses, ServerOwner
+from sidecar.proxy.inbound.processes import AgentProcesses, ServerOwner
 from sidecar.proxy.routes import Origin
 
 

@@ -7,7 +7,7 @@ import h11
 import pytest
 
 from sidecar.proxy.messages import UpstreamFailed
-from sidecar.proxy.upstream import _Link
+from sidecar.proxy.outbound.upstream import _Link
 
 END = b"0\r\n\r\n"
 

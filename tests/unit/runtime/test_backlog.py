@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from bridge.calls.children import PARENT_HEADER, Parent
+from bridge.calls.services.children import PARENT_HEADER, Parent
 from bridge.lifecycle.queue import CHILDREN, QueuedTask, QueuePage, QueueSize, at_depth
 from bridge.lifecycle.states import State
 from sidecar.config import Config

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from bridge.calls.ledger import CallLedger
+from bridge.calls.stored.ledger import CallLedger
 from sidecar.config import load
 from sidecar.errors import ConfigError
 from sidecar.tools.regression.containment import Containment

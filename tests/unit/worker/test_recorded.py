@@ -27,7 +27,9 @@ import sqlalchemy.exc
 from sidecar import hook
 from sidecar.worker import recorded
 
-_spec = spec_from_file_location("values", pathlib.Path(hook.__file__).parent / "python/_dhp_hook/values.py")
+_spec = spec_from_file_location(
+    "values", pathlib.Path(hook.__file__).parent / "python/_dhp_hook/encoding/values.py"
+)
 values = module_from_spec(_spec)
 _spec.loader.exec_module(values)
 

@@ -1,4 +1,4 @@
-"""Makes the call of a ``@recorded`` function a recorded call. ``sidecar/proxy/functions.py`` describes the frames.
+"""Makes the call of a ``@recorded`` function a recorded call. ``sidecar/proxy/kinds/functions.py`` has the frames.
 
 The decorator imports this module at a function's first call. ``Recorded`` is their interface across releases.
 """
@@ -14,7 +14,9 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any
 
-from . import clients, fresh, loops, proxy, runs, values
+from . import loops, proxy, runs
+from .drawn import fresh
+from .encoding import clients, values
 from .patching import log_once
 
 RECONNECT_S = 30.0

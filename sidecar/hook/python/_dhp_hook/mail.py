@@ -1,4 +1,4 @@
-"""Makes a mail a recorded call. ``sidecar/proxy/mail.py`` describes the frames."""
+"""Makes a mail a recorded call. ``sidecar/proxy/kinds/mail.py`` describes the frames."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ from hashlib import sha256
 from typing import Any
 from urllib.parse import quote
 
-from . import fresh, proxy, runs, values
+from . import proxy, runs
+from .drawn import fresh
+from .encoding import values
 from .functions import Conversation
 
 TEXT_BYTES_MAX = 256 << 10

@@ -6,6 +6,8 @@ A replacement looks like its original to ``inspect``, ``pickle`` and tracebacks.
 import sys
 from _thread import get_ident
 
+from . import lazy
+
 TYPE_CHECKING = False  # importing typing, or even __future__, would slow every process down
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -13,7 +15,8 @@ if TYPE_CHECKING:
 
     Function = Callable[..., Any]
 
-PACKAGES = (__package__, f"{__package__}.libraries")
+_SUBPACKAGES = ("database", "drawn", "encoding", "libraries", "network", "programs", "uses", "work")
+PACKAGES = (__package__, *(f"{__package__}.{each}" for each in _SUBPACKAGES))
 """Those of the hook's own frames."""
 _CLIENTS = ("aiohttp.patch_connector", "aiohttp.patch_writer", "http_client.", "httpcore.")
 _OPTIMIZED, _COROUTINE = 0x1, 0x80
@@ -27,27 +30,12 @@ before_import: "dict[str, Callable[[], None]]" = {}
 """By module: a function to call before that is imported."""
 
 
-def load(name: str) -> "Any":
-    """Returns one of the hook's modules. Its bytecode is cached even where the program's is not."""
-    name = f"{__package__}.{name}"
-    if getattr(getattr(sys.modules.get(name), "__spec__", None), "_initializing", True):
-        before, sys.dont_write_bytecode = sys.dont_write_bytecode, False
-        try:
-            _import(name)
-        finally:
-            sys.dont_write_bytecode = before
-    return sys.modules[name]
-
-
-_import = __import__
-
-
 def log_once(text: str) -> None:
     """Has the sidecar log a line. The program's own output may be a tool's result, so nothing is written there."""
     if text not in _logged and len(_logged) < 100:
         _logged.add(text)
         try:  # noqa: SIM105
-            load("proxy").notify("note", "text", text)
+            lazy.proxy.notify("note", "text", text)
         except Exception:  # noqa: S110 - there is nowhere else to report it
             pass
 
@@ -166,7 +154,7 @@ def _calling(
                     raise
             else:
                 return result if finish is None else finish(result)
-            fit = load("interfaces").refitted(original, replacement, first, args, kwargs)
+            fit = lazy.interfaces.refitted(original, replacement, first, args, kwargs)
             return original(*args, **kwargs) if fit is None else call(*fit[0], **fit[1])
         except BaseException as error:
             without_own_frames(error)
@@ -259,10 +247,10 @@ def on_import(*tables: "dict[str, str]") -> None:
 def _apply(patch: str, module: "Any") -> None:
     home, _, function = patch.partition(".")
     name = getattr(module, "__name__", "a library")
-    if not adapt(name, lambda: getattr(load(f"libraries.{home}"), function)(module)) and patch.startswith(
+    if not adapt(name, lambda: getattr(lazy.load(f"libraries.{home}"), function)(module)) and patch.startswith(
         _CLIENTS
     ):
-        load("variables").show_sidecars_values()
+        lazy.variables.show_sidecars_values()
 
 
 def adapt(name: str, adapter: "Callable[[], object]") -> bool:
@@ -293,7 +281,7 @@ def note_unsupported(name: str, reason: str) -> None:
     """Logs that the hook does not cover a module, and has it count as an unrecorded use."""
     log_once(f"this version of {name} is not supported, so its use is not recorded: {reason}")
     with Harmless(f"{name} may be missing from a task's journal"):
-        load("presence").note_driver(name)
+        lazy.presence.note_driver(name)
 
 
 class _Finder:

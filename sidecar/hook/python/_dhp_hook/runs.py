@@ -6,7 +6,8 @@ import time
 from _contextvars import ContextVar
 from _thread import RLock
 
-from .patching import Harmless, load, log_once
+from . import lazy
+from .patching import Harmless, log_once
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ class Run:
     def draws(self) -> "Any":
         """Returns the run's ``draws.Draws``, or None within a recorded function, which is replayed whole."""
         if self.drawn is None and not self.token.startswith("fn"):
-            made = load("draws").Draws(self)
+            made = lazy.draws.Draws(self)
             with lock:
                 self.drawn = vars(self)["drawn"] or made  # another thread may have been faster
         return self.drawn
@@ -107,7 +108,7 @@ class Run:
         try:
             if (draws := self.draws()) is not None:
                 draws.fetch()
-            answer = load("variables").parse(load("proxy").fetch("/.dhp/ids", self.token).decode())
+            answer = lazy.variables.parse(lazy.proxy.fetch("/.dhp/ids", self.token).decode())
             ids, self.watched = dict(answer["ids"]), answer.get("watched", [])
             # An edit may move another call to a line, so a line counts only for an id that has no other key.
             named = {each for key, each in ids.items() if key.startswith(BY_SITE)}
@@ -156,7 +157,7 @@ class ProcessStart:
 
     def may_serve_others(self) -> bool:
         """Whether the process may have gone on to another run's work."""
-        return self._is_doubtful or bool(load("background").process_may_serve_others(len(self.producers)))
+        return self._is_doubtful or bool(lazy.background.process_may_serve_others(len(self.producers)))
 
 
 _of_process = Work(None)
@@ -248,7 +249,7 @@ def described(description: str) -> "tuple[Run, tuple[Any, ...]]":
     token, rerun, trust, scope, values = description.split(".")
     run = Run(token, scope, rerun=rerun == "1")
     if values:
-        load("fresh").adopt(run, values)
+        lazy.fresh.adopt(run, values)
     return run, () if trust == "own" else (ProcessStart(is_doubtful=trust != "background"),)
 
 
@@ -290,7 +291,7 @@ def of_message(token: "str | None", rerun: "str | None", after: "str | None" = N
     if is_first:
         _of_process.run, _of_process.starts = None, ()
         with Harmless("the calls of this process may not be protected"):
-            for prepare in (*at_first_message, load("changes").watch):
+            for prepare in (*at_first_message, lazy.changes.watch):
                 prepare()
     if rerun == "1":
         run.rerun = True
@@ -298,5 +299,5 @@ def of_message(token: "str | None", rerun: "str | None", after: "str | None" = N
         run.databases.opened = {}
     if not IS_COMMAND:
         with Harmless("earlier turns may not be restored"):
-            load("presence").on_message(run)
+            lazy.presence.on_message(run)
     return run

@@ -2,7 +2,7 @@
 
 Before a task's first write to a session, the sidecar commits a *mark* of where the session stands, and before each
 write a note of what that adds. A re-run undoes what the notes name, or asks for a review. Each framework has a
-subclass of ``Session`` in ``libraries``, and ``bridge/calls/sessions.py`` describes the entries.
+subclass of ``Session`` in ``libraries``, and ``bridge/calls/stored/sessions.py`` describes the entries.
 
 The code is written once, as coroutines. For a store's blocking method they never suspend.
 """
@@ -17,8 +17,8 @@ import time
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from hashlib import sha256
 
-from . import loops, proxy, runs
-from .patching import adapt, like, load, replace, without_own_frames
+from . import lazy, loops, proxy, runs
+from .patching import adapt, like, replace, without_own_frames
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -370,7 +370,7 @@ class _RunState:
 
         Otherwise a quick answer, or one after a kill, would find a session that has not asked.
         """
-        if self._sessions and isinstance(data, bytes) and load("occurrences").Output(data).is_question:
+        if self._sessions and isinstance(data, bytes) and lazy.occurrences.Output(data).is_question:
             deadline, idle = time.monotonic() + SAVE_S, 0
             while idle < _IDLE_TURNS and time.monotonic() < deadline:
                 idle = 0 if self.open_calls else idle + 1

@@ -12,7 +12,7 @@ from bridge.a2a.protocol.extension import (
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, Notices
 from bridge.a2a.reconciliation.outcomes import Finish, Reply, Rewind, Show
 from bridge.a2a.task.journal_fold import refold
-from bridge.calls.ledger import CallLedger
+from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Draft, Fence, Kind, chain, tip_of
 from bridge.jsontext import write
 from tests.unit.bridge.a2a.support.reconcile_events import Story, art, message, status, task

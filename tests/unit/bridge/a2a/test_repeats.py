@@ -15,7 +15,7 @@ from bridge.a2a.turns.repeats import (
     replay_obstacle,
     unrecorded_uses,
 )
-from bridge.calls.ledger import OPEN_QUESTION, STORES_FORMAT, CallLedger
+from bridge.calls.stored.ledger import OPEN_QUESTION, STORES_FORMAT, CallLedger
 from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from tests.unit.bridge.a2a.support.reconcile_events import status

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bridge.calls.answers import AnswerReader, operator_answer, request_ids, with_ids, without_ids
-from bridge.calls.apis import Api
+from bridge.calls.content.answers import AnswerReader, operator_answer, request_ids, with_ids, without_ids
+from bridge.calls.services.apis import Api
 
 SSE, JSON, NDJSON = "Text/Event-Stream; charset=utf-8", "application/json", "application/x-ndjson"
 AWS = "application/vnd.amazon.eventstream"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bridge.calls.attribution import (
+from bridge.calls.identity.attribution import (
     Sign,
     client_trace,
     is_run_token,
@@ -13,7 +13,7 @@ from bridge.calls.attribution import (
     token_in,
     traces_of,
 )
-from bridge.calls.keys import Effect
+from bridge.calls.identity.keys import Effect
 from tests.unit.bridge.steps.test_history import ask, pay
 
 ONE, TWO, FOREIGN = run_token("a/1"), run_token("a/2"), "1" * 32

@@ -8,9 +8,10 @@ import pytest
 
 from bridge.a2a.protocol import legacy
 from bridge.a2a.protocol.faults import error_object, status_object
-from bridge.calls.answers import AnswerReader
-from bridge.calls.apis import Api
-from bridge.calls.children import (
+from bridge.calls.content.answers import AnswerReader
+from bridge.calls.identity.keys import CallRules, Effect, describe
+from bridge.calls.services.apis import Api
+from bridge.calls.services.children import (
     CHILD_HIDDEN,
     ChildMessage,
     OpenChildren,
@@ -24,8 +25,7 @@ from bridge.calls.children import (
     subscribed_task,
     task_with_message,
 )
-from bridge.calls.keys import CallRules, Effect, describe
-from bridge.calls.ledger import CallLedger
+from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Kind
 from bridge.lifecycle.push import Outbox, children_body
 from bridge.steps.playback import Playback

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from bridge.calls.drift import in_words
-from bridge.calls.ledger import CallLedger
-from bridge.calls.requests import StoredRequest
+from bridge.calls.stored.ledger import CallLedger
+from bridge.calls.stored.requests import StoredRequest
 
 
 def request(body, line="POST shop/pay"):

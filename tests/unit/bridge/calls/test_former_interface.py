@@ -1,7 +1,7 @@
 """Programs written against release 0.2.0 keep working."""
 
 from bridge.calls import protocols
-from bridge.calls.credentials import issues_credential, secrets_of, storable_headers
+from bridge.calls.identity.credentials import issues_credential, secrets_of, storable_headers
 from bridge.calls.protocols import Api
 from bridge.gossip.member import Incarnation
 from bridge.gossip.timing import GossipTiming

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from bridge.calls.frames import CHANGES_MAX, VALUES_AT_EACH_END, used
-from bridge.calls.keys import CallRules, describe
-from bridge.calls.local_output import LocalOutput
+from bridge.calls.identity.frames import CHANGES_MAX, VALUES_AT_EACH_END, used
+from bridge.calls.identity.keys import CallRules, describe
+from bridge.calls.identity.local_output import LocalOutput
 from bridge.journal import Kind
 from bridge.steps.history import History
 from bridge.steps.kinds import model

@@ -7,9 +7,9 @@ import re
 import jwt
 import pytest
 
-from bridge.calls.credentials import identity_of, issued_identities, shown_path
-from bridge.calls.headers import own_key
-from bridge.calls.keys import MASKS, CallContext, CallRules, Effect, describe, differences, outline
+from bridge.calls.identity.credentials import identity_of, issued_identities, shown_path
+from bridge.calls.identity.headers import own_key
+from bridge.calls.identity.keys import MASKS, CallContext, CallRules, Effect, describe, differences, outline
 from bridge.journal import Kind
 from bridge.jsontext import DEPTH_MAX, parse_stored, write
 from bridge.steps.playback import Playback, Recording

@@ -2,8 +2,8 @@
 
 import pytest
 
-from bridge.calls.coding_agents import NEWEST, Session, earlier_state, killing_signal, session_of
-from bridge.calls.ledger import CallLedger
+from bridge.calls.services.coding_agents import NEWEST, Session, earlier_state, killing_signal, session_of
+from bridge.calls.stored.ledger import CallLedger
 
 
 @pytest.mark.parametrize(("status", "number"), [(-9, 9), (143, 15), (-11, 0), (139, 0), (0, 0), (1, 0), (9, 0)])

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from bridge.calls.keys import CallRules, describe, key_without_fresh
-from bridge.calls.local_output import VALUES_MAX, LocalOutput, changed, used
+from bridge.calls.identity.keys import CallRules, describe, key_without_fresh
+from bridge.calls.identity.local_output import VALUES_MAX, LocalOutput, changed, used
 from bridge.journal import Kind
 from bridge.steps.playback import Playback
 

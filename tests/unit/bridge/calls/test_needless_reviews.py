@@ -2,11 +2,11 @@
 
 import pytest
 
-from bridge.calls.apis import Api, classify
-from bridge.calls.keys import CallRules, Effect, describe, outline
-from bridge.calls.lenient import parse_leniently
-from bridge.calls.requests import RequestWriter
-from bridge.calls.storage import stored_answer
+from bridge.calls.content.lenient import parse_leniently
+from bridge.calls.identity.keys import CallRules, Effect, describe, outline
+from bridge.calls.services.apis import Api, classify
+from bridge.calls.stored.requests import RequestWriter
+from bridge.calls.stored.storage import stored_answer
 from bridge.journal import Kind
 from bridge.steps.history import History
 from bridge.steps.kinds.catalog import kind_of

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bridge.calls.prompts import Message, Part, pretty, prompt_of, reply_of, settings_of
+from bridge.calls.content.prompts import Message, Part, pretty, prompt_of, reply_of, settings_of
 
 ARGUMENTS = '{"sum": 5}'
 CALL, TEXT = Part("call", pretty(ARGUMENTS), "pay"), Part("text", "Hello")

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bridge.calls.credentials import without_secrets
-from bridge.calls.deltas import DeltaWriter, text_at
-from bridge.calls.keys import CallRules, describe
-from bridge.calls.requests import RequestWriter, StoredRequest, StoredRequests, diff, diff_values
+from bridge.calls.identity.credentials import without_secrets
+from bridge.calls.identity.keys import CallRules, describe
+from bridge.calls.stored.deltas import DeltaWriter, text_at
+from bridge.calls.stored.requests import RequestWriter, StoredRequest, StoredRequests, diff, diff_values
 
 JSON = {"content-type": "application/json"}
 

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from bridge.calls.ledger import CallLedger
-from bridge.calls.sessions import FORKED, notes_for, valid_marks
+from bridge.calls.stored.ledger import CallLedger
+from bridge.calls.stored.sessions import FORKED, notes_for, valid_marks
 from bridge.journal import Kind
 from bridge.jsontext import write
 

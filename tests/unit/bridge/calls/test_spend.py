@@ -6,10 +6,9 @@ from datetime import UTC, datetime
 import pytest
 from genai_prices import Usage, calc_price, extract_usage
 
-from bridge.calls.answers import AnswerReader
-from bridge.calls.keys import CallContext, CallRules, describe
+from bridge.calls.content.answers import AnswerReader
+from bridge.calls.identity.keys import CallContext, CallRules, describe
 from bridge.calls.log import CallLog
-from bridge.calls.requests import RequestWriter, StoredRequest
 from bridge.calls.spend import (
     Cost,
     Metered,
@@ -21,6 +20,7 @@ from bridge.calls.spend import (
     meter_of,
     unmetered,
 )
+from bridge.calls.stored.requests import RequestWriter, StoredRequest
 from bridge.journal import NO_FENCE, Entry, Kind
 from sidecar.telemetry.prices import list_price
 

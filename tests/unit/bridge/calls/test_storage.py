@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from bridge.calls.keys import CallRules, describe
-from bridge.calls.ledger import content_of
-from bridge.calls.storage import echoed_content, echoed_headers, fits_request, needs_format_2, stored_answer
+from bridge.calls.identity.keys import CallRules, describe
+from bridge.calls.stored.ledger import content_of
+from bridge.calls.stored.storage import echoed_content, echoed_headers, fits_request, needs_format_2, stored_answer
 from bridge.journal import Kind
 from bridge.steps.playback import Playback
 

@@ -5,11 +5,11 @@ from base64 import urlsafe_b64encode
 
 import pytest
 
-from bridge.calls.apis import Api
-from bridge.calls.keys import CallRules, describe
-from bridge.calls.local_output import LocalOutput
-from bridge.calls.requests import StoredRequest, diff
-from bridge.calls.volatile import steady_body
+from bridge.calls.identity.keys import CallRules, describe
+from bridge.calls.identity.local_output import LocalOutput
+from bridge.calls.identity.volatile import steady_body
+from bridge.calls.services.apis import Api
+from bridge.calls.stored.requests import StoredRequest, diff
 from bridge.journal import Kind
 from bridge.steps.history import History
 from bridge.steps.kinds import model

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from bridge.calls.fresh import Fresh
-from bridge.calls.requests import StoredRequest, diff
+from bridge.calls.identity.fresh import Fresh
+from bridge.calls.stored.requests import StoredRequest, diff
 from bridge.forks.comparison import Tolerance, result_of, with_numbered_ids
 from bridge.journal import Entry, Kind
 from tests.unit.bridge.support.journals import journal

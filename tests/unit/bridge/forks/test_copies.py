@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from bridge.calls.keys import CallRules, describe
-from bridge.calls.ledger import FORMAT_ENTRY, STORES_FORMAT, CallLedger
+from bridge.calls.identity.keys import CallRules, describe
 from bridge.calls.log import CallLog
-from bridge.calls.requests import RequestWriter, StoredRequest, StoredRequests
+from bridge.calls.stored.ledger import FORMAT_ENTRY, STORES_FORMAT, CallLedger
+from bridge.calls.stored.requests import RequestWriter, StoredRequest, StoredRequests
 from bridge.forks.copies import GAP_MAX, Copy, Original, possible_forks
 from bridge.forks.retries import RetryCopy
 from bridge.journal import NO_FENCE, Entry, Kind

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from bridge.calls.keys import COMMANDS, CallRules, describe, outline
-from bridge.calls.requests import RequestWriter
+from bridge.calls.identity.keys import COMMANDS, CallRules, describe, outline
+from bridge.calls.stored.requests import RequestWriter
 from bridge.forks.comparison import Tolerance
 from bridge.forks.kills import Kill, faults_of, sample
 from bridge.forks.regression import Comparison, Expected

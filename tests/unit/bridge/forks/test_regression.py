@@ -2,8 +2,8 @@
 
 import json
 
-from bridge.calls.keys import CallRules, describe, outline
-from bridge.calls.requests import RequestWriter
+from bridge.calls.identity.keys import CallRules, describe, outline
+from bridge.calls.stored.requests import RequestWriter
 from bridge.forks.comparison import Tolerance
 from bridge.forks.regression import Comparison, Expected
 from bridge.journal import Kind

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from bridge.calls.ledger import CallLedger
+from bridge.calls.stored.ledger import CallLedger
 from bridge.forks.retries import RetryCopy, effects_unknown_to
 from bridge.journal import Kind
 from bridge.steps.history import KEY_TRUSTED_MS, History

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bridge.calls.ledger import CallLedger
+from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from bridge.calls.attribution import run_token
-from bridge.calls.keys import CallRules, describe
+from bridge.calls.identity.attribution import run_token
+from bridge.calls.identity.keys import CallRules, describe
 from bridge.steps import attribution as rules
 from bridge.steps.attribution import Certain, Doubt, Finished, Refused, Suspect, Uncertain
 

@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from bridge.calls.commands import Result, ending, result_in
-from bridge.calls.keys import COMMANDS, CallContext, Effect
-from bridge.calls.ledger import content_members
+from bridge.calls.identity.keys import COMMANDS, CallContext, Effect
 from bridge.calls.log import CallLog
+from bridge.calls.stored.commands import Result, ending, result_in
+from bridge.calls.stored.ledger import content_members
 from bridge.forks.retries import RetryCopy
 from bridge.steps import inputs as on
 from bridge.steps.kinds import command

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from bridge.calls import instructions
-from bridge.calls.keys import CallRules, describe
+from bridge.calls.identity import instructions
+from bridge.calls.identity.keys import CallRules, describe
 from bridge.journal import Kind
 from bridge.steps.deploys import Deploys, version_of
 from bridge.steps.history import History

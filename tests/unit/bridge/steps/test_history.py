@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from bridge.calls.apis import Api
-from bridge.calls.fresh import Fresh
-from bridge.calls.keys import Call, Effect
-from bridge.calls.ledger import (
+from bridge.calls.identity.fresh import Fresh
+from bridge.calls.identity.keys import Call, Effect
+from bridge.calls.services.apis import Api
+from bridge.calls.stored.ledger import (
     FORMAT_ENTRY,
     REVIEW_FORMAT,
     CallLedger,

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from bridge.calls.keys import CallContext, CallRules, Effect, describe
-from bridge.calls.local_output import LocalOutput
-from bridge.calls.requests import RequestWriter
-from bridge.calls.storage import asks_for_secret
+from bridge.calls.identity.keys import CallContext, CallRules, Effect, describe
+from bridge.calls.identity.local_output import LocalOutput
+from bridge.calls.stored.requests import RequestWriter
+from bridge.calls.stored.storage import asks_for_secret
 from bridge.steps.kinds import child, function, http, mail, mcp, model
 from bridge.steps.kinds.catalog import kind_of
 from bridge.steps.model import Outcome

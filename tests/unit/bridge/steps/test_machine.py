@@ -2,7 +2,7 @@
 
 import pytest
 
-from bridge.calls.keys import Effect
+from bridge.calls.identity.keys import Effect
 from bridge.calls.log import CallLog
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.jsontext import write

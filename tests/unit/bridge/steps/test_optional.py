@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from bridge.calls.keys import CallRules, Effect, describe
+from bridge.calls.identity.keys import CallRules, Effect, describe
 from bridge.steps import inputs as on
 from bridge.steps.kinds import mcp
 from bridge.steps.model import Outcome

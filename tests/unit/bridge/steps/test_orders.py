@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from bridge.calls.coding_agents import is_coding_agent
+from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.steps.orders import is_quoted_in, ordered, orders_in, script_of, wrapper_paths
 
 COMMAND = "git commit -m 'It\"s done' | cat"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bridge.calls.ledger import CallLedger
+from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Kind
 from bridge.steps.kinds.secret import ProcessSecrets, User, marks_of, words_with
 from tests.unit.bridge.steps.test_value import Journal, call, given, loaded, report

@@ -2,9 +2,9 @@
 
 import pytest
 
-from bridge.calls.keys import CallContext, Effect
-from bridge.calls.ledger import CallLedger
-from bridge.calls.requests import RequestWriter
+from bridge.calls.identity.keys import CallContext, Effect
+from bridge.calls.stored.ledger import CallLedger
+from bridge.calls.stored.requests import RequestWriter
 from bridge.journal import Kind
 from bridge.steps.history import History
 from bridge.steps.kinds import transaction

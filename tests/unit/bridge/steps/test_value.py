@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from bridge.calls.keys import CallRules, describe, outline
-from bridge.calls.ledger import STEPS_FORMAT, CallLedger
-from bridge.calls.requests import RequestWriter
+from bridge.calls.identity.keys import CallRules, describe, outline
+from bridge.calls.stored.ledger import STEPS_FORMAT, CallLedger
+from bridge.calls.stored.requests import RequestWriter
 from bridge.journal import Kind
 from bridge.steps.kinds.value import DrawnValues, Report
 from tests.unit.bridge.forks.test_copies import Task, numbered

@@ -1,7 +1,7 @@
 """Drives the step machine by hand, with a journal in a list."""
 
-from bridge.calls.keys import Effect
-from bridge.calls.ledger import CallLedger
+from bridge.calls.identity.keys import Effect
+from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Kind
 from bridge.steps import actions as do
 from bridge.steps import inputs as on

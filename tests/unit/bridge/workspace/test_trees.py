@@ -9,7 +9,7 @@ from bridge.a2a.protocol.extension import UNSAVED_FILES
 from bridge.a2a.reconciliation.notices import Notices
 from bridge.a2a.reconciliation.outcomes import Show
 from bridge.a2a.turns.conversation import TaskTurns
-from bridge.calls.ledger import FILES_TARGET, CallLedger
+from bridge.calls.stored.ledger import FILES_TARGET, CallLedger
 from bridge.errors import BrokenChain, MalformedJson
 from bridge.journal import NO_FENCE, UNLOADED, Draft, Fence, Kind, chain, genesis, unloaded
 from bridge.jsontext import parse_stored, write

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import socket
 
-from .. import connections, proxy, runs, trust
-from ..connections import HEAD_END, Server
+from .. import lazy, proxy, runs
 from ..interfaces import require
-from ..patching import Harmless, load, wrap
-from ..servers import before_output, run_of_async
+from ..network import connections, trust
+from ..network.connections import HEAD_END, Server
+from ..patching import Harmless, wrap
+from ..work.servers import before_output, run_of_async
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -69,9 +70,7 @@ def patch_connector(module: Any) -> None:
         with _harmless:
             if getattr(connection.protocol, "_dhp_recorded", False) is True or _is_route(req):
                 headers = [(str(name), str(value)) for name, value in req.headers.items()]
-                connection.protocol._dhp_added = load("calls").added_headers(
-                    req.url.raw_path_qs, req.body, headers
-                )
+                connection.protocol._dhp_added = lazy.calls.added_headers(req.url.raw_path_qs, req.body, headers)
         return connection
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ..patching import wrap
-from ..queues import channel_of, note_creator, patch_async_get, patch_get, patch_put
+from ..work.queues import channel_of, note_creator, patch_async_get, patch_get, patch_put
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from .. import runs
-from ..background import patch_loop
-from ..patching import load, wrap
-from ..processes import PIPE, options_of
-from ..queues import note_creator, patch_async_get, patch_get, patch_put
+from .. import lazy, runs
+from ..patching import wrap
+from ..programs.processes import PIPE, options_of
+from ..work.background import patch_loop
+from ..work.queues import note_creator, patch_async_get, patch_get, patch_put
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ def patch_subprocess(module: Any) -> None:
 
     async def start(original: Function, /, *args: Any, **kwargs: Any) -> Any:
         kwargs = options_of(original, args, kwargs, serves=kwargs.get("stdin") == PIPE)
-        commands = load("commands")
+        commands = lazy.commands
         commands.report_draws()
         before = commands.starter.set(commands.token())
         try:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import sys
 from weakref import WeakKeyDictionary
 
-from .. import drivers, runs, sql, transactions, values
+from .. import runs
+from ..database import drivers, sql, transactions
+from ..encoding import values
 from ..interfaces import accepts, require
 from ..patching import wrap
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..ids import cover_constructor
+from ..drawn.ids import cover_constructor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

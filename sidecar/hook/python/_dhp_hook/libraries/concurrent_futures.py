@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from .. import background, processes, runs
-from ..patching import load, wrap
-from ..workers import bound
+from .. import lazy, runs
+from ..patching import wrap
+from ..programs import processes
+from ..work import background
+from ..work.workers import bound
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,7 +22,7 @@ def patch_thread_executor(module: Any) -> None:
     def submit(original: Function, pool: Any, function: Function, /, *args: Any, **kwargs: Any) -> Any:
         if type(pool).__name__ != "InterpreterPoolExecutor":  # that pool pickles its jobs
             start = background.start_of_call(function, [*args, *kwargs.values()]) if runs.current() else None
-            function = bound(load("queues").on_behalf(function), start)
+            function = bound(lazy.queues.on_behalf(function), start)
         with runs.using(None):
             return original(pool, function, *args, **kwargs)
 

@@ -3,7 +3,7 @@
 import sys
 
 from .. import runs
-from ..clocks import (
+from ..drawn.clocks import (
     ISOFORMAT,
     clear_method_cache,
     derived,
@@ -23,7 +23,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ..clocks import Observer
+    from ..drawn.clocks import Observer
 
 
 class _Method(StandIn):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from .. import runs
 from ..interfaces import require
 from ..patching import wrap
-from ..servers import before_output, run_of
+from ..work.servers import before_output, run_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .. import runs
 from ..patching import wrap
-from ..servers import before_output, run_of, run_of_async
+from ..work.servers import before_output, run_of, run_of_async
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from .. import calls, connections, proxy, trust
-from ..connections import DIRECT, FAILED, HEAD_END, Server, result_of, text
+from .. import proxy
 from ..interfaces import require
+from ..network import calls, connections, trust
+from ..network.connections import DIRECT, FAILED, HEAD_END, Server, result_of, text
 from ..patching import Harmless, wrap
 
 TYPE_CHECKING = False

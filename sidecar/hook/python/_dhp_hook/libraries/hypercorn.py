@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ..patching import wrap
-from ..servers import serve_asgi
+from ..work.servers import serve_asgi
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

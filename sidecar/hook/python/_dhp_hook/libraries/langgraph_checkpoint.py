@@ -14,7 +14,7 @@ from collections import Counter
 from .. import runs, sessions
 from ..patching import wrap
 from ..sessions import FOREIGN, MISSING, Call, Unsafe
-from ..workers import bound
+from ..work.workers import bound
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

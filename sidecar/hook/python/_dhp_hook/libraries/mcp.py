@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 
-from .. import fresh, proxy, runs, variables
+from .. import proxy, runs, variables
+from ..drawn import fresh
 from ..patching import wrap
 
 TYPE_CHECKING = False

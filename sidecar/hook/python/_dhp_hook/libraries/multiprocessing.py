@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import sys
 
-from .. import background, processes, runs, variables
-from ..patching import load, wrap
-from ..processes import description_of, harmless
-from ..workers import bound
+from .. import lazy, runs, variables
+from ..patching import wrap
+from ..programs import processes
+from ..programs.processes import description_of, harmless
+from ..work import background
+from ..work.workers import bound
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -34,7 +36,7 @@ def patch_process(module: Any) -> None:
             with harmless:
                 runs.enter_process(process._dhp_run)
                 if not runs.IS_COMMAND:
-                    load("changes").watch()
+                    lazy.changes.watch()
         return original(process, *args, **kwargs)
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from .. import runs
-from ..patching import Refused, load, wrap
+from .. import lazy, runs
+from ..patching import Refused, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 def patch(module: Any) -> None:
     """Covers a driver by its presence."""
-    load("presence").note_driver(module.__name__)
+    lazy.presence.note_driver(module.__name__)
 
 
 def _address_of(method: Any) -> Any:
@@ -26,7 +26,7 @@ def _address_of(method: Any) -> Any:
     if scheme in ("unix", "unix-abstract"):
         return rest.removeprefix("//") if scheme == "unix" else f"@{rest}"
     is_named = scheme in ("dns", "ipv4", "ipv6") and not rest.isdigit()
-    host, port = load("proxy").split_authority((rest if is_named else target).rpartition("/")[2])
+    host, port = lazy.proxy.split_authority((rest if is_named else target).rpartition("/")[2])
     return host and (host, port or 443)
 
 
@@ -37,9 +37,9 @@ def patch_grpc(module: Any) -> None:
         if (run := runs.current()) is not None and not runs.in_store.get():
             try:
                 if address := _address_of(args[0]):
-                    load("unrecorded").before_use(address)
+                    lazy.unrecorded.before_use(address)
                 else:
-                    load("presence").note_use(run, "gRPC")
+                    lazy.presence.note_use(run, "gRPC")
             except Refused:
                 raise
             except OSError:  # the call must work without the sidecar
@@ -62,7 +62,7 @@ def patch_zmq(module: Any) -> None:
 
     def use(original: Function, *args: Any, **kwargs: Any) -> Any:
         if args and runs.current() is not None:
-            with (unrecorded := load("unrecorded")).harmless:
+            with (unrecorded := lazy.unrecorded).harmless:
                 scheme, _, address = args[0].get(module.zmq.LAST_ENDPOINT).decode().partition("://")
                 if scheme != "inproc":
                     unrecorded.before_use(address)

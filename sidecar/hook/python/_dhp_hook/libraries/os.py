@@ -4,8 +4,8 @@ import os
 import posix
 import sys
 
-from .. import runs
-from ..patching import Harmless, StandIn, load, without_own_frames, wrap
+from .. import lazy, runs
+from ..patching import Harmless, StandIn, without_own_frames, wrap
 from ..variables import HOOK, WATCHED, at_start, native, putenv_values
 
 TYPE_CHECKING = False
@@ -34,7 +34,7 @@ def patch_urandom(module: "Any") -> None:
 
         if (run := runs.current()) is not None and 0 < len(new) <= SECRET_BYTES_MAX:
             with Harmless("a random value cannot be replayed"):
-                for result in load("draws").drawn_secret(run, sys._getframe().f_back, f"urandom{len(new)}", draw):
+                for result in lazy.draws.drawn_secret(run, sys._getframe().f_back, f"urandom{len(new)}", draw):
                     return result
         return new
 
@@ -55,7 +55,7 @@ def patch(module: "Any") -> None:
                 env: Mapping[str, str] = {each: text for each, text in own.items() if text is not None}
                 native.clear()
                 if own["DHP_PROXY"] == HOOK["DHP_PROXY"]:
-                    native.update(load("children").network_variables(env))
+                    native.update(lazy.children.network_variables(env))
                 for each, text in (own | native).items():
                     unsetenv(each) if text is None else putenv(each, text)
 
@@ -73,7 +73,7 @@ def patch(module: "Any") -> None:
         @wrap(module, name)
         def start(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
             with Harmless("a child process may not be protected"):
-                original, args = getattr(load("processes"), f"prepare_{name}")(original, *args, **kwargs)
+                original, args = getattr(lazy.processes, f"prepare_{name}")(original, *args, **kwargs)
             return original(*args, **kwargs)
 
     for each in ("execv", "execve", "posix_spawn", "posix_spawnp", "system"):
@@ -90,7 +90,7 @@ def patch_signals(module: "Any") -> None:
     def send(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
         if runs.has_served() and len(args) == 2 and isinstance(args[0], int) and args[1]:
             with harmless:
-                load("parts").before_signal(args[0] if original.__name__ == "kill" else -args[0])
+                lazy.parts.before_signal(args[0] if original.__name__ == "kill" else -args[0])
         return original(*args, **kwargs)
 
     harmless = Harmless("a killed child process may fail its task")
@@ -102,5 +102,5 @@ def patch_signals(module: "Any") -> None:
         pid, status = result = original(*args, **kwargs)
         if status and runs.has_served() and (os.WIFEXITED(status) or os.WIFSIGNALED(status)):
             with harmless:
-                load("parts").after_wait(pid, os.waitstatus_to_exitcode(status))
+                lazy.parts.after_wait(pid, os.waitstatus_to_exitcode(status))
         return result

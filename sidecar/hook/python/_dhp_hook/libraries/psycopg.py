@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from importlib import import_module
 
-from .. import drivers, runs, sql, transactions, values
+from .. import runs
+from ..database import drivers, sql, transactions
+from ..encoding import values
 from ..interfaces import require
 from ..loops import finish
 from ..patching import replace, wrap

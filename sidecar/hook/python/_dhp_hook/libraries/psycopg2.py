@@ -5,7 +5,8 @@ from __future__ import annotations
 import sys
 from types import SimpleNamespace
 
-from .. import databases, drivers, transactions, values
+from ..database import databases, drivers, transactions
+from ..encoding import values
 from ..interfaces import require
 from ..loops import finish
 from ..patching import replace_class, wrap

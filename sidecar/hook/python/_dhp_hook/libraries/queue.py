@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..queues import blocking_gets, note_creator, patch_get, patch_put
+from ..work.queues import blocking_gets, note_creator, patch_get, patch_put
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

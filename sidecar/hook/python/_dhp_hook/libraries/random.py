@@ -2,8 +2,8 @@
 
 import sys
 
-from .. import runs
-from ..patching import Harmless, StandIn, caller, like, load, replace, without_own_frames, wrap
+from .. import lazy, runs
+from ..patching import Harmless, StandIn, caller, like, replace, without_own_frames, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ _harmless = Harmless("a random value cannot be replayed")
 
 def patch(module: "Any") -> None:
     """Covers the module's functions, ``Random()`` without a seed, and ``SystemRandom``."""
-    kind, shared, askers = module.Random, module._inst, load("askers")
+    kind, shared, askers = module.Random, module._inst, lazy.askers
     names = [each for each in _METHODS if hasattr(kind, each)]
     is_unseeded = [True]
 
@@ -69,7 +69,7 @@ def patch(module: "Any") -> None:
 
 def _stand_in(kind: type, original: "Function", name: str, is_active: "list[bool]") -> StandIn:
     """Returns a method that gives each of the agent's draws a generator of its own."""
-    askers = load("askers")
+    askers = lazy.askers
 
     def call(*args: "Any", **kwargs: "Any") -> "Any":
         function = original
@@ -125,7 +125,7 @@ def _patch_system_random(module: "Any") -> None:
             ):
                 try:
                     source = ",".join([name, *(f"{each:x}"[:32] for each in args if type(each) is int)])
-                    for result in load("draws").drawn_secret(run, _getframe().f_back, source, draw):
+                    for result in lazy.draws.drawn_secret(run, _getframe().f_back, source, draw):
                         return result
                 except Exception:  # noqa: S110 - the original raises the program's own error
                     pass

@@ -6,9 +6,9 @@ a stand-in answers it.
 
 from __future__ import annotations
 
-from .. import proxy, runs
-from ..ids import cover_generators
-from ..patching import load, wrap
+from .. import lazy, proxy, runs
+from ..drawn.ids import cover_generators
+from ..patching import wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -142,18 +142,19 @@ def _login(original: Function, client: Any, *args: Any, **kwargs: Any) -> Any:
 
 def _next_operation(connection: _Connection) -> str:
     run = runs.current()
-    is_rerun = run is not None and (run.rerun or proxy.OFFLINE)
-    return str(load("mail").next_operation(connection.server, run)) if is_rerun else ""
+    if run is None or not (run.rerun or proxy.OFFLINE):
+        return ""
+    return lazy.mail.next_operation(connection.server, run)
 
 
 def _handshake(client: Any, connection: _Connection | None, name: str, function: Callable[[], Any]) -> Any:
     """Makes a part of the handshake. Only its failure is recorded, and never its arguments."""
     if connection is None:
         return function()
-    refused = load("functions").CallRefused
+    refused = lazy.functions.CallRefused
     if _next_operation(connection) == name:
         try:
-            return _step(client, connection, load("mail").Operation(connection.server, name, {}), function)
+            return _step(client, connection, lazy.mail.Operation(connection.server, name, {}), function)
         except refused:
             pass
     try:
@@ -166,7 +167,7 @@ def _handshake(client: Any, connection: _Connection | None, name: str, function:
             raise failure
 
         try:  # noqa: SIM105
-            _step(client, connection, load("mail").Operation(connection.server, name, {}), fail)
+            _step(client, connection, lazy.mail.Operation(connection.server, name, {}), fail)
         except refused:
             pass
     raise failure
@@ -210,7 +211,7 @@ def _sendmail(
     # With any other message, smtplib fails. Whatever it sends until then counts as unrecorded.
     if (connection := _idle(client)) is None or not isinstance(msg, (str, bytes, bytearray, memoryview)):
         return original(client, from_addr, to_addrs, msg, *args, **kwargs)
-    mail, is_iterator = load("mail"), hasattr(to_addrs, "__next__")
+    mail, is_iterator = lazy.mail, hasattr(to_addrs, "__next__")
     recipients = [to_addrs] if isinstance(to_addrs, str) else [] if is_iterator else [*map(str, to_addrs)]
     recipients.sort()  # they may come from a set
     message, text = mail.described(msg)
@@ -224,7 +225,7 @@ def _sendmail(
     operation = connection.operation = mail.Operation(connection.server, "mail", body, text)
     try:
         return _step(client, connection, operation, send, len(recipients))
-    except load("functions").CallRefused as refusal:
+    except lazy.functions.CallRefused as refusal:
         raise smtplib.SMTPException(str(refusal)) from None
     finally:
         connection.operation = None
@@ -238,7 +239,7 @@ def _send(original: Function, client: Any, s: Any) -> Any:
         if _verb(s) not in _ENVELOPE:
             connection.operation.hand_over()
     elif _verb(s) in _MESSAGE and runs.current() is not None:  # the program speaks SMTP itself
-        with (unrecorded := load("unrecorded")).harmless:
+        with (unrecorded := lazy.unrecorded).harmless:
             unrecorded.before_use(connection.address)
     with runs.inside_store():
         return original(client, s)

@@ -1,7 +1,7 @@
 """Covers the writes to sockets, for which Python has no audit event."""
 
-from .. import runs
-from ..patching import load, wrap
+from .. import lazy, runs
+from ..patching import wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 def _watch(kind: "Any", names: "tuple[str, ...]", socket_of: "Function" = lambda itself: itself) -> None:
     def write(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
         if args and runs.current() is not None:
-            with (unrecorded := load("unrecorded")).harmless:
+            with (unrecorded := lazy.unrecorded).harmless:
                 if (connection := socket_of(args[0])) is not None:
                     unrecorded.before_write(connection)
         return original(*args, **kwargs)
@@ -29,7 +29,7 @@ def patch(module: "Any") -> None:
     @wrap(module.socket, "accept")
     def accept(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
         result = original(*args, **kwargs)
-        with (unrecorded := load("unrecorded")).harmless:
+        with (unrecorded := lazy.unrecorded).harmless:
             unrecorded.note_accepted(result[0])
         return result
 
@@ -56,7 +56,7 @@ def patch_uvloop(module: "Any") -> None:
 
     async def connect(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
         if runs.current() is not None:
-            with (unrecorded := load("unrecorded")).harmless:
+            with (unrecorded := lazy.unrecorded).harmless:
                 given = [*args[2:4], *filter(None, map(kwargs.get, ("path", "host", "port")))]
                 if given and None not in given:
                     unrecorded.before_use(tuple(given) if given[1:] else given[0])

@@ -9,9 +9,11 @@ from contextlib import closing, suppress
 from itertools import islice
 from weakref import proxy
 
-from .. import drivers, runs, sql, transactions, values
+from .. import lazy, runs
+from ..database import drivers, sql, transactions
+from ..encoding import values
 from ..loops import finish
-from ..patching import load, replace_class, wrap
+from ..patching import replace_class, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -234,7 +236,7 @@ class Connection(_Connection):  # type: ignore[misc, valid-type]
         is_new = bool(path) and not os.path.exists(path)
         _Connection.__init__(self, *args, **kwargs)
         # A run's temporary file ends with it.
-        is_lasting = path and not load("changes").is_ignored(path) and os.path.isfile(path)
+        is_lasting = path and not lazy.changes.is_ignored(path) and os.path.isfile(path)
         maker = runs.current() if is_new else None
         self._dhp = transactions.Link(f"sql:{os.path.realpath(path)}", "", maker) if is_lasting else None
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from .. import runs
 from ..interfaces import require
 from ..patching import replace
-from ..servers import asgi_headers, serve_asgi
+from ..work.servers import asgi_headers, serve_asgi
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from functools import partial
 
-from .. import runs
-from ..patching import caller, load, locals_of, wrap
-from ..processes import environment_of, harmless
+from .. import lazy, runs
+from ..patching import caller, locals_of, wrap
+from ..programs.processes import environment_of, harmless
 from ..variables import HOOK
 
 TYPE_CHECKING = False
@@ -54,9 +54,9 @@ def _with_stand_in(args: tuple[Any, ...]) -> tuple[Any, ...]:
     if not words:
         return args
     if not is_plain or args[_PASSED]:
-        load("commands").note_unrecorded(args[_PROGRAM] or words[0])
+        lazy.commands.note_unrecorded(args[_PROGRAM] or words[0])
         return args
-    line = load("commands").through_stand_in(args[_PROGRAM] or words[0], words, env, args[_DIRECTORY])
+    line = lazy.commands.through_stand_in(args[_PROGRAM] or words[0], words, env, args[_DIRECTORY])
     return args if line is None else (line, None, *args[_BEFORE_EXEC:_SHELL], False, *args[_SHELL + 1 :])
 
 

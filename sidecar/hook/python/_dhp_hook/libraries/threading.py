@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from .. import background, runs
+from .. import runs
 from ..patching import Harmless, wrap
-from ..workers import bound
+from ..work import background
+from ..work.workers import bound
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -1,7 +1,7 @@
 """Covers the wall clocks of ``time``, and notes the readings of ``perf_counter``."""
 
 from .. import runs
-from ..clocks import (
+from ..drawn.clocks import (
     from_seconds,
     is_left_alone,
     note_seconds,
@@ -18,7 +18,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from ..clocks import Observer
+    from ..drawn.clocks import Observer
 
 
 def patch(module: "Any") -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from .. import runs
-from ..ids import cover_generators, is_mocked, replayed
+from ..drawn.ids import cover_generators, is_mocked, replayed
 from ..patching import Harmless, wrap
 
 TYPE_CHECKING = False

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..ids import cover_generators
+from ..drawn.ids import cover_generators
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

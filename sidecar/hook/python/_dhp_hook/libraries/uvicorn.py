@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ..interfaces import require
 from ..patching import wrap
-from ..servers import asgi_headers, is_uncounted, serve_asgi
+from ..work.servers import asgi_headers, is_uncounted, serve_asgi
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import sys
 
-from ..background import patch_loop
-from ..patching import load, wrap
-from ..processes import PIPE, harmless, options_of
+from .. import lazy
+from ..patching import wrap
+from ..programs.processes import PIPE, harmless, options_of
 from ..variables import HOOK
+from ..work.background import patch_loop
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ def patch_subprocess(module: Any) -> None:
         with harmless:
             words = ["/bin/sh", "-c", *args[2:]] if original.__name__.endswith("shell") else args[2:]
             if not any(map(kwargs.get, ("executable", "preexec_fn", "pass_fds"))) and (
-                line := load("commands").through_stand_in(words[0], words, kwargs.get("env"), kwargs.get("cwd"))
+                line := lazy.commands.through_stand_in(words[0], words, kwargs.get("env"), kwargs.get("cwd"))
             ):
                 original, args = execute, (*args[:2], *line)
                 kwargs.pop("shell", None)
@@ -49,7 +50,7 @@ def patch_signals(module: Any) -> None:
     def send(original: Function, process: Any, /, *args: Any, **kwargs: Any) -> Any:
         with harmless:
             if type(process._transport) is native and process.returncode is None and args != (0,):
-                load("parts").before_signal(process.pid)
+                lazy.parts.before_signal(process.pid)
         return original(process, *args, **kwargs)
 
     for name in ("send_signal", "terminate", "kill"):
@@ -59,5 +60,5 @@ def patch_signals(module: Any) -> None:
     def exited(original: Function, protocol: Any, /) -> Any:
         with harmless:
             if type(transport := protocol._transport) is native:
-                load("parts").after_wait(transport.get_pid(), transport.get_returncode())
+                lazy.parts.after_wait(transport.get_pid(), transport.get_returncode())
         return original(protocol)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from ..patching import Harmless, load, wrap
+from .. import lazy
+from ..patching import Harmless, wrap
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ def patch(module: Any) -> None:
     def connect(original: Function, protocol: Any, /) -> Any:
         with _harmless:
             uri = getattr(protocol, "uri", None) or protocol.wsuri
-            load("connections").report_direct(uri.host, uri.port, uri.path)
+            lazy.connections.report_direct(uri.host, uri.port, uri.path)
         return original(protocol)
 
 
@@ -30,7 +31,7 @@ def patch_legacy(module: Any) -> None:
     @wrap(module.WebSocketClientProtocol, "handshake")
     async def handshake(original: Function, protocol: Any, uri: Any, /, *args: Any, **kwargs: Any) -> Any:
         with _harmless:
-            load("connections").report_direct(uri.host, uri.port, uri.path)
+            lazy.connections.report_direct(uri.host, uri.port, uri.path)
         return await original(protocol, uri, *args, **kwargs)
 
 
@@ -40,5 +41,5 @@ def patch_websocket_client(module: Any) -> None:
     @wrap(module, "handshake")
     def handshake(original: Function, /, *args: Any, **kwargs: Any) -> Any:
         with _harmless:
-            load("connections").report_direct(*args[-3:])
+            lazy.connections.report_direct(*args[-3:])
         return original(*args, **kwargs)

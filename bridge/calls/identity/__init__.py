@@ -1,0 +1,1 @@
+"""What identifies a call and its caller, what may vary between runs, and how two calls differ."""

@@ -1,0 +1,1 @@
+"""The forms in which calls are stored in a journal."""

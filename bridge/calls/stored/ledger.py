@@ -1,0 +1,423 @@
+"""The ``call`` entries of a journal, and their totals.
+
+Each entry has a ``phase`` and the ``call`` that it is about: the position of that call's first entry. Members that
+may hold a secret are encrypted together in ``sealed``.
+
+- ``intent``: the call is about to be sent. A retry of a failure that is not ``followed`` has another intent for
+  the same call. If the agent gave that call up, or it may have happened, the retry is a new call, which
+  ``replaces`` it. With ``origin``, the effect may be another task's, and is in the journal of each task that may
+  have made it. Its ``request`` is described in ``requests``. With ``optional``, a re-run need not make it.
+  ``bridge.steps.deploys`` describes ``deploy`` and ``outdated``.
+- ``held``: the call was not sent, and waits for an operator.
+- ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
+  its content is complete is stored ``again`` at its end.
+- ``failed``: the try has failed. With ``unknown``, an effect may still have happened. With ``ends``, the entry
+  holds what the agent was given.
+  With ``hides_try``, it was turned away, but an earlier try that its run knows nothing of may have happened.
+- ``effect``: a command is about to ``use`` more than the workspace, and is an effect from here on. The intents of
+  the calls that it makes name it as their ``parent``.
+- ``left``: of the paths and processes that commands have left, those that are ``gone`` while the run lives.
+- ``followed``: the run went on from that failure, or hung up after ``waited_ms`` and went on. So a re-run fails
+  there too, and the next try is a new call, which ``retries`` this one.
+- ``overruled``: ``record.on_divergence`` has refused or sent a new effect, so effects may stay unused.
+- ``unused``: a re-run was about to end its turn without this effect, and waits for an operator.
+- ``delivered``: the agent has received an effect's outcome, so an equal call is a repeat and not a retry.
+- ``replayed``: a run was given the recorded answer, or with ``failure`` the recorded failure.
+- ``child``: the id or a new state of the task that the call, an A2A message, has begun or continued.
+- ``local``: a run wrote a file or started a program, and no workspace is saved. It is about no call.
+- ``unrecorded``: the agent is about to use a connection to an ``address`` that is not recorded. About no call.
+  With ``repeatable``, here and in ``outside``, the sidecar had a declaration for it.
+- ``outside``: the agent is about to make another ``use`` of something that is neither recorded nor saved, as a
+  verb and its object. With ``may_store``, it may keep state there. About no call.
+- ``question``: a re-run waits for an operator, because the agent may still hold a question. About no call.
+- ``session``: a coding agent is about to use a session that it saves by itself. About no call.
+- ``mark``: a framework is about to use a session in a store that outlives its process; see ``sessions``. A
+  ``doubt`` that is ``of`` such a session, or of a shared ``history``, asks for its review. Both are about no call.
+- ``memory``: a framework keeps a session in its process's memory. About no call, and needs no newer format.
+- ``reads``: transactions that wrote nothing; see ``bridge.steps.kinds.transaction``. It is about no call.
+- ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
+- ``format``: the entries that follow need a reader of this format.
+- ``fork``: the entries that ``bridge.forks.copies`` describes follow (``copying``), or are complete.
+- ``decided``: among those, the ``effects`` of an operator's resolution.
+
+``bridge.workspace.history`` describes the phases that hold a task's files.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any, Final
+
+from bridge.advice import described
+from bridge.calls.identity.keys import DATABASES
+from bridge.calls.services.children import Progress
+from bridge.errors import FormatNewer
+from bridge.jsontext import Json
+
+UNKNOWN_EFFECT: Final = "unknown_effect"
+DIVERGED: Final = "diverged"
+SESSION_LOST: Final = "session_lost"
+UNKNOWN_ORIGIN: Final = "unknown_origin"
+NOT_RECORDED_HERE: Final = "not_recorded_here"
+OPEN_QUESTION: Final = "open_question"
+"""The reason of a review of a question that the agent may still hold, and its only step."""
+WORKSPACE: Final = "workspace"
+"""The reason of a review of a task's files, and its only step."""
+SECRET_REUSED: Final = "secret_reused"  # noqa: S105
+"""The reason of a review of a call or an output that was not sent because of a replayed secret, and its step."""
+SECRET_SHARED: Final = "secret_shared"  # noqa: S105
+"""The same, if the secret was replayed to another task."""
+STORED_SESSION: Final = "stored_session"
+"""The reason of a review of a framework's session that cannot be set back, and its only step."""
+FILES_TARGET: Final = "--workspace"
+"""Stands for the files among the targets that a sidecar must record to run a task again."""
+MISSES_KEPT: Final = 20
+
+FORMAT: Final = 2
+FORMAT_ENTRY: Final = {"phase": "format", "call": 0, "format": FORMAT, "usage": None}
+"""Keeps older sidecars from taking a task over: they know no versions, but fail on this ``usage``."""
+FILES_FORMAT: Final = 3
+"""The format of a task whose files are saved. A reader of format 2 would run it again on changed files."""
+FORK_FORMAT: Final = 4
+"""The format of a fork. A reader of format 3 would repeat the effects of its original."""
+KEPT_FORMAT: Final = 5
+"""The format of a task with a ``kept`` snapshot. A reader of format 4 would undo the changes in it."""
+STEPS_FORMAT: Final = 6
+"""The format of a run that went on from a failure or a drawn value. A reader of format 5 replays neither.
+
+A retry of a dead letter has it too: such a reader would let it skip the effects that it has inherited. So has a
+task with an ``optional`` call: such a reader would expect that call, and never replay it.
+"""
+COMMANDS_FORMAT: Final = 7
+"""The format of a task with a recorded command. A reader of format 6 would run the command again.
+
+So has a task that leaves out git-ignored files: such a reader would move them aside in a restore.
+"""
+STORES_FORMAT: Final = 8
+"""The format of a task with a recorded transaction, mail or session. A reader of format 7 would repeat those."""
+REVIEW_FORMAT: Final = 9
+"""The format of a task that has run under ``--unrecorded review``. A reader of format 8 would not ask.
+
+It changes no other entry, so it implies none of the formats below it.
+"""
+REVIEW_ENTRY: Final = FORMAT_ENTRY | {"format": REVIEW_FORMAT}
+
+_KNOWN: Final = ("task", "state")
+_NOT_ATTEMPTED: Final = frozenset({501, 503})
+
+
+class CallPhase(StrEnum):
+    """The step of a call that a ``call`` entry records."""
+
+    INTENT = "intent"
+    HELD = "held"
+    ANSWER = "answer"
+    FAILED = "failed"
+    EFFECT = "effect"
+    LEFT = "left"
+    FOLLOWED = "followed"
+    UNUSED = "unused"
+    OVERRULED = "overruled"
+    DELIVERED = "delivered"
+    REPLAYED = "replayed"
+    CHILD = "child"
+    LOCAL = "local"
+    UNRECORDED = "unrecorded"
+    OUTSIDE = "outside"
+    QUESTION = "question"
+    SESSION = "session"
+    MARK = "mark"
+    MEMORY = "memory"
+    READS = "reads"
+    VALUES = "values"
+    FORMAT = "format"
+    CONTENT = "content"
+    FILES = "files"
+    IGNORED = "ignored"
+    UNPROTECTED = "unprotected"
+    DOUBT = "doubt"
+    FORK = "fork"
+    DECIDED = "decided"
+
+
+def step_of(call: int) -> str:
+    """Returns the name by which a review and its resolution refer to a call."""
+    return f"call-{call}"
+
+
+def is_server_failure(status: int) -> bool:
+    """Returns whether an entry's status says that the server failed at a call, perhaps after it had acted."""
+    return status >= 500 and status not in _NOT_ATTEMPTED
+
+
+def content_members(content: bytes) -> Json:
+    """Returns the member of an ``answer`` entry that holds the answer's body."""
+    try:
+        return {"text": content.decode()}
+    except UnicodeDecodeError:
+        return {"base64": b64encode(content).decode()}
+
+
+def content_of(answer: Mapping[str, Any]) -> bytes:
+    """Returns the body that an ``answer`` entry holds."""
+    return b64decode(answer["base64"]) if "base64" in answer else str(answer["text"]).encode()
+
+
+@dataclass(slots=True)
+class CallLedger:
+    """The totals of a task's calls, and the effects that stand in the way of a re-run.
+
+    Attributes:
+        sent, recorded, replayed, missed: numbers of calls.
+        input_tokens, output_tokens: the usage that models reported, over all runs.
+        saved_tokens: the usage of the answers that were replayed.
+        misses: the first misses. The later ones usually follow from them.
+        unsettled: the effects that must not be sent again without an operator, by step.
+        unattributed: the answered effects of unknown origin, by step. They stop a re-run, but not their own run.
+        affected: the targets on which a re-run could repeat an effect.
+        children: the messages to other agents, by step.
+        child_targets: the targets of those.
+        local_change: the first file that the task wrote or program that it started without a workspace, or "".
+        unrecorded: the addresses to which the agent has had connections that are not recorded.
+        outside: its other uses of that kind, by verb and object, each with whether it may have stored state.
+        has_written: the agent itself has written such a file.
+        has_lasting_session: its framework has used a session store that outlives the agent's process.
+        has_volatile_session: its framework has used a session store that is known to be in memory.
+        format: that of the entries from here on.
+        has_calls: a call was sent or held. Otherwise the entries are only about files.
+        is_copying: the task is a fork that lacks some of its original's entries, and so must not run.
+    """
+
+    sent: int = 0
+    recorded: int = 0
+    replayed: int = 0
+    missed: int = 0
+    input_tokens: int = 0
+    output_tokens: int = 0
+    saved_tokens: int = 0
+    misses: list[Json] = field(default_factory=list)
+    unsettled: dict[str, Json] = field(default_factory=dict)
+    unattributed: dict[str, Json] = field(default_factory=dict)
+    affected: set[str] = field(default_factory=set)
+    children: dict[str, Json] = field(default_factory=dict)
+    child_targets: set[str] = field(default_factory=set)
+    format: int = 1
+    local_change: str = ""
+    has_written: bool = False
+    unrecorded: set[str] = field(default_factory=set)
+    outside: dict[tuple[str, str], bool] = field(default_factory=dict)
+    has_lasting_session: bool = False
+    has_volatile_session: bool = False
+    has_calls: bool = False
+    is_copying: bool = False
+    _is_fork: bool = False
+    _drift: tuple[int, str] = (0, "")  # the newest run, and its first miss in words
+    _failed: set[str] = field(default_factory=set)  # the steps whose run has been given their failure
+
+    @property
+    def tokens(self) -> int:
+        """The task's spend."""
+        return self.input_tokens + self.output_tokens
+
+    def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901
+        """Applies the body of a ``call`` entry. An erased one has no phase and changes nothing.
+
+        Raises:
+            FormatNewer: only a newer release can read the entries that follow.
+        """
+        phase, step = body.get("phase"), step_of(body.get("call", 0))
+        used_in, used_out = body.get("usage") or (0, 0)
+        if phase in (CallPhase.INTENT, CallPhase.HELD, CallPhase.REPLAYED) and "copied" not in body:
+            self._note_drift(body)
+        if phase == CallPhase.FORMAT:
+            if body["format"] > REVIEW_FORMAT:
+                raise FormatNewer(f"its calls are recorded in format {body['format']}; upgrade this sidecar")
+            self.format = self.format if body["format"] == REVIEW_FORMAT else body["format"]
+        elif phase == CallPhase.FORK:
+            self._is_fork, self.is_copying = True, "copying" in body
+        elif "copied" in body:  # an effect of unknown outcome stops a fork only when it makes that call
+            self.has_calls = True
+            self.affected.update([body["target"]] if body.get("effect") in ("once", "idempotent") else ())
+        elif phase in (CallPhase.INTENT, CallPhase.HELD):
+            self._begin(step, body)
+        elif phase == CallPhase.FOLLOWED:  # a re-run gets the failure, and sends nothing
+            self.unsettled.pop(step, None)
+        elif phase == CallPhase.EFFECT:
+            self.affected.add(body["target"])
+            self.unsettled |= {} if "has_ended" in body else {step: self.unsettled.get(step) or _mark(step, body)}
+        elif phase == CallPhase.UNUSED:
+            self.unsettled[step] = self._explained(step, body) | (
+                {"happened": True} if body["reason"] == DIVERGED else {}
+            )
+        elif phase in (CallPhase.LOCAL, CallPhase.UNRECORDED, CallPhase.OUTSIDE):
+            self._note_use(body)
+        elif phase == CallPhase.QUESTION:
+            self.unsettled[OPEN_QUESTION] = _mark(OPEN_QUESTION, {**body, "reason": OPEN_QUESTION})
+        elif phase in (CallPhase.MARK, CallPhase.MEMORY):
+            self.has_lasting_session |= phase == CallPhase.MARK
+            self.has_volatile_session |= phase == CallPhase.MEMORY
+        elif phase in (CallPhase.FILES, CallPhase.UNPROTECTED):
+            self.affected.add(FILES_TARGET)
+        elif phase == CallPhase.VALUES and "refused" in body:
+            reason = SECRET_SHARED if "shared" in body else SECRET_REUSED
+            self.unsettled[reason] = _mark(reason, {"label": body["refused"], "reason": reason})
+        elif phase == CallPhase.DOUBT:
+            reason = STORED_SESSION if "of" in body else WORKSPACE
+            self.unsettled[reason] = {"step": reason, "call": body["reason"], "key": "", "reason": reason} | (
+                {"shared": True} if body.get("of") == "history" else {}
+            )
+        elif phase == CallPhase.CHILD:
+            self.children[step] |= {"task": body["task"], "state": body["state"]}
+        elif phase == CallPhase.REPLAYED:
+            self.replayed += 1
+            self.saved_tokens += used_in + used_out
+        elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
+            self._end(step, body)
+
+    def _note_drift(self, body: Mapping[str, Any]) -> None:
+        run, first = self._drift
+        self._drift = (
+            body.get("run", run),
+            (first * (body.get("run", run) == run) or body.get("miss", {}).get("words", "")),
+        )
+
+    def _explained(self, step: str, body: Mapping[str, Any]) -> Json:
+        """Returns an effect's mark. That of a divergence says in words where the run has left the earlier one."""
+        words = filter(None, (self._drift[1], body.get("miss", {}).get("words")))
+        because = [*dict.fromkeys(words)] if body.get("reason") == DIVERGED else []
+        return _mark(step, body) | ({"because": because} if because else {})
+
+    def _note_use(self, body: Mapping[str, Any]) -> None:
+        if body["phase"] == CallPhase.LOCAL:
+            self.local_change = self.local_change or body["change"]
+            self.has_written |= body["change"].startswith("wrote")
+        elif body["phase"] == CallPhase.UNRECORDED:
+            self.unrecorded.add(body["address"])
+        else:
+            self.outside[body["use"][0], body["use"][1]] = "may_store" in body
+
+    def _end(self, step: str, body: Mapping[str, Any]) -> None:
+        phase, (used_in, used_out) = body["phase"], body.get("usage") or (0, 0)
+        self.recorded += phase == CallPhase.ANSWER and "omitted" not in body and "again" not in body
+        earlier_in, earlier_out = body.get("again", (0, 0))
+        self.input_tokens += used_in - earlier_in
+        self.output_tokens += used_out - earlier_out
+        mark = None if body.get("unknown") else self.unsettled.pop(step, None)
+        self._failed.update([step] if body.get("unknown") and step in self.unsettled else ())
+        is_clear = "unknown" not in body and "omitted" not in body
+        if is_clear and step in self.children and not any(map(self.children[step].get, _KNOWN)):
+            del self.children[step]  # its agent has refused the message
+        if phase == CallPhase.ANSWER and mark is not None and mark["reason"] == UNKNOWN_ORIGIN:
+            self.unattributed[step] = mark
+
+    def _begin(self, step: str, body: Mapping[str, Any]) -> None:
+        self.has_calls = True
+        self._failed.discard(step)
+        self.sent += body["phase"] == CallPhase.INTENT
+        self.missed += "miss" in body
+        if "miss" in body and len(self.misses) < MISSES_KEPT:
+            nearest, paths = step_of(body["miss"]["nearest"]), body["miss"]["paths"]
+            self.misses.append({"step": step, "call": body["label"], "nearest": nearest, "paths": paths})
+        self.unsettled.pop(step_of(body.get("replaces", 0)), None)  # its retry is in doubt from now on
+        if body["phase"] == CallPhase.HELD or body.get("effect") == "once":
+            self.unsettled[step] = self._explained(step, body)
+        if body.get("effect") in ("once", "idempotent"):
+            self.affected.add(body["target"])
+        if "child" in body:
+            child = {"step": step, "number": body["call"], "call": body["label"], "task": "", "state": ""}
+            self.children[step] = self.children.get(step, child) | {"group": body["child"]["group"]}
+            self.children[step]["target"] = body["target"]
+            self.child_targets.add(body["target"])
+
+    @property
+    def has_child_at_work(self) -> bool:
+        """Whether any child is at work, according to this task's journal."""
+        return any(not Progress(state=each["state"]).is_settled for each in self.children.values())
+
+    def waits_for(self, group: str) -> bool:
+        """Whether a child in a group of sidecars is at work, according to this task's journal."""
+        return bool(self.children_at_work(group))
+
+    def children_at_work(self, group: str) -> set[str]:
+        """Returns the ids of those children. "" stands for any whose id is not known."""
+        return {
+            each["task"]
+            for each in self.children.values()
+            if each["group"] == group and not Progress(state=each["state"]).is_settled
+        }
+
+    def waits_beyond(self, group: str) -> bool:
+        """Whether a child is at work behind a sidecar of any other group."""
+        groups = {each["group"] for each in self.children.values()} - {group, ""}
+        return any(map(self.waits_for, sorted(groups)))
+
+    def checkpoint(self) -> None:
+        """Notes a checkpoint. A re-run resumes there, and does not make the calls before it."""
+        self.unattributed.clear()
+
+    def settle(self, effects: Iterable[Mapping[str, Any]], reason: str = "") -> None:
+        """Applies the effects of a ``resolved`` entry, which ends a review that had this reason."""
+        for each in effects:
+            self.unsettled.pop(each["step"], None)
+            self.unattributed.pop(each["step"], None)
+        if reason == NOT_RECORDED_HERE:
+            self.affected.clear()
+
+    def review(self, *, rerun: bool = True, records: Callable[[str], bool] = lambda _: True) -> Json | None:
+        """Returns the body of the ``review`` entry that must come before a run goes on, or None if it may.
+
+        Args:
+            rerun: a new run is due. Otherwise the same run goes on, and repeats only calls that were cut off.
+            records: returns whether this sidecar records the calls to a target.
+        """
+        unsettled = [each for step, each in self.unsettled.items() if rerun or step not in self._failed]
+        if effects := [*unsettled, *(self.unattributed.values() if rerun else ())]:
+            reasons = {each["reason"] for each in effects}
+            reason = reasons.pop() if len(reasons) == 1 else UNKNOWN_EFFECT
+            return described({"reason": reason, "effects": effects} | ({"fork": True} if self._is_fork else {}))
+        if rerun and (targets := sorted(each for each in self.affected if not records(each))):
+            review = described({"reason": NOT_RECORDED_HERE})
+            return review | {"detail": f"{review['detail']} ({', '.join(targets)})"}
+        return None
+
+    def secret_review(self) -> Json | None:
+        """Like ``review``, only for a replayed secret. Until it is resolved, the agent's output is withheld."""
+        for reason in (SECRET_REUSED, SECRET_SHARED):
+            if reason in self.unsettled:
+                return described({"reason": reason, "effects": [self.unsettled[reason]]})
+        return None
+
+    def totals(self) -> Json:
+        """Returns the totals as ``show`` and ``evidence`` print them."""
+        return {
+            "sent": self.sent,
+            "recorded": self.recorded,
+            "replayed": self.replayed,
+            "missed": self.missed,
+            "tokens": {"input": self.input_tokens, "output": self.output_tokens, "saved": self.saved_tokens},
+            "misses": [*self.misses],
+            "unsettled": [*self.unsettled.values()],
+            **({"unrecorded": sorted(self.unrecorded)} if self.unrecorded else {}),
+        }
+
+    def child_tasks(self) -> list[Json]:
+        """Returns each child once, with its first step, its address, its id and its last known state."""
+        found: dict[tuple[str, str], Json] = {}
+        for each in self.children.values():
+            child = each["target"], each["task"] or each["step"]
+            first = found.setdefault(child, {name: each[name] for name in ("step", "call", "task")})
+            first["state"] = each["state"]
+        return [*found.values()]
+
+
+def _mark(step: str, body: Mapping[str, Any]) -> Json:
+    reason = body.get("reason", UNKNOWN_ORIGIN if "origin" in body else UNKNOWN_EFFECT)
+    mark = {"step": step, "call": body["label"], "key": body.get("idempotency_key", ""), "reason": reason}
+    if body.get("miss", {}).get("paths"):
+        mark["differs"] = body["miss"]["paths"]
+    if body.get("target", "").startswith(DATABASES):
+        mark["database"] = body["target"].removeprefix(DATABASES)
+    return mark | {name: body[name] for name in ("skipped", "use", "statement", "place") if name in body}

@@ -1,0 +1,1 @@
+"""Records and replays transactions, for any driver."""

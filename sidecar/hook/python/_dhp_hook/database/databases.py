@@ -1,0 +1,161 @@
+"""A run's requests about its databases. ``sidecar/proxy/kinds/transactions.py`` describes them.
+
+The coroutines here and in ``transactions`` serve blocking drivers too: see ``loops``.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from _thread import RLock
+from contextlib import suppress
+
+from .. import lazy, proxy, runs
+from ..loops import Connection, finish
+from ..patching import Refused
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+BATCH_BYTES_MAX = 1 << 20
+IDLE_MAX = 4
+
+_UNAVAILABLE = "a statement was not run, because dhp-sidecar does not answer"
+_idle: dict[int, list[Channel]] = {}
+"""By process, because a forked child must not use its parent's."""
+
+
+def report(run: runs.Run, target: str) -> None:
+    """Has the sidecar journal that a run uses a database in a way that is not recorded."""
+    if target not in run.addresses:
+        try:
+            proxy.report("unrecorded", "address", target, run.token)
+        except Refused:
+            raise
+        except OSError:  # the database must work without the sidecar
+            pass
+        run.addresses.add(target)
+
+
+def refusal(message: str, code: str = "sidecar_unavailable") -> Exception:
+    """Returns the error for a statement that is not run."""
+    return lazy.functions.CallRefused(message, code)
+
+
+class Channel:
+    """A connection to the sidecar. Leaving its block without an error keeps it for the next request."""
+
+    def __init__(self) -> None:
+        try:
+            self._connection = Connection(is_async=False)
+            self._connection.write(proxy.request("/.dhp/database", "", "1.1"))
+            if b" 200 " not in finish(self._connection.read(b"\r\n\r\n")):
+                self.close()
+                raise ConnectionRefusedError
+        except OSError:
+            raise refusal(_UNAVAILABLE) from None
+
+    @classmethod
+    def take(cls, *, is_async: bool) -> Channel:
+        """Returns an idle channel, or a new one."""
+        try:
+            while (channel := _idle[os.getpid()].pop())._connection.is_hung_up():
+                channel.close()  # the agent has outlived that sidecar
+        except LookupError:
+            channel = cls()
+        channel._connection.is_async = is_async
+        return channel
+
+    def __enter__(self) -> Channel:  # noqa: PYI034
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        idle = _idle.setdefault(os.getpid(), [])
+        is_kept = kind is None and len(idle) < IDLE_MAX and not self._connection.is_closed
+        idle.append(self) if is_kept else self.close()
+
+    def close(self) -> None:
+        """Closes the connection."""
+        self._connection.close()
+
+    def tell(self, request: dict[str, Any]) -> None:
+        """Sends a request."""
+        with suppress(OSError):  # the next read finds the connection closed
+            self._connection.write(json.dumps(request, ensure_ascii=False).encode(errors="replace") + b"\n")
+
+    async def answer(self) -> dict[str, Any]:
+        """Returns the next answer, or raises the sidecar's refusal."""
+        try:
+            answer = dict(json.loads(await self._connection.read(b"\n")))
+        except (OSError, ValueError):  # it has hung up
+            raise refusal(_UNAVAILABLE) from None
+        if "refused" in answer:
+            raise refusal(answer["refused"], answer["code"])
+        return answer
+
+
+class Database:
+    """One database, as one run knows it.
+
+    Attributes:
+        identity: tells it from another at the same address.
+        replays: earlier runs have left transactions on it.
+    """
+
+    def __init__(self, target: str, identity: str, *, replays: bool) -> None:
+        self.target, self.identity, self.replays = target, identity, replays
+
+
+class RunDatabases:
+    """The databases of one run in this process.
+
+    Attributes:
+        opened: by their targets and the hook's own identities. One that is not recorded has None.
+        writes: how many transactions the run has committed, or replayed as committed.
+        aliases: by an id that a re-run cannot make again, such as its task's, the one that the rows have for it.
+            It is "" where that is not known.
+        unstored: timings of this run that the rows lack, because their write was replayed; see ``timings``.
+    """
+
+    def __init__(self, token: str) -> None:
+        self._token, self._lock = token, RLock()
+        self.opened: dict[tuple[str, str], Database | None] = {}
+        self.writes = self._size = 0
+        self.aliases: dict[str, str] = {}
+        self.unstored: set[str] = set()
+        self._reads: list[tuple[dict[str, Any], list[str]]] = []
+
+    @classmethod
+    def of(cls, run: runs.Run) -> RunDatabases:
+        """Returns a run's."""
+        with runs.lock:
+            found = run.databases = run.databases or cls(run.token)
+        return found
+
+    def as_seen(self, result: str) -> str:
+        """Returns a stored result with the run's own ids in place of their aliases."""
+        for own, alias in self.aliases.copy().items():
+            result = result.replace(alias, own) if alias else result
+        return result
+
+    def note_read(self, read: dict[str, Any], statements: list[str], size: int) -> None:
+        """Keeps a transaction that wrote nothing for the next ``flush``."""
+        self._reads.append((read, statements))
+        self._size += size
+
+    def flush(self, *, only_if_full: bool = False) -> None:
+        """Has the reads journalled, before anything that may depend on them. It blocks, but not for a commit."""
+        if only_if_full and self._size < BATCH_BYTES_MAX:
+            return
+        with self._lock:  # another thread's call must not overtake these reads
+            reads, self._size = self._reads[:], 0
+            del self._reads[: len(reads)]
+            try:
+                if reads:
+                    with Channel.take(is_async=False) as channel:
+                        request = {"op": "reads", "token": self._token, "reads": [each for each, _ in reads]}
+                        channel.tell(request | {"statements": [*{each for _, texts in reads for each in texts}]})
+                        finish(channel.answer())
+            except RuntimeError:  # they run again, and the sidecar keeps them from seeing the run's own writes
+                pass

@@ -1,0 +1,538 @@
+"""Records and replays the transactions of one connection, for any driver.
+
+A live statement runs as it does alone, and its result is kept until its transaction ends. A replayed one is not
+sent. But BEGIN, COMMIT, savepoints, settings and session locks always are, so the driver and the server are in the
+state that the agent expects, and the next transaction can be a live one.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from _thread import RLock
+from contextlib import ExitStack, suppress
+
+from .. import runs
+from ..loops import finish
+from . import postgres, sql, timings
+from .databases import Channel, Database, RunDatabases, refusal, report
+from .drivers import (
+    Driver,
+    Operation,
+    Undo,
+    attempt,
+    current_run,
+    described_parameters,
+    failure_in,
+    outcome_of,
+    own_query,
+    stored,
+    stored_failure,
+)
+from .statements import Entry, Part
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from typing import Any
+
+PARTS_MAX = 64
+
+_UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_ALWAYS_SENT = frozenset((sql.BEGIN, sql.SAVEPOINT, sql.RELEASE, sql.SESSION))
+_LAST_IDS = frozenset(("last_insert_rowid", "changes", "total_changes", "lastval", "currval"))
+_OTHER_PATH = "a transaction began like a recorded one, and then went on differently"
+_emptied: dict[str, set[str]] = {}
+"""By target, the tables that this process has emptied before its first run. They lack the recorded writes."""
+_aliases: dict[str, str] = {}
+"""Those of all runs of this process, because a later task may remember an earlier one's id."""
+_PROCESS = runs.ORIGINALS[0](8).hex()
+
+
+class Link:
+    """The transactions of one connection.
+
+    Args:
+        target: the database's.
+        identity: a server's database has one that the server gave; a file has the sidecar find its own.
+        opened_by: the run that has made the file, if one has.
+
+    Attributes:
+        impure: the agent's own functions. A query that calls one is not recorded.
+    """
+
+    def __init__(self, target: str, identity: str = "", opened_by: runs.Run | None = None) -> None:
+        self._target, self._identity, self._is_postgres = target, identity, not target.startswith("sql:/")
+        self._maker = opened_by.token if opened_by else ""
+        self._key = target, identity or (runs.ORIGINALS[0](8).hex() if opened_by else "")
+        self.impure: set[str] = set()
+        self._parts: dict[str, Part] = {}
+        self._passed: list[tuple[runs.Run, sql.Statement]] = []  # not recorded, and not yet in their parts
+        self._settings: dict[str, Any] = {}
+        self._local_settings: dict[str, Any] = {}
+        self._temporary: set[str] = set()
+        self._lost: set[str] = set()  # the names of connection state that a replay has not brought back
+        self._outermost = ""  # the savepoint that has begun the transaction
+        self._lock = RLock()
+        self._async_lock: Any = None
+
+    @classmethod
+    async def to_postgres(cls, driver: Driver, host: str, port: object, name: str) -> Link:
+        """Returns the link of a new connection."""
+        identity, user = await postgres.identity(driver)
+        link = cls(postgres.target_of(host, port, name), identity)
+        link._settings["connection"] = user
+        return link
+
+    def __del__(self) -> None:
+        for part in self._parts.values():  # the connection was dropped, and so rolled back
+            if part.is_whole and not part.held:
+                part.note_read(commits=False)
+
+    def blocking(self, coroutine: Any) -> Any:
+        """Runs one of this object's coroutines for a blocking driver."""
+        with self._lock:
+            return finish(coroutine)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether ``exclusive`` would wait."""
+        return self._async_lock is not None and self._async_lock.locked()
+
+    async def exclusive(self, coroutine: Any) -> Any:
+        """Runs one for an asynchronous driver. No other statement may get between the hook's own."""
+        import asyncio
+
+        self._async_lock = self._async_lock or asyncio.Lock()
+        try:
+            async with self._async_lock:
+                return await coroutine
+        finally:
+            coroutine.close()
+
+    # --- statements -------------------------------------------------------------------------------------------
+
+    async def execute(self, operation: Operation) -> Any:
+        """Runs or replays a statement, and returns what the agent gets."""
+        statement, is_open = sql.parse(operation.text, self._is_postgres), operation.in_transaction()
+        kind, run = statement.kind, current_run()
+        if not is_open:
+            self._note_idle(statement)
+        elif self._passed and kind not in (sql.COMMIT, sql.ROLLBACK):
+            await self._add_passed(operation)
+        if kind in (sql.COMMIT, sql.ROLLBACK) or (kind == sql.RELEASE and statement.name == self._outermost):
+            return await self.end(operation, operation.run, commits=kind != sql.ROLLBACK)
+        if statement.setting:
+            self._note_setting(statement, operation)
+        if statement.makes_temporary:
+            self._temporary.update(statement.tables)
+        if run is None and statement.tables and statement.empties and not runs.has_served():
+            _emptied.setdefault(self._target, set()).update(statement.tables)
+        database = None if run is None or kind in _ALWAYS_SENT else await self._open(run, operation)
+        if run is None or database is None:
+            return await self._run(operation)
+        is_open = is_open or operation.begins
+        kind = sql.STREAM if kind == sql.READ and not self.impure.isdisjoint(statement.words) else kind
+        if kind in (sql.STREAM, sql.STREAM_IN) or (kind == sql.SCRIPT and is_open and "begin" in statement.words):
+            self.note_unrecorded(statement.shown, writes=kind != sql.STREAM, is_open=is_open)
+            return await self._run(operation)
+        part = self._part(run, database) if is_open else Part(run, database)
+        entry = self._aliased_entry(run, statement, operation)
+        is_recorded = (database.replays or part.held) and await self._find(part, entry, operation)
+        for own in entry.ids:
+            operation.swap(own, run.databases.aliases.get(own) or own)
+        if is_recorded:
+            return await self._replay(part, entry, operation, is_open=is_open)
+        await self._check_state(part, entry, operation)
+        if is_open:
+            return await self._live(part, entry, operation)
+        return await self._live_alone(part, entry, operation)
+
+    def note_unrecorded(self, name: str, *, writes: bool, is_open: bool) -> None:
+        """Notes a use of the connection that cannot be recorded, such as COPY, before it happens.
+
+        Its transaction is still a step if it commits, so that a re-run asks for a review and repeats nothing.
+        """
+        if (run := current_run()) is not None and RunDatabases.of(run).opened.get(self._key, True):
+            report(run, self._target)
+            self._passed += [(run, sql.Statement(sql.STREAM_IN if writes else sql.STREAM, name))] * is_open
+
+    def abandon(self) -> None:
+        """Notes that the open transaction will end in a way that cannot be recorded."""
+        parts, self._parts = self._parts, {}
+        for run in {each.run for each in parts.values()}.union(filter(None, [current_run()])):
+            report(run, self._target)
+
+    async def _add_passed(self, driver: Driver) -> None:
+        while self._passed:
+            run, statement = self._passed.pop(0)
+            if (database := await self._open(run, driver)) is not None:
+                if (part := self._part(run, database)).held:
+                    await self._catch_up(part, driver)
+                part.add(Entry(statement, None, json.dumps(statement.shown), []))
+
+    async def _run(self, operation: Operation) -> Any:
+        with runs.inside_store():
+            return await operation.run()
+
+    def _note_idle(self, statement: sql.Statement) -> None:
+        self._outermost = statement.name if statement.kind == sql.SAVEPOINT and not self._is_postgres else ""
+        self._local_settings.clear()
+        self._passed.clear()
+        while self._parts:  # they have ended in a way that no patch has seen
+            if (part := self._parts.popitem()[1]).writes or part.may_write:
+                report(part.run, self._target)
+
+    def _note_setting(self, statement: sql.Statement, operation: Operation) -> None:
+        name, given = statement.setting, described_parameters(operation)
+        is_local = statement.is_local or ("set_config" in name and type(given) is list and given[-1:] == [True])
+        if name == "all":
+            self._settings = {"connection": self._settings.get("connection")}
+        elif statement.shown.lower().startswith("reset"):
+            self._settings.pop(name, None)
+        else:
+            names = re.findall(r"'([^']*)'", operation.text)[:1] or given[:1] if type(given) is list else ""
+            key = f"{name} {names}" if "set_config" in name else name
+            (self._local_settings if is_local else self._settings)[key] = [operation.text, given]
+
+    def _part(self, run: runs.Run, database: Database) -> Part:
+        if (part := self._parts.get(run.token)) is None:
+            reads = [
+                name for name, each in self._parts.items() if not (each.writes or each.may_write or each.held)
+            ]
+            for name in reads[:-PARTS_MAX]:  # a program that only reads may never end its transaction
+                del self._parts[name]
+            part = self._parts[run.token] = Part(run, database)
+        return part
+
+    def _aliased_entry(self, run: runs.Run, statement: sql.Statement, operation: Operation) -> Entry:
+        """Like ``_entry``, after the ids of other tasks are swapped for those that the rows have.
+
+        A write's key also gets the timings that were recorded.
+        """
+        entry = self._entry(run, statement, operation)
+        if _aliases and (remembered := _aliases.keys() & _UUID.findall(entry.text)):
+            for own in remembered:
+                operation.swap(own, run.databases.aliases.setdefault(own, _aliases[own]))
+            entry = self._entry(run, statement, operation)
+        text = timings.as_recorded(run, entry.text) if statement.kind in (sql.WRITE, sql.MAY_WRITE) else entry.text
+        return entry if text == entry.text else Entry(statement, operation, text, entry.ids)
+
+    def _entry(self, run: runs.Run, statement: sql.Statement, operation: Operation) -> Entry:
+        """The A2A server gives a re-run's task another id, so that id does not count; see ``aliases``."""
+        if statement.kind == sql.UNDO:  # drivers number their savepoints by process
+            return Entry(statement._replace(shown=Undo.text), None, '"undo"', [])
+        described = {"text": operation.text, "parameters": described_parameters(operation)}
+        described["settings"] = {**self._settings, **self._local_settings}
+        if not statement.words.isdisjoint(_emptied.get(self._target, ())):
+            described["emptied_by"] = _PROCESS
+        text = json.dumps(described, sort_keys=bool(self._settings))
+        ids = [each for each in _UUID.findall(text) if each in run.texts] if run.texts else []
+        for each in ids:
+            text = text.replace(each, "?")
+        return Entry(statement, operation, text, ids)
+
+    async def _open(self, run: runs.Run, driver: Driver) -> Database | None:
+        opened = RunDatabases.of(run).opened
+        if self._key in opened:
+            return opened[self._key]
+        part = Part(run, database := Database(self._target, self._identity, replays=False))
+        if self._is_postgres and not self._identity:
+            report(run, self._target)
+            return opened.setdefault(self._key, None)
+        answer = await part.ask(driver, "open", is_new=self._maker == run.token)
+        if "passes" in answer:
+            return opened.setdefault(self._key, None)
+        database.identity = answer["database"]
+        if answer.get("xids"):
+            answer = await part.ask(driver, "checked", statuses=await postgres.statuses(driver, answer["xids"]))
+        database.replays = answer.get("replays", False)
+        if self._maker:  # the run's later connections are to this file too
+            opened[self._target, ""] = database
+        return opened.setdefault(self._key, database)
+
+    # --- live statements --------------------------------------------------------------------------------------
+
+    async def _live(self, part: Part, entry: Entry, operation: Operation) -> Any:
+        """Runs a statement, and adds it to its transaction. One that is interrupted has no result."""
+        entry.operation, self._lost = None, self._lost - _LAST_IDS if entry.statement.tables else self._lost
+        try:
+            value, failure = await attempt(operation.run)
+        except BaseException:
+            part.add(entry)
+            raise
+        if failure is None:
+            entry.result = outcome_of(operation, value) if part.is_whole else ""
+            part.add(entry)
+            seen = part.run.databases.as_seen(entry.result)
+            return value if seen == entry.result else operation.restore(json.loads(seen)["result"])
+        entry.result = stored(
+            lambda: {"raised": operation.written(failure), "ends": not operation.in_transaction()}
+        )
+        part.add(entry)
+        if not operation.in_transaction() and self._parts.pop(part.run.token, None) is not None:
+            part.note_read(commits=False)  # the error has rolled it back
+        raise failure
+
+    async def _live_alone(self, part: Part, entry: Entry, operation: Operation) -> Any:
+        """Runs a statement that commits by itself. A write gets a transaction, so its rows precede its commit."""
+        kind = entry.statement.kind
+        if kind == sql.SCRIPT:
+            part.add(entry)
+            return await self._script(part, entry, operation)
+        if kind not in (sql.WRITE, sql.MAY_WRITE):
+            try:
+                return await self._live(part, entry, operation)
+            finally:
+                part.note_read(commits=True)
+                part.run.databases.flush(only_if_full=True)
+        self._parts[part.run.token] = part
+        try:
+            await own_query(operation, "BEGIN")
+            value, failure = await attempt(lambda: self._live(part, entry, operation))
+            if operation.is_cancelling() or (failure is not None and operation.is_atomic):
+                part.note_read(commits=True)
+            elif operation.in_transaction():
+                await self.end(operation, lambda: operation.query("COMMIT"), commits=True)
+        finally:
+            self._parts.clear()
+            if operation.in_transaction() or operation.is_cancelling():
+                await operation.roll_back()
+        if failure is not None:
+            raise failure
+        return value
+
+    async def _script(self, part: Part, entry: Entry, operation: Operation) -> Any:
+        with Channel.take(is_async=operation.is_async) as channel:
+            if "go" not in (answer := await _ask_to_commit(channel, part.commit_request("direct", ""))):
+                await self._bring_back(part, entry, operation)
+                outcome = json.loads(answer["outcome"] or "{}")
+                failure = failure_in(operation, outcome)
+                value = None if failure else operation.restore(outcome.get("result"))
+            else:
+                value, failure = await attempt(lambda: self._run(operation))
+                outcome = stored_failure(operation, failure) if failure else outcome_of(operation, value)
+                await _report_outcome(channel, outcome, failure)
+        part.run.databases.writes += 1
+        if failure is not None:
+            raise failure
+        return value
+
+    async def _check_state(self, part: Part, entry: Entry, operation: Operation) -> None:
+        """Asks for a review before a live statement that needs what a replay has not brought back."""
+        unstored = part.run.databases.unstored
+        if not (self._lost or entry.ids or unstored):
+            return
+        statement, aliases = entry.statement, part.run.databases.aliases
+        self._lost.difference_update(statement.tables if statement.makes_temporary else ())
+        if lost := sorted(self._lost & statement.words):
+            reason = f"a statement needs {lost[0]}, which ended with the connection of an earlier run"
+        elif aliases and any(
+            aliases.get(each, each) != each for each in self._entry(part.run, statement, operation).ids
+        ):
+            reason = "a statement has this run's id of the task, and would miss the rows with an earlier run's"
+        elif unstored and unstored & timings.in_condition(operation.text, operation.parameters()):
+            reason = "a statement selects rows by a time of this run, and would miss those with an earlier run's"
+        elif unstored and timings.may_be_key(entry.text, operation.text, operation.parameters(), unstored):
+            reason = "a statement may refer to a row by a time of this run, but the row has an earlier run's"
+        else:
+            return
+        await part.ask(operation, "hold", reason=reason, summary=statement.shown)
+
+    # --- replayed statements ----------------------------------------------------------------------------------
+
+    async def _find(self, part: Part, entry: Entry, operation: Operation) -> bool:
+        """Gives an entry its recorded result, if it has one."""
+        statement = entry.statement
+        answer = await part.ask(
+            operation, "next", key=entry.key, is_live=bool(part.entries) and not part.held,
+            words=[] if statement.tables else sorted(statement.words), writes=part.run.databases.writes,
+            summary=statement.shown,
+        )  # fmt: skip
+        if "result" in answer:
+            part.held, (entry.result, *ids) = answer["held"], answer["result"].split("\n")
+            for own, alias in zip(entry.ids, ids):
+                part.run.databases.aliases[own] = _aliases[own] = alias
+            return True
+        part.database.replays = answer.get("replays", False)
+        if part.held:
+            await self._catch_up(part, operation)
+        return False
+
+    async def _catch_up(self, part: Part, driver: Driver) -> None:
+        """Goes on live in a transaction that began as a replay, if its reads still give the same rows."""
+        part.held = 0
+        for entry in part.entries:
+            result, is_query = None, entry.statement.kind == sql.READ and entry.result.startswith('{"result"')
+            if entry.operation is not None and is_query:
+                with suppress(Exception), runs.inside_store():
+                    result = json.dumps({"result": await entry.operation.run_aside()})
+            if result != entry.result:
+                await self._give_up(part, driver, _OTHER_PATH)
+
+    async def _give_up(self, part: Part, driver: Driver, reason: str) -> None:
+        await part.ask(driver, "hold", reason=reason, summary=part.entries[-1].statement.shown, cannot_go_on=True)
+        raise refusal(reason, "diverged")
+
+    async def _replay(self, part: Part, entry: Entry, operation: Operation, *, is_open: bool) -> Any:
+        outcome, kind = json.loads(part.run.databases.as_seen(entry.result)), entry.statement.kind
+        part.add(entry)
+        if kind in (sql.UNDO, sql.TRY_LOCK):
+            value, failure = await attempt(lambda: self._run(operation))
+            if kind == sql.TRY_LOCK and outcome_of(operation, value) != entry.result:
+                await self._give_up(part, operation, "a lock that an earlier run tried has another owner now")
+        else:
+            with runs.inside_store():
+                await operation.begin()
+            failure = failure_in(operation, outcome)
+            await self._bring_back(part, entry, operation) if failure is None else None
+            value = None if failure else operation.restore(outcome["result"])
+        if failure is not None and outcome.get("ends") and is_open:
+            await self.end(operation, lambda: operation.query("ROLLBACK"), commits=False)
+        elif failure is not None and is_open and self._is_postgres:
+            with suppress(Exception):
+                await own_query(operation, "SELECT 1/0")  # the server must refuse what follows, as it did
+        elif not is_open:
+            self._parts[part.run.token] = part
+            was_rolled_back = outcome.get("ends") and kind in (sql.WRITE, sql.MAY_WRITE)
+            await self.end(operation, _nothing, commits=not was_rolled_back)
+        if failure is not None:
+            raise failure
+        return value
+
+    async def _bring_back(self, part: Part, entry: Entry, operation: Operation) -> None:
+        """Does to the connection what a replayed statement did, or notes what it lacks."""
+        statement = entry.statement
+        for text in statement.settings:
+            await own_query(operation, text)
+        if statement.kind != sql.READ:
+            self._lost |= _LAST_IDS
+            for each in entry.ids:
+                part.run.databases.aliases.setdefault(each, "")
+        temporary = self._temporary.intersection(statement.tables)
+        if not temporary or not (statement.makes_temporary or await self._has_temporary(operation, temporary)):
+            return
+        reads_others = not statement.words.isdisjoint(("select", "using", "join")) or (
+            {"update", "from"} <= statement.words
+        )
+        if reads_others or not statement.local or statement.local in self._lost:
+            self._lost |= temporary
+        else:
+            with runs.inside_store():
+                await operation.run_aside()
+
+    async def _has_temporary(self, driver: Driver, names: set[str]) -> bool:
+        listing = "SELECT lower(name) FROM sqlite_temp_master"
+        if self._is_postgres:
+            listing = "SELECT lower(relname) FROM pg_class WHERE relnamespace = pg_my_temp_schema()"
+        return not names.isdisjoint(row[0] for row in await own_query(driver, listing))
+
+    # --- the end of a transaction -----------------------------------------------------------------------------
+
+    async def end(self, driver: Driver, act: Callable[[], Awaitable[Any]], *, commits: bool) -> Any:
+        """Ends the open transaction. ``act`` is the driver's own way, which is always taken."""
+        try:
+            await self._add_passed(driver)
+            parts, self._parts = [*self._parts.values()], {}
+            writers, xid = await self._writers(driver, parts, commits=commits) if parts else ([], "")
+        except Exception:
+            self._parts = {}
+            if commits:
+                await self._discard(driver)
+            await attempt(act)
+            raise
+        if not writers:
+            with runs.inside_store():
+                return await act()
+        try:
+            return await self._commit(driver, act, writers, xid)
+        except Exception:
+            if not self._is_postgres and driver.in_transaction():  # it was busy, and may be tried again
+                self._parts = {each.run.token: each for each in writers if not each.held}
+            raise
+
+    async def _writers(self, driver: Driver, parts: list[Part], *, commits: bool) -> tuple[list[Part], str]:
+        """Notes the parts that have only read. Returns the others, and the server's id of the transaction."""
+        live = [each for each in parts if not each.held and commits and (each.writes or each.may_write)]
+        xid = (
+            await postgres.transaction_id(driver, is_due=any(each.writes for each in live))
+            if live and self._is_postgres
+            else ""
+        )
+        writers = [each for each in live if xid or not self._is_postgres]
+        for part in parts:
+            if part.held:
+                found = (await part.ask(driver, "end", commits=commits))["is"]
+                writers += [part] if found == "write" else []
+                if found is None and commits and (part.writes or part.may_write):
+                    await self._give_up(part, driver, _OTHER_PATH)
+            elif part not in writers and part.entries:
+                part.note_read(commits=commits)
+                part.run.databases.flush(only_if_full=True)
+        return writers, xid
+
+    async def _commit(self, driver: Driver, act: Callable[[], Awaitable[Any]], parts: list[Part], xid: str) -> Any:
+        """Commits after the intent of each live part is durable, and returns after their outcomes are."""
+        failure: BaseException | None = None
+        with ExitStack() as stack:
+            going, is_done = [], False
+            try:
+                for part in parts:
+                    channel = stack.enter_context(Channel.take(is_async=driver.is_async))
+                    request = part.commit_request("replayed" if part.held else "live", "" if part.held else xid)
+                    request["sharers"] = [each.token or each.run.token for each in parts]
+                    if "go" in (answer := await _ask_to_commit(channel, request)):
+                        going.append(channel)
+                    else:
+                        is_done |= not part.held
+                        outcome = json.loads(answer["outcome"] or "{}")
+                        failure = failure or failure_in(driver, outcome)
+                if going and (is_done or failure):
+                    raise refusal("tasks share this transaction, and a part is already committed", "diverged")
+            except BaseException as error:
+                for channel in going:
+                    channel.tell({"unsent": True})
+                await self._discard(driver)
+                if isinstance(error, Exception):
+                    await attempt(act)
+                raise
+            if is_done or failure:
+                await self._discard(driver)
+            value, own_failure = await attempt(act)
+            for channel in going:
+                await _report_outcome(
+                    channel, stored_failure(driver, own_failure) if own_failure else "{}", own_failure
+                )
+        for part in parts:
+            part.run.databases.writes += 1
+        if failure or own_failure:
+            raise failure or own_failure  # type: ignore[misc]
+        return value
+
+    async def _discard(self, driver: Driver) -> None:
+        """Undoes the live statements, and leaves the driver an empty transaction to end, or raises."""
+        if driver.in_transaction():
+            await own_query(driver, "ROLLBACK")
+            await own_query(driver, f'SAVEPOINT "{self._outermost}"' if self._outermost else "BEGIN")
+
+
+async def _nothing() -> None:
+    pass
+
+
+async def _ask_to_commit(channel: Channel, request: dict[str, Any]) -> dict[str, Any]:
+    channel.tell(request)
+    try:
+        return await channel.answer()
+    except BaseException as error:
+        if not isinstance(error, Exception):  # cancelled, perhaps just as the sidecar said go
+            channel.tell({"unsent": True})
+        raise
+
+
+async def _report_outcome(channel: Channel, outcome: str, failure: Exception | None) -> None:
+    channel.tell({"outcome": outcome, "failed": failure is not None})
+    try:
+        await channel.answer()
+    except RuntimeError:  # it has happened all the same, and a re-run finds that out
+        channel.close()

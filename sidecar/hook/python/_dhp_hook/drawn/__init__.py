@@ -1,0 +1,1 @@
+"""Records and replays the ids, random values and clock readings that a run draws."""

@@ -1,0 +1,82 @@
+"""Tells whose code asks for a random value or the time. Only the agent's own draws are always replayed."""
+
+import os
+import sys
+
+from .. import runs
+from ..patching import PACKAGES
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+AGENT, LIBRARY, PYTHON, HOOK = "agent", "library", "python", "hook"
+_HELPER, _ID_MAKER = "helper", "id maker"
+
+_HELPERS = (
+    "random.", "secrets.", "email.utils.", "pydantic.", "arrow.", "pendulum.", "django.utils.crypto.",
+    "django.utils.timezone.",
+)  # fmt: skip
+"""They draw on behalf of their caller."""
+_ID_MAKERS = (
+    "uuid.", "bson.objectid.", "cuid.", "cuid2.", "ksuid.", "nanoid.", "shortuuid.", "typeid.", "ulid.", "uuid6.",
+    "uuid_extensions.", "uuid_utils.",
+)  # fmt: skip
+"""So do these, and their entropy becomes an id and not a key."""
+_LAUNCHERS = frozenset(
+    (
+        "a2a", "coverage", "daphne", "debugpy", "django", "fastapi", "fastapi_cli", "flask", "google",
+        "granian", "gunicorn", "hypercorn", "langgraph_api", "langgraph_cli", "opentelemetry", "pytest",
+        "uvicorn", "waitress",
+    )
+)  # fmt: skip
+_STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
+_origins: "dict[str, str]" = {}
+_installed: "list[set[str]]" = []
+
+
+def of(frame: "Any") -> "tuple[Any, str, bool]":
+    """Returns the frame for which a frame draws, whose code that is, and whether it asks for an id."""
+    is_id = False
+    while frame is not None:
+        origin = _origins.get(frame.f_code.co_filename) or _origin_of(frame)
+        if origin is not _HELPER and origin is not _ID_MAKER:
+            return frame, origin, is_id
+        frame, is_id = frame.f_back, is_id or origin is _ID_MAKER
+    return None, PYTHON, is_id
+
+
+def _origin_of(frame: "Any") -> str:
+    file, module = frame.f_code.co_filename, f"{frame.f_globals.get('__name__')}."
+    if file.startswith("<") and not file.startswith("<frozen"):  # a dataclass calls its default factories
+        return _HELPER if frame.f_code.co_name == "__init__" else AGENT
+    is_installed = "site-packages" in file or "dist-packages" in file
+    if frame.f_globals.get("__package__") in PACKAGES:
+        origin = HOOK
+    elif not (is_installed or file.startswith((_STANDARD_LIBRARY, "<frozen"))):
+        origin = AGENT
+    elif module.startswith(_HELPERS + _ID_MAKERS):
+        origin = _HELPER if module.startswith(_HELPERS) else _ID_MAKER
+    elif is_installed:
+        package = str(frame.f_globals.get("__package__") or module).partition(".")[0]
+        origin = AGENT if package in _agents_packages() else LIBRARY
+    else:
+        origin = PYTHON
+    _origins[file] = origin
+    return origin
+
+
+def _agents_packages() -> "set[str]":
+    """Returns the installed packages that the command names: by ``-m``, as a script or as ``MODULE:APP``."""
+    if not _installed:
+        main: Any = sys.modules.get("__main__")
+        names = [each.partition(":")[0] for each in sys.argv[1:] if ":" in each]
+        names.append(getattr(getattr(main, "__spec__", None), "name", ""))
+        if os.path.basename(os.path.dirname(file := getattr(main, "__file__", None) or "")) == "bin":
+            try:
+                with open(file, errors="replace") as script:
+                    names += [each.split()[1] for each in script.readlines(4096) if each.startswith("from ")][-1:]
+            except OSError:
+                pass
+        _installed.append(set() if runs.IS_COMMAND else {each.partition(".")[0] for each in names} - _LAUNCHERS)
+    return _installed[0]

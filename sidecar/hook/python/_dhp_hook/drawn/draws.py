@@ -1,0 +1,285 @@
+"""Gives a re-run the values that earlier runs have drawn, and reports new ones to the sidecar.
+
+Each draw has a key that a re-run derives again. ``bridge/steps/kinds/value.py`` describes the reports. A draw
+of the agent's own code is reported with the run's next call or output. A secret, or a library's draw, is reported
+only where it occurs.
+"""
+
+from _thread import RLock
+
+from .. import lazy, runs
+from ..patching import log_once
+from . import askers
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    Draw = tuple[str, Any]
+
+REPEATS_MAX = 1000
+"""How often one line's draws are recorded one by one. For a clock or an id, the count restarts at each call."""
+STREAM_DRAWS = 4096
+"""Beyond that, one seed stands for this many pseudo-random draws."""
+HEADER_BYTES_MAX = 6000
+"""A longer report is sent by itself."""
+TRIES_MAX = 3
+IDS_KEPT = 16
+LEFT_CALLS, LEFT_MAX = 8, 48
+"""How many of a run's calls are searched for the previous turn's draws, and how many of those are reported."""
+
+_urandom, _time_ns = runs.ORIGINALS
+
+
+class Draws:
+    """The draws of one run in this process.
+
+    Attributes:
+        clocks, values: the draws that the sidecar has not confirmed, by key. Every call repeats them, because a
+            parallel call may overtake the one that carried them first.
+        ids: the keys of the ids among them and of the newest others, by their text.
+        secrets: see ``occurrences.Secret``.
+        sources: the libraries' draws behind a reading, a rendering or an id; see ``clocks.handle``.
+    """
+
+    def __init__(self, run: runs.Run) -> None:
+        self._run, self._lock = run, RLock()
+        self._started, self._process = f"{_time_ns():016x}{_urandom(2).hex()}", ""
+        self.clocks: dict[str, Any] = {}
+        self.values: dict[str, Any] = {}
+        self.ids: dict[str, str] = {}
+        self.secrets: list[Any] = []
+        self.sources: dict[object, tuple[Draw, ...]] = {}
+        self._earlier: dict[str, Any] | None = None
+        self._keys: dict[str, str] = {}  # of earlier draws, by each of their parts
+        self._reported: set[str] = set()  # the keys of ``ids`` that the sidecar may have
+        self._counters: dict[str, int] = {}
+        self._repeats: dict[object, int] = {}
+        self._streams: dict[object, list[Any]] = {}
+        self._follows, self._may_have_left, self._tries, self._calls = True, False, 0, 0
+
+    # --- keys -------------------------------------------------------------------------------------------------
+
+    def _scope(self) -> str:
+        return str(lazy.ids.scope_of_process(self._run)) if self._run.scope else ""
+
+    @property
+    def process(self) -> str:
+        """This process's name among those of the task: that of the earlier one whose place it takes."""
+        self.fetch()
+        self._process = self._process or f"{self._scope()}.{self._started}"
+        return self._process
+
+    def counted(self, place: str) -> str:
+        """Returns the key of the next draw at a place."""
+        with self._lock:
+            count = self._counters[place] = self._counters.get(place, -1) + 1
+        return f"{place}-{count}"
+
+    def line_key(self, frame: "Any", kind: str) -> str:
+        """Returns a key that costs little: by line and by order."""
+        code = frame.f_code
+        return self.counted(f"{frame.f_globals.get('__name__')}:{code.co_name}:{frame.f_lineno}:{kind}")
+
+    def own_key(self, frame: "Any", kind: str, *, is_clock: bool = False) -> str:
+        """Returns the key of a draw of the agent's, by its site and variables.
+
+        A reading has a second part, by its site alone. Any other value must not pass to another caller.
+        """
+        if runs.IS_COMMAND:  # a test suite draws much, and sends nothing
+            return self.line_key(frame, kind)
+        return " ".join(map(self.counted, lazy.ids.places(frame, kind)[: 1 + is_clock]))
+
+    def is_repeated(self, frame: "Any") -> bool:
+        """Counts a draw, and returns whether its line has drawn too often since the run's last call."""
+        line = id(frame.f_code), frame.f_lasti  # hashing the code itself is slow
+        count = self._repeats[line] = self._repeats.get(line, 0) + 1
+        return count > REPEATS_MAX
+
+    # --- replaying --------------------------------------------------------------------------------------------
+
+    def fetch(self) -> None:
+        """Takes the place of an earlier process, once. Without its values an effect diverges, which is safe."""
+        if self._earlier is None and self._run.rerun:
+            with self._lock:
+                if self._earlier is None:
+                    self._earlier = {}
+                    answer = self._ask({"scope": self._scope()})
+                    if "values" not in answer:
+                        log_once("a re-run draws new values, because the recorded ones cannot be fetched")
+                    self._earlier, self._process = answer.get("values", {}), answer.get("process", "")
+                    self._keys = {part: key for key in self._earlier for part in key.split(" ")}
+
+    def earlier(self, key: str, *, is_secret: bool = False) -> "Draw | None":
+        """Returns the earlier draw for a key, once, and only while the run follows its journal."""
+        if not self._run.rerun:
+            return None
+        with self._lock:
+            self.fetch()
+            values = self._earlier or {}
+            found = next((each for each in map(self._keys.get, key.split(" ")) if each in values), None)
+            if found is not None and self._follows and (self._may_have_left or is_secret):
+                self._may_have_left = False
+                if "follows" not in self._ask({}):  # nobody can tell
+                    self._may_have_left = True
+                    return None
+            value = values.pop(found) if found is not None and self._follows else None
+            return None if found is None or value is None else (found, value)
+
+    def _ask(self, request: "dict[str, Any]") -> "dict[str, Any]":
+        """Returns the sidecar's answer, or {} if there is none. It blocks."""
+        import json
+
+        try:
+            answer = dict(
+                json.loads(lazy.proxy.fetch("/.dhp/values", self._run.token, json.dumps(request).encode()))
+            )
+        except (OSError, ValueError):
+            return {}
+        self._follows &= answer.get("follows", True)
+        self._tries = 0 if "follows" in answer else self._tries + 1
+        return answer
+
+    # --- drawing ----------------------------------------------------------------------------------------------
+
+    def own(self, frame: "Any", kind: str, new: "Any", *, is_clock: bool = False) -> "Any":
+        """Returns the value of a draw of the agent's: an earlier run's, or else ``new``, which is JSON."""
+        if found := self.earlier(key := self.own_key(frame, kind, is_clock=is_clock)):
+            return found[1]
+        self.note(key, new, is_clock=is_clock)
+        return new
+
+    def note(self, key: str, value: "Any", *, is_clock: bool = False) -> None:
+        """Keeps a new draw for the next report."""
+        with self._lock:
+            (self.clocks if is_clock else self.values)[key], self._tries = value, 0
+
+    def generator(self, frame: "Any", make: "Callable[[int], Any]") -> "Any":
+        """Returns the generator for one pseudo-random draw. Its seed is the drawn value."""
+        stream = self._streams.setdefault((id(frame.f_code), frame.f_lasti), [-1, None, frame.f_code])
+        stream[0] += 1
+        if stream[0] < REPEATS_MAX or (stream[0] - REPEATS_MAX) % STREAM_DRAWS == 0:
+            generator = stream[1] = make(int(self.own(frame, "seed", _urandom(16).hex()), 16))
+            return generator
+        return stream[1]
+
+    def own_id(self, frame: "Any", kind: str, new: str, *, is_given: bool = False) -> str:
+        """Like ``own``, for an id. With ``is_given``, ``new`` is an earlier run's id, and stays."""
+        if self.is_repeated(frame):
+            return new
+        found = self.earlier(key := self.own_key(frame, kind))
+        # An id that was in a call is given by that call's key.
+        if found and (found[1] == new or not (is_given or self._run.is_taken(found[1]))):
+            self._run.given.add(found[1])
+            return str(found[1])
+        with self._lock:
+            self.note(key, new)
+            self.ids[new] = key
+        return new
+
+    def of_library(self, frame: "Any", kind: str, new: "Any") -> "Draw":
+        """Returns the key and the value of a library's draw. It was recorded only if it occurred somewhere."""
+        key = self.line_key(frame, kind)
+        return self.earlier(key) or (key, new)
+
+    # --- reporting --------------------------------------------------------------------------------------------
+
+    def report_of_call(self, text: str, headers: str, body: bytes, varying: "list[str]") -> "dict[str, Any]":
+        """Returns the members of ``DHP-Fresh`` for a call that is being made now."""
+        import json
+
+        self._may_have_left = True
+        self._repeats.clear()
+        self._reported = {*self.ids.copy().values()}
+        occurrences = lazy.occurrences if self.secrets or (varying and self.sources) else None
+        secrets, texts = occurrences.secrets_in(self.secrets, text, headers, body) if occurrences else ({}, [])
+        reached = occurrences.sources_of(self.sources, varying) if occurrences else {}
+        if len(json.dumps(self._report())) > HEADER_BYTES_MAX:
+            self.flush()
+        report = self._report(**secrets, reached=reached, left=self._left_in(text))
+        if len(json.dumps([report, texts])) > 2 * HEADER_BYTES_MAX:  # these draws are not replayed
+            report, texts = self._report() if self.flush() else {}, texts[:16]
+        return ({"drawn": report} if report else {}) | ({"secrets": texts} if texts else {})
+
+    def _left_in(self, text: str) -> "dict[str, Any]":
+        """Returns the libraries' draws that the previous turn has left in memory, and that a call now has."""
+        previous, self._calls = self._run.previous, self._calls + 1
+        if previous is None or previous.drawn is None or self._calls > LEFT_CALLS:
+            return {}
+        found = lazy.occurrences.in_question(previous, previous.drawn.sources, text)
+        return dict([each for each in found.items() if each[0] not in previous.sent][:LEFT_MAX])
+
+    def before_output(self, output: "Any") -> None:
+        """Reports the draws that an ``occurrences.Output`` may depend on."""
+        if self._tries >= TRIES_MAX:  # the run has ended
+            return
+        occurrences = lazy.occurrences
+        with self._lock:
+            for each in [*filter(output.has_only_as_address, self.ids)]:
+                if (key := self.ids.pop(each)) not in self._reported:
+                    self.values.pop(key, None)
+                elif output.names_task(each):  # a second task must not get the same id
+                    self.note(key, None)
+        unsent = [each for each in self.secrets if not each.is_reported]
+        secrets = occurrences.secrets_in(unsent, output.content, "", b"")[0] if unsent else {}
+        if output.is_question:
+            for key, value in occurrences.in_question(self._run, self.sources, output.content).items():
+                self.note(key, value)
+        if self.flush(secrets):
+            for each in unsent:
+                each.is_reported |= each.key in secrets["secrets"]
+
+    def flush(self, secrets: "dict[str, Any] | None" = None) -> bool:
+        """Sends the unconfirmed draws to the sidecar, and returns whether it has them. It blocks."""
+        with self._lock:
+            if (report := self._report(**secrets or {})) and "follows" not in self._ask(report):
+                return False
+            self.clocks, self.values, self.ids = {}, {}, dict([*self.ids.items()][-IDS_KEPT:])
+            self._reported = {*self.ids.values()}
+        return True
+
+    def _report(self, **more: "Any") -> "dict[str, Any]":
+        with self._lock:
+            members = {"clocks": self.clocks, "values": self.values, **more}
+            report = {name: dict(each) for name, each in members.items() if each}
+        return report and {"process": self.process, **report}
+
+
+def drawn_id(run: runs.Run, frame: "Any", kind: str, new: str) -> str:
+    """Returns the id that a generator gives to the code in a frame."""
+    frame, origin, _ = askers.of(frame)
+    draws = run.draws()
+    if draws is None or origin not in (askers.AGENT, askers.LIBRARY):
+        return new
+    if origin is askers.AGENT:
+        return str(draws.own_id(frame, kind, new))
+    draw = draws.of_library(frame, kind, new)
+    run.remember(draws.sources, draw[1], (draw,))
+    return str(draw[1])
+
+
+def drawn_secret(run: runs.Run, frame: "Any", kind: str, draw: "Callable[[Any], tuple[Any, Any]]") -> "list[Any]":
+    """Draws from a source of keys and nonces. Returns the result in a list, or [] to leave it to the source.
+
+    Args:
+        run: the current run.
+        frame: the caller of the source.
+        kind: the source and the size of the draw.
+        draw: is given an earlier run's entropy, or None. Returns the result, and the entropy that it has used.
+    """
+    frame, origin, is_id = askers.of(frame)
+    if origin is not askers.AGENT or (draws := run.draws()) is None or draws.is_repeated(frame):
+        return []
+    key = draws.own_key(frame, kind)
+    may_be_anothers = not is_id and run.rerun and len(runs.known()) > 1 and runs.is_in_doubt()
+    found = None if may_be_anothers else draws.earlier(key, is_secret=not is_id)
+    result, entropy = draw(found and found[1])
+    if len(str(entropy)) > HEADER_BYTES_MAX:  # data, and no token
+        return [result]
+    if not is_id:
+        draws.secrets.append(lazy.occurrences.Secret(found[0] if found else key, entropy, result, frame))
+        del draws.secrets[:-REPEATS_MAX]
+    elif not found:
+        draws.note(key, entropy)
+    return [result]

@@ -1,0 +1,1 @@
+"""Leads the connections of HTTP clients through the proxy."""

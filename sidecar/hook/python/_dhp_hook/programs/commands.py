@@ -1,0 +1,94 @@
+"""Starts a program through the stand-in, which has the sidecar record it as a command."""
+
+from __future__ import annotations
+
+import os
+from _contextvars import ContextVar
+
+from .. import lazy, runs, variables
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_DIRECTORY = variables.HOOK["DHP_COMMANDS"]
+_STAND_IN = os.path.abspath(f"{__file__}/../../../../commands/__main__.py")
+_SHELLS = ("sh", "bash", "dash", "zsh", "ksh")
+_EXECUTABLE = (b"\x7fELF", b"#!", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
+_VARYING = ("DHP_", "TRACE", "OTEL_", "BAGGAGE", "SENTRY_", "PYTHONPATH")
+
+starter: ContextVar[str | None] = ContextVar("dhp_starter", default=None)
+"""The token of the run that starts a program, while asyncio does that for it."""
+
+
+def token() -> str:
+    """Returns the value of ``DHP-Run`` for a program that is being started now, or ""."""
+    run = runs.current()
+    return runs.token_of(run) if run is not None else starter.get() or runs.before_fork[0]
+
+
+def report_draws() -> None:
+    """Sends the run's drawn values to the sidecar, because a command may depend on them."""
+    if _DIRECTORY and (run := runs.current()) is not None and run.drawn is not None:
+        run.drawn.flush()
+
+
+def note_unrecorded(program: Any) -> None:
+    """Tells the sidecar that a run starts a program which cannot be recorded."""
+    if (run := token()) and not run.startswith("fn"):
+        lazy.proxy.notify("unrecorded", "program", os.path.basename(os.fsdecode(program)), run)
+
+
+def through_stand_in(program: Any, arguments: Any, env: Any, directory: Any = None) -> list[str] | None:
+    """Returns the command line of a program's stand-in, or None if the program is started as it is.
+
+    So is one that cannot be executed: the agent must get that error from its library.
+
+    Args:
+        program: a path, or a name to look up.
+        arguments: with its name first.
+        env: its variables, or None if it inherits them.
+        directory: its working directory, or None.
+    """
+    if not _DIRECTORY or (run := token()).startswith("fn"):
+        return None
+    words = [*map(os.fsdecode, arguments)]
+    own = variables.inherited() if env is None else {os.fsdecode(n): os.fsdecode(v) for n, v in env.items()}
+    path = _found(os.fsdecode(program), own, os.fsdecode(directory or "."))
+    if not (path and words) or path.startswith(_DIRECTORY) or "DHP_STDIO_RELAY" in own:
+        return None
+    if not (run or os.path.basename(path) in _SHELLS) or lazy.changes.has_harmless_caller():
+        return None  # without a run, the sidecar can tell only whose script a shell has
+    import json
+
+    fresh = own.get(runs.VARIABLE, "").rpartition(".")[2]
+    about = json.dumps({"token": run, "fresh": fresh, "changed": _changed(own)})
+    lazy.changes.note_program(path)
+    lazy.changes.note_outputs(words)
+    report_draws()
+    return [variables.HOOK["DHP_RELAY_PYTHON"], "-I", "-S", _STAND_IN, _DIRECTORY, about, path, *words]
+
+
+def _found(program: str, env: dict[str, str], directory: str) -> str:
+    for each in [""] if "/" in program else env.get("PATH", os.defpath).split(os.pathsep):
+        path = os.path.join(directory, each, program)
+        if os.path.isfile(path) and os.access(path, os.X_OK):
+            try:
+                with open(path, "rb") as file:
+                    return os.path.join(each, program) if file.read(4).startswith(_EXECUTABLE) else ""
+            except OSError:
+                return ""
+    return ""
+
+
+def _changed(env: dict[str, str]) -> str:
+    """Returns a digest of the variables that the agent has set for one program."""
+    ours = (*_VARYING, *variables.at_start)
+    own = sorted(
+        each for each in env.items() if os.environ.get(each[0]) != each[1] and not each[0].startswith(ours)
+    )
+    if not own:
+        return ""
+    from hashlib import sha256
+
+    return sha256(ascii(own).encode()).hexdigest()

@@ -1,0 +1,183 @@
+"""Carries the run into child processes, and keeps the hook loaded in them.
+
+A child that is given work after its start may serve several runs, so it gets none: one whose standard input is an
+open pipe, and one that receives from a queue or pipe of ``multiprocessing``.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from .. import lazy, runs, variables
+from ..patching import Harmless, caller, log_once
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+    Call = tuple[Function, tuple[Any, ...]]
+
+_DIRECTORY = os.path.abspath(f"{__file__}/../../..")
+_RECORDS_COMMANDS = bool(variables.HOOK["DHP_COMMANDS"])
+PIPE = -1
+_OWN_ENVIRONMENT = (
+    "the calls of a program that the agent starts with an environment of its own are not protected; a re-run "
+    "makes them again. Pass it the agent's environment"
+)
+harmless = Harmless("a child process may not be protected")
+
+
+def description_of(run: runs.Run, arguments: object, *, waits: bool = True) -> str:
+    trust = "doubtful" if runs.is_in_doubt() else "own" if waits else "background"
+    values = lazy.fresh.header(run, "", repr(_simple(arguments)).encode(errors="replace"), is_call=False)
+    if run.drawn is not None and (values or not runs.IS_COMMAND):  # the child's calls may depend on them
+        run.drawn.flush()
+    return f"{run.token}.{int(run.rerun)}.{trust}.{lazy.ids.next_scope(run)}.{values}"
+
+
+def _simple(value: Any, depth: int = 2) -> object:
+    """Returns the plain values in a child's arguments. It runs none of the agent's code."""
+    if depth and type(value) in (list, tuple):
+        return [_simple(each, depth - 1) for each in value[:1000]]
+    is_plain = type(value) in (str, bytes, int, float) or type(value).__module__.startswith(("uuid", "pathlib"))
+    return value if is_plain else None
+
+
+def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[str, str]:
+    """Returns the variables to add for a child. If the agent has removed the proxy, there are none."""
+    run = runs.current()
+    if env.get("DHP_PROXY") != variables.HOOK["DHP_PROXY"]:
+        if run is not None and not runs.IS_COMMAND and "DHP_STDIO_RELAY" not in env and not _RECORDS_COMMANDS:
+            log_once(_OWN_ENVIRONMENT)
+        return {}
+    function = run.token if run is not None and run.token.startswith("fn") else ""
+    added: dict[str, str] = _hook_first(env) | lazy.children.network_variables(env, function)
+    if run is None and "PYTHONHASHSEED" not in env and _is_python(arguments):  # a worker or a reloader
+        added |= variables.hash_seed
+    if run is not None and runs.COMMAND not in env:
+        added[runs.COMMAND] = os.urandom(8).hex()
+    if run is not None and not serves and runs.VARIABLE not in env:
+        added[runs.VARIABLE] = description_of(run, arguments, waits=waits)
+    return added
+
+
+def _is_python(arguments: Any) -> bool:
+    """Whether a command is Python, or a script of this virtual environment."""
+    while type(arguments) in (list, tuple) and arguments:
+        arguments = arguments[0]
+    directory, name = os.path.split(arguments if type(arguments) is str else "")
+    return name.startswith("python") or (sys.prefix != sys.base_prefix and directory == f"{sys.prefix}/bin")
+
+
+def environment_of(original: Any, arguments: object, *, serves: bool, waits: bool = False) -> Any:
+    """Returns a child's environment, or None if it can inherit this process's."""
+    with harmless:
+        if (
+            original is None
+            and runs.current() is None
+            and not _hook_first(os.environ)
+            and not (variables.hash_seed and _is_python(arguments))
+        ):
+            return None
+        env = variables.inherited() if original is None else original
+        if type(next(iter(env), "")) is bytes:
+            env = {os.fsdecode(name): os.fsdecode(value) for name, value in env.items()}
+        if added := _added(env, arguments, serves=serves, waits=waits):
+            return {**env, **added}
+    return original
+
+
+def _hook_first(env: Any) -> dict[str, str]:
+    """Launchers such as ``opentelemetry-instrument`` put a ``sitecustomize`` first that runs no other."""
+    paths = os.fsdecode(env["PYTHONPATH"]).split(os.pathsep) if env.get("PYTHONPATH") else []
+    if paths[:1] == [_DIRECTORY]:
+        return {}
+    return {"PYTHONPATH": os.pathsep.join([_DIRECTORY, *(each for each in paths if each != _DIRECTORY)])}
+
+
+def options_of(function: Function, command: Any, options: dict[str, Any], *, serves: bool) -> dict[str, Any]:
+    """Reports that an event loop starts a program, and returns the options with the child's environment."""
+    with harmless:
+        lazy.changes.note_program(command[0] if command and function.__name__.endswith("exec") else "sh")
+    env = environment_of(options.get("env"), command, serves=serves)
+    return options if env is None else {**options, "env": env}
+
+
+# Each of these returns the function of ``os`` to call in place of one that starts a program, and its arguments.
+
+
+def prepare_execv(original: Function, /, *args: Any) -> Call:
+    """For ``os.execv``."""
+    env = environment_of(None, args[1:], serves=False)
+    if len(args) == 2 and (line := _stand_in(os.path.abspath(args[0]), args[1], env)):
+        args = (line[0], line)
+    return (original, args) if env is None or len(args) != 2 else (os.execve, (*args, env))
+
+
+def prepare_execve(original: Function, /, *args: Any, **options: Any) -> Call:
+    """For ``os.execve`` and ``os.posix_spawn``. If ``subprocess`` calls them, it has chosen the child's run."""
+    if len(args) != 3 or not hasattr(args[2], "get"):
+        return original, args
+    is_chosen = caller().f_globals.get("__name__") == "subprocess"
+    env = environment_of(args[2], args[1], serves=is_chosen)
+    program = args[0] if original.__name__.endswith("p") or isinstance(args[0], int) else os.path.abspath(args[0])
+    line = None if is_chosen or options or isinstance(program, int) else _stand_in(program, args[1], env)
+    return original, (*((line[0], line) if line else args[:2]), env)
+
+
+prepare_posix_spawn = prepare_posix_spawnp = prepare_execve
+
+
+def _stand_in(program: Any, arguments: Any, env: Any) -> list[str] | None:
+    return lazy.commands.through_stand_in(program, arguments, env) if _RECORDS_COMMANDS else None
+
+
+def prepare_system(original: Function, /, *args: Any, **_: Any) -> Call:
+    """For ``os.system``."""
+    if runs.current() is not None and len(args) == 1 and type(args[0]) is str:
+        from shlex import join, quote
+
+        added = _added(os.environ, args[0], serves=False, waits=True)
+        if line := _stand_in("/bin/sh", ["sh", "-c", args[0]], {**os.environ, **added}):
+            args = (f"exec {join(line)}",)
+        if names := [
+            name for name, value in added.items() if variables.native.get(name, os.environ.get(name)) != value
+        ]:
+            return original, (f"export {' '.join(f'{each}={quote(added[each])}' for each in names)}; {args[0]}",)
+    return original, args
+
+
+class _Job:
+    """A function that works for a run in a pool's process."""
+
+    def __init__(self, function: Function, description: str) -> None:
+        self._function, self._description = function, description
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        run, starts = None, ()
+        with harmless:
+            ids = lazy.ids
+            job = ids.digest(ids.stable(args))  # a map sends one job with many arguments
+            run, starts = runs.described(self._description)
+            run.scope = "_".join(each + job for each in run.scope.split("_"))
+            if not runs.IS_COMMAND:
+                lazy.changes.watch()
+        with runs.using(run, starts):
+            return self._function(*args, **kwargs)
+
+
+def portable(function: Function, arguments: tuple[object, ...]) -> Function:
+    """Returns a function that can be pickled together with the current run."""
+    run = runs.current()
+    if (
+        run is None
+        or os.environ.get("DHP_PROXY") != variables.HOOK["DHP_PROXY"]
+        or _DIRECTORY not in os.environ.get("PYTHONPATH", "")
+    ):
+        return function  # a new process could not unpickle the job
+    with harmless:
+        return _Job(function, description_of(run, arguments))
+    return function

@@ -1,0 +1,1 @@
+"""Follows a run from its request into threads, tasks and queues."""

@@ -1,0 +1,278 @@
+"""Tells whether code that a run has started in the background may be a worker that serves other runs too.
+
+Such a worker inherits its starter's run, and the hook does not see every queue: a ``deque``, Redis, a table. So
+the inherited run is in doubt while the code is inside a loop or on a timer. The doubt ends when two runs have each
+started that function with inputs of their own, since it then runs once per task.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from _thread import get_ident
+from contextlib import contextmanager
+from types import CoroutineType, FunctionType, MethodType
+from weakref import ref
+
+from .. import runs
+from ..patching import PACKAGES, Harmless, caller, locals_of, wrap
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sized
+    from typing import Any
+
+    from ..patching import Function
+
+STARTS_MAX = 16
+"""How many nested starts a thread or task remembers."""
+
+_FRAMEWORKS = tuple(
+    f"{name}."
+    for name in (
+        "a2a", "ag2", "agents", "aiohttp", "anyio", "autogen", "fasta2a", "google.adk", "google.genai", "grpc",
+        "hypercorn", "langchain", "langchain_core", "langgraph", "langgraph_api", "langgraph_runtime_inmem", "mcp",
+        "pydantic_ai", "pydantic_graph", "sse_starlette", "starlette", "strands", "uvicorn", "websockets",
+    )
+)  # fmt: skip
+"""Their threads and tasks serve one run, or take their work from queues that the hook sees."""
+_WAITING = {"gather", "wait", "wait_for", "as_completed", "to_thread", "map", "sleep"}
+"""Functions of the standard library that wait for what they start."""
+_CALLBACKS = {("asyncio.events", "_run"), ("asyncio.tasks", "callback")}
+"""An event loop runs these for code that is no longer on the stack, such as ``run_coroutine_threadsafe``."""
+_STANDARD_LIBRARY = os.path.dirname(os.__file__)
+
+_latest: dict[object, tuple[str, list[int], ref[Start]]] = {}
+"""By function: the run, the identity of the inputs, and the start of its latest execution."""
+_per_task: set[object] = set()
+_harmless = Harmless("a call's task may not be known")
+
+
+class Start:
+    """One thread, asyncio task, timer or process that a run has started and may not wait for.
+
+    Attributes:
+        function: the code that it runs.
+        frames: returns its stack, outermost frame first. A timer has none, and neither has code that has ended.
+        producers: the runs that fill a queue from which it takes its own run's items. If others do too, that
+            queue is where its work comes from, and ``queues`` will see it change runs.
+    """
+
+    def __init__(self, function: object = None) -> None:
+        self.function = function
+        self.frames: Callable[[], list[Any]] = list
+        self.producers: Sized = ()
+
+    @contextmanager
+    def in_this_thread(self) -> Iterator[None]:
+        """Makes the calling thread's stack its stack for the time of a block."""
+        self.frames = functools.partial(frames_of_thread, get_ident())
+        try:
+            yield
+        finally:
+            self.frames = list
+
+    def may_serve_others(self) -> bool:
+        """Whether it may have gone on to another run's work."""
+        if self.function in _per_task or len(self.producers) > 1:
+            return False
+        frames = [each for each in self.frames() if not _is_plumbing(each)]
+        # The loops of a library that it merely calls, such as an HTTP client's retries, do not count.
+        root = frames and _module(frames[0]).partition(".")[0]
+        own = [each for each in frames if not _is_library(each) or _module(each).partition(".")[0] == root]
+        return not frames or any(each.f_lineno in _lines_in_loops(each.f_code) for each in own)
+
+
+def process_may_serve_others(producers: int) -> bool:
+    """Like ``Start.may_serve_others``, for this process.
+
+    In a tool command, the hook does not see threads, tasks and timers start. So any of them may be the worker.
+    """
+    import threading
+
+    main, start = threading.main_thread().ident or 0, Start()
+    start.frames, start.producers = functools.partial(frames_of_thread, main), range(producers)
+    starts = [start]
+    if runs.IS_COMMAND:
+        asyncio: Any = sys.modules.get("asyncio")
+        loop = asyncio and asyncio._get_running_loop()
+        if get_ident() != main or (loop and asyncio.current_task() is None):
+            return True
+        for task in asyncio.all_tasks() if loop else ():
+            starts.append(start := Start())
+            start.frames = functools.partial(_frames_of_task, ref(task), main)
+        starts = [each for each in starts if each is starts[0] or not all(map(_is_plumbing, each.frames()))]
+    return any(each.may_serve_others() for each in starts)
+
+
+def start_of(function: object, inputs: Iterable[object]) -> Start | None:
+    """Returns a ``Start`` for code that the caller is about to start, or None if it serves the caller alone."""
+    if (run := runs.current()) is not None:
+        with _harmless:
+            return None if _is_started_for_one_run() else _new_start(run, function, inputs)
+        return Start()
+    return None
+
+
+def _new_start(run: runs.Run, function: object, inputs: Iterable[object]) -> Start:
+    inputs = [*inputs]
+    # A helper or a decorator may start a task's own work at one time, and a worker at another.
+    function = (function, *filter(None, map(_code_of, inputs)))
+    start, identity = Start(function), [id(each) for each in inputs]
+    if (latest := _latest.get(function)) and latest[0] != run.token and latest[1] != identity:
+        earlier = latest[2]()
+        if earlier is not None and earlier.frames():
+            _per_task.add(function)
+    if len(_latest) >= runs.VALUES_MAX:
+        _latest.clear()
+    _latest[function] = (run.token, identity, ref(start))
+    return start
+
+
+def start_of_call(function: Any, arguments: Iterable[object]) -> Start | None:
+    """Like ``start_of``, for a function and its arguments."""
+    inputs = [*arguments] if type(arguments) in (list, tuple) else []
+    while type(function) is functools.partial:
+        function, inputs = function.func, [*inputs, *function.args, *function.keywords.values()]
+    if type(function) is MethodType:
+        function, inputs = function.__func__, [*inputs, function.__self__]
+    for cell in (type(function) is FunctionType and function.__closure__) or ():
+        try:  # noqa: SIM105
+            inputs.append(cell.cell_contents)
+        except ValueError:  # the variable is not bound yet
+            pass
+    return start_of(_code_of(function) or object(), inputs)
+
+
+def _code_of(value: Any) -> object:
+    """Returns the code of a function or a coroutine. It asks no other object, since that could run its code."""
+    value = value.__func__ if type(value) is MethodType else value
+    return value.cr_code if type(value) is CoroutineType else type(value) is FunctionType and value.__code__
+
+
+def starts_with(start: Start | None) -> tuple[Start, ...]:
+    """Returns the starts of new code: those of the calling code, and its own."""
+    starts = runs.work.get().starts
+    return starts if start is None else (*starts[:1], *starts[1:][2 - STARTS_MAX :], start)
+
+
+def _is_started_for_one_run() -> bool:
+    frame = caller()
+    while frame is not None and (_is_plumbing(frame) or _is_task_group(frame)):
+        if _is_task_group(frame):
+            return not _adds_to_foreign_group(frame)
+        if frame.f_code.co_name in _WAITING or _module(frame) == "socketserver":
+            return True
+        if (_module(frame), frame.f_code.co_name) in _CALLBACKS:
+            return False
+        if frame.f_code.co_name in ("run", "run_until_complete") and _module(frame).startswith("asyncio."):
+            if sys.modules["asyncio"]._get_running_loop() is not None:  # a callback, for which uvloop has no frame
+                return False
+            return not runs.work.get().starts  # a worker's loop may be in this task, off its thread's stack
+        frame = frame.f_back
+    return frame is not None and _is_framework(frame)
+
+
+def _is_task_group(frame: Any) -> bool:
+    is_method = frame.f_code.co_name in ("create_task", "_spawn", "start_soon", "start")
+    return is_method and _module(frame).startswith(("asyncio.taskgroups", "anyio."))
+
+
+def _adds_to_foreign_group(frame: Any) -> bool:
+    """Whether code outside the known frameworks adds to a task group that another asyncio task waits for."""
+    group = locals_of(frame).get("self")
+    host = getattr(group, "_parent_task", None) or getattr(
+        getattr(group, "cancel_scope", None), "_host_task", None
+    )
+    while frame is not None and _is_task_group(frame):
+        frame = frame.f_back
+    is_foreign = host is not None and host is not sys.modules["asyncio"].current_task(host.get_loop())
+    return is_foreign and not (frame is not None and _is_framework(frame))
+
+
+def _is_framework(frame: Any) -> bool:
+    return _is_library(frame) and f"{_module(frame)}.".startswith(_FRAMEWORKS)
+
+
+def _module(frame: Any) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def _is_library(frame: Any) -> bool:
+    return "-packages/" in frame.f_code.co_filename
+
+
+def _is_plumbing(frame: Any) -> bool:
+    """Whether a frame is the hook's or the standard library's."""
+    is_standard = frame.f_code.co_filename.startswith((_STANDARD_LIBRARY, "<frozen")) and not _is_library(frame)
+    return bool(is_standard or frame.f_globals.get("__package__") in PACKAGES)
+
+
+@functools.lru_cache(maxsize=1024)
+def _lines_in_loops(code: Any) -> frozenset[int]:
+    import dis
+
+    lines, previous = set[int](), ""
+    for each in dis.get_instructions(code):
+        jumps_back = each.opcode in (*dis.hasjrel, *dis.hasjabs) and each.argval <= each.offset
+        # An await jumps back too, and so does an exception handler that the compiler has moved to the end.
+        if jumps_back and "NO_INTERRUPT" not in each.opname and previous not in ("CLEANUP_THROW", "POP_EXCEPT"):
+            starts = [(at, line) for at, line in dis.findlinestarts(code) if line and at <= each.offset]
+            body = [line for at, line in starts if at >= each.argval] or [starts[-1][1]]
+            lines.update(range(min(body), max(body) + 1))
+        previous = previous if each.opname == "EXTENDED_ARG" else each.opname
+    return frozenset(lines)
+
+
+def frames_of_thread(ident: int) -> list[Any]:
+    """Returns a thread's stack, outermost frame first."""
+    frames, frame = [], sys._current_frames().get(ident)
+    while frame is not None:
+        frames.append(frame)
+        frame = None if frame.f_code.co_name == "_bootstrap" else frame.f_back  # a fork keeps its parent's
+    return frames[::-1]
+
+
+def _frames_of_task(task: ref[Any], ident: int) -> list[Any]:
+    alive = task()
+    waiting: Any = alive and alive.get_coro()
+    if getattr(waiting, "cr_running", False):
+        frames = frames_of_thread(ident)
+        if waiting.cr_frame in frames:
+            return frames[frames.index(waiting.cr_frame) :]
+    frames = []
+    while (frame := getattr(waiting, "cr_frame", None)) is not None:
+        frames.append(frame)
+        waiting = waiting.cr_await
+    return frames
+
+
+def patch_loop(kind: Any) -> None:
+    @wrap(kind, "create_task")
+    def create_task(original: Function, loop: Any, coro: Any, **kwargs: Any) -> Any:
+        frame = coro.cr_frame if runs.current() and type(coro) is CoroutineType else None
+        if frame is None or (start := start_of(frame.f_code, locals_of(frame).values())) is None:
+            return original(loop, coro, **kwargs)
+        task = _call_within(start, original, loop, coro, **kwargs)
+        with _harmless:
+            start.frames = functools.partial(_frames_of_task, ref(task), get_ident())
+        return task
+
+    @wrap(kind, "call_later")
+    def call_later(original: Function, loop: Any, delay: float, callback: Any, *args: Any, **kwargs: Any) -> Any:
+        start = start_of_call(callback, args) if runs.current() else None
+        return _call_within(start, original, loop, delay, callback, *args, **kwargs)
+
+
+def _call_within(start: Start | None, schedule: Function, *args: Any, **kwargs: Any) -> Any:
+    """Calls a function that schedules code in the current context, or in the one that it is given."""
+    if start is None:
+        return schedule(*args, **kwargs)
+    if kwargs.get("context") is not None:
+        try:  # noqa: SIM105
+            kwargs["context"].run(lambda: runs.enter(runs.current(), starts_with(start)))
+        except RuntimeError:  # other code is running in that context
+            pass
+    with runs.using(runs.current(), starts_with(start)):
+        return schedule(*args, **kwargs)

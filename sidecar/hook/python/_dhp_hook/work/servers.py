@@ -1,0 +1,89 @@
+"""Takes the run from the headers of each incoming request, and reports its draws before the response."""
+
+from __future__ import annotations
+
+from .. import lazy, runs
+from ..patching import Harmless, Refused
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ..patching import Function
+
+
+def run_of(headers: Any, name: str = "dhp-run", rerun: str = "dhp-rerun") -> runs.Run | None:
+    after = headers.get("HTTP_DHP_AFTER" if name.isupper() else "dhp-after")
+    run = runs.of_message(headers.get(name), headers.get(rerun), after)
+    if run is not None and headers.get(rerun) == "1":
+        run.fetch_ids()
+    return run
+
+
+async def run_of_async(headers: Any) -> runs.Run | None:
+    run = runs.of_message(headers.get("dhp-run"), headers.get("dhp-rerun"), headers.get("dhp-after"))
+    if run is not None and headers.get("dhp-rerun") == "1":
+        import asyncio
+
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:  # trio
+            run.fetch_ids()
+        else:
+            from concurrent.futures import ThreadPoolExecutor
+
+            executor = ThreadPoolExecutor(1)  # the agent's tools may occupy the default one
+            fetched = loop.run_in_executor(executor, run.fetch_ids)
+            executor.shutdown(wait=False)
+            await fetched
+    return run
+
+
+def is_uncounted(header: Function) -> bool:
+    """Whether a request is the sidecar's own, and so must not count towards a worker's request limit."""
+    return bool(header("dhp-uncounted") and (header("dhp-rerun") or not header("dhp-run")))
+
+
+def asgi_headers(scope: Any) -> dict[str, str]:
+    return {
+        name.decode(): value.decode("latin-1")
+        for name, value in scope.get("headers") or ()
+        if name in (b"dhp-run", b"dhp-rerun", b"dhp-after", b"dhp-uncounted")
+    }
+
+
+async def serve_asgi(app: Function, scope: Any, receive: Any, send: Any, *rest: Any) -> Any:
+    """Calls an ASGI application within the run of its request."""
+
+    async def send_after_draws(message: Any) -> Any:
+        if type(message) is dict:
+            if run is not None and run.sessions is not None:
+                await run.sessions.before_output(message.get("body"))
+            before_output(run, message.get("body"))
+        return await send(message)
+
+    try:
+        run = await run_of_async(asgi_headers(scope))
+    except Refused:
+        await send({"type": "http.response.start", "status": 503, "headers": []})
+        return await send({"type": "http.response.body"})
+    with runs.using(run):
+        return await app(scope, receive, send_after_draws if runs.has_served() else send, *rest)
+
+
+def before_output(run: runs.Run | None, data: Any) -> None:
+    """Reports draws before a part of a response is written, so that they precede it in the journal.
+
+    Args:
+        run: that of the request. A poll or a subscription has none, and may show the output of any.
+        data: the part.
+    """
+    is_bytes = runs.has_served() and type(data) in (bytes, bytearray, memoryview)
+    if is_bytes and data and (data[:5], data[-4:]) != (b"HTTP/", b"\r\n\r\n"):  # a head shows nothing
+        with Harmless("the values behind an output may not be replayed"):
+            output = lazy.occurrences.Output(data)
+            for each in [run] if run else runs.known():
+                if each.databases is not None:
+                    each.databases.flush()
+                if each.drawn is not None:
+                    each.drawn.before_output(output)

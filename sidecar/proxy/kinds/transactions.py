@@ -1,0 +1,398 @@
+"""Database transactions: answers the hook's requests; ``bridge.steps.kinds.transaction`` has the rules.
+
+The hook connects with ``GET /.dhp/database``, and keeps the connection. Each request and each answer is a line of
+JSON. A request has an ``op``, the run's ``token``, the database's ``target`` and, after ``open``, its
+``database``. Any answer may be ``{refused, code}``.
+
+| op | other members | answer |
+|---|---|---|
+| ``open`` | ``database`` of a server, ``is_new`` | ``passes``; or ``database``, ``replays`` and ``xids`` |
+| ``checked`` | ``statuses`` of those ids | |
+| ``reads`` | their ``statements``; ``reads``, each with the first fields of ``Transaction`` | |
+| ``next`` | ``key``, ``at``, ``words``, ``writes``, ``held``, ``is_live`` | ``result`` and ``held``; ``replays`` |
+| ``end`` | ``held``, ``at``, ``commits`` | ``is``: ``read``, ``write`` or null |
+| ``hold`` | ``reason``, ``summary`` | nothing, if an operator has allowed it |
+| ``parse`` | a ``text`` for Postgres, without a run or a target | the hook's ``sql.Statement``, for Node |
+| ``commit`` | see ``_Commit`` | the recorded ``outcome``, or ``go`` |
+
+After ``go`` the hook commits, and sends ``{outcome, failed}``, or ``{unsent}`` if it has not. The last answer
+says that this is durable. ``next`` and ``end`` are only for a run that ``replays``.
+Node cannot block on that connection, so it sends ``reads`` as the body of a ``POST`` to the same path.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from http import HTTPStatus
+from math import inf
+from pathlib import Path
+from uuid import uuid4
+
+from bridge.calls.content.answers import operator_answer
+from bridge.calls.identity.attribution import RUN_HEADER
+from bridge.calls.identity.fresh import Fresh
+from bridge.calls.identity.keys import DATABASES, Effect
+from bridge.calls.services.apis import Api
+from bridge.calls.stored.ledger import DIVERGED, STORES_FORMAT, CallPhase
+from bridge.journal import Kind
+from bridge.jsontext import write
+from bridge.steps.kinds import transaction
+from bridge.steps.kinds.transaction import Transaction, Transactions
+from bridge.steps.machine import EFFECT_WAIT_MS
+from bridge.steps.model import Step
+from bridge.steps.records import Recording
+from sidecar import hook
+from sidecar.agent_side.files import database_identity
+from sidecar.config import Config
+from sidecar.errors import StoreError
+from sidecar.proxy.envelope import Streams
+from sidecar.proxy.kinds.stdio import read_lines
+from sidecar.proxy.messages import LiveStep, Recorder, Request, Response, UpstreamFailed, single_chunk
+from sidecar.recording.driver import StepDriver
+from sidecar.recording.journal import CallJournal, CallRefused, in_review, journal_unavailable
+from sidecar.records import Json
+from sidecar.resources import memory
+from sidecar.runtime.agent_state.runs import POLL_S
+from sidecar.util import host
+from sidecar.util.background import spawn
+
+
+class RunTransactions:
+    """The transactions of one run, and its journal. Its methods may raise ``CallRefused`` and ``StoreError``.
+
+    Attributes:
+        recorded: those of earlier runs.
+        held: the recorded ones that are being replayed, by the number that the hook knows.
+    """
+
+    def __init__(self, config: Config, journal: CallJournal, driver: StepDriver) -> None:
+        self._config, self._journal, self._driver, self._run = config, journal, driver, journal.run
+        self.recorded = Transactions(driver.history, sends=not (self._run.journal is None or config.offline))
+        self.held: dict[int, Transaction] = {}
+        self._loading, self._is_loaded = asyncio.Lock(), False
+
+    @classmethod
+    async def of(cls, config: Config, recorder: Recorder, token: str) -> RunTransactions | None:
+        """Returns those of the run that a token names for certain, if that is active."""
+        runs = recorder.runs_of("" if token.endswith("?") else token)
+        if len(runs) != 1 or runs[0].token != token.removesuffix("?"):
+            return None
+        journal = recorder.steps.journal(runs[0])
+        driver = await recorder.steps.of(journal)
+        if not isinstance(found := driver.transactions, cls):
+            found = driver.transactions = cls(config, journal, driver)
+        await found._load()
+        return found
+
+    async def _load(self) -> None:
+        async with self._loading:
+            ledger = self._journal.ledger
+            if not self._is_loaded and (self._run.journal is None or (ledger and ledger.format >= STORES_FORMAT)):
+                await self._journal.committed()
+                async for position, body in self._journal.calls(
+                    CallPhase.INTENT, CallPhase.ANSWER, CallPhase.READS
+                ):
+                    self.recorded.apply(position, body)
+                self.recorded.end_loading(self._driver.history.begins_at(from_turn=self._driver.facts.from_turn))
+            self._is_loaded = True
+
+    def _append(self, members: Json) -> None:
+        if members and self._run.journal is not None:
+            self._journal.require_format(STORES_FORMAT)
+            body = {"phase": CallPhase.READS, "call": 0, "run": self._run.number, **members}
+            self._journal.append(body, may_wait=True)
+
+    async def rows_member(self, rows: object, target: str, request: Json) -> Json:
+        """Returns the member for some rows, or {}. They stop at half of a task's size limit, as requests do."""
+        limit, owned = self._config.journal.task_bytes_max, self._run.journal
+        if owned is None:
+            return {}
+        room = min(limit // 2 - owned.handoff.output if limit else inf, 2 * self._config.record.answer_bytes_max)
+        if rows is None or 2 * len(write(rows)) > room:
+            await self._journal.note_unrecorded(target)
+            return {}
+        secrets = [*self._run.requests.secrets, *Fresh.parse(request.get("fresh", "")).secret_bytes()]
+        return transaction.rows_member(rows, request["statements"], secrets)
+
+    def target_for(self, target: str) -> str:
+        """Returns a database's target in the recordings. A test may run in another directory than its task."""
+        if not self._config.offline:
+            return target
+        return self.recorded.exported_target(target, [str(Path.cwd()), host.home()])
+
+    def open(self, target: str, database: str, *, is_new: bool) -> Json:
+        """Answers ``open``. A file that this run has made is empty, so nothing in it can be repeated."""
+        if is_new:
+            self.recorded.give_up_others(target, database)
+        return self.check(target, database, {}) | {"xids": self.recorded.to_check(target, database)}
+
+    def check(self, target: str, database: str, statuses: dict[str, str]) -> Json:
+        """Answers ``checked``, and journals the outcomes that the server has told."""
+        history = self._driver.history
+        for call, has_happened in self.recorded.check(target, statuses):
+            body = {"phase": CallPhase.ANSWER, "call": call, **operator_answer(Api.HTTP, None)}
+            if not has_happened:
+                body = {"phase": CallPhase.FAILED, "call": call, "reason": "the server has rolled it back"}
+            history.apply(self._journal.append(body), Kind.CALL, body, self._driver.facts.wall_ms)
+        if history.is_allowed(target):
+            self.recorded.give_up_others(target, database)
+        return {"replays": self.recorded.has_any(target)}
+
+    async def note_reads(self, request: Json) -> None:
+        """Appends reads. The commit of the intent or the output that follows covers them."""
+        batch = uuid4().hex[:12]
+        reads = [each | {"id": f"{batch}.{at}"} for at, each in enumerate(request["reads"])]
+        self._append(await self.rows_member(reads, reads[0]["target"], request))
+
+    async def next(self, request: Json) -> Json:
+        """Answers ``next``. A query that would see a later write waits for a parallel branch to replay that."""
+        target, database, at = request["target"], request["database"], request["at"]
+        held = self.held.pop(request["held"], None)
+        found = None if request["is_live"] else self.recorded.next(target, database, held, at, request["key"])
+        if found is None or (not found.call and found.after > request["writes"]):
+            await self._await_writes(request)
+        if found is None:
+            self._append(self.recorded.drop_reads(held) if held is not None else {})
+            return {"replays": self.recorded.has_any(target)}
+        assert found.rows is not None
+        self.held[id(found)] = found
+        return {"result": found.rows[at][1], "held": id(found)}
+
+    async def _await_writes(self, request: Json) -> None:
+        history, unused, deadline = self._driver.history, -1, 0.0
+        is_guarded = self._config.record.on_divergence == "review" and not self._config.offline
+        conflict = partial(self.recorded.conflict, request["target"], request["database"], request["words"])
+        while is_guarded and (reason := conflict()):
+            if unused != len(history.unused):
+                unused, deadline = len(history.unused), time.monotonic() + EFFECT_WAIT_MS / 1000
+            if time.monotonic() > deadline or reason == transaction.OTHER_DATABASE or not self._run.is_wanted:
+                await self.hold(request | {"reason": reason})
+            await asyncio.sleep(POLL_S)
+
+    def end(self, request: Json) -> Json:
+        """Answers ``end``."""
+        held = self.held.pop(request["held"], None)
+        found = held and self.recorded.end(held, request["at"], commits=request["commits"])
+        if found is None:
+            self._append(self.recorded.drop_reads(held) if held is not None else {})
+            return {"is": None}
+        self._append({} if found.call else {"used": [found.id]})
+        return {"is": "write" if found.call else "read"}
+
+    def note_write(self) -> None:
+        """Notes that a new write is about to be sent."""
+        self._append(self.recorded.drop_reads())
+
+    async def hold(self, request: Json) -> None:
+        """Puts the task in review for a statement that is not sent, unless an operator has let it pass."""
+        run, journal, history = self._run, self._journal, self._driver.history
+        target, reason, label = request["target"], request["reason"], transaction.label_of(request["summary"])
+        if history.is_allowed(target) and not request.get("cannot_go_on"):
+            return
+        if not self._driver.facts.policy.sends:
+            if not self._config.offline:
+                run.note_miss(f"{label}: {reason}")
+            raise CallRefused("not_recorded", reason)
+        journal.require_format(STORES_FORMAT)
+        step = Step(target, label, Effect.NONE, key := f"held:{journal.next_position}", key)
+        intent = history.intent(run.task, journal.next_position, step, "", None)
+        intent |= transaction.statement_member(request["summary"])
+        journal.append(intent | {"phase": CallPhase.HELD, "reason": DIVERGED, "use": reason, "outline": {}})
+        await run.stop()
+        raise in_review()
+
+
+class DatabaseSession:
+    """One connection of the hook."""
+
+    def __init__(self, config: Config, recorder: Recorder, streams: Streams) -> None:
+        self._config, self._recorder = config, recorder
+        self._reader, self._writer = streams
+        self._frames: asyncio.Queue[bytes] = asyncio.Queue()
+        self._hung_up = asyncio.Event()
+
+    async def serve(self) -> None:
+        """Answers requests until the hook closes the connection."""
+        reading = spawn(self._read())
+        try:
+            while frame := await self._frames.get():
+                await memory.reserve(memory.json_cost(frame, memory.ANSWER_COPIES))
+                try:
+                    answer = await self._answer(json.loads(frame))
+                except (CallRefused, StoreError) as error:
+                    refusal = error if isinstance(error, CallRefused) else journal_unavailable(str(error))
+                    answer = {"refused": refusal.message, "code": refusal.reason}
+                except (UpstreamFailed, ConnectionError):
+                    return
+                self._write(answer)
+                memory.current().release()
+        finally:
+            reading.cancel()
+
+    async def _read(self) -> None:
+        with suppress(OSError):
+            async for frame in read_lines(self._reader):
+                self._frames.put_nowait(frame)
+        self._frames.put_nowait(b"")
+        self._hung_up.set()
+
+    def _write(self, answer: Json) -> None:
+        if not self._writer.is_closing():
+            self._writer.write(json.dumps(answer).encode() + b"\n")
+
+    async def _go(self) -> Json | None:
+        self._write({"go": True})
+        if frame := await self._frames.get():
+            return dict(json.loads(frame))
+        self._frames.put_nowait(b"")
+        return None
+
+    async def _answer(self, request: Json) -> Json:
+        operation, token = request["op"], request["token"]
+        if operation == "parse":
+            return await asyncio.to_thread(hook.parse_sql, request["text"])
+        if operation == "open":
+            return await self._open(request)
+        if operation == "commit" and not token.endswith("?"):
+            try:
+                await self._recorder.is_over(token)  # it waits for a run that is being reattached to
+            except CallRefused as refusal:
+                await self._recorder.note_refused(
+                    request.get("sharers", [token]), request["target"], refusal.reason
+                )
+                raise
+        run = await RunTransactions.of(self._config, self._recorder, token)
+        request |= {"target": run.target_for(request["target"])} if run and "target" in request else {}
+        if operation == "commit":
+            return await _Commit(self._config, request, run, self._go).answer(self._recorder, self._hung_up)
+        if run is None:
+            if operation != "reads" and (request.get("held") or operation == "hold"):
+                raise CallRefused("fenced", "this run has ended during a transaction that was being replayed")
+            return {}
+        match operation:
+            case "checked":
+                return run.check(request["target"], request["database"], request["statuses"])
+            case "next":
+                return await run.next(request)
+            case "end":
+                return run.end(request)
+            case "reads":
+                await run.note_reads(request)
+            case _:
+                await run.hold(request)
+        return {}
+
+    async def _open(self, request: Json) -> Json:
+        config, target, token = self._config, request["target"], request["token"]
+        path, database = target.removeprefix(DATABASES), request["database"]
+        if not database and config.saves_files:
+            relative = config.workspace.relative(path)
+            if relative != path and not config.workspace.exclusions.covers(relative):
+                return {"passes": True}
+        if config.records(target) and not config.observes:
+            ask = self._recorder.steps.agent_side.ask_as_agent
+            database = database or await ask(database_identity, Path(path), config.store_path.absolute())
+        if not (database and config.records(target)):
+            if refused := (await self._recorder.note_unrecorded(token, target)).get("refused"):
+                raise CallRefused("not_recorded", refused)
+            return {"passes": True}
+        if not token.endswith("?"):
+            await self._recorder.is_over(token)
+        run = await RunTransactions.of(config, self._recorder, token)
+        found = {} if run is None else run.open(run.target_for(target), database, is_new=request["is_new"])
+        return {"database": database, **found}
+
+
+async def take_reads(config: Config, recorder: Recorder, request: Json) -> None:
+    """Takes a ``reads`` request that has come by itself. Reads that are not journalled run again."""
+    with suppress(CallRefused, StoreError):
+        if (run := await RunTransactions.of(config, recorder, request["token"])) is not None:
+            await run.note_reads(request)
+
+
+class _Commit:
+    """One ``commit`` request. It implements ``messages.Transport``.
+
+    The request has ``statements`` and ``values`` (see ``transaction.body_of``), a ``summary``, ``fresh`` as in
+    ``DHP-Fresh``, and ``rows``, ``xid`` and ``tables`` as in ``Transaction``. Its ``mode`` is ``live`` if the
+    statements have run, ``replayed`` if they got recorded rows, and ``direct`` if they run only after ``go``.
+    ``sharers`` has the tokens of all runs that have written in the transaction.
+
+    Args:
+        go: lets the hook commit, and returns its report, or None if it has hung up.
+    """
+
+    def __init__(
+        self, config: Config, request: Json, run: RunTransactions | None, go: Callable[[], Awaitable[Json | None]]
+    ) -> None:
+        self._config, self._request, self._run, self._go = config, request, run, go
+        self._answer: Json = {}
+        self._has_gone, self._hung_up = False, asyncio.Event()
+
+    async def answer(self, recorder: Recorder, closed: asyncio.Event) -> Json:
+        """Returns the last answer."""
+        asked, run, mode = self._request, self._run, self._request["mode"]
+        members: Json = {"transaction": {name: asked[name] for name in ("database", "xid", "tables")}}
+        members |= transaction.statement_member(asked["summary"])
+        if mode == "live" and run is not None:
+            members |= await run.rows_member(asked["rows"], asked["target"], asked)
+        identify = partial(transaction.identify, asked, repeatable=self._config.record.rules().repeatable)
+        request = Request(
+            asked["target"], "POST", "/", "", [(RUN_HEADER, asked["token"])], transaction.body_of(asked),
+            self._hung_up, identify=identify, transport=self, members=members, sharers=asked.get("sharers", ()),
+        )  # fmt: skip
+        watching = spawn(self._watch(closed))
+        try:
+            await recorder.handle(request, self._send, self._reply)
+        except UpstreamFailed:
+            if mode != "replayed" or run is None:
+                raise
+            await run.hold(asked | {"reason": transaction.OTHER_PATH, "cannot_go_on": True})
+        finally:
+            watching.cancel()
+        return self._answer
+
+    async def _watch(self, closed: asyncio.Event) -> None:
+        await closed.wait()
+        if not self._has_gone:  # afterwards its report may be waiting to be read
+            self._hung_up.set()
+
+    async def objection(self, journal: CallJournal, recording: Recording, stored: Json) -> str:  # noqa: ARG002
+        """See ``Transport.objection``."""
+        asked, run = self._request, self._run
+        has_run = asked["mode"] == "live"
+        return "" if run is None else run.recorded.objection(recording, asked["database"], has_run=has_run)
+
+    def on_sent(self, step: LiveStep, journal: CallJournal, recording: Recording) -> None:
+        """See ``Transport.on_sent``."""
+
+    @asynccontextmanager
+    async def _send(self, _request: Request) -> AsyncIterator[Response]:
+        """Lets the hook commit, and yields the outcome (``messages.Send``)."""
+        if self._hung_up.is_set() or self._request["mode"] == "replayed":
+            raise UpstreamFailed("the transaction cannot be committed", sent=False)
+        self._has_gone = True
+        if self._run is not None:
+            self._run.note_write()
+        report = await self._go()
+        if report is None or "unsent" in report:
+            raise UpstreamFailed("the transaction's process gave no outcome", sent=report is None)
+        body = write({"outcome": report["outcome"]})
+        headers = [("content-type", "application/json"), ("content-length", str(len(body)))]
+        yield Response(
+            transaction.FAILED_STATUS if report["failed"] else HTTPStatus.OK, headers, single_chunk(body)
+        )
+
+    async def _reply(self, response: Response) -> None:
+        body = json.loads(b"".join([chunk async for chunk in response.body]))  # its end waits for the commit
+        if self._has_gone:
+            return
+        if response.header("dhp-replayed"):
+            self._answer = {"outcome": body.get("outcome") if isinstance(body, dict) else None}
+        else:
+            self._answer = {"refused": body["error"]["message"], "code": body["error"]["code"]}
