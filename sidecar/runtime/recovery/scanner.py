@@ -578,7 +578,7 @@ class RecoveryScanner:
             elif has_uncommitted_entries(row):
                 await self._settle(row.task, self._reason(row), orphaned_ms)
             elif self._ownership.is_owner(row) and await self._should_run_elsewhere(decision.reason):
-                await release_unrunnable(self._ownership, row.task, self._reason(row))
+                await self._release_if_still_owned(row.task)
             return
         depth = depth_of(handoff.dispatched)
         reserves = isinstance(decision, Resume) and self._slots.fits(row.task, context, depth)
@@ -648,6 +648,13 @@ class RecoveryScanner:
         """Returns False for a task that has never run if its dispatch does not prove its caller."""
         exempt = handoff.attempts or handoff.bound is not None or handoff.task_id in self._of_workers
         return bool(exempt) or await self._ownership.is_verified(handoff, Kind.DISPATCHED, handoff.dispatched)
+
+    async def _release_if_still_owned(self, task: str) -> None:
+        """The scan may have read its row just before the task's run released it. A claim would take it back."""
+        if (owner := self._ownership.owners.get(task)) is not None:
+            await owner.journal.written()
+        if (row := await self._store.handoff_row(task)) is not None and self._ownership.is_owner(row):
+            await release_unrunnable(self._ownership, task, self._reason(row))
 
     async def _should_run_elsewhere(self, reason: str) -> bool:
         return reason == "other_group" or (reason == "no_agent" and await self._peers.others_ready())
