@@ -17,6 +17,7 @@ from bridge.calls.stored.ledger import (
     COMMANDS_FORMAT,
     FORMAT,
     FORMAT_ENTRY,
+    GATE_FORMAT,
     STEPS_FORMAT,
     STORES_FORMAT,
     CallLedger,
@@ -247,9 +248,9 @@ class CallJournal:
     def require_format(self, number: int = FORMAT) -> int:
         """Keeps older sidecars from taking the task over. Returns the position of the entry, if one was needed."""
         ledger = self._writable().handoff.calls
-        return (
-            0 if ledger is not None and ledger.format >= number else self.append(FORMAT_ENTRY | {"format": number})
-        )
+        if ledger is not None and (ledger.has_gate_format if number == GATE_FORMAT else ledger.format >= number):
+            return 0
+        return self.append(FORMAT_ENTRY | {"format": number})
 
     async def committed(self, position: int | None = None) -> None:
         """Waits until a position (default: the newest) is committed, and the task's ownership is certain.

@@ -104,6 +104,11 @@ REVIEW_FORMAT: Final = 9
 It changes no other entry, so it implies none of the formats below it.
 """
 REVIEW_ENTRY: Final = FORMAT_ENTRY | {"format": REVIEW_FORMAT}
+GATE_FORMAT: Final = 10
+"""Like ``REVIEW_FORMAT``, it implies no other format. A reader of format 9 would misread these:
+
+- an unrecorded use that such a reader takes for harmless.
+"""
 
 _KNOWN: Final = ("task", "state")
 _NOT_ATTEMPTED: Final = frozenset({501, 503})
@@ -187,6 +192,7 @@ class CallLedger:
         has_lasting_session: its framework has used a session store that outlives the agent's process.
         has_volatile_session: its framework has used a session store that is known to be in memory.
         format: that of the entries from here on.
+        has_gate_format: the task has ``GATE_FORMAT`` too.
         has_calls: a call was sent or held. Otherwise the entries are only about files.
         is_copying: the task is a fork that lacks some of its original's entries, and so must not run.
     """
@@ -205,6 +211,7 @@ class CallLedger:
     children: dict[str, Json] = field(default_factory=dict)
     child_targets: set[str] = field(default_factory=set)
     format: int = 1
+    has_gate_format: bool = False
     local_change: str = ""
     has_written: bool = False
     unrecorded: set[str] = field(default_factory=set)
@@ -233,9 +240,10 @@ class CallLedger:
         if phase in (CallPhase.INTENT, CallPhase.HELD, CallPhase.REPLAYED) and "copied" not in body:
             self._note_drift(body)
         if phase == CallPhase.FORMAT:
-            if body["format"] > REVIEW_FORMAT:
+            if body["format"] > GATE_FORMAT:
                 raise FormatNewer(f"its calls are recorded in format {body['format']}; upgrade this sidecar")
-            self.format = self.format if body["format"] == REVIEW_FORMAT else body["format"]
+            self.format = self.format if body["format"] >= REVIEW_FORMAT else body["format"]
+            self.has_gate_format |= body["format"] == GATE_FORMAT
         elif phase == CallPhase.FORK:
             self._is_fork, self.is_copying = True, "copying" in body
         elif "copied" in body:  # an effect of unknown outcome stops a fork only when it makes that call
