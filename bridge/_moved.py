@@ -18,6 +18,7 @@ from typing import Any
 
 #: Former module path to current module path.
 MOVED = {
+    "sidecar.proxy.commands.parts": "sidecar.proxy.commands.coding_agents",
     "sidecar.proxy.connection": "sidecar.proxy.inbound.connection",
     "sidecar.proxy.client": "sidecar.proxy.inbound.client",
     "sidecar.proxy.handshake": "sidecar.proxy.inbound.handshake",
@@ -220,6 +221,7 @@ MOVED = {
 
 #: By current module: former name (``name`` or ``Class.name``) to current name.
 RENAMED: dict[str, dict[str, str]] = {
+    "sidecar.proxy.commands.coding_agents": {"Parts": "CodingAgents"},
     "bridge.a2a.auth.access": {
         "CallerRelation.ANYBODY": "UNRESTRICTED", "CallerRelation.STRANGER": "UNRELATED",
         "CallerRelation.known": "is_recognised", "GRANTS_KEPT": "GRANTS_MAX", "Standing": "CallerRelation",

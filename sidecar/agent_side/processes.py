@@ -15,7 +15,7 @@ from sidecar.agent_side.tree import ProcessTree, variable_of
 
 COMMAND, RUN = "DHP_HOOK_COMMAND", "DHP_HOOK_RUN"
 """The hook sets the first for each program that a task starts, and the second unless it can get work later."""
-PART = "DHP_HOOK_PART"
+CODING_AGENT = "DHP_HOOK_PART"  # released hooks know it by this name
 """Marks the processes of a coding agent that the agent has started, with the token of the run that did."""
 _ANY, _LOCALHOST = ("0.0.0.0", "::"), ("127.0.0.1", "::1", "::ffff:127.0.0.1")  # noqa: S104
 
@@ -83,12 +83,12 @@ def serves_own_command(tree: ProcessTree, server: int, client_port: int) -> bool
 
 
 def _is_agents(process: psutil.Process) -> bool:
-    """Whether no task has started a process, or it is a coding agent's. An unrecorded command has ``PART`` too."""
+    """Whether no task has started a process, or it is a coding agent's. An unrecorded command looks the same."""
     if not variable_of(process, COMMAND):
         return True
     with suppress(psutil.Error):
         for each in (process, *process.parents()):
-            if not variable_of(each, PART) or script_of(each.cmdline()):
+            if not variable_of(each, CODING_AGENT) or script_of(each.cmdline()):
                 return False
             if is_coding_agent(each.cmdline()) or is_coding_agent(each.cmdline()[1:2]):  # after a shebang
                 return True

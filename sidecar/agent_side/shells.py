@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from sidecar import hook
-from sidecar.agent_side.processes import PART
+from sidecar.agent_side.processes import CODING_AGENT
 from sidecar.errors import ConfigError
 from sidecar.hook.commands.channel import SOCKET
 from sidecar.util.users import User
@@ -100,7 +100,7 @@ class Shells(NamedTuple):
     def _write(self, listener: Path, python: str) -> None:
         directory = Path(self.directory)
         stand_in = shlex.join([python, "-I", "-S", str(hook.STAND_IN), self.directory, "{}"])
-        for each, mode in ((directory, 0o755), (self._bin, 0o755), (self.parts, 0o777)):
+        for each, mode in ((directory, 0o755), (self._bin, 0o755), (self.coding_agents, 0o777)):
             each.mkdir()
             each.chmod(mode)
         (directory / SOCKET).symlink_to(listener)
@@ -115,7 +115,7 @@ class Shells(NamedTuple):
                 script.symlink_to(hook.SCRIPT_RUNNER)
 
     @property
-    def parts(self) -> Path:
+    def coding_agents(self) -> Path:
         """The directory in which the hook finds the coding agents that are watched."""
         return Path(self.directory, "parts")
 
@@ -135,7 +135,7 @@ class Shells(NamedTuple):
 
     def plain(self, env: Mapping[str, str]) -> dict[str, str | None]:
         """Returns the changes that give a command its own variables back. None removes one."""
-        found = dict[str, str | None].fromkeys([DIRECTORY, PART, _PASSED])
+        found = dict[str, str | None].fromkeys([DIRECTORY, CODING_AGENT, _PASSED])
         for name in ("SHELL", "BASH_ENV"):
             found[f"{_USERS}_{name}"] = None
             if env.get(name, "").startswith(self.directory):

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import psutil
 
-from sidecar.agent_side.processes import COMMAND, PART
+from sidecar.agent_side.processes import CODING_AGENT, COMMAND
 from sidecar.agent_side.tree import ProcessTree, variable_of
 from sidecar.hook.commands.processes import are_alive
 
@@ -60,7 +60,7 @@ def at_port(tree: ProcessTree, port: int | None) -> set[int]:
 
 def has_commands(tree: ProcessTree) -> bool:
     """Returns whether a program that a task has started still runs."""
-    return any(variable_of(each, COMMAND) or variable_of(each, PART) for each in tree.members())
+    return any(variable_of(each, COMMAND) or variable_of(each, CODING_AGENT) for each in tree.members())
 
 
 def _lives(process: ServingProcess) -> bool:

@@ -177,8 +177,8 @@ class AttachListener:
 
         def leave(memo: ProcessMemo | None) -> None:
             self._has_served = True
-            parts = commands.parts.marks() if (commands := self._own.proxy.commands) else {}
-            whole = memo and Memo(env_digest, self._link.code, side.pid, memo, parts)
+            coding_agents = commands.coding_agents.marks() if (commands := self._own.proxy.commands) else {}
+            whole = memo and Memo(env_digest, self._link.code, side.pid, memo, coding_agents)
             channel.send(
                 "memo", memo=msgspec.to_builtins(whole), restorer=os.getpid() if self._config.saves_files else 0
             )
@@ -219,9 +219,9 @@ class AttachListener:
             log.info("the agent has attached again", extra={"agent_pid": attachment.pid})
             self._link.code = memo.code
             self._own.memos.resume(memo.process)
-            if memo.parts and (commands := self._own.proxy.commands):
-                commands.has_parts = True
-                commands.parts.resume(memo.parts)
+            if memo.coding_agents and (commands := self._own.proxy.commands):
+                commands.has_coding_agents = True
+                commands.coding_agents.resume(memo.coding_agents)
             return True
         log.warning("the agent has attached again; restarting its process, because %s", reason)
         return False

@@ -73,14 +73,14 @@ class Memo(NamedTuple):
         env_digest: a digest of the variables with which the agent was started.
         code: its ``fingerprint``.
         pid: its process.
-        parts: the ``Parts.marks`` of the coding agents that it has started.
+        coding_agents: the ``CodingAgents.marks`` of the coding agents that it has started.
     """
 
     env_digest: str
     code: str
     pid: int
     process: ProcessMemo
-    parts: dict[int, tuple[str, str]]
+    coding_agents: dict[int, tuple[str, str]]
 
 
 class Attachment(msgspec.Struct):

@@ -413,7 +413,7 @@ class Exchange:
             child is None or await child.is_worth_finishing()
         ):
             await asyncio.sleep(DEATH_NOTICED_S)
-            await self._run.check_parts(awaits_report=True)
+            await self._run.check_coding_agents(awaits_report=True)
             has_died = self._run.halting or await self._run.has_lost_worker()
             has_died = has_died or await self._shared.link.probe() is Probe.REFUSED
             while self._run.is_wanted and time.monotonic() < deadline:

@@ -26,7 +26,7 @@ from bridge.calls.spend import leads_to_model
 from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
 from sidecar.agent_side.client import AgentSideClient
-from sidecar.agent_side.processes import PART, RUN
+from sidecar.agent_side.processes import CODING_AGENT, RUN
 from sidecar.agent_side.shells import interpreter
 from sidecar.config import Config
 from sidecar.config.options import authority, is_loopback
@@ -528,7 +528,7 @@ class _Session:
                 pid, status = int(report["pid"]), int(report["status"])
             except (KeyError, ValueError):
                 raise Refusal(400, "proxy_bad_request", "the report of an end needs a pid and a status") from None
-            await self._proxy.commands.parts.note_ended(pid, status)
+            await self._proxy.commands.coding_agents.note_ended(pid, status)
         return {}
 
     async def _exchange(self, path: str, envelope: Envelope) -> None:
@@ -789,12 +789,12 @@ class _Session:
             return with_header(request, "dhp-run", f"{command.token}?") if token else request
         if (
             not token
-            and commands.has_parts
-            and is_run_token((env := (await self._client.program()).env).get(PART, ""))
+            and commands.has_coding_agents
+            and is_run_token((env := (await self._client.program()).env).get(CODING_AGENT, ""))
         ):
-            if len(runs := self._recorder.runs_of(env[PART])) == 1:
-                await commands.parts.note_work(env, runs[0])
-            return with_header(request, "dhp-run", f"{env[PART]}?")
+            if len(runs := self._recorder.runs_of(env[CODING_AGENT])) == 1:
+                await commands.coding_agents.note_work(env, runs[0])
+            return with_header(request, "dhp-run", f"{env[CODING_AGENT]}?")
         return request
 
     async def _reply(
@@ -827,7 +827,7 @@ class _Session:
 
 
 def _token_in(headers: Mapping[str, str], env: Mapping[str, str]) -> str:
-    return headers.get("dhp-run") or env.get(PART) or env.get(RUN, "").partition(".")[0]
+    return headers.get("dhp-run") or env.get(CODING_AGENT) or env.get(RUN, "").partition(".")[0]
 
 
 def _sender_for(send: Send, request: Request, listener: ServerOwner | None) -> Send:

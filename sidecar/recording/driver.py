@@ -202,7 +202,7 @@ class StepDrivers:
 
     async def may_end_turn(self, run: Run, *, is_question: bool) -> bool:
         """See ``runs.TurnGuard``. While the store is down it waits, as the entry that ends the turn would."""
-        await run.check_parts()
+        await run.check_coding_agents()
         journal = self.journal(run)
         has_effects = run.continues_others and journal.ledger is not None and bool(journal.ledger.affected)
         while (run.steps is not None or has_effects) and run.is_wanted:

@@ -18,13 +18,13 @@ from bridge.steps.orders import script_of, wrapper_paths
 from sidecar.agent_side import files, leftovers
 from sidecar.agent_side.client import AgentSideClient, KeeperLost
 from sidecar.agent_side.commands import Ancestry, all_alive, ancestry_of, runner_with_socket
-from sidecar.agent_side.processes import PART
+from sidecar.agent_side.processes import CODING_AGENT
 from sidecar.agent_side.shells import DIRECTORY, Shells
 from sidecar.config import Config
 from sidecar.errors import StoreError
 from sidecar.proxy.commands import saved_sessions
+from sidecar.proxy.commands.coding_agents import CodingAgents
 from sidecar.proxy.commands.frames import Frames, Start
-from sidecar.proxy.commands.parts import Parts
 from sidecar.proxy.commands.session import CommandSession, Plan
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.messages import Recorder
@@ -45,17 +45,17 @@ class Commands:
         proxy_port: a command's connections to it are recorded.
         shells: lead a native program's commands here.
         observes: their uses of the world can be seen.
-        parts: the coding agents that the agent has started.
-        has_parts: the agent has started a coding agent, whose calls have no token.
+        coding_agents: those that the agent has started.
+        has_coding_agents: the agent has started a coding agent, whose calls have no token.
     """
 
     def __init__(
         self, config: Config, shells: Shells, proxy_port: int, side: AgentSideClient, privileged: str
     ) -> None:
         self.proxy_port, self.side, self.observes = proxy_port, side, _may_observe(config, privileged)
-        self._config, self.shells, self.has_parts = config, shells, False
+        self._config, self.shells, self.has_coding_agents = config, shells, False
         self._sessions: set[CommandSession] = set()
-        self.parts = Parts(shells.parts, self._runners, self.side)
+        self.coding_agents = CodingAgents(shells.coding_agents, self._runners, self.side)
 
     async def is_agent_dead(self) -> bool:
         """See ``Service.is_agent_dead``."""
@@ -133,8 +133,8 @@ class Commands:
         shells, env, steps, ask = self.shells, start.env, recorder.steps, self.side.ask
         program = await ask(files.real_program, start.arguments[0], start.directory, env.get("PATH", ""))
         start = start._replace(real_program=program)
-        hint = start.token.removesuffix("?") or env.get(PART, "")
-        is_of_coder = PART in env or is_coding_agent(parent)
+        hint = start.token.removesuffix("?") or env.get(CODING_AGENT, "")
+        is_of_coder = CODING_AGENT in env or is_coding_agent(parent)
         orders = {
             run: order
             for run in recorder.runs_of(start.token)
@@ -142,16 +142,16 @@ class Commands:
         }
         runs = recorder.runs_of(hint)
         if not orders and is_coding_agent(start.resolved_arguments):
-            self.has_parts = True
+            self.has_coding_agents = True
             for run in runs:
                 steps.commands(run).may_be_bypassed = True
                 await _note_unrecorded(recorder, run, start)
-            if PART not in env:  # a part's own children end with it, or it with them
+            if CODING_AGENT not in env:  # a coding agent's own children end with it, or it with them
                 starter = next((each for each in runs if each.token == hint), None)
-                await self.parts.watch(start, hint or "0", starter)
+                await self.coding_agents.watch(start, hint or "0", starter)
                 if starter is not None and self._config.saves_files:
                     await saved_sessions.prepare(steps.journal(starter), start, self.side)
-            own = {PART: hint or "0", DIRECTORY: shells.directory}
+            own = {CODING_AGENT: hint or "0", DIRECTORY: shells.directory}
             return await ask(shells.intercepting, env, by_path=True) | own
         is_over = not orders and await recorder.is_over(start.token or hint)
         if not (orders or (start.token and not is_of_coder)):
@@ -161,7 +161,7 @@ class Commands:
         orderer = _orderer(orders, hint, start.directory)
         token = orderer.token if orderer is not None else start.token
         known = next((each for each in (*runs, *orders) if each.token == token.removesuffix("?")), None)
-        await self.parts.note_work(env, known)
+        await self.coding_agents.note_work(env, known)
         if known is not None and not await self._records(recorder, known):
             await _note_unrecorded(recorder, known, start)
             return shells.plain(env)

@@ -85,7 +85,11 @@ TRUST_VARIABLES = (
 ADDED_CAS = "NODE_EXTRA_CA_CERTS"
 GIT_CA_FILE, GIT_CA_DIRECTORY = "GIT_SSL_CAINFO", "GIT_SSL_CAPATH"
 HIDDEN = "DHP_PROXY_HIDDEN"
-"""JSON: by variable, the sidecar's value, the user's, and the user's at the sidecar's start."""
+"""Lets the hook show a program the values that the user gave to the variables which the sidecar has overridden.
+
+It is a JSON object that maps each such name to three values: the one that the sidecar has set, the one to show the
+program, and the one that the user had set when the sidecar started. The last two are null for an unset variable.
+"""
 _WITH_OWN_ROOTS = ("REQUESTS_CA_BUNDLE", "AWS_CA_BUNDLE", "HTTPLIB2_CA_CERTS")
 """The programs that read these bring Mozilla's CAs, and ignore the system's."""
 _SYSTEM_CAS = "/etc/ssl/certs"

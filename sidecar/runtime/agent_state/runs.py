@@ -140,7 +140,7 @@ class OutputGuard(Protocol):
         ...
 
 
-class PartCheck(Protocol):
+class CodingAgentCheck(Protocol):
     """Gives a run up if a coding agent that works for it has been killed, and nothing has reported that yet."""
 
     async def __call__(self, *, awaits_report: bool = False) -> None:
@@ -148,7 +148,7 @@ class PartCheck(Protocol):
         ...
 
 
-async def _has_no_parts(*, awaits_report: bool = False) -> None:
+async def _has_no_coding_agents(*, awaits_report: bool = False) -> None:
     pass
 
 
@@ -240,7 +240,7 @@ class Run:
     journal: OwnedJournal | None = None
     halt: Callable[[str], None] = lambda _: None
     lose: Callable[[], None] = lambda: None
-    check_parts: PartCheck = _has_no_parts
+    check_coding_agents: CodingAgentCheck = _has_no_coding_agents
     has_lost_worker: Callable[[], Awaitable[bool]] = _has_no_worker
     on_children: Callable[[], None] = lambda: None
     on_deploy: Callable[[], None] | None = None

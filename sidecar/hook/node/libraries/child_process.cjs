@@ -10,7 +10,7 @@ const commands = require('../commands.cjs');
 const { noteOutputs, noteProgram } = require('./fs.cjs');
 const fresh = require('../fresh.cjs');
 const { nextKeys } = require('../ids.cjs');
-const parts = require('../parts.cjs');
+const codingAgents = require('../coding_agents.cjs');
 const { allFrames, guarded, wrap } = require('../patching.cjs');
 const proxy = require('../proxy.cjs');
 const runs = require('../runs.cjs');
@@ -92,7 +92,7 @@ function spawn(original, args) {
   });
   const result = original.apply(this, changed ?? args);
   if (changed) Object.assign(this, { spawnfile: args[0].file, spawnargs: args[0].args ?? [] });
-  guarded('a child process', () => parts.watch(this));
+  guarded('a child process', () => codingAgents.watch(this));
   return result;
 }
 
@@ -103,7 +103,7 @@ function coverSynchronousStarts() {
   try {
     wrap(process.binding('spawn_sync'), 'spawn', function (original, [options]) {
       const result = original.call(this, withStandIn(options));
-      if (!result.error) parts.afterExit(result.pid, result.status, result.signal); // otherwise Node has killed it
+      if (!result.error) codingAgents.afterExit(result.pid, result.status, result.signal); // otherwise Node has killed it
       return result;
     });
   } finally {
@@ -148,7 +148,7 @@ function install() {
   guarded('the run of a child process', inherit);
   wrap(childProcess.ChildProcess.prototype, 'spawn', spawn);
   if (commands.isEnabled) guarded('synchronous commands', coverSynchronousStarts);
-  guarded('signals', parts.install);
+  guarded('signals', codingAgents.install);
   for (const name of ['spawnSync', 'execSync', 'execFileSync']) {
     wrap(childProcess, name, function (original, args) {
       return original.apply(this, guarded('a child process', () => withEnvironment(args, name === 'execSync')) ?? args);

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from .network import calls as calls
     from .network import connections as connections
     from .programs import children as children
+    from .programs import coding_agents as coding_agents
     from .programs import commands as commands
-    from .programs import parts as parts
     from .programs import processes as processes
     from .uses import changes as changes
     from .uses import presence as presence
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 _SUBPACKAGES = {
     "drawn": ("askers", "draws", "fresh", "ids", "occurrences", "sites"),
     "network": ("calls", "connections"),
-    "programs": ("children", "commands", "parts", "processes"),
+    "programs": ("children", "commands", "coding_agents", "processes"),
     "uses": ("changes", "presence", "unrecorded"),
     "work": ("background", "queues"),
 }

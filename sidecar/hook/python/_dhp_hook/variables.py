@@ -15,7 +15,11 @@ if TYPE_CHECKING:
 
 
 HIDDEN = "DHP_PROXY_HIDDEN"
-"""JSON: by variable, the sidecar's value, the user's, and the user's at the sidecar's start."""
+"""Lets the hook show a program the values that the user gave to the variables which the sidecar has overridden.
+
+It is a JSON object that maps each such name to three values: the one that the sidecar has set, the one to show the
+program, and the one that the user had set when the sidecar started. The last two are null for an unset variable.
+"""
 HOOK = {
     name: os.environ.get(name, "")
     for name in (

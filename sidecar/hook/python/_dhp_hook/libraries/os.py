@@ -90,7 +90,7 @@ def patch_signals(module: "Any") -> None:
     def send(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
         if runs.has_served() and len(args) == 2 and isinstance(args[0], int) and args[1]:
             with harmless:
-                lazy.parts.before_signal(args[0] if original.__name__ == "kill" else -args[0])
+                lazy.coding_agents.before_signal(args[0] if original.__name__ == "kill" else -args[0])
         return original(*args, **kwargs)
 
     harmless = Harmless("a killed child process may fail its task")
@@ -102,5 +102,5 @@ def patch_signals(module: "Any") -> None:
         pid, status = result = original(*args, **kwargs)
         if status and runs.has_served() and (os.WIFEXITED(status) or os.WIFSIGNALED(status)):
             with harmless:
-                lazy.parts.after_wait(pid, os.waitstatus_to_exitcode(status))
+                lazy.coding_agents.after_wait(pid, os.waitstatus_to_exitcode(status))
         return result

@@ -50,7 +50,7 @@ def patch_signals(module: Any) -> None:
     def send(original: Function, process: Any, /, *args: Any, **kwargs: Any) -> Any:
         with harmless:
             if type(process._transport) is native and process.returncode is None and args != (0,):
-                lazy.parts.before_signal(process.pid)
+                lazy.coding_agents.before_signal(process.pid)
         return original(process, *args, **kwargs)
 
     for name in ("send_signal", "terminate", "kill"):
@@ -60,5 +60,5 @@ def patch_signals(module: Any) -> None:
     def exited(original: Function, protocol: Any, /) -> Any:
         with harmless:
             if type(transport := protocol._transport) is native:
-                lazy.parts.after_wait(transport.get_pid(), transport.get_returncode())
+                lazy.coding_agents.after_wait(transport.get_pid(), transport.get_returncode())
         return original(protocol)

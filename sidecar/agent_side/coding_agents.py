@@ -1,4 +1,4 @@
-"""The processes of the coding agents that the agent has started; see ``sidecar.proxy.commands.parts``."""
+"""The processes of the coding agents that the agent has started; see ``sidecar.proxy.commands.coding_agents``."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import psutil
 
-from sidecar.agent_side.processes import COMMAND, PART
+from sidecar.agent_side.processes import CODING_AGENT, COMMAND
 from sidecar.agent_side.tree import ProcessTree
 from sidecar.hook.commands.processes import are_alive
 
@@ -23,7 +23,7 @@ _watched: dict[int, psutil.Process] = {}
 """Such an object tells its process from a later one with the same id."""
 
 
-class PartProcess(NamedTuple):
+class CodingAgentProcess(NamedTuple):
     """A coding agent's process, and the directory of the files that mark those which are watched."""
 
     pid: int
@@ -48,7 +48,7 @@ class PartProcess(NamedTuple):
         return (process := _watched.get(self.pid)) is not None and process.is_running()
 
     def unreported_status(self, *, awaits_report: bool) -> int | None:
-        """Returns its status if it has ended, and its parent has not noticed; see ``PartCheck``."""
+        """Returns its status if it has ended, and its parent has not noticed; see ``CodingAgentCheck``."""
         deadline, marker = time.monotonic() + REPORT_WAIT_S, self.directory / str(self.pid)
         while marker.exists() and not are_alive([self.pid]) and time.monotonic() < deadline:
             if not (awaits_report or self.is_running()):
@@ -88,7 +88,7 @@ def kill_remains(
 
 def _belongs_to(process: psutil.Process, command: str, tokens: Collection[str]) -> bool:
     env = process.environ()
-    return env.get(PART) in tokens or env.get(COMMAND) == command != ""
+    return env.get(CODING_AGENT) in tokens or env.get(COMMAND) == command != ""
 
 
 def _status_of_zombie(pid: int) -> int | None:
