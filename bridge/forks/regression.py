@@ -55,6 +55,7 @@ class Comparison:
         ids: the random ids that it has sent, by the hook's keys. An intent would keep them for a re-run.
         call_count: how many it has made.
         difference: a heading and the lines of a diff for the first difference; empty while there is none.
+        client_port: the local port of the process that makes the call which is being matched, or 0.
     """
 
     task: str
@@ -64,6 +65,7 @@ class Comparison:
     call_count: int = 0
     difference: list[str] = field(default_factory=list)
     ids: dict[str, str] = field(default_factory=dict)
+    client_port: int = 0
 
     def note_difference(self, *lines: str) -> None:
         """Notes a difference, unless there is an earlier one."""

@@ -75,6 +75,7 @@ class Request:
         parent: the step of the command that makes the call, or 0.
         is_from_sidecar: the sidecar asks for itself, so the call is no step of any run.
         sharers: for a transaction, the tokens of all runs that have written in it.
+        client_port: for an HTTP request, the local port of the process that makes it.
     """
 
     target: str
@@ -91,6 +92,7 @@ class Request:
     is_from_sidecar: bool = False
     members: Json = field(default_factory=dict)
     sharers: Sequence[str] = ()
+    client_port: int = 0
 
 
 @dataclass(frozen=True, slots=True)

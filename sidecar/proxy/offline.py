@@ -77,6 +77,7 @@ class OfflineRecorder(JournalRecorder):
             await local_output.match(journal, driver, call)
             data = decoded(request.body, headers.get("content-encoding", ""), len(request.body) << 8)
             sent = run.requests.redacted(call, request.path, headers, data or request.body)
+            comparison.client_port = request.client_port
             if (found := comparison.match(driver.history, call, request.path, sent)) is None:
                 _fail(comparison)
             if (report := Report.parse(call.fresh.drawn)) is not None and self._env.config.has_kills:

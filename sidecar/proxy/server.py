@@ -636,8 +636,9 @@ class _Session:
     async def _call(self, method: str, destination: Destination, envelope: Envelope, dialer: Dialer) -> None:
         proxy, connection, origin = self._proxy, self._connection, destination.origin
         request = Request(
-            destination.target, method, destination.path, destination.url, envelope.request_headers, b""
-        )
+            destination.target, method, destination.path, destination.url, envelope.request_headers, b"",
+            client_port=connection.client_port,
+        )  # fmt: skip
         send: Send = partial(self._upstream.send, envelope=envelope, dialer=dialer)
         listener = await self._listener(origin) if destination.recorded and not self._client.direct else None
         send = _sender_for(send, request, listener)
