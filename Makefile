@@ -52,6 +52,7 @@ lint: docs ## format, lint, types, import contracts and the manual's links; chan
 	@$(BIN)/ruff check --quiet $(SOURCES)
 	@$(BIN)/mypy --no-error-summary
 	@$(BIN)/lint-imports --no-logo > $(VENV)/lint-imports.log || { cat $(VENV)/lint-imports.log; exit 1; }
+	@$(BIN)/python -m tests.javascript.check
 	@echo "lint: format, style, types and import contracts hold"
 
 docs: $(READY) ## build the manual as a site in build/site; fails on a broken link

@@ -1,3 +1,4 @@
+// @ts-check
 // agent.py in Node.
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
@@ -10,9 +11,11 @@ import nodemailer from 'nodemailer';
 import pg from 'pg';
 
 const { PORT, API_URL, DATABASE_URL, MAIL_HOST, MAIL_PORT, SHIP } = process.env;
-const { model } = globalThis.shopSettings; // loaded through NODE_OPTIONS
+const { model } = /** @type {any} */ (globalThis).shopSettings; // loaded through NODE_OPTIONS
+/** @type {Record<string, object[]>} */
 const conversations = {};
 
+/** @type {(path: string, body: object) => Promise<any>} */
 async function post(path, body) {
   const headers = { 'content-type': 'application/json' };
   const answer = await fetch(API_URL + path, { method: 'POST', headers, body: JSON.stringify(body) });
@@ -20,6 +23,7 @@ async function post(path, body) {
   return answer.json();
 }
 
+/** @type {(messages: object[], content: string) => Promise<string>} */
 async function ask(messages, content) {
   messages.push({ role: 'user', content });
   const { choices } = await post('/v1/chat/completions', { model, messages });
@@ -27,6 +31,7 @@ async function ask(messages, content) {
   return choices[0].message.content;
 }
 
+/** @param {string} order */
 async function book(order) {
   const database = new pg.Client(DATABASE_URL);
   await database.connect();
@@ -35,9 +40,12 @@ async function book(order) {
   await mail.sendMail({ from: 'shop@shop.test', to: 'ada@shop.test', subject: order, text: 'Thank you.' });
 }
 
+/** @type {(ids: object, state: string) => object} */
 const status = (ids, state) => AgentEvent.statusUpdate(TaskStatusUpdateEvent.fromJSON({ ...ids, status: { state } }));
+/** @type {Record<string, (request: any, bus: any) => Promise<void>>} */
 const shop = {
   async execute({ userMessage, taskId, contextId }, bus) {
+    /** @type {(text: string, append: boolean) => void} */
     const say = (text, append) => {
       const artifact = { artifactId: 'answer', parts: [{ text }] };
       bus.publish(AgentEvent.artifactUpdate(TaskArtifactUpdateEvent.fromJSON({ taskId, contextId, append, artifact })));
@@ -68,7 +76,9 @@ const card = AgentCard.fromJSON({
 });
 const requestHandler = new DefaultRequestHandler(card, new InMemoryTaskStore(), shop);
 const app = express();
-app.get('/about', (_, response) => response.json({ pid: process.pid, uid: process.getuid() }));
+/** @type {(request: unknown, response: any) => void} */
+const about = (_, response) => response.json({ pid: process.pid, uid: process.getuid?.() });
+app.get('/about', about);
 app.use('/.well-known/agent-card.json', agentCardHandler({ agentCardProvider: requestHandler }));
 app.use('/a2a', jsonRpcHandler({ requestHandler, userBuilder: UserBuilder.noAuthentication }));
 app.listen(PORT, '127.0.0.1');

@@ -1,12 +1,19 @@
+// @ts-check
 // Like app.py, under Node's cluster: cluster.cjs WORKERS. It stores no tasks.
-const cluster = require('node:cluster');
+const cluster = /** @type {any} */ (require('node:cluster'));
 const fs = require('node:fs');
 const { promisify } = require('node:util');
 
-const LOG = fs.openSync(process.env.NOTES, 'a');
+const LOG = fs.openSync(String(process.env.NOTES), 'a');
+/** @type {(what: string, value?: unknown) => number} */
 const note = (what, value) => fs.writeSync(LOG, `${JSON.stringify({ what, value, pid: process.pid })}\n`);
+/** @type {Record<string, string[]>} */
 const conversations = {};
 
+/**
+ * @param {import('node:http').IncomingMessage} request
+ * @param {import('node:http').ServerResponse} response
+ */
 async function serve(request, response) {
   response.setHeader('Content-Type', 'application/json');
   if (request.method === 'GET') {
@@ -17,11 +24,12 @@ async function serve(request, response) {
       defaultInputModes: ['text/plain'], defaultOutputModes: ['text/plain'],
     }));
   }
-  const { id, method, params } = await require('node:stream/consumers').json(request);
+  const { id, method, params } = /** @type {any} */ (await require('node:stream/consumers').json(request));
   if (method !== 'SendStreamingMessage') {
     return response.end(JSON.stringify({ jsonrpc: '2.0', id, error: { code: -32001, message: 'unknown' } }));
   }
   response.setHeader('Content-Type', 'text/event-stream');
+  /** @param {object} result */
   const send = (result) => new Promise((sent) => response.write(`data: ${JSON.stringify({ jsonrpc: '2.0', id, result })}\n\n`, sent));
   const ids = { taskId: String(Math.random()), contextId: params.message.contextId };
   const [{ text }] = params.message.parts;
@@ -40,5 +48,5 @@ if (cluster.isPrimary) {
   for (let count = 0; count < Number(process.argv[2]); count++) cluster.fork();
   cluster.on('exit', () => cluster.fork());
 } else {
-  require('node:http').createServer(serve).listen(process.env.PORT, '127.0.0.1', () => note('start', process.ppid));
+  require('node:http').createServer(serve).listen(Number(process.env.PORT), '127.0.0.1', () => note('start', process.ppid));
 }
