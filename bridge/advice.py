@@ -14,6 +14,7 @@ from itertools import product
 from typing import Any, Final, NamedTuple
 
 from bridge.jsontext import Json, write
+from bridge.step_kinds import OVER_HTTP, StepKind, kind_of_entry
 
 _ID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{10,}", re.IGNORECASE)
 _IP_ADDRESS, _CHANGED = r"\d+(?:\.\d+){3}", "\0"
@@ -37,7 +38,6 @@ _PLACES: Final = {
     "$": "its body",
 }
 _COMBINED_MAX: Final = 8
-_RUN, _SQL, _MAIL, _FUNCTION = "RUN ", "SQL ", "SMTP ", "POST @recorded#"
 _REDACTED: Final = "[redacted]"
 _COMMAND_LABEL_MAX: Final = 80
 
@@ -435,13 +435,13 @@ _END: Final = ("No answer fits", "The task ends as failed, and its client is tol
 def case_of(review: Mark, mark: Mark) -> Case:
     """Returns the words for one mark of a review. A review without marks has the empty one."""
     reason, call = mark.get("reason", review.get("reason")), str(mark.get("call", ""))
-    is_sql = call.startswith(_SQL)
+    is_sql = kind_of_entry(mark) is StepKind.SQL
     variants = {
         "unused": "happened" in mark,
         "sql_statement": is_sql and "use" in mark,
         "sql_replay": is_sql and "use" in mark,
         "sql": is_sql,
-        "command": "use" in mark or call.startswith(_RUN),
+        "command": "use" in mark or kind_of_entry(mark) is StepKind.COMMAND,
         "shared": "shared" in mark,
         "fork": "fork" in review,
         "hung": "hung" in review,
@@ -506,7 +506,7 @@ def _question(review: Mark, mark: Mark) -> Json:
     case, words, step = case_of(review, mark), _words(mark or review), mark.get("step")
     differs = [*mark.get("because", ())]
     where = places(mark.get("differs", ()))
-    is_said = bool(differs) and (where in differs[-1] or str(mark["call"]).startswith(_SQL))
+    is_said = bool(differs) and (where in differs[-1] or kind_of_entry(mark) is StepKind.SQL)
     if where and not is_said:
         differs.append(f"it differs from the earlier call at {where}")
     if "skipped" in mark:
@@ -532,12 +532,13 @@ def _arguments(choice: Choice, step: str | None) -> list[str]:
 
 def _words(mark: Mark) -> dict[str, str]:
     call, step = str(mark.get("call", "")), str(mark.get("step", ""))
-    is_http = not call.startswith((_RUN, _SQL, _MAIL, _FUNCTION, "POST stdio:"))
+    is_http = kind_of_entry(mark) in OVER_HTTP
+    shown = call.partition(" ")[2] if kind_of_entry(mark) is StepKind.COMMAND else call
     declaration = _declaration(mark, call)
     idempotent = declaration.replace("--record-repeatable", "--record-idempotent")
     ignore = 'If a value that differs does not tell calls apart, leave it out with @recorded(ignore="NAME"). '
     return {
-        "call": _SQL + mark["statement"] if "statement" in mark else call.removeprefix(_RUN),
+        "call": f"SQL {mark['statement']}" if "statement" in mark else shown,
         "step": step,
         "action": step.partition(": ")[2],
         "use": mark.get("use", "its outcome is not known"),
@@ -545,7 +546,7 @@ def _words(mark: Mark) -> dict[str, str]:
         "key": f", by its idempotency key {mark['key']}" if mark.get("key") and is_http else "",
         "declaration": declaration,
         "idempotent": f"If the server honours Idempotency-Key, {idempotent}. " if is_http else "",
-        "ignore": ignore if call.startswith(_FUNCTION) else "",
+        "ignore": ignore if kind_of_entry(mark) is StepKind.FUNCTION else "",
         "if_no_question": f" If that place never holds a question, {declaration}." if "place" in mark else "",
     }
 
@@ -553,11 +554,11 @@ def _words(mark: Mark) -> dict[str, str]:
 def _declaration(mark: Mark, call: str) -> str:
     """Returns how to declare that a call or a use may be repeated."""
     start = "start the sidecar with"
-    if call.startswith(_FUNCTION):
+    if kind_of_entry(mark) is StepKind.FUNCTION:
         return "decorate the function with @recorded(repeatable=True)"
     if "places" in mark or "place" in mark:
         return f"{start} {repeatable_option(mark['places'] if 'places' in mark else [mark['place']])}"
-    if call.startswith(_SQL):
+    if kind_of_entry(mark) is StepKind.SQL:
         database = _place_pattern(mark.get("database", "DATABASE"))
         if not (mark.get("reason") == "diverged" and "use" in mark):
             return f"{start} --record-repeatable {quoted(database)}"
@@ -570,7 +571,7 @@ def _declaration(mark: Mark, call: str) -> str:
 def _call_option(mark: Mark, call: str) -> str:
     """Returns the option for a request, a mail or a command. Labels have no secrets, and a command's is cut."""
     name = call.partition(" ")[2]
-    is_command = call.startswith(_RUN)
+    is_command = kind_of_entry(mark) is StepKind.COMMAND
     is_cut = is_command and len(name) >= _COMMAND_LABEL_MAX
     earlier = (each.partition(" (")[2].removesuffix(")") for each in mark.get("skipped", ()))
     varied = next(filter(None, (_with_changes_marked(call, each, is_cut=is_cut) for each in earlier)), "")
@@ -578,7 +579,7 @@ def _call_option(mark: Mark, call: str) -> str:
     if is_command:
         pieces = (re.sub(r"(\[[a-z]*)?\Z", _REDACTED, text, count=1) if is_cut else text).split(_REDACTED)
     else:
-        pieces = (text.partition("#")[0] if call.startswith(_MAIL) else text).split("*")
+        pieces = (text.partition("#")[0] if kind_of_entry(mark) is StepKind.MAIL else text).split("*")
     pattern = "@commands#" * is_command + "*".join(map(_glob, pieces))
     if varied:
         return f"--record-repeatable {quoted(pattern.replace(_CHANGED, '*'))}"
@@ -605,9 +606,9 @@ def _with_changes_marked(label: str, earlier: str, *, is_cut: bool) -> str:
     return "".join(one if one == other else _CHANGED for one, other in zip(new, old, strict=True))
 
 
-def avoided(call: str, database: str = "DATABASE") -> str:
+def avoided(call: str, database: str = "DATABASE", kind: StepKind | None = None) -> str:
     """Returns how to declare a call repeatable that differs in a re-run, from its label."""
-    return _declaration({"reason": "diverged", "database": database}, call)
+    return _declaration({"reason": "diverged", "database": database, "call": call, "kind": kind}, call)
 
 
 def repeatable_option(names: Iterable[str]) -> str:

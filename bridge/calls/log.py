@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
 
-from bridge.calls.identity.keys import COMMANDS, Effect
+from bridge.calls.identity.keys import Effect
 from bridge.calls.services.apis import MODELS, is_model_path
 from bridge.calls.spend import Cost, PriceList, Spend, cost_of
 from bridge.calls.stored.commands import result_in
@@ -17,6 +17,7 @@ from bridge.calls.stored.requests import StoredRequest, StoredRequests, diff
 from bridge.errors import BridgeError
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json, parse_stored
+from bridge.step_kinds import StepKind, kind_of_entry
 
 _UNREADABLE: Final = (BridgeError, AttributeError, TypeError, LookupError, ValueError)
 
@@ -67,6 +68,7 @@ class CallRow:
     miss: Json | None = None
     api: str = ""
     exit_status: int | None = None
+    kind: StepKind = StepKind.HTTP
 
     @property
     def step(self) -> str:
@@ -156,7 +158,7 @@ class CallLog:
             row.problem = f"answer not stored: {body['omitted']}" if "omitted" in body else body.get("reason", "")
             row.answer_at = entry.seq if phase == CallPhase.ANSWER else 0
             self._answers[entry.seq] = text
-            if row.target == COMMANDS:
+            if row.kind is StepKind.COMMAND:
                 row.status, row.exit_status = 0, found[0].status if (found := result_in(body)) else None
 
     def _metered(self, row: CallRow, entry: Entry, body: Mapping[str, Any]) -> CallRow:
@@ -169,12 +171,12 @@ class CallLog:
 
 def _begun(entry: Entry, body: Mapping[str, Any]) -> CallRow:
     is_held = body["phase"] == CallPhase.HELD
-    is_command = body["target"] == COMMANDS and body.get("effect") == Effect.REPEATABLE
+    is_command = kind_of_entry(body) is StepKind.COMMAND and body.get("effect") == Effect.REPEATABLE
     source = Source.HELD if is_held else Source.MISSED if "miss" in body else Source.LIVE
     return CallRow(
         entry.seq, body["call"], body["run"], entry.at, source, body["label"], body["target"],
         body.get("model", ""), body["api"] in MODELS if "api" in body else is_model_path(body["label"]),
         "effect" in body and not is_command, "" if is_command else body.get("idempotency_key", ""), entry.seq,
         problem=f"not sent: {body['reason']}" if is_held else "no answer", miss=body.get("miss"),
-        api=body.get("api", ""),
+        api=body.get("api", ""), kind=kind_of_entry(body),
     )  # fmt: skip

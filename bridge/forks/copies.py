@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from bridge.a2a.protocol.dialect import WORKING
 from bridge.a2a.reconciliation.shown import ShownOutput
-from bridge.calls.identity.keys import COMMANDS, Effect
+from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.ledger import (
     COMMANDS_FORMAT,
     FORMAT_ENTRY,
@@ -28,6 +28,7 @@ from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle.envelope import MessageKey, task_id
 from bridge.review import DONE
+from bridge.step_kinds import StepKind
 from bridge.steps.history import History
 from bridge.steps.kinds.value import READ_KINDS, DrawnValues
 from bridge.steps.model import Outcome
@@ -210,7 +211,7 @@ class Copy:
     def _formats(self, *, has_values: bool) -> Iterator[Draft]:
         if has_values or any(each.is_optional for each in self.kept.values()):
             yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT}))
-        if any(each.target == COMMANDS for each in self.kept.values()):
+        if any(each.kind is StepKind.COMMAND for each in self.kept.values()):
             yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": COMMANDS_FORMAT}))
         if any(each.get("format") == STORES_FORMAT for each in self._original.calls.values()):
             yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STORES_FORMAT}))

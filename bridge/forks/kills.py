@@ -13,9 +13,10 @@ from typing import Final, NamedTuple
 
 from bridge.advice import avoided, declared, repeatable_option
 from bridge.calls import drift
-from bridge.calls.identity.keys import COMMANDS, DATABASES, Call, differences, outline
+from bridge.calls.identity.keys import Call, differences, outline
 from bridge.calls.stored.requests import StoredRequest
 from bridge.forks.regression import Comparison, Expected, Match
+from bridge.step_kinds import StepKind, database_of
 from bridge.steps.history import History
 from bridge.steps.kinds.catalog import kind_of
 from bridge.steps.kinds.command import is_declared
@@ -134,7 +135,7 @@ class Kill(Comparison):
                 Fault(cause, f"if that text does not matter, list it in --record-masks; else {_STEADY}")
             )
         elif call.effect.guarded or self._is_guarded_command(found.recording):
-            declaration = avoided(call.label, call.target.removeprefix(DATABASES))
+            declaration = avoided(call.label, database_of(call.target), call.kind)
             self.cost.note_review(Fault(cause, f"{_STEADY}. Or, if a repeat does no harm, {declaration}"))
             self.note_difference(cause)
 
@@ -146,7 +147,11 @@ class Kill(Comparison):
 
     def _is_guarded_command(self, recording: Recording) -> bool:
         text = recording.label.partition(" ")[2]
-        return recording.target == COMMANDS and recording.effect.guarded and not is_declared(text, self.repeatable)
+        return (
+            recording.kind is StepKind.COMMAND
+            and recording.effect.guarded
+            and not is_declared(text, self.repeatable)
+        )
 
     def forget_skipped(self, *, has_checkpoint: bool) -> Expected | None:
         """Leaves out of ``expected`` what only the killed run has made. Returns the first effect among that."""

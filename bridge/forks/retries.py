@@ -13,12 +13,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from bridge.calls.identity.keys import COMMANDS, Effect
+from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.commands import result_in
 from bridge.calls.stored.ledger import CallPhase
 from bridge.forks.copies import Copy, Original
 from bridge.journal import Draft
 from bridge.jsontext import Json, without_members
+from bridge.step_kinds import StepKind
 from bridge.steps.model import Outcome
 from bridge.steps.records import Recording
 
@@ -68,7 +69,7 @@ class RetryCopy(Copy):
         if recording.outcome is not Outcome.ANSWERED:
             return recording.failed_at > 0 or recording.is_followed
         answer = self._original.calls.get(recording.answer_at, {})
-        ended = result_in(answer) if recording.target == COMMANDS else None
+        ended = result_in(answer) if recording.kind is StepKind.COMMAND else None
         is_error = answer.get("status", 0) >= _FIRST_ERROR or (ended is not None and ended[0].status != 0)
         return is_error and not self._original.may_have_happened(recording)
 

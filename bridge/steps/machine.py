@@ -500,7 +500,7 @@ class Machine:
     def _end_turn(self, request: Request, facts: Facts) -> do.Verdict:
         request.phase, self._began_ms = Phase.DONE, None
         entries = [
-            {"phase": CallPhase.UNUSED, "call": each.call, "label": each.label}
+            {"phase": CallPhase.UNUSED, "call": each.call, "label": each.label, "kind": each.kind}
             | {"idempotency_key": each.idempotency_key, "reason": UNKNOWN_EFFECT if each.hides_try else DIVERGED}
             for each in self._left_unused(request, facts)
         ]

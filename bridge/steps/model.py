@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from bridge.calls.identity.fresh import Fresh
 from bridge.calls.identity.keys import Effect
+from bridge.step_kinds import StepKind
 
 
 class Step(NamedTuple):
@@ -54,6 +55,7 @@ class Step(NamedTuple):
     has_cursor: bool = False
     keys_without: Callable[[Collection[str]], Collection[str]] | None = None
     parent: int = 0
+    kind: StepKind = StepKind.HTTP
 
 
 class Outcome(Enum):

@@ -32,6 +32,6 @@ class Playback(History):
 
 
 def outcome_of(api: Api, status: int, *, key_may_be_in_use: bool = False) -> Outcome:
-    """See ``kinds.StepKind.outcome``."""
+    """See ``kinds.KindRules.outcome``."""
     outcome = mcp.outcome if api is Api.MCP_CALL else http.outcome
     return outcome(status, key_may_be_in_use=key_may_be_in_use)

@@ -9,6 +9,7 @@ from typing import Any, Final
 from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, is_server_failure
 from bridge.jsontext import Json
+from bridge.step_kinds import StepKind, kind_of_entry
 from bridge.steps.model import Delivery, Ending, Outcome, Step
 
 HUNG_UP: Final = "the agent hung up"
@@ -122,6 +123,7 @@ class Recording:
     is_waived: bool = False
     is_optional: bool = False
     is_given_twice: bool = False
+    kind: StepKind = StepKind.HTTP
 
     @classmethod
     def of(cls, intent: Mapping[str, Any]) -> Recording:
@@ -156,6 +158,7 @@ class Recording:
             tries=intent.get("tries", 1),
             parent=intent.get("parent", 0),
             is_optional="optional" in intent,
+            kind=kind_of_entry(intent),
         )
 
     @property

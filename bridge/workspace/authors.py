@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from stat import S_IMODE
 
-from bridge.calls.identity.keys import COMMANDS
+from bridge.step_kinds import StepKind, kind_of_target
 from bridge.workspace.git import is_bookkeeping, is_stored
 from bridge.workspace.history import TICK_MS, History, Wait
 from bridge.workspace.tree import Node, Tree, differing, escaped, is_directory, is_git_data, same
@@ -41,7 +41,11 @@ def alive_until(history: History, sign_ns: int) -> int:
     A command that was interrupted may have been writing right until its end, which came between two heartbeats.
     """
     run = max((each.run for each in history.points.values()), default=0)
-    points = (each for each in history.points.values() if each.run == run and each.target == COMMANDS)
+    points = (
+        each
+        for each in history.points.values()
+        if each.run == run and kind_of_target(each.target) is StepKind.COMMAND
+    )
     return sign_ns + COMMAND_SLACK_NS if sign_ns and any(not each.ended_at for each in points) else sign_ns
 
 

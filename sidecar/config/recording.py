@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Literal
 from urllib.parse import urlsplit
 
-from bridge.calls.identity.keys import COMMANDS, DATABASES, FUNCTIONS, MASKS, CallRules
+from bridge.calls.identity.keys import MASKS, CallRules
+from bridge.step_kinds import StepKind, kind_of_target
 from bridge.steps.kinds.transaction import declared_form, is_declared
 from sidecar.config.options import authority, is_loopback, option, plain_url
 from sidecar.errors import ConfigError
@@ -176,7 +177,7 @@ class RecordOptions:
         """
         if self.answer_bytes_max > ANSWER_BYTES_LIMIT:
             raise ConfigError("record.answer_bytes_max is above 8MiB", "lower it")
-        if any(each.startswith("stdio:") for each in _targets(self.idempotent)):
+        if any(kind_of_target(each) is StepKind.STDIO for each in _targets(self.idempotent)):
             raise ConfigError(
                 "record.idempotent names an MCP server over stdio, which gets no Idempotency-Key",
                 "list its tools in record.repeatable if they are safe to repeat",
@@ -209,7 +210,7 @@ class RecordOptions:
 
         def matches(target: str) -> bool:
             named = any(fnmatchcase(each, target) or fnmatchcase(target, each) for each in known)
-            return named or target.startswith("stdio:")
+            return named or kind_of_target(target) is StepKind.STDIO
 
         # A file or an address with a port may be one that the agent uses without a recording.
         repeatable = (each for each in self.repeatable.split(",") if not re.fullmatch(r"/.*|[^/]*:\d+", each))
@@ -255,12 +256,13 @@ class RecordOptions:
 
     def covers(self, target: str, *, every_host: bool) -> bool:
         """Returns whether a route or a host is recorded. A stdio server or a function always is."""
-        if target in self.upstreams() or target.startswith("stdio:") or target == FUNCTIONS:
+        kind = kind_of_target(target)
+        if target in self.upstreams() or kind in (StepKind.STDIO, StepKind.FUNCTION):
             return True
-        if target.startswith(DATABASES):
+        if kind is StepKind.SQL:
             places = [name for each in self.except_hosts.split(",") for name in _places(each)]
             return every_host and not is_declared(target, places)
-        if target == COMMANDS:
+        if kind is StepKind.COMMAND:
             return every_host and self.commands != "off"
         address = urlsplit(f"//{target}")
         name, ports = address.hostname or "", [address.port] if address.port else [80, 443]

@@ -10,12 +10,12 @@ from itertools import islice, takewhile
 
 from bridge.calls.content.prompts import Message, pretty, prompt_of, reply_of, settings_of
 from bridge.calls.content.streams import events_of
-from bridge.calls.identity.keys import COMMANDS, DATABASES
 from bridge.calls.log import CallLog, CallRow, Source
 from bridge.calls.stored.commands import ending, result_in
 from bridge.calls.stored.ledger import content_of, step_of
 from bridge.calls.stored.requests import StoredRequest
 from bridge.journal import Entry
+from bridge.step_kinds import StepKind
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, NoSuchTask, read_journal, resolve
 from sidecar.ops.timeline import difference
@@ -40,9 +40,13 @@ def call_log(entries: Iterable[Entry]) -> CallLog:
 
 
 def _why_not_stored(log: CallLog, row: CallRow) -> str:
-    if row.target.startswith(DATABASES):
+    if row.kind is StepKind.SQL:
         return "the values of a statement are never stored"
-    return "not stored for this call" if row.target == COMMANDS or any(map(log.request, log.rows)) else _NOT_STORED
+    return (
+        "not stored for this call"
+        if row.kind is StepKind.COMMAND or any(map(log.request, log.rows))
+        else _NOT_STORED
+    )
 
 
 def _continues(new: Message, old: Message) -> bool:
@@ -105,11 +109,11 @@ class CallView:
     @cached_property
     def result(self) -> str:
         """The answer's body, an MCP tool's result, or a command's output."""
-        if self.row.target == COMMANDS and (found := result_in(self._answer)):
+        if self.row.kind is StepKind.COMMAND and (found := result_in(self._answer)):
             return found[1].decode(errors="replace")
         with suppress(LookupError, TypeError):
             last = self._events[-1]
-            if "#" in self.row.label and isinstance(last, dict) and "jsonrpc" in last:
+            if self.row.kind in (StepKind.MCP, StepKind.STDIO) and isinstance(last, dict) and "jsonrpc" in last:
                 parts = (pretty(each.get("text", each)) for each in last["result"]["content"])
                 return "\n".join(parts) or pretty(last["result"])
         try:

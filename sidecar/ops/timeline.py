@@ -16,7 +16,6 @@ from bridge.a2a.protocol import dialect
 from bridge.a2a.protocol.extension import ASKED_AGAIN, DISPLACED_FILES
 from bridge.a2a.reconciliation.notices import describe_restored
 from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
-from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.log import CallLog, Source
 from bridge.calls.stored.commands import ending, result_in
 from bridge.calls.stored.ledger import REVIEW_ENTRY, step_of
@@ -26,6 +25,7 @@ from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
 from bridge.lifecycle.handoff import attempts_delta
 from bridge.lifecycle.push import PUSHES
+from bridge.step_kinds import StepKind, kind_of_entry
 from bridge.workspace.history import History
 from bridge.workspace.steps import steps
 from bridge.workspace.tree import listed, unescaped
@@ -317,8 +317,8 @@ def file_steps(entries: Sequence[Entry]) -> list[Json]:
 def command_steps(entries: Sequence[Entry]) -> list[Json]:
     """Returns each command that a task has run, with its end and its output."""
     log, found = CallLog(entries, lambda *_: None), list[Json]()
-    for row in (each for each in log.rows if each.target == COMMANDS and each.source is not Source.REPLAYED):
-        step = {"step": row.step, "command": row.label.removeprefix("RUN "), "end": row.problem or "encrypted"}
+    for row in (each for each in log.rows if each.kind is StepKind.COMMAND and each.source is not Source.REPLAYED):
+        step = {"step": row.step, "command": row.label.partition(" ")[2], "end": row.problem or "encrypted"}
         if row.exit_status is not None and (result := result_in(log.answer(row))):
             step |= {"end": ending(row.exit_status), "output": result[1].decode(errors="replace")}
         found.append(step)
@@ -338,7 +338,7 @@ def _call(body: Json) -> str:
         return visible(_ABOUT_FILES[body["phase"]](body), _CALL_MAX)
     phrases = ["copied:" * ("copied" in body), step_of(body["call"]), body["phase"], body.get("label")]
     phrases += (body.get("status"), body.get("reason"), "(withheld)" * ("withheld" in body))
-    if "effect" in body and body.get("target") != COMMANDS:
+    if "effect" in body and kind_of_entry(body) is not StepKind.COMMAND:
         phrases.append(f"(effect, key {body['idempotency_key']})")
     phrases += (body.get("task"), body.get("state"))
     if "origin" in body:

@@ -10,6 +10,7 @@ from typing import NoReturn
 
 from bridge.calls.identity.keys import Call
 from bridge.forks.regression import Comparison
+from bridge.step_kinds import StepKind
 from bridge.steps.kinds.value import Report
 from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, single_chunk
 from sidecar.proxy.recorder import JournalRecorder
@@ -49,7 +50,7 @@ class OfflineRecorder(JournalRecorder):
     async def _forward_session_call(
         self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
     ) -> None:
-        if not call.target.startswith("stdio:"):
+        if call.kind is not StepKind.STDIO:
             self._turn_away(call, "handshakes, token requests and telemetry are never recorded")
         await super()._forward_session_call(call, request, headers, send, reply)
 

@@ -7,18 +7,18 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from http import HTTPStatus
 
-from bridge.advice import CREDENTIALS, ENVIRONMENT, SERVER_ARGUMENTS
 from bridge.calls import drift
-from bridge.calls.identity.keys import COMMANDS, DATABASES, Call, Effect, differences, outline
+from bridge.calls.identity.keys import COMMANDS, Call, Effect, differences, outline
 from bridge.calls.spend import is_paid_for, job_of, model_of
 from bridge.calls.stored.ledger import step_of
 from bridge.calls.stored.requests import StoredRequest
 from bridge.calls.stored.storage import fits_request
 from bridge.jsontext import object_at
+from bridge.step_kinds import StepKind
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps.kinds import model, transaction
-from bridge.steps.kinds.catalog import kind_of
+from bridge.steps.kinds.catalog import KINDS, kind_of
 from bridge.steps.machine import explained
 from bridge.steps.model import Ending, Outcome
 from bridge.steps.records import Recording
@@ -285,9 +285,7 @@ class StepCall:
         call, compared = self._call, []
         for each in candidates:
             paths = differences((await self._journal.read(each.call)).get("outline", {}), call)
-            compared.append(
-                (paths + ([] if each.has_caller_of(self._step) else [_caller_place(call.target)]), each)
-            )
+            compared.append((paths + ([] if each.has_caller_of(self._step) else [KINDS[call.kind].caller]), each))
         if not compared:
             return None
         paths, nearest = min(compared, key=lambda each: len(each[0]))
@@ -305,7 +303,7 @@ class StepCall:
             return f"the re-run makes {call.label} where an earlier run made {nearest.label} ({step})"
         old = (await self._journal.requests()).get(nearest.call)
         ignored = [*self._history.varying, *call.fresh.varying]
-        words = transaction.in_words(object_at(call.body), paths) if call.target.startswith(DATABASES) else ""
+        words = transaction.in_words(object_at(call.body), paths) if call.kind is StepKind.SQL else ""
         words = words or drift.in_words(old, self._stored_request(), call.api, paths, ignored)
         return f"{call.label} is not as in {step}: {words}"
 
@@ -383,8 +381,3 @@ class StepCall:
             encoding = self._headers.get("content-encoding", "")
             data = decoded(data, encoding, config.front.request_bytes_max) or data
         return self._run.requests.redacted(call, request.path, self._headers, data)
-
-
-def _caller_place(target: str) -> str:
-    """Returns what the ``caller_keys`` of a call to a target stand for."""
-    return SERVER_ARGUMENTS if target.startswith("stdio:") else ENVIRONMENT if target == COMMANDS else CREDENTIALS

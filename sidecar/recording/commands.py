@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from bridge.calls.identity.keys import COMMANDS, Effect
 from bridge.calls.stored.commands import result_in
 from bridge.calls.stored.ledger import COMMANDS_FORMAT, CallPhase, content_of
+from bridge.step_kinds import StepKind, kind_of_entry
 from bridge.steps.history import History
 from bridge.steps.kinds.command import PROCESSES
 from bridge.steps.model import Step
@@ -177,7 +178,7 @@ class RunCommands:
         """
         if self._writes_again is None:
             found = self.may_be_bypassed or (journal.ledger is not None and journal.ledger.has_written)
-            for each in [taken, *(each for each in history.unused.values() if each.target == COMMANDS)]:
+            for each in [taken, *(each for each in history.unused.values() if each.kind is StepKind.COMMAND)]:
                 ended = result_in(await journal.read(each.answer_at)) if each.answer_at and not found else None
                 if ended is None or ended[0].has_more or ended[0].is_running:
                     found = True
@@ -198,7 +199,7 @@ class RunCommands:
                 async for _, body in journal.calls(CallPhase.LEFT, CallPhase.INTENT):
                     gone.update(map(tuple, body.get("gone", ())))
                     self._late.update(body.get("late", ()))
-                    if body.get("target") == COMMANDS:  # it has been run again
+                    if "target" in body and kind_of_entry(body) is StepKind.COMMAND:  # it has been run again
                         gone = {each for each in gone if each[0] != body["call"]}
                 self._gone = gone
         return self._gone, self._late
@@ -213,7 +214,9 @@ async def note_unrecorded(journal: CallJournal, use: str) -> None:
     run = journal.run
     journal.require_format(COMMANDS_FORMAT)
     position = journal.next_position
-    step = Step(COMMANDS, "RUN (not recorded)", Effect.ONCE, key := f"unrecorded:{position}", key)
+    step = Step(
+        COMMANDS, "RUN (not recorded)", Effect.ONCE, key := f"unrecorded:{position}", key, kind=StepKind.COMMAND
+    )
     journal.append(History(run.number).intent(run.task, position, step, "", None) | {"outline": {}, "use": use})
     failure = {"phase": CallPhase.FAILED, "call": position, "reason": "not recorded", "unknown": True}
     await journal.committed(journal.append(failure))

@@ -9,17 +9,14 @@ from contextlib import suppress
 from copy import deepcopy
 from http import HTTPStatus
 
-from bridge.calls.identity.keys import COMMANDS, DATABASES, Call
-from bridge.calls.services.apis import Api
+from bridge.calls.identity.keys import Call
 from bridge.calls.services.children import Progress
 from bridge.calls.spend import Spend, unmetered
 from bridge.calls.stored.ledger import (
-    COMMANDS_FORMAT,
     FORMAT,
     FORMAT_ENTRY,
     GATE_FORMAT,
     STEPS_FORMAT,
-    STORES_FORMAT,
     CallLedger,
     CallPhase,
     step_of,
@@ -31,6 +28,7 @@ from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.push import Outbox, children_body
 from bridge.lifecycle.states import TRANSITIONS
 from bridge.steps.history import READ_KINDS, History
+from bridge.steps.kinds.catalog import KINDS
 from sidecar.errors import SecretUnreadable, SidecarError
 from sidecar.ports import EntryReader, Sealer
 from sidecar.records import Json
@@ -230,10 +228,8 @@ class CallJournal:
         position = self.append(intent)
         if "child" in intent:
             self.run.on_children()
-        if call.api is Api.MAIL or call.target.startswith(DATABASES):
-            return self.require_format(STORES_FORMAT) or position
-        if call.target == COMMANDS:
-            return self.require_format(COMMANDS_FORMAT) or position
+        if number := KINDS[call.kind].format:
+            return self.require_format(number) or position
         if "optional" in intent:
             return self.require_format(STEPS_FORMAT) or position
         return self.require_format() or position if needs_format_2(call, intent) else position

@@ -18,17 +18,19 @@ from hashlib import sha256
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
+from bridge import step_kinds
 from bridge.calls.content.answers import without_ids
 from bridge.calls.content.lenient import parse_leniently
 from bridge.calls.identity import headers as known_headers
 from bridge.calls.identity.credentials import cookies_of, identity_of, is_credential, is_secret_header, shown_path
 from bridge.calls.identity.fresh import FRESH_HEADER, Fresh, masked, masked_metadata
 from bridge.calls.identity.volatile import steady_body, steady_headers
-from bridge.calls.services.apis import MODELS, UNJOURNALLED, Api, classify, is_mcp_list
+from bridge.calls.services.apis import EXEMPTIONS, MODELS, UNJOURNALLED, Api, classify, is_mcp_list
 from bridge.calls.services.children import ChildMessage, subscribed_task
 from bridge.canonical import canonical, canonical_items
 from bridge.errors import MalformedJson
 from bridge.jsontext import Json, object_at, parse
+from bridge.step_kinds import StepKind, kind_of_target
 
 MASKS: Final = {
     "uuid": r"[0-9a-fA-F]{8}(?:-?[0-9a-fA-F]{4}){3}-?[0-9a-fA-F]{12}",
@@ -39,13 +41,12 @@ MASKS: Final = {
 }
 """The predefined masks, by their names in ``record.masks``."""
 
-FUNCTIONS: Final = "@recorded"
-"""The target of the calls to the agent's ``@recorded`` functions. No route or host can have this name."""
-COMMANDS: Final = "@commands"
-"""The target of the programs that the agent starts."""
-DATABASES: Final = "sql:"
-"""Begins the target of a database, which goes on with a file's path or with ``HOST:PORT/NAME``."""
+FUNCTIONS, COMMANDS, DATABASES = step_kinds.FUNCTIONS, step_kinds.COMMANDS, step_kinds.DATABASES
 
+_KINDS: Final = dict.fromkeys(MODELS, StepKind.MODEL) | {
+    Api.MCP_CALL: StepKind.MCP,
+    Api.A2A_MESSAGE: StepKind.CHILD,
+}
 _KEYED_HEADERS: Final = ("range", "soapaction", "x-amz-target", "x-http-method-override")
 """The headers that the key itself covers. Changing them would change the keys of stored recordings."""
 _PRESIGNED = re.compile(r"x-(amz|goog)-(signature|date|expires|security-token|signedheaders)", re.IGNORECASE)
@@ -158,6 +159,7 @@ class Call:
     private: Collection[str] = ()
     verbatim: Call | None = field(default=None, repr=False)
     parent: int = 0
+    kind: StepKind = StepKind.HTTP
 
     @property
     def message_ids(self) -> tuple[str, ...]:
@@ -183,6 +185,11 @@ class Call:
     def is_unjournalled(self) -> bool:
         """Whether the call belongs to a process and not to a task: a handshake, a token request or telemetry."""
         return self.api in UNJOURNALLED
+
+    @property
+    def exemption(self) -> str:
+        """The name of the rule by which the call is no step, or "" if there is none."""
+        return EXEMPTIONS.get(self.api, "")
 
     @property
     def is_optional(self) -> bool:
@@ -305,6 +312,7 @@ def _described(  # noqa: PLR0913
         is_subscription=subscribes,
         credentials=credentials,
         context=context,
+        kind=kind_of_target(target) or _KINDS.get(api, StepKind.HTTP),
     )
     return _with_loose_keys(call)
 

@@ -49,7 +49,9 @@ class Api(StrEnum):
 MODELS: Final = frozenset(
     {Api.OPENAI_CHAT, Api.OPENAI_RESPONSES, Api.ANTHROPIC, Api.GEMINI, Api.GEMINI_STREAM, Api.MODEL}
 )
-UNJOURNALLED: Final = frozenset({Api.MCP_SESSION, Api.TELEMETRY, Api.CREDENTIAL})
+EXEMPTIONS: Final = {Api.MCP_SESSION: "mcp-session", Api.TELEMETRY: "telemetry", Api.CREDENTIAL: "token-request"}
+"""The requests that are assumed to be harmless when a re-run repeats them, each with the name of that rule."""
+UNJOURNALLED: Final = frozenset(EXEMPTIONS)
 
 
 class Classified(NamedTuple):

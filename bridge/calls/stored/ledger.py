@@ -7,7 +7,7 @@ may hold a secret are encrypted together in ``sealed``.
   the same call. If the agent gave that call up, or it may have happened, the retry is a new call, which
   ``replaces`` it. With ``origin``, the effect may be another task's, and is in the journal of each task that may
   have made it. Its ``request`` is described in ``requests``. With ``optional``, a re-run need not make it.
-  ``bridge.steps.deploys`` describes ``deploy`` and ``outdated``.
+  ``bridge.steps.deploys`` describes ``deploy`` and ``outdated``, and ``bridge.step_kinds`` its ``kind``.
 - ``held``: the call was not sent, and waits for an operator.
 - ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
   its content is complete is stored ``again`` at its end.
@@ -52,10 +52,10 @@ from enum import StrEnum
 from typing import Any, Final
 
 from bridge.advice import described
-from bridge.calls.identity.keys import DATABASES
 from bridge.calls.services.children import Progress
 from bridge.errors import FormatNewer
 from bridge.jsontext import Json
+from bridge.step_kinds import OVER_HTTP, database_of
 
 UNKNOWN_EFFECT: Final = "unknown_effect"
 DIVERGED: Final = "diverged"
@@ -426,6 +426,8 @@ def _mark(step: str, body: Mapping[str, Any]) -> Json:
     mark = {"step": step, "call": body["label"], "key": body.get("idempotency_key", ""), "reason": reason}
     if body.get("miss", {}).get("paths"):
         mark["differs"] = body["miss"]["paths"]
-    if body.get("target", "").startswith(DATABASES):
-        mark["database"] = body["target"].removeprefix(DATABASES)
+    if "kind" in body and body["kind"] not in OVER_HTTP:
+        mark["kind"] = body["kind"]
+    if database := database_of(body.get("target", "")):
+        mark["database"] = database
     return mark | {name: body[name] for name in ("skipped", "use", "statement", "place") if name in body}

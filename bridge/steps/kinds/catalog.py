@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Final, NamedTuple, Protocol
 
-from bridge.calls.identity.keys import COMMANDS, DATABASES, FUNCTIONS, Call
-from bridge.calls.services.apis import MODELS, Api
+from bridge.advice import CREDENTIALS, ENVIRONMENT, SERVER_ARGUMENTS
+from bridge.calls.identity.keys import Call
+from bridge.calls.stored.ledger import COMMANDS_FORMAT, STORES_FORMAT
 from bridge.jsontext import Json
+from bridge.step_kinds import StepKind
 from bridge.steps.kinds import child, command, function, http, mcp, model, transaction
 from bridge.steps.model import Outcome, Step
 
 
-class StepKind(Protocol):
+class KindRules(Protocol):
     """A module that describes one kind of step.
 
     Attributes:
@@ -38,14 +40,33 @@ class StepKind(Protocol):
         ...
 
 
-def kind_of(call: Call) -> StepKind:
-    """Returns the kind of a call."""
-    if call.target in (FUNCTIONS, COMMANDS):
-        return function if call.target == FUNCTIONS else command
-    if call.target.startswith(DATABASES):
-        return transaction
-    if call.child is not None:
-        return child
-    if call.api in MODELS:
-        return model
-    return mcp if call.api is Api.MCP_CALL else http
+class Row(NamedTuple):
+    """One kind of step.
+
+    Attributes:
+        format: the format of a task with such a step, which keeps older sidecars from repeating it; or 0.
+        caller: tells an operator what its ``caller_keys`` stand for.
+    """
+
+    rules: KindRules
+    format: int = 0
+    caller: str = CREDENTIALS
+
+
+KINDS: Final = {
+    StepKind.HTTP: Row(http),
+    StepKind.MODEL: Row(model),
+    StepKind.MCP: Row(mcp),
+    StepKind.CHILD: Row(child),
+    StepKind.STDIO: Row(mcp, caller=SERVER_ARGUMENTS),
+    StepKind.FUNCTION: Row(function),
+    StepKind.COMMAND: Row(command, COMMANDS_FORMAT, ENVIRONMENT),
+    StepKind.SQL: Row(transaction, STORES_FORMAT),
+    StepKind.MAIL: Row(http, STORES_FORMAT),
+}
+"""A failed connection has no request, and so no row."""
+
+
+def kind_of(call: Call) -> KindRules:
+    """Returns the rules of a call's kind."""
+    return KINDS[call.kind].rules

@@ -18,12 +18,12 @@ outcome = http.outcome
 
 
 def describe(call: Call) -> Step:
-    """See ``StepKind.describe``."""
+    """See ``KindRules.describe``."""
     step = http.describe(call)
     return step._replace(message_ids=call.message_ids, has_fresh_context=call.has_fresh_context, reattaches=True)
 
 
 def render(call: Call, result: object) -> Json:
-    """See ``StepKind.render``."""
+    """See ``KindRules.render``."""
     assert call.child is not None
     return call.child.operator_answer(next(iter(request_ids(call.body)), None), result)

@@ -109,7 +109,7 @@ def _below(root: str, expression: str) -> str:
 
 
 def render(call: Call, result: object) -> Json:  # noqa: ARG001
-    """See ``StepKind.render``. The command has succeeded, and the operator's text is its output."""
+    """See ``KindRules.render``. The command has succeeded, and the operator's text is its output."""
     text = "" if result is None else result if isinstance(result, str) else json.dumps(result)
     output = text.encode(errors="replace")
     body = Result(chunks=[[1, len(output)]], saved=True).body(output)

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from bridge.calls.identity.keys import Effect
 from bridge.jsontext import Json
+from bridge.step_kinds import StepKind
 from bridge.steps.history import History
 from bridge.steps.model import Ending, Step
 
 
 def describe(target: str) -> Step:
     """Returns the step of connecting to a target."""
-    return Step(target, f"CONNECT {target}", Effect.NONE, key := f"connect:{target}", key)
+    return Step(
+        target, f"CONNECT {target}", Effect.NONE, key := f"connect:{target}", key, kind=StepKind.CONNECTION
+    )
 
 
 def failure(*, timed_out: bool) -> Json:

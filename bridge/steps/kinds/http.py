@@ -18,21 +18,21 @@ _KEY_IN_USE: Final = frozenset({409, 423})
 
 
 def describe(call: Call) -> Step:
-    """See ``StepKind.describe``."""
+    """See ``KindRules.describe``."""
     return Step(
         call.target, call.label, call.effect, call.key, call.masked_key, call.other_keys, call.header_keys,
         call.caller_keys, call.own_key, call.session, fresh=call.fresh, is_retry=call.is_retry,
-        keys_without=call.keys_without, parent=call.parent,
+        keys_without=call.keys_without, parent=call.parent, kind=call.kind,
     )  # fmt: skip
 
 
 def outcome(status: int, *, key_may_be_in_use: bool = False) -> Outcome:
-    """See ``StepKind.outcome``. A refusal that would be the same the next time, such as 404, is an answer."""
+    """See ``KindRules.outcome``. A refusal that would be the same the next time, such as 404, is an answer."""
     if is_server_failure(status) or (key_may_be_in_use and status in _KEY_IN_USE):
         return Outcome.UNKNOWN
     return Outcome.FAILED if status in _TRANSIENT or status >= 500 else Outcome.ANSWERED
 
 
 def render(call: Call, result: object) -> Json:
-    """See ``StepKind.render``."""
+    """See ``KindRules.render``."""
     return operator_answer(call.api, result)

@@ -14,6 +14,7 @@ from bridge.calls.identity.fresh import FRESH_HEADER
 from bridge.calls.identity.keys import Call, CallContext, CallRules, Effect
 from bridge.calls.services.apis import Api
 from bridge.jsontext import Json
+from bridge.step_kinds import StepKind
 
 SEND: Final = "mail"
 """The operation that is an effect. The others are ``connect``, ``starttls`` and ``login``."""
@@ -36,7 +37,7 @@ def identify(target: str, call: Json, rules: CallRules, context: CallContext) ->
         rules=CallRules(repeatable=rules.repeatable), context=context,
     )  # fmt: skip
     effect = found.effect if call["name"] == SEND else Effect.NONE
-    return replace(found, label=f"SMTP {target}#{call['name']}", api=Api.MAIL, effect=effect)
+    return replace(found, label=f"SMTP {target}#{call['name']}", api=Api.MAIL, effect=effect, kind=StepKind.MAIL)
 
 
 def status_of(outcome: Json, *, was_handed_over: bool) -> int:

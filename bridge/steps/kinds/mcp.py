@@ -14,13 +14,13 @@ render = http.render
 
 
 def describe(call: Call) -> Step:
-    """See ``StepKind.describe``."""
+    """See ``KindRules.describe``."""
     has_cursor = call.is_optional and object_at(call.body, "params").get("cursor") is not None
     return http.describe(call)._replace(is_optional=call.is_optional, has_cursor=has_cursor)
 
 
 def outcome(status: int, *, key_may_be_in_use: bool = False) -> Outcome:
-    """See ``StepKind.outcome``. A tool's errors have status 200, so any other error is about the session."""
+    """See ``KindRules.outcome``. A tool's errors have status 200, so any other error is about the session."""
     found = http.outcome(status, key_may_be_in_use=key_may_be_in_use)
     return Outcome.FAILED if found is Outcome.ANSWERED and status >= 400 else found
 

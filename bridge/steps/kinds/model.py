@@ -19,7 +19,7 @@ outcome, render = http.outcome, http.render
 
 
 def describe(call: Call) -> Step:
-    """See ``StepKind.describe``."""
+    """See ``KindRules.describe``."""
     return http.describe(call)._replace(is_paid=True)
 
 

@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 from bridge.a2a.protocol import dialect
 from bridge.a2a.task.journal_fold import OF_CLIENTS, message_of
-from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.services.apis import is_model_path
 from bridge.calls.stored.ledger import CallPhase
 from bridge.consensus.lease import Evidence
@@ -26,6 +25,7 @@ from bridge.lifecycle.attempts import OPERATOR, PLANNED
 from bridge.lifecycle.handoff import attempts_delta
 from bridge.lifecycle.states import FINAL, TRANSITIONS, State
 from bridge.review import DONE
+from bridge.step_kinds import StepKind, kind_of_entry
 from sidecar.records import Json
 
 UNREADABLE = (BridgeError, AttributeError, TypeError, KeyError, ValueError, IndexError)
@@ -224,7 +224,7 @@ class History:
     def _call(self, entry: Entry, body: Json) -> None:
         phase, tokens = "" if "copied" in body else body["phase"], sum(body.get("usage") or ())
         if phase == CallPhase.INTENT:
-            is_effect = "effect" in body and body.get("target") != COMMANDS
+            is_effect = "effect" in body and kind_of_entry(body) is not StepKind.COMMAND
             self._calls[body["call"]] = {"label": body["label"], "effect": is_effect}
         elif phase == CallPhase.EFFECT:
             self._calls[body["call"]]["effect"] = True

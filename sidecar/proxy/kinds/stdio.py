@@ -26,6 +26,7 @@ from http import HTTPStatus
 from typing import Any
 
 from bridge.calls.identity.headers import SESSION_HEADER
+from bridge.step_kinds import STDIO_SERVERS
 from bridge.steps.kinds import mcp
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.messages import Recorder, Request, Response, UpstreamFailed, single_chunk
@@ -93,7 +94,7 @@ class _Relay:
 
     @property
     def target(self) -> str:
-        return "stdio:" + re.sub(r"[^a-z0-9._-]+", "-", self.name.lower())[:64]
+        return STDIO_SERVERS + re.sub(r"[^a-z0-9._-]+", "-", self.name.lower())[:64]
 
     def write(self, kind: bytes, line: bytes = b"") -> None:
         if not self.writer.is_closing():

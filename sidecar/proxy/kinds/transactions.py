@@ -41,6 +41,7 @@ from bridge.calls.services.apis import Api
 from bridge.calls.stored.ledger import DIVERGED, STORES_FORMAT, CallPhase
 from bridge.journal import Kind
 from bridge.jsontext import write
+from bridge.step_kinds import StepKind
 from bridge.steps.kinds import transaction
 from bridge.steps.kinds.transaction import Transaction, Transactions
 from bridge.steps.machine import EFFECT_WAIT_MS
@@ -199,7 +200,7 @@ class RunTransactions:
                 run.note_miss(f"{label}: {reason}")
             raise CallRefused("not_recorded", reason)
         journal.require_format(STORES_FORMAT)
-        step = Step(target, label, Effect.NONE, key := f"held:{journal.next_position}", key)
+        step = Step(target, label, Effect.NONE, key := f"held:{journal.next_position}", key, kind=StepKind.SQL)
         intent = history.intent(run.task, journal.next_position, step, "", None)
         intent |= transaction.statement_member(request["summary"])
         journal.append(intent | {"phase": CallPhase.HELD, "reason": DIVERGED, "use": reason, "outline": {}})

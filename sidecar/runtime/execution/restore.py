@@ -22,12 +22,12 @@ from bridge.a2a.turns import repeats, shared_history
 from bridge.a2a.turns.conversation import TaskTurns, Transcript, with_transcript
 from bridge.a2a.turns.repeats import TaskRecord
 from bridge.a2a.turns.shared_history import Sample, Served
-from bridge.calls.identity.keys import DATABASES
 from bridge.calls.stored.ledger import FORMAT_ENTRY, STORES_FORMAT
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.review import DONE
 from bridge.run.state import Request
+from bridge.step_kinds import database_of
 from sidecar.errors import AgentUnavailable, StoreError
 from sidecar.ports import EntryReader, KeyValue
 from sidecar.records import Caller, Json, TaskView
@@ -531,7 +531,7 @@ class ConversationRestorer:
             return _Replayed()
         ledgers = (handoff.calls, *(each.calls for each in records))
         has_uses = any(repeats.unrecorded_uses(each, self._repeatable, is_hooked=True) for each in ledgers)
-        has_rows = any(target.startswith(DATABASES) for each in records for target in each.calls.affected)
+        has_rows = any(database_of(target) for each in records for target in each.calls.affected)
         if has_uses or has_rows or not all(each.is_hooked for each in records):
             last = (await self._turns(records[-1].task_id)).turns[-1].params["message"] if records else {}
             self._expected = Sample.of(last, last.get("parts"))

@@ -10,8 +10,9 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from bridge.calls.identity.keys import COMMANDS, Call
+from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODELS
+from bridge.step_kinds import StepKind
 from bridge.steps.kinds.catalog import kind_of
 from bridge.workspace import ignored
 from bridge.workspace.git import is_bookkeeping
@@ -171,7 +172,7 @@ class RunFiles:
         async with self.held() as (files, replay):
             history = self._journal.history
             point, is_tool = history.points.get(recorded), role_of(call) == TOOL
-            if call.target != COMMANDS:
+            if call.kind is not StepKind.COMMAND:
                 await self._check_left(call, recorded, files)
             if point is not None and point.run == self._journal.owned.handoff.attempts:
                 pass  # the call has changed the files itself

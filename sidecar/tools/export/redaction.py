@@ -15,7 +15,7 @@ from typing import Any
 from bridge.calls.content.streams import decoded as parsed
 from bridge.calls.identity import keys
 from bridge.calls.identity.credentials import REDACTED
-from bridge.calls.services.apis import MODELS, Api
+from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.commands import Result
 from bridge.calls.stored.ledger import CallPhase, content_members, content_of, step_of
 from bridge.calls.stored.requests import RequestWriter, StoredRequest, StoredRequests
@@ -24,6 +24,7 @@ from bridge.forks.secrets import UNKNOWN, StandIns, kind_of_member, random_value
 from bridge.journal import CONTENT_BEGINS, REDACTION, Draft, Entry, Kind, chain, tip_of
 from bridge.jsontext import Json, object_at, parse_stored, write
 from bridge.lifecycle.envelope import digest_of_message, handoff_id
+from bridge.step_kinds import StepKind, kind_of_entry
 from bridge.workspace.history import chunks_of, content_body
 from bridge.workspace.tree import from_row
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
@@ -269,7 +270,7 @@ class Redaction:
                 self._secrets.add(value, UNKNOWN)
 
     def _content(self, content: bytes, content_type: str, intent: Json) -> bytes:
-        if intent.get("target") == keys.COMMANDS and content.startswith(b"{") and b"\n" in content:
+        if kind_of_entry(intent) is StepKind.COMMAND and content.startswith(b"{") and b"\n" in content:
             result, output, files = Result.parse(content)
             new = edited(output, self._edit)
             pieces = split_like([bytes(size) for _, size in result.chunks], new) if result.chunks else []
@@ -380,12 +381,8 @@ class Redaction:
 
 
 def _kind_of(intent: Json) -> str:
-    target = intent.get("target", "")
-    kinds = {
-        "command": target == keys.COMMANDS, "SQL": target.startswith(keys.DATABASES),
-        "mail": intent.get("api") == Api.MAIL, "prompt": intent.get("api") in MODELS,
-    }  # fmt: skip
-    return next((name for name, holds in kinds.items() if holds), "request")
+    words = {StepKind.COMMAND: "command", StepKind.SQL: "SQL", StepKind.MAIL: "mail", StepKind.MODEL: "prompt"}
+    return words.get(kind_of_entry(intent), "request")
 
 
 def _streamed_texts(entries: Sequence[Entry], bodies: Sequence[Json]) -> dict[tuple[str, object], list[Json]]:

@@ -12,10 +12,10 @@ from pathlib import Path
 
 from bridge.a2a.turns.repeats import DRIVER, is_declared, unrecorded_uses
 from bridge.advice import quoted
-from bridge.calls.identity.keys import DATABASES
 from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.journal import Kind
 from bridge.protection import settings_directory
+from bridge.step_kinds import database_of
 from sidecar.config import Config
 from sidecar.config.options import authority
 from sidecar.errors import ConfigError
@@ -178,12 +178,12 @@ def _uses(case: Case) -> Iterator[Use]:
     """Yields what a task has used without a recording. An agent also opens a database whose steps are replayed."""
     for verb, name in {**unrecorded_uses(case.handoff.calls, (), is_hooked=True), **case.handoff.coverage.further}:
         if verb != "used its own server at" and not (verb == "created" and Path(name).is_dir()):
-            yield _of_database(name) if name.startswith(DATABASES) else (verb, name)
+            yield _of_database(name) if database_of(name) else (verb, name)
     for target in {each.get("target", "") for each in case.original.calls.values()}:
-        if target.startswith(DATABASES):
+        if database_of(target):
             yield _of_database(target)
 
 
 def _of_database(target: str) -> Use:
-    place = target.removeprefix(DATABASES)
+    place = database_of(target)
     return ("opened", place) if place.startswith("/") else ("used", place.rpartition("/")[0])

@@ -14,7 +14,6 @@ import psutil
 
 from bridge.a2a.turns.shared_history import TASKS_MAX
 from bridge.advice import advice
-from bridge.calls.identity.keys import DATABASES
 from bridge.forks.comparison import result_of, with_numbered_ids
 from bridge.forks.kills import Cost, Fault, Kill, faults_of, sample
 from bridge.forks.regression import Comparison
@@ -22,6 +21,7 @@ from bridge.journal import Entry
 from bridge.jsontext import Json
 from bridge.lifecycle.handoff import Handoff
 from bridge.protection import NOT_OBSERVED, Protection, repeated_uses
+from bridge.step_kinds import database_of
 from sidecar.config import Config
 from sidecar.errors import ConfigError
 from sidecar.hook.commands.processes import are_alive
@@ -219,7 +219,7 @@ def _faults_of(uses: Iterable[Use], cases: Sequence[Case]) -> list[Fault]:
 
 def _print_limits(screen: CommandOutput, control: KillTrial) -> None:
     calls = (body for each in control.cases for body in each.original.calls.values())
-    if any(each.get("target", "").startswith(f"{DATABASES}/") and each.get("effect") == "once" for each in calls):
+    if any(database_of(each.get("target", "")).startswith("/") and each.get("effect") == "once" for each in calls):
         screen.line(_SQLITE)
     if control.is_shared:
         screen.line(_SHARED)

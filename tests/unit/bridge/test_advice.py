@@ -47,7 +47,7 @@ REVIEWS = {
 
 
 def test_no_reason_lacks_its_words():
-    ledger = (Path(bridge.__file__).parent / "calls/ledger.py").read_text()
+    ledger = (Path(bridge.__file__).parent / "calls/stored/ledger.py").read_text()
     reasons = {
         value for name, value in re.findall(r'(?m)^(\w+): Final = "(\w+)"', ledger) if value == name.lower()
     }

@@ -35,7 +35,7 @@ class Task:
     def __init__(self):
         self.drafts = []
 
-    def add(self, kind=Kind.CALL, **body):
+    def add(self, kind=Kind.CALL, /, **body):
         self.drafts.append((kind, write(({"call": 0} if kind is Kind.CALL else {}) | body)))
         return len(self.drafts)
 

@@ -4,12 +4,13 @@ import json
 
 import pytest
 
-from bridge.calls.identity.keys import COMMANDS, CallRules, describe, outline
+from bridge.calls.identity.keys import CallRules, describe, outline
 from bridge.calls.stored.requests import RequestWriter
 from bridge.forks.comparison import Tolerance
 from bridge.forks.kills import Kill, faults_of, sample
 from bridge.forks.regression import Comparison, Expected
 from bridge.journal import Kind
+from bridge.step_kinds import StepKind
 from bridge.steps.history import History
 from bridge.steps.kinds.catalog import kind_of
 
@@ -80,7 +81,7 @@ def test_a_fault_names_the_difference_and_the_declaration_that_ends_it():
 @pytest.mark.parametrize(("repeatable", "reviews"), [((), 1), (("@commands#*",), 0)])
 def test_a_command_is_an_effect_by_what_it_did_when_it_was_recorded(repeatable, reviews):
     def as_command(history):
-        history.unused[10].target = COMMANDS
+        history.unused[10].kind = StepKind.COMMAND
 
     (task := Task("/pay", repeatable=repeatable)).run(1, 7, "/pay")
     task.run(2, 8, "/pay", rules=CallRules(repeatable=("h",)), change=as_command)

@@ -1,0 +1,40 @@
+"""The kind of a step, as it is stored and as it is derived for older entries."""
+
+import pytest
+
+from bridge.calls.identity.keys import CallContext, CallRules, describe
+from bridge.calls.stored.ledger import CallLedger
+from bridge.step_kinds import kind_of_entry
+from bridge.steps.history import History
+from bridge.steps.kinds import mail
+from bridge.steps.kinds.catalog import kind_of
+from bridge.steps.records import Recording
+
+
+@pytest.mark.parametrize(
+    ("body", "kind"),
+    [
+        ({"label": "RUN sql:x", "target": "@commands"}, "command"),
+        ({"call": "POST @recorded#pay"}, "function"),
+        ({"call": "POST stdio:shop#pay"}, "stdio"),
+        ({"call": "POST shop#pay"}, "mcp"),
+        ({"call": "SMTP mail:25#mail"}, "mail"),
+        ({"call": 3, "label": "POST ai/v1", "target": "ai", "api": "anthropic"}, "model"),
+        ({"label": "RUN shop/", "kind": "http"}, "http"),
+        ({}, "http"),
+    ],
+)
+def test_a_kind_is_derived_only_if_none_is_stored(body, kind):
+    assert kind_of_entry(body) == kind
+
+
+def test_the_kind_reaches_the_recording_and_the_review():
+    call = mail.identify("mail:25", {"name": "mail", "body": "{}", "fresh": ""}, CallRules(), CallContext())
+    intent, ledger = History(1).intent("t", 1, kind_of(call).describe(call), "", None), CallLedger()
+    ledger.apply(intent)
+    assert intent["kind"] == Recording.of(intent).kind == ledger.review()["effects"][0]["kind"] == "mail"
+
+
+@pytest.mark.parametrize(("body", "rule"), [(b'{"resourceSpans": []}', "telemetry"), (b"{}", "")])
+def test_a_call_names_the_rule_that_keeps_it_out_of_the_journal(body, rule):
+    assert describe("host", "POST", "/", {}, body, rules=CallRules()).exemption == rule
