@@ -283,7 +283,7 @@ class Sidecar:
             lambda: version_of(link.code if isinstance(link, LaunchedLink) else "", link.card),
         )
         self.sweep_requested = asyncio.Event()
-        self.runs = Runs(self.steps.may_end_turn, OutputSecrets(self.steps, store))
+        self.runs = Runs(self.steps.may_end_turn, OutputSecrets(self.steps, store), self.steps.server_ids)
         self.traces = TraceReservations(env, lease, agent, store, self.runs)
         lookup = ContextLookup(env, agent, store, BindingCache(store), self._visible_tasks)
         slots, lane_keys = scheduler.slots, partial(self.keys.derive, "queue lanes")

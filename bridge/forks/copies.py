@@ -28,8 +28,8 @@ from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle.envelope import MessageKey, task_id
 from bridge.review import DONE
-from bridge.step_kinds import StepKind
 from bridge.steps.history import History
+from bridge.steps.kinds.catalog import KINDS
 from bridge.steps.kinds.value import READ_KINDS, DrawnValues
 from bridge.steps.model import Outcome
 from bridge.steps.records import Recording
@@ -211,10 +211,10 @@ class Copy:
     def _formats(self, *, has_values: bool) -> Iterator[Draft]:
         if has_values or any(each.is_optional for each in self.kept.values()):
             yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT}))
-        if any(each.kind is StepKind.COMMAND for each in self.kept.values()):
-            yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": COMMANDS_FORMAT}))
-        if any(each.get("format") == STORES_FORMAT for each in self._original.calls.values()):
-            yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STORES_FORMAT}))
+        formats = {KINDS[each.kind].format for each in self.kept.values() if each.kind in KINDS} - {0}
+        formats |= {STORES_FORMAT for each in self._original.calls.values() if each.get("format") == STORES_FORMAT}
+        for number in sorted(formats):
+            yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": number}))
 
     def _about_commands(self, position: int, body: Json) -> Iterator[Draft]:
         """Yields the entry that makes a command an effect, or says what was left of it before the fork's step."""

@@ -333,7 +333,7 @@ def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
     elif body.get("phase") == "fork":  # nor do the entries that a fork has copied count
         handoff.exempt = max(handoff.exempt, handoff.size)
     else:  # an agent may ask its rate limiter's store before it turns a request away
-        handoff.called |= body.get("phase") not in ("unrecorded", "outside", "memory")
+        handoff.called |= body.get("phase") not in ("unrecorded", "outside", "grant", "memory")
 
 
 def _on_ended(handoff: Handoff, entry: Entry, _: Body) -> None:

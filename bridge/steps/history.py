@@ -20,6 +20,7 @@ from bridge.jsontext import Json
 from bridge.review import DONE
 from bridge.steps.model import Delivery, Outcome, Step
 from bridge.steps.records import Recording
+from bridge.steps.replaced_ids import ReplacedIds, ids_in
 
 NEAREST_OF: Final = 8
 """How many recordings a miss is compared with."""
@@ -52,6 +53,8 @@ class History:
 
     Attributes:
         ids: the random ids that earlier runs sent out, by the hook's keys.
+        server_ids: likewise, the ids of the agent's A2A server that were in their effects.
+        replaced_ids: the ids that this run has in place of such ones.
         sessions: the sessions to continue, by target and this run's own session.
         aliases: by target, the message ids and context ids that its children know in place of this run's.
         varying: the fresh texts of earlier runs that a re-run cannot make again.
@@ -64,6 +67,8 @@ class History:
     def __init__(self, run: int, *, is_complete: bool = False) -> None:
         self.run, self._is_complete = run, is_complete
         self.ids: dict[str, str] = {}
+        self.server_ids: dict[str, str] = {}
+        self.replaced_ids = ReplacedIds()
         self.sessions: dict[tuple[str, str], OldSession] = {}
         self.aliases: dict[str, dict[str, str]] = {}
         self.varying: set[str] = set()
@@ -168,6 +173,7 @@ class History:
         self._resumes_at = position
 
     def _apply_intent(self, body: Mapping[str, Any], at: int) -> None:
+        self._note_ids(body)
         begun = self._open[body["call"]] = Recording.of(body)
         self.targets.add(begun.target)
         self._last_made = max(self._last_made, begun.call)
@@ -194,6 +200,16 @@ class History:
         if begun.nearest and body["phase"] == CallPhase.INTENT:
             self._superseded_before = begun.run
 
+    def _note_ids(self, intent: Mapping[str, Any]) -> None:
+        varying, server_ids = intent.get("varying", ()), intent.get("server_ids", {})
+        if intent["run"] == self.run:
+            if (tried := self._open.get(intent["call"])) and tried.run != self.run and tried.is_open_effect:
+                self.replaced_ids.note(server_ids.values(), tried)
+        elif intent["phase"] == CallPhase.INTENT:
+            self.replaced_ids.sent |= ids_in(repr([varying, server_ids, intent.get("ids")]))
+            if "copied" not in intent or "owed" in intent["copied"]:  # a fork is another task, a retry is not
+                self.server_ids = server_ids | self.server_ids
+
     def _note_earlier_run(self, begun: Recording) -> None:
         self.last_ms = begun.asked_ms
         self._due.append(begun)
@@ -213,6 +229,7 @@ class History:
         phase = body["phase"]
         if phase == CallPhase.REPLAYED:
             recording.parent, self._last_made = body.get("parent", 0), max(self._last_made, recording.call)
+            self.replaced_ids.note(body.get("varying", ()) if body["run"] == self.run else (), recording)
         if phase == CallPhase.EFFECT:
             self._apply_escalation(recording)
         elif phase == CallPhase.CHILD:
@@ -733,6 +750,7 @@ class History:
             session = self._cursor_sessions[call.label, call.session] = last if call.has_cursor else session
         optional: Json = {"session": session, "ids": ids, "varying": varying}
         optional["parent"] = call.parent
+        optional["server_ids"] = call.effect and {**call.fresh.server_ids}
         return body | {name: value for name, value in optional.items() if value}
 
 

@@ -76,6 +76,7 @@ class Request:
         hides_try: the run knows nothing of that try.
         in_own_session: it is sent in the run's own session, because the earlier run's is lost.
         answers: for the end of a turn, see ``TurnEnding``.
+        replaced_ids: the ids that its step has in place of its recording's.
         until_ms: when it stops stalling, or is held after its agent has hung up.
     """
 
@@ -93,6 +94,7 @@ class Request:
     in_own_session: bool = False
     answers: int | None = None
     until_ms: int = 0
+    replaced_ids: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,7 @@
 2. Outcomes are released in their recorded order. If an earlier step is not asked for in time, the run goes on.
 3. No effect is sent while the run is behind its journal: while an earlier effect is unused, or a question unasked.
 4. No turn ends while one of its effects is unused.
+5. No step is sent with an id in whose place a replayed effect had another; see ``replaced_ids``.
 
 Time only decides when to stop waiting, and then the result is a review, never another effect. ``TABLE`` has a row
 for each event that a request can meet in each phase.
@@ -35,6 +36,7 @@ STALL_SLACK_MS: Final = 2_000
 SPACING_MS: Final = 50
 """The largest pause between the outcomes of parallel steps, so that the agent can tell which was first."""
 SKIPPED_SHOWN: Final = 5
+REPLACED_ID: Final = "it has an id of this run, such as the task's, and a replayed effect was made with another id"
 
 TURN_END: Final = Step("", "the end of the turn", Effect.NONE, "", "")
 
@@ -114,6 +116,9 @@ class Machine:
         if (earlier := self.history.take(step)) is not None:
             request.earlier, self._progress_ms = earlier, facts.now_ms
             self.history.inherit(earlier, step.session, step.own_key, step.message_ids)
+            if earlier.run != self.history.run:
+                request.replaced_ids = self.history.replaced_ids.in_match(step, earlier)
+                self.history.replaced_ids.note(request.replaced_ids, earlier)
 
     # --- waiting ----------------------------------------------------------------------------------------------
 
@@ -261,6 +266,7 @@ class Machine:
         entry: Json = {"phase": CallPhase.REPLAYED, "call": call, "run": self.history.run, "label": step.label}
         own_key = step.own_key if step.effect else ""
         entry |= {"parent": step.parent} if step.parent else {}
+        entry |= {"varying": request.replaced_ids} if request.replaced_ids else {}
         return entry | {"session": step.session, "message_ids": step.message_ids, "own_key": own_key}
 
     def _on_loaded(self, event: on.Loaded, facts: Facts) -> Actions:
@@ -323,6 +329,8 @@ class Machine:
     def _diverges(self, request: Request, facts: Facts) -> bool:
         """Whether sending a request could add an effect to those of a run that took another path."""
         history, step, earlier = self.history, request.step, request.earlier
+        if facts.policy.sends and self._has_replaced_id(request):
+            return True
         if not (step.effect.guarded and facts.policy.sends):
             return False
         if earlier is None:
@@ -334,6 +342,11 @@ class Machine:
         )
         is_decided = history.may_replay(earlier) or history.needs_review(earlier)
         return not (is_open or is_decided) and is_behind(history, step, facts)
+
+    def _has_replaced_id(self, request: Request) -> bool:
+        history, earlier = self.history, request.earlier
+        is_decided = earlier is not None and (history.may_replay(earlier) or history.needs_review(earlier))
+        return not (is_decided or history.is_allowed()) and history.replaced_ids.forbid(request.step, earlier)
 
     def _prepare(self, request: Request, facts: Facts) -> Actions:
         history, step, earlier = self.history, request.step, request.earlier
@@ -387,6 +400,7 @@ class Machine:
         if request.hold:
             request.phase = Phase.DONE
             self._holds.append(request)
+            intent |= {"because": REPLACED_ID} if self._has_replaced_id(request) else {}
             yield do.Hold(request, [intent | self._held_members(request.hold, facts)])
             return
         request.phase, request.own, request.asked_ms = Phase.SENT, Recording.of(intent), facts.now_ms

@@ -33,6 +33,7 @@ class Step(NamedTuple):
         has_cursor: as such, it continues an earlier answer, and only that answer's session may understand it.
         keys_without: returns its keys without these fresh texts of earlier runs.
         parent: the live step that makes it, or 0. Replaying that step uses this one up.
+        text: returns its content, to search for ids.
     """
 
     target: str
@@ -56,6 +57,7 @@ class Step(NamedTuple):
     keys_without: Callable[[Collection[str]], Collection[str]] | None = None
     parent: int = 0
     kind: StepKind = StepKind.HTTP
+    text: Callable[[], str] = str
 
 
 class Outcome(Enum):

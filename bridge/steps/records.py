@@ -178,6 +178,11 @@ class Recording:
         return self.hides_try and self.outcome is Outcome.UNKNOWN and not self.replaced
 
     @property
+    def is_open_effect(self) -> bool:
+        """Whether it may have happened, and must not simply happen again."""
+        return self.outcome is Outcome.UNKNOWN and self.effect.guarded
+
+    @property
     def outcome_at(self) -> int:
         """The position of the entry with its outcome, or 0."""
         return self.answer_at or self.failed_at

@@ -299,6 +299,7 @@ _ABOUT_FILES: dict[str, Callable[[Json], str]] = {
     "doubt": lambda body: f"{body.get('of', 'files')}: in doubt: {body['reason']}",
     "mark": lambda _: "session: noted before the framework changes it",
     "memory": lambda _: "session: in the agent's memory",
+    "grant": lambda body: f"a token's refresh {'is sent' if body['grant']['is_open'] else 'has ended'}",
     "reads": lambda body: "database: " + ("a read is replayed" if "used" in body else "reads"),
     "effect": lambda body: f"{step_of(body['call'])} is an effect, because {body['use']}",
     "left": lambda body: "commands: " + ("late output" if body.get("late") else "leftovers are gone"),

@@ -12,6 +12,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
+from typing import Protocol
 
 from bridge.calls.content.answers import AnswerReader
 from bridge.calls.identity.attribution import RUN_HEADER, token_in, traces_of
@@ -26,10 +27,11 @@ from bridge.steps.kinds import mcp
 from bridge.steps.kinds.catalog import kind_of
 from bridge.steps.kinds.value import Report
 from sidecar.errors import StoreError
-from sidecar.ports import AgentLink, EntryReader, PushSender
+from sidecar.ports import AgentLink, EntryReader, KeyValue, PushSender
 from sidecar.proxy.admission.attribution import Attribution, Origin
 from sidecar.proxy.admission.unrecorded import UnrecordedUses
 from sidecar.proxy.exchange import Exchanges
+from sidecar.proxy.kinds.refreshes import Refreshes
 from sidecar.proxy.kinds.sessions import StoredSessions
 from sidecar.proxy.messages import (
     FUNCTION_TOKEN,
@@ -69,6 +71,10 @@ REMEMBERED_MAX = 10_000
 """How many issued tokens, and how many MCP servers' tool lists, are kept."""
 
 
+class RecorderStore(EntryReader, KeyValue, Protocol):
+    """The store operations that the recorder uses."""
+
+
 class JournalRecorder:
     """The ``Recorder`` that keeps calls in their tasks' journals.
 
@@ -79,8 +85,8 @@ class JournalRecorder:
     """
 
     def __init__(  # noqa: PLR0913
-        self, env: Environment, lease: OwnLease, link: AgentLink, store: EntryReader, attribution: Attribution, *,
-        steps: StepDrivers, journal_of: OwnedJournalOf, sender: PushSender, digest_keys: Sequence[bytes],
+        self, env: Environment, lease: OwnLease, link: AgentLink, store: RecorderStore, attribution: Attribution,
+        *, steps: StepDrivers, journal_of: OwnedJournalOf, sender: PushSender, digest_keys: Sequence[bytes],
     ) -> None:  # fmt: skip
         self._env, self._lease, self._store, self._attribution = env, lease, store, attribution
         children = self._children = Children(env.config.children, sender.cancel_child)
@@ -88,6 +94,7 @@ class JournalRecorder:
         self._shared = Exchanges(link, env.observer, env.config.record.answer_bytes_max, children)
         self.steps, self._unattributed = steps, UnattributedEffects(env, self._shared, store, steps, journal_of)
         self._sessions = StoredSessions(env, store, attribution, steps, self._unattributed.journal)
+        self._refreshes = Refreshes(env, store, sender, attribution, steps)
         self.functions: dict[str, str] = {}
         self._uses = UnrecordedUses(env, attribution, steps, self._unattributed.journal)
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
@@ -140,7 +147,7 @@ class JournalRecorder:
         """Returns the ids that a task's earlier runs sent out; see ``Recorder.recorded_ids``."""
         with suppress(CallRefused, StoreError):
             if (run := await self._attribution.with_token(token)) is not None:
-                return (await self.steps.of(self.steps.journal(run))).history.ids
+                return (await self.steps.of(self.steps.journal(run))).history.ids | run.server_ids
         return {}
 
     async def exchange_values(self, token: str, request: Json) -> Json:
@@ -421,6 +428,9 @@ class JournalRecorder:
         self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
     ) -> None:
         """Forwards a handshake, a token request, telemetry or a list that is no step."""
+        if call.api is Api.CREDENTIAL:
+            await self._refreshes.answer(token_in(headers)[0], call, request, send, reply)
+            return
         if call.api is Api.MCP_SESSION and request.method == "POST":
             if mcp.answers_server(call.body):
                 self.note_server_answered(call.target, call.session)

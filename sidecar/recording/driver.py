@@ -175,6 +175,7 @@ class StepDrivers:
         self._env, self._store, self._sealer, self._version = env, store, sealer, version
         self.secrets, self.agent_side = ProcessSecrets(), env.agent_side
         self._commands = BoundedDict[str, RunCommands](RUNS_KEPT)
+        self._replaced_ids = BoundedDict[str, set[str]](RUNS_KEPT)
 
     def commands(self, run: Run) -> RunCommands:
         """Returns the commands of a run. An answer of one turn may order a command of the next."""
@@ -197,8 +198,18 @@ class StepDrivers:
         history = await journal.history(is_complete=run.journal is None or self._env.config.offline)
         if not isinstance(run.steps, StepDriver):
             history.waive(self._env.config.records)
+            self._replaced_ids |= history.replaced_ids.effects
+            history.replaced_ids.effects = self._replaced_ids
             run.steps = StepDriver(self._env, self.journal(run), history, self.commands(run), self._version())
         return run.steps
+
+    async def server_ids(self, run: Run) -> dict[str, str]:
+        """Returns a re-run's ``History.server_ids``. Without them it gets new ids, which is safe."""
+        journal = self.journal(run)
+        with suppress(CallRefused, StoreError):
+            if run.continues_others and journal.ledger is not None and journal.ledger.has_calls:
+                return (await journal.history(is_complete=self._env.config.offline)).server_ids
+        return {}
 
     async def may_end_turn(self, run: Run, *, is_question: bool) -> bool:
         """See ``runs.TurnGuard``. While the store is down it waits, as the entry that ends the turn would."""

@@ -31,6 +31,7 @@ class Fresh(NamedTuple):
         replays_clocks: the hook gives a re-run its clock readings again, so they count in an effect.
         drawn: the run's newest draws.
         secrets: the texts of the secret draws in the call, which are never stored in clear.
+        server_ids: the ids in the call that the agent's A2A server has made, with keys like those of ``ids``.
     """
 
     ids: Mapping[str, str] = {}
@@ -38,15 +39,21 @@ class Fresh(NamedTuple):
     replays_clocks: bool = False
     drawn: Json = {}  # noqa: RUF012 - never changed
     secrets: Sequence[str] = ()
+    server_ids: Mapping[str, str] = {}
 
     @classmethod
     def parse(cls, header: str) -> Fresh:
         """Parses ``DHP-Fresh``. A malformed one reports nothing, so every difference counts."""
         try:
             found = parse(urlsafe_b64decode(header + "==")) if header else {}
-            ids = {key: value for key, value in found.get("ids", {}).items() if _is_long(value)}
+            ids, server_ids = (
+                {key: value for key, value in found.get(name, {}).items() if _is_long(value)}
+                for name in ("ids", "server_ids")
+            )
             varying, secrets = ([*filter(_is_long, found.get(name, ()))] for name in ("varying", "secrets"))
-            return cls(ids, varying, found.get("exact") is True, object_at(found, "drawn"), secrets or ())
+            return cls(
+                ids, varying, found.get("exact") is True, object_at(found, "drawn"), secrets or (), server_ids
+            )
         except (ValueError, TypeError, AttributeError, MalformedJson):
             return cls()
 

@@ -201,6 +201,14 @@ class Call:
         """The forms in which this call may have been recorded."""
         return (self,) if self.verbatim is None else (self, self.verbatim)
 
+    def text(self) -> str:
+        """Returns what identifies the call, to search for ids. Frameworks fill an A2A message's metadata."""
+        body, varying = self.content["body"], self.fresh.varying
+        # Only the hook has seen the ids in a transaction, and in a body that is known here by its digest.
+        is_hidden = self.kind is StepKind.SQL or (self.body is None and "content-type" in self.headers)
+        body = masked_metadata(body, varying) if self.child else body
+        return repr([self.address, self.headers, body, varying if is_hidden else ()])
+
     def keys_without(self, earlier: Collection[str]) -> list[str]:
         """Returns ``key_without_fresh`` of each of its forms."""
         return [key_without_fresh(each, earlier) for each in self.forms]
@@ -231,7 +239,7 @@ def describe(  # noqa: PLR0913
         context: see ``CallContext``.
     """
     described = partial(_described, target, method, path, headers, data, rules=rules, context=context)
-    call = described(_parsed(data, headers.get("content-type", "")))
+    call = described(parsed_body(data, headers.get("content-type", "")))
     if call.body is not None or (body := parse_leniently(data)) is None:
         return call
     lenient = described(body)
@@ -368,7 +376,7 @@ def key_without_fresh(call: Call, earlier: Iterable[str] = ()) -> str:
     texts = [*call.fresh.varying, *ids, *earlier]
     if _is_exact(call):
         parts[2] = masked_metadata(parts[2], texts) if call.child else parts[2]
-        texts = [each for each in texts if re.fullmatch(MASKS["uuid"], each)]  # the A2A server's ids of its tasks
+        texts = [each for each in texts if re.fullmatch(MASKS["uuid"], each)]  # see ``steps.replaced_ids``
     return _digest(masked(parts, texts))
 
 
@@ -427,7 +435,8 @@ def multipart_fields(data: bytes, content_type: str) -> dict[str, str] | None:
     return fields
 
 
-def _parsed(data: bytes, content_type: str) -> object:
+def parsed_body(data: bytes, content_type: str) -> object:
+    """Returns the value of a JSON body or the fields of a form, or else None."""
     try:
         value = parse(data.removeprefix(b"\xef\xbb\xbf"))
     except MalformedJson:

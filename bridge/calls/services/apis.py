@@ -39,7 +39,7 @@ class Api(StrEnum):
     """A search, a poll or a GraphQL query that is sent by POST."""
     TELEMETRY = "telemetry"
     CREDENTIAL = "credential"
-    """A request for a short-lived token, which each process makes for itself."""
+    """A request for a short-lived token, which each process makes for itself; see also ``identity.grants``."""
     CODE_EXCHANGE = "code_exchange"
     """A request for a token with a code that works only once, so a re-run needs the same answer."""
     MAIL = "mail"
@@ -260,6 +260,10 @@ ENDPOINTS: Final = (
     Endpoint(Api.CREDENTIAL, "RFC 6749, 4.4", field="grant_type: client_credentials"),
     Endpoint(Api.CREDENTIAL, "RFC 6749, 6", "", "refresh_token", field="grant_type: refresh_token"),
     Endpoint(Api.CODE_EXCHANGE, "RFC 6749, 4.1", "", "code", field="grant_type: authorization_code"),
+    Endpoint(Api.CODE_EXCHANGE, "botocore: sso-oidc", "^/token", "clientId grantType code|deviceCode",
+             host=r"oidc\..+\.amazonaws\.com"),
+    Endpoint(Api.CODE_EXCHANGE, "RFC 6749, 4.3, with a one-time password", "", "password otp|totp",
+             field="grant_type: password"),
     Endpoint(Api.CREDENTIAL, "RFC 6749, 4.3", "", "password", field="grant_type: password"),
     Endpoint(Api.CODE_EXCHANGE, "RFC 8628", field=f"grant_type: {_GRANT}device_code"),
     Endpoint(Api.CREDENTIAL, "RFC 7522, 7523, 8693",

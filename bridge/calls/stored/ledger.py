@@ -34,6 +34,7 @@ may hold a secret are encrypted together in ``sealed``.
 - ``mark``: a framework is about to use a session in a store that outlives its process; see ``sessions``. A
   ``doubt`` that is ``of`` such a session, or of a shared ``history``, asks for its review. Both are about no call.
 - ``memory``: a framework keeps a session in its process's memory. About no call, and needs no newer format.
+- ``grant``: the state of an OAuth grant, and the digests of some of its ``tokens``; see ``identity.grants``.
 - ``reads``: transactions that wrote nothing; see ``bridge.steps.kinds.transaction``. It is about no call.
 - ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
 - ``format``: the entries that follow need a reader of this format.
@@ -107,6 +108,7 @@ REVIEW_ENTRY: Final = FORMAT_ENTRY | {"format": REVIEW_FORMAT}
 GATE_FORMAT: Final = 10
 """Like ``REVIEW_FORMAT``, it implies no other format. A reader of format 9 would misread these:
 
+- a ``grant`` whose refresh token has been superseded;
 - an unrecorded use that such a reader takes for harmless.
 """
 
@@ -136,6 +138,7 @@ class CallPhase(StrEnum):
     SESSION = "session"
     MARK = "mark"
     MEMORY = "memory"
+    GRANT = "grant"
     READS = "reads"
     VALUES = "values"
     FORMAT = "format"
@@ -188,6 +191,7 @@ class CallLedger:
         local_change: the first file that the task wrote or program that it started without a workspace, or "".
         unrecorded: the addresses to which the agent has had connections that are not recorded.
         outside: its other uses of that kind, by verb and object, each with whether it may have stored state.
+        grants: the names of the OAuth grants that it has refreshed.
         has_written: the agent itself has written such a file.
         has_lasting_session: its framework has used a session store that outlives the agent's process.
         has_volatile_session: its framework has used a session store that is known to be in memory.
@@ -220,6 +224,7 @@ class CallLedger:
     has_volatile_session: bool = False
     has_calls: bool = False
     is_copying: bool = False
+    grants: set[str] = field(default_factory=set, kw_only=True)
     _is_fork: bool = False
     _drift: tuple[int, str] = (0, "")  # the newest run, and its first miss in words
     _failed: set[str] = field(default_factory=set)  # the steps whose run has been given their failure
@@ -229,7 +234,7 @@ class CallLedger:
         """The task's spend."""
         return self.input_tokens + self.output_tokens
 
-    def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901
+    def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901, PLR0915
         """Applies the body of a ``call`` entry. An erased one has no phase and changes nothing.
 
         Raises:
@@ -262,6 +267,8 @@ class CallLedger:
             )
         elif phase in (CallPhase.LOCAL, CallPhase.UNRECORDED, CallPhase.OUTSIDE):
             self._note_use(body)
+        elif phase == CallPhase.GRANT:
+            self.grants.add(body["grant"]["name"])
         elif phase == CallPhase.QUESTION:
             self.unsettled[OPEN_QUESTION] = _mark(OPEN_QUESTION, {**body, "reason": OPEN_QUESTION})
         elif phase in (CallPhase.MARK, CallPhase.MEMORY):
@@ -296,6 +303,7 @@ class CallLedger:
         """Returns an effect's mark. That of a divergence says in words where the run has left the earlier one."""
         words = filter(None, (self._drift[1], body.get("miss", {}).get("words")))
         because = [*dict.fromkeys(words)] if body.get("reason") == DIVERGED else []
+        because += [body["because"]] if "because" in body else []
         return _mark(step, body) | ({"because": because} if because else {})
 
     def _note_use(self, body: Mapping[str, Any]) -> None:

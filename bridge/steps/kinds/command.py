@@ -69,7 +69,8 @@ def identify(identity: Identity, env: Mapping[str, str], fresh: str, context: Ca
     secrets = secrets_of("", {name: value for name, value in env.items() if not value.startswith("/")}, None)
     text = without_secrets(identity.text.encode(errors="replace"), secrets).decode(errors="replace").split()
     label = f"RUN {' '.join(text if shown else text[:1])[:_LABEL_MAX]}"
-    values = Fresh(Fresh.parse(fresh).ids, secrets=[each.decode() for each in secrets])
+    reported = Fresh.parse(fresh)
+    values = Fresh(reported.ids, secrets=[each.decode() for each in secrets], server_ids=reported.server_ids)
     return replace(call, label=label, effect=Effect.REPEATABLE, fresh=values)
 
 

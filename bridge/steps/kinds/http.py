@@ -22,7 +22,7 @@ def describe(call: Call) -> Step:
     return Step(
         call.target, call.label, call.effect, call.key, call.masked_key, call.other_keys, call.header_keys,
         call.caller_keys, call.own_key, call.session, fresh=call.fresh, is_retry=call.is_retry,
-        keys_without=call.keys_without, parent=call.parent, kind=call.kind,
+        keys_without=call.keys_without, parent=call.parent, kind=call.kind, text=call.text,
     )  # fmt: skip
 
 

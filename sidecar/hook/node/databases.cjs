@@ -154,7 +154,7 @@ class Part {
 
   commitRequest(mode, xid) {
     const { entries } = this;
-    const texts = entries.map((each) => each.text).join('\n');
+    const texts = entries.flatMap((each) => [each.text, ...each.ids]).join('\n');
     // pg writes a time field by field. The hook knows a reading by its milliseconds.
     const text = Buffer.from([texts, ...(texts.match(TIME) ?? []).map((each) => Date.parse(each.replace(' ', 'T').replace(' ', '')))].join('\n'));
     return this.request('commit', {

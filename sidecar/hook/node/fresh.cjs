@@ -96,6 +96,8 @@ function header(run, url, body, headers = '', isCall = true) {
   const inHeaders = [...others].flatMap((id) => [id, id.replaceAll('-', '')]);
   const varying = [...readings, ...inHeaders.filter((each) => headers.includes(each))];
   const listed = { ids: {}, varying: [], exact: true, ...drawn };
+  const serverIds = [...run.serverIds].filter(([, id]) => [text, headers].some((each) => each.includes(id.slice(0, 8))));
+  if (serverIds.length) listed.server_ids = Object.fromEntries(serverIds);
   let room = (HEADER_BYTES_MAX * 3) / 4 - JSON.stringify(listed).length;
   const fits = (value) => value !== undefined && (room -= Buffer.byteLength(JSON.stringify(value)) + 1) >= 0;
   // In turns, so that neither kind crowds the other out.
@@ -105,7 +107,7 @@ function header(run, url, body, headers = '', isCall = true) {
   }
   const all = [...Object.keys(listed.ids), ...listed.varying];
   for (const each of all) run.sent.add(each);
-  return all.length || Object.keys(drawn).length ? Buffer.from(JSON.stringify(listed)).toString('base64url') : '';
+  return all.length || serverIds.length || Object.keys(drawn).length ? Buffer.from(JSON.stringify(listed)).toString('base64url') : '';
 }
 
 /** Adds the values in a header to a run, in a child process that was given them. */

@@ -35,11 +35,25 @@ function nextKeys(run, all = callers(20), siteOf = sites.siteOf) {
   return places.map((each) => `${each}-${run.counters.get(each)}`);
 }
 
+/**
+ * Returns the id for an A2A server. The sidecar offers an earlier run's only if the agent has no such task.
+ * @type {(run: import('./runs.cjs').Run, frame: NodeJS.CallSite, id: string) => string}
+ */
+function serverId(run, frame, id) {
+  const key = `a2a:${frame.getFunctionName()}:${frame.getLineNumber()}:${frame.getColumnNumber()}`;
+  if (run.serverIds.has(key)) return id;
+  const old = run.recorded?.[key];
+  const isFree = old && !runs.all().some((each) => each.texts.has(old));
+  if (isFree) run.given.add(old);
+  return run.serverIds.set(key, isFree ? old : id).get(key);
+}
+
 function replayed(run, id) {
   const frames = callers(12);
   if (SERVER.test(frames[0]?.getFileName())) {
-    run.remember(run.texts, id, '');
-    return id;
+    const chosen = serverId(run, frames[0], id);
+    run.remember(run.texts, chosen, '');
+    return chosen;
   }
   const keys = nextKeys(run, frames);
   if (run.rerun && !run.recorded) run.fetchIdsNow();

@@ -31,6 +31,8 @@ class Run {
   databases;
   /** The run's ids by key, oldest first. */
   ids = new Map();
+  /** Likewise, those that its A2A server has made, such as its task's. */
+  serverIds = new Map();
   /** Renderings of the clock and ids that are not replayed, each with its longest run of digits. */
   texts = new Map();
   /** The readings of the clock, each with whether only libraries took it. */

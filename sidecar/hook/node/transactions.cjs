@@ -212,7 +212,7 @@ class Link {
   async #checkState(part, { statement, ids }) {
     if (statement.makes_temporary) for (const each of statement.tables) this.#lost.delete(each);
     const lost = statement.words.find((each) => this.#lost.has(each));
-    const isReplaced = ids.some((each) => databasesOf(part.run).replacedIds.has(each));
+    const isReplaced = ids.some((each) => databasesOf(part.run).replacedIds.has(each) && !part.run.given.has(each));
     const reason = lost ? `a statement needs ${lost}, which ended with the connection of an earlier run`
       : isReplaced && "a statement has the agent's id of this task, and the rows have that of an earlier run";
     if (reason) await part.ask('hold', { reason, summary: statement.shown });

@@ -211,6 +211,7 @@ class Run:
         steps: None until its first call.
         history: its unused recordings; None until its first call.
         values: the values that it and earlier runs have drawn; None until they are needed.
+        server_ids: those of ``History.server_ids`` that its hook may use again.
         previous: the task before it in the agent's memory, or "".
         left: for a rehearsal, the entries in which the next task has noted its draws.
         files: its workspace, if it has one.
@@ -254,6 +255,7 @@ class Run:
     steps: RunSteps | None = None
     history: History | None = None
     values: DrawnValues | None = None
+    server_ids: dict[str, str] = field(default_factory=dict, kw_only=True)
     previous: str = ""
     left: Sequence[Json] = ()
     files: CallFiles | None = None
@@ -391,11 +393,17 @@ class Runs:
         drained: the runs that a drain hands over. The next run would repeat their further unrecorded work.
         reserving: the slots in which ``traces.reserve_trace`` is at work.
         passes_state: whether the agent's calls carry their run's ``tracestate``; None before the first one.
+        server_ids: returns a run's ``History.server_ids``.
         on_change: called when a run becomes active, and when it no longer is.
     """
 
-    def __init__(self, may_end_turn: TurnGuard = _may_always_end, outputs: OutputGuard | None = None) -> None:
-        self.may_end_turn, self.outputs = may_end_turn, outputs
+    def __init__(
+        self,
+        may_end_turn: TurnGuard = _may_always_end,
+        outputs: OutputGuard | None = None,
+        server_ids: Callable[[Run], Awaitable[dict[str, str]]] | None = None,
+    ) -> None:
+        self.may_end_turn, self.outputs, self.server_ids = may_end_turn, outputs, server_ids
         self.active: dict[str, Run] = {}
         self.zombies = BoundedDict[str, Zombie](ZOMBIES_MAX)
         self.ended = BoundedDict[str, bool](ENDED_MAX)

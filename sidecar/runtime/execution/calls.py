@@ -305,6 +305,8 @@ class TaskAgentClient(StoredHeaders):
         dispatched = self._handoff.dispatched
         source = request.input if request.kind is RequestKind.FOLLOW else dispatched["intent"]["inputs"]
         unary = unary_message(params, source) if dispatched.get("unary") else None
+        if request.kind is not RequestKind.FOLLOW:
+            await self._offer_server_ids()
         run = await self._agent.link.start(params, headers, unary)
         if request.kind is not RequestKind.FOLLOW:
             if self._env.config.max_running:
@@ -319,6 +321,17 @@ class TaskAgentClient(StoredHeaders):
         ):
             return self._acceptance.watch_later_message(run, put_in_force(source))
         return run
+
+    async def _offer_server_ids(self) -> None:
+        """Lets a re-run have the task id that its recorded effects have, if the agent has no such task."""
+        if (run := self.recorded_run) is None or self._runs.server_ids is None:
+            return
+        ids, zombies = await self._runs.server_ids(run), self._runs.zombies
+        with suppress(AgentError):
+            if not any([await self.get(each) for each in ids.values()]):
+                run.server_ids = ids
+                for each in [each for each in zombies.values() if each.agent_task in ids.values()]:
+                    del zombies[each.token]  # the new run would be taken for it
 
     def leave_opening(self, *, is_named: bool) -> None:
         """Keeps a slot for a run that is left before its first event is journalled.

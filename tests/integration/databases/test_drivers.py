@@ -62,7 +62,8 @@ async def test_the_rows_have_one_id_of_a_task_and_each_run_sees_its_own(tasks, r
     await tasks.start()
     seen = tasks.run(database, f"""
         from a2a.server.id_generator import UUIDGenerator
-        task, db, mark = UUIDGenerator().generate(None), connect(), {"?" if database.is_file else "%s"!r}
+        _, task = (UUIDGenerator().generate(None) for _ in range(2))  # a re-run would get the first one again
+        db, mark = connect(), {"?" if database.is_file else "%s"!r}
         note("task", value=task)
         result = db.execute(f"INSERT INTO orders (item) VALUES ({{mark}}) RETURNING item", [task]).fetchall()
         db.commit()

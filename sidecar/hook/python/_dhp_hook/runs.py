@@ -51,6 +51,7 @@ class Run:
         sessions: the stored sessions that it has used; see ``sessions``.
         given: those that this run has got again.
         ids: the run's ids by key, oldest first.
+        server_ids: likewise, those that its A2A server has made, such as its task's.
         unnamed: newer ids that have no keys yet, each with its caller and its working directory.
         texts: renderings of the clock, and ids that are not replayed, each with its longest run of digits, or
             None until that is needed.
@@ -68,6 +69,7 @@ class Run:
         self.recorded: dict[str, str] | None = None
         self.given: set[str] = set()
         self.ids: dict[str, str] = {}
+        self.server_ids: dict[str, str] = {}
         self.unnamed: list[tuple[str, Any, str]] = []
         self.texts: dict[str, str | None] = {}
         self.sent: set[str] = set()

@@ -91,6 +91,7 @@ class Part:
         # SQLAlchemy writes a time field by field, without its zone. The hook knows a reading by its ISO form.
         times = (f"{day}T{time}".removesuffix(".000000") for day, time in {*_TIME.findall(text)})
         text += "".join(f"\n{each} {each}+00:00" for each in times)
+        text += "".join(f"\n{id_}" for each in entries for id_ in each.ids)
         return self.request(
             "commit", mode=mode, xid=xid, rows=self.rows() if mode == "live" else None, statements=shown,
             values=[_VALUES.decode(each.text) if len(each.text) <= SHOWN_MAX else each.key for each in entries],

@@ -46,6 +46,10 @@ def header(run: Run, url: str, body: bytes, headers: str = "", *, is_call: bool 
         if form in headers
     ]
     listed: dict[str, Any] = {"ids": {}, "varying": [], "exact": True, **drawn}
+    server_ids = {
+        key: each for key, each in run.server_ids.copy().items() if each[:8] in text or each[:8] in headers
+    }
+    listed.update({"server_ids": server_ids} if server_ids else {})
     room = HEADER_BYTES_MAX * 3 // 4 - len(json.dumps(listed))
     keys = sorted(found, key=lambda each: not each.startswith(BY_SITE))  # those of older hooks if there is room
     for index in range(max(len(keys), len(varying))):  # in turns, so that neither kind crowds the other out
@@ -56,7 +60,7 @@ def header(run: Run, url: str, body: bytes, headers: str = "", *, is_call: bool 
             if (room := room - len(json.dumps(each)) - 1) >= 0:
                 listed["varying"].append(each)
     run.sent.update(listed["ids"], listed["varying"])
-    if not (listed["ids"] or listed["varying"] or drawn):
+    if not (listed["ids"] or listed["varying"] or drawn or server_ids):
         return ""
     return proxy.encoded(listed)
 

@@ -202,11 +202,25 @@ def _keys(run: runs.Run, frame: Any, directory: str) -> list[str]:
         return [f"{each}-{run.counters[each]}" for each in places]
 
 
+def _server_id(run: runs.Run, frame: Any, new: str) -> str:
+    """Returns the id for an A2A server. The sidecar offers an earlier run's only if the agent has no such task.
+
+    That says nothing about the ids of LangGraph's server, whose runs and threads are stored apart from its tasks.
+    """
+    places = [(each.f_code.co_name, each.f_lineno - each.f_code.co_firstlineno) for each in (frame, frame.f_back)]
+    if (key := f"a2a:{digest(places)}") in run.server_ids:
+        return new
+    old = (run.recorded or {}).get(key, new)
+    is_in_use = any(old in each.texts for each in runs.known())
+    return run.server_ids.setdefault(key, new if is_in_use else old)
+
+
 def replayed(run: runs.Run, new: str) -> str:
     """Returns the id that ``uuid4`` gives to the calling code. A library too gets those that were in calls."""
     frame = caller()
     module, function = (str(frame.f_globals.get("__name__")), frame.f_code.co_name) if frame else ("", "")
     if module.startswith(_SERVERS) or (module.startswith("a2a.") and function.startswith("new_task")):
+        new = new if module.startswith("langgraph") else _server_id(run, frame, new)
         for text in (new, new.replace("-", "")):
             run.remember(run.texts, text, "")
         return new
