@@ -27,7 +27,7 @@ MOVED = {
     "sidecar.proxy.uploads": "sidecar.proxy.inbound.uploads",
     "sidecar.proxy.processes": "sidecar.proxy.inbound.processes",
     "sidecar.proxy.attribution": "sidecar.proxy.admission.attribution",
-    "sidecar.proxy.unrecorded": "sidecar.proxy.admission.unrecorded",
+    "sidecar.proxy.unrecorded": "sidecar.proxy.admission.gate",
     "sidecar.proxy.deploys": "sidecar.proxy.replay.deploys",
     "sidecar.proxy.local_output": "sidecar.proxy.replay.local_output",
     "sidecar.proxy.replies": "sidecar.proxy.replay.replies",
@@ -314,6 +314,7 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "bridge.gossip.buckets": {"Buckets.differing": "differing_buckets"},
     "bridge.calls.identity.keys": {"Call.is_session": "is_unjournalled"},
+    "sidecar.proxy.admission.gate": {"UnrecordedUses": "Gate"},
     "bridge.calls.stored.ledger": {"Phase": "CallPhase"},
     "bridge.steps.playback": {"Recording.any_form": "matches_by_label"},
     "bridge.gossip.effect": {

@@ -1,24 +1,25 @@
 """Says whether a task is protected, and what a re-run of it would repeat.
 
 ``show``, the console, the notice of a re-run, its review and ``test --kill`` all take their uses from
-``repeated_uses``, so they agree.
+``repeated_uses``, which reads the answers of ``bridge.admission`` in the journal. So they agree.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from bridge.a2a.turns.repeats import is_declared, unrecorded_uses
+from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses
+from bridge.admission import FORGETS, Admitted, Basis, Exempt, Verb, as_journalled, is_declared
+from bridge.admission import settings_directory as settings_directory  # noqa: PLC0414 - released here
 from bridge.advice import described, repeatable_option
-from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.jsontext import Json
 from bridge.lifecycle import answered
 from bridge.lifecycle.coverage import UNRECORDED, Use
 from bridge.lifecycle.handoff import Handoff
 
 PROTECTED, PROTECTED_EXCEPT, NOT_OBSERVED = "protected", "protected_except", "not_observed"
-OWN_SERVER: Final = "used its own server at"
+OWN_SERVER: Final = Verb.OWN_SERVER
 UNOBSERVED_REMEDY: Final = (
     "if that is HTTP, send it through the recording proxy; otherwise make it safe to repeat, or give the sidecar "
     "--unrecorded review"
@@ -37,38 +38,39 @@ _HEADLINES: Final = {
 }
 
 
-def settings_directory(path: str, home: str) -> str:
-    """Returns the hidden directory in a home that holds a file, or "". Programs keep their own state there."""
-    start = f"{home.rstrip('/')}/"
-    top, *rest = path.removeprefix(start).split("/")
-    depth = {".cache": 1, ".config": 1, ".local": 2}.get(top, 0)
-    is_inside = path.startswith(start) and top.startswith(".") and len(rest) > depth
-    return start + "/".join([top, *rest[:depth]]) if is_inside else ""
-
-
 def is_effect(verb: str, name: str, home: str) -> bool:
-    """Returns whether a use counts.
+    """Returns whether a use counts if nothing more is known of it, as in a release before the gate."""
+    return as_journalled(verb, name, None, home) is Admitted.UNRECORDED
 
-    The agent's own server ends with the agent, and a coding agent's CLI has its own steps. A new directory is no
-    effect, and nor is a file among a program's own settings unless it grows.
-    """
-    if verb == "started":
-        return not is_coding_agent([name])
-    return verb not in (OWN_SERVER, "created") and not (verb == "wrote" and settings_directory(name, home))
+
+def _answers(handoff: Handoff, home: str) -> Iterator[tuple[Use, Admitted | Exempt]]:
+    """Yields each use in a task's journal with the gate's answer."""
+    coverage, rules = handoff.coverage, handoff.calls.rules if handoff.calls else {}
+    for use in unrecorded_uses(handoff.calls, (), is_hooked=coverage.is_hooked):
+        yield use, as_journalled(*use, rules.get(use), coverage.home or home)
+    for use in coverage.further:
+        yield use, Admitted.UNRECORDED
+    for rule, verb, name in coverage.exemptions:
+        yield (verb, name), as_journalled(verb, name, rule, home)
 
 
 def repeated_uses(handoff: Handoff, repeatable: Sequence[str], home: str) -> list[Use]:
     """Returns what a task has used that a re-run would use again, apart from what is declared harmless.
 
-    ``home`` is the user's home directory, unless the journal has the agent's; see ``is_effect``.
+    ``home`` is the user's home directory, for older entries of a journal that lacks the agent's.
     """
+    uses = dict.fromkeys(use for use, answer in _answers(handoff, home) if answer is Admitted.UNRECORDED)
+    return [(verb, name) for verb, name in uses if not is_declared(name, repeatable)]
+
+
+def _costs(handoff: Handoff, exemptions: Iterable[tuple[Use, Exempt]]) -> dict[str, str]:
+    """Returns by cause what a kill costs, apart from repeated uses."""
     coverage = handoff.coverage
-    uses = unrecorded_uses(handoff.calls, repeatable, is_hooked=coverage.is_hooked)
-    return [
-        (verb, name)
-        for verb, name in {**uses, **coverage.further}
-        if is_effect(verb, name, coverage.home or home) and not is_declared(name, repeatable)
-    ]
+    costs = {_named(use): rule.cost for use, rule in exemptions if rule.cost and use[1] not in coverage.declared}
+    costs |= {each: FORGETS for each in sorted(coverage.declared) if each.startswith(DRIVER)}
+    if handoff.calls is not None and handoff.calls.has_lasting_session:
+        costs = {cause: cost for cause, cost in costs.items() if cost != FORGETS}
+    return costs | coverage.unreplayable
 
 
 def moves_without_repeat(handoff: Handoff, repeatable: Sequence[str], home: str) -> bool:
@@ -106,13 +108,18 @@ class Protection(NamedTuple):
         verdict: ``PROTECTED``, ``PROTECTED_EXCEPT`` or ``NOT_OBSERVED``.
         uses: what a re-run would repeat. Of a task that was not observed, they are only what was seen.
         harmless: the further uses, which were declared repeatable.
-        was_unattached: see ``Coverage``.
+        was_unattached, is_checked: see ``Coverage``.
+        costs: the other costs of a kill, each after its cause.
+        exemptions: the uses that the gate has exempted, each with its rule.
     """
 
     verdict: str
     uses: Sequence[Use]
     harmless: Sequence[Use]
     was_unattached: bool = False
+    is_checked: bool = False
+    costs: Sequence[tuple[str, str]] = ()
+    exemptions: Sequence[tuple[Use, Exempt]] = ()
 
     @classmethod
     def of(cls, handoff: Handoff, home: str) -> Protection:
@@ -120,14 +127,17 @@ class Protection(NamedTuple):
         coverage, found = handoff.coverage, repeated_uses(handoff, (), home)
         uses = [each for each in found if each[1] not in coverage.declared]
         is_observed = coverage.is_hooked and not (coverage.has_gap or coverage.is_unconfirmed)
-        verdict = (PROTECTED_EXCEPT if uses else PROTECTED) if is_observed else NOT_OBSERVED
-        return cls(
-            verdict, uses, [each for each in found if each[1] in coverage.declared], coverage.was_unattached
-        )
+        exemptions = [(use, answer) for use, answer in _answers(handoff, home) if isinstance(answer, Exempt)]
+        costs = [*_costs(handoff, exemptions).items()]
+        verdict = (PROTECTED_EXCEPT if uses or costs else PROTECTED) if is_observed else NOT_OBSERVED
+        harmless = [each for each in found if each[1] in coverage.declared]
+        return cls(verdict, uses, harmless, coverage.was_unattached, coverage.is_checked, costs, exemptions)
 
     @property
     def headline(self) -> str:
         """The verdict in words."""
+        if self.verdict == PROTECTED_EXCEPT and self.costs:
+            return "protected, except for these:"
         is_sampled = self.verdict == NOT_OBSERVED and bool(self.uses)
         return (
             _HEADLINES[self.verdict]
@@ -139,9 +149,23 @@ class Protection(NamedTuple):
         """One line for each use. They hold the agent's text, unescaped."""
         return [
             *(f"not recorded: {_named(each)} ({self._remedy(each)})" for each in self.uses),
+            *(f"{cause}: {cost}" for cause, cost in self.costs),
             *(f"not recorded: {_named(each)} (declared repeatable)" for each in self.harmless),
             *[f"{NOT_ATTACHED} ({HOW_TO_ATTACH})"] * self.was_unattached,
         ]
+
+    @property
+    def assumptions(self) -> list[str]:
+        """One line for each exemption that is neither proved nor declared, with the agent's text unescaped."""
+        assumed = ((use, rule) for use, rule in self.exemptions if rule.basis is Basis.ASSUMED and not rule.cost)
+        return [f"assumed harmless ({rule.name}): {_named(use)}" for use, rule in assumed]
+
+    @property
+    def system_check(self) -> str:
+        """Says how far the system has checked the hook."""
+        if self.is_checked:
+            return "system check: partial (open files and connections, and files in the agent's directories)"
+        return "system check: none, so the writes and connections of native code were not seen"
 
     def _remedy(self, use: Use) -> str:
         return UNOBSERVED_REMEDY if self.verdict == NOT_OBSERVED and use[0] == "used" else remedy(use)
@@ -154,6 +178,12 @@ class Protection(NamedTuple):
                 {"verb": verb, "name": name, "remedy": self._remedy((verb, name))} for verb, name in self.uses
             ],
             "repeatable": [name for _, name in self.harmless],
+            "costs": [{"cause": cause, "cost": cost} for cause, cost in self.costs],
+            "exemptions": [
+                {"verb": verb, "name": name, "rule": rule.name, "basis": rule.basis}
+                for (verb, name), rule in self.exemptions
+            ],
+            "system_check": "partial" if self.is_checked else "none",
             **({"attached": False} if self.was_unattached else {}),
         }
 

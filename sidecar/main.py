@@ -453,11 +453,13 @@ class Sidecar:
             owner = await self.ownership.own(task)
             return None if owner is None else owner.journal
 
-        return (OfflineRecorder if self.config.offline else JournalRecorder)(
+        recorder = (OfflineRecorder if self.config.offline else JournalRecorder)(
             env, lease, self.link, store, attribution, steps=self.steps, journal_of=journal_of,
             sender=self.push_sender,
             digest_keys=self.keys.derive("recorded credentials") if self.config.shares_key else [b"no shared key"],
         )  # fmt: skip
+        self.runs.uses = recorder.gate
+        return recorder
 
     def group_label(self) -> str:
         """Returns a name that only sidecars of this group and key have, or "" before the group is known."""

@@ -17,6 +17,7 @@ from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.ledger import (
     COMMANDS_FORMAT,
     FORMAT_ENTRY,
+    GATE_FORMAT,
     STEPS_FORMAT,
     STORES_FORMAT,
     CallPhase,
@@ -212,7 +213,7 @@ class Copy:
         if has_values or any(each.is_optional for each in self.kept.values()):
             yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": STEPS_FORMAT}))
         formats = {KINDS[each.kind].format for each in self.kept.values() if each.kind in KINDS} - {0}
-        formats |= {STORES_FORMAT for each in self._original.calls.values() if each.get("format") == STORES_FORMAT}
+        formats |= {each.get("format", 0) for each in self._original.calls.values()} & {STORES_FORMAT, GATE_FORMAT}
         for number in sorted(formats):
             yield Draft(Kind.CALL, write(FORMAT_ENTRY | {"format": number}))
 

@@ -16,6 +16,9 @@ from bridge.lifecycle import answered
 UNRECORDED: Final = "unrecorded"
 """The reason of a review before a re-run that may repeat something that is not recorded."""
 
+NOT_SEEN: Final = "not recorded"
+"""The ``reason`` in the ``failed`` entry of a command that has run past the sidecar."""
+
 Use = tuple[str, str]
 """A verb, and the address, path or program that it was done to."""
 
@@ -36,6 +39,9 @@ class Coverage:
         has_unreviewed_gap: likewise for ``has_gap``.
         was_unattached: a run's agent should have attached to its sidecar, and had not.
         home: the home directory of the newest attached agent, or "".
+        is_checked: the system has checked the hook in a run.
+        exemptions: the rule, the verb and the target of each use in an ``exempt`` entry.
+        unreplayable: by label, the finished steps that a re-run cannot be given, each with the cause and the cost.
     """
 
     asks_review: bool = False
@@ -49,10 +55,15 @@ class Coverage:
     has_unreviewed_gap: bool = False
     was_unattached: bool = False
     home: str = ""
+    is_checked: bool = False
+    exemptions: dict[tuple[str, ...], None] = field(default_factory=dict)
+    unreplayable: dict[str, str] = field(default_factory=dict)
+    _open: dict[int, tuple[str, bool]] = field(default_factory=dict)  # by call: its label, and if it is an effect
 
     def on_bound(self, body: Mapping[str, Any]) -> None:
         """Applies a ``bound`` entry."""
         self.was_unattached |= "unattached" in body
+        self.is_checked |= "checked" in body
         self.home = body.get("home", self.home)
         if body.get("fresh"):
             self._note_gap(holds=self.is_unconfirmed)
@@ -65,12 +76,26 @@ class Coverage:
     def on_call(self, body: Mapping[str, Any]) -> None:
         """Applies a ``call`` entry."""
         phase = body.get("phase")
+        self._note_step(phase, body)
         if phase == CallPhase.INTENT:
             self._note_gap(holds=self.is_unconfirmed)
         elif phase in (CallPhase.UNRECORDED, CallPhase.OUTSIDE):
             verb, name = body.get("use") or ("used", body["address"])
             self.unreviewed.add((verb, name))
             (self.declared.add if "repeatable" in body else self.declared.discard)(name)
+
+    def _note_step(self, phase: str | None, body: Mapping[str, Any]) -> None:
+        call = body.get("call", 0)
+        if phase in (CallPhase.INTENT, CallPhase.EFFECT):
+            self._open[call] = body.get("label", ""), phase == CallPhase.EFFECT or body.get("effect") == "once"
+        elif phase in (CallPhase.ANSWER, CallPhase.FAILED) and call in self._open:
+            label, is_effect = self._open.pop(call)
+            cause = "the sidecar has not seen it" if body.get("reason") == NOT_SEEN else body.get("omitted")
+            if cause:
+                cost = "needs a review" if is_effect else "sends it again"
+                self.unreplayable[label] = f"its answer is not stored, because {cause}, so a re-run {cost}"
+        elif phase == CallPhase.UNPROTECTED:
+            self.unreplayable["the workspace"] = f"it is no longer saved: {body['reason']}"
 
     def on_record(self, record: answered.Hooked | answered.Unobserved | answered.Inherited) -> None:
         """Applies an ``answered`` entry."""

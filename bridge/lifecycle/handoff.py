@@ -325,6 +325,9 @@ def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
     if body == REVIEW_ENTRY:
         handoff.coverage.asks_review = True
         return
+    if body.get("phase") == "exempt":
+        handoff.coverage.exemptions |= dict.fromkeys(map(tuple, body["uses"]))
+        return
     handoff.calls = handoff.calls or CallLedger()
     handoff.calls.apply(body)
     handoff.coverage.on_call(body)

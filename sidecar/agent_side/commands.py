@@ -5,13 +5,16 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 import psutil
 
+from bridge.calls.services.coding_agents import is_coding_agent, is_published, program_of
 from sidecar.agent_side.processes import has_unix_socket, with_socket
 from sidecar.hook.commands.processes import are_alive
 
+_WRAPPER_BYTES, _NATIVE_BYTES_MIN = 4096, 20 << 20
 _TRIES = 100
 """A try fails only if an ancestor has ended, and the system then gives its children another parent."""
 
@@ -21,11 +24,11 @@ class Ancestry(NamedTuple):
 
     Attributes:
         pids: its ancestors below the keeper, nearest first. There are none if its id is that of a sandbox.
-        parent: its parent's arguments.
+        is_of_coding_agent: its parent is a published coding agent.
     """
 
     pids: list[int]
-    parent: list[str]
+    is_of_coding_agent: bool
 
 
 def ancestry_of(pid: int, argument: str) -> Ancestry | None:
@@ -35,7 +38,7 @@ def ancestry_of(pid: int, argument: str) -> Ancestry | None:
     except psutil.Error:
         is_stand_in = False
     if not is_stand_in:
-        return Ancestry([], [])
+        return Ancestry([], is_of_coding_agent=False)
     for _ in range(_TRIES):
         with suppress(psutil.Error):
             return _walk(pid)
@@ -48,7 +51,24 @@ def _walk(pid: int) -> Ancestry:
         found.append(pid)
     if not found and pid == os.getpid():  # the keeper has started or adopted it
         found.append(pid)
-    return Ancestry(found, psutil.Process(found[0]).cmdline() if found else [])
+    parent = psutil.Process(found[0]) if found else None
+    return Ancestry(found, parent is not None and is_published_agent(parent.cmdline(), parent.cwd(), parent.exe()))
+
+
+def is_published_agent(arguments: Sequence[str], directory: str, executable: str) -> bool:
+    """Returns whether a command line starts a known coding agent, and not just a program with such a name.
+
+    Its file must be in the agent's package, or be a wrapper that names the package, or be a large native build.
+    """
+    name = program_of(arguments)
+    path = os.path.realpath(executable if [name] == [*arguments[:1]] else Path(directory, name))
+    if is_published(path) or not is_coding_agent(arguments):
+        return is_published(path)
+    with suppress(OSError), Path(path).open("rb") as file:
+        start = file.read(_WRAPPER_BYTES)
+        is_native = b"\0" in start and file.seek(0, os.SEEK_END) > _NATIVE_BYTES_MIN
+        return is_native or (start.startswith(b"#!") and is_published(start.decode(errors="replace")))
+    return False
 
 
 def all_alive(pids: Sequence[int]) -> bool:

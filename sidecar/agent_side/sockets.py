@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import socket
 import struct
@@ -16,15 +15,15 @@ from typing import Any, NamedTuple
 
 import psutil
 
-from bridge.calls.services.coding_agents import UNNOTICED
+from bridge.calls.services.coding_agents import DEVICES
 from sidecar.agent_side.tree import ProcessTree
 
-_DNS_PORT = 53
+DNS_PORT = 53
 _LIST_EVERY_S = 2.0
 """How long the list of processes, and what was read of their sockets, is used."""
 _HOOKED = re.compile(r"python|pypy|node")
 # linux/netlink.h, sock_diag.h and unix_diag.h
-_SOCK_DIAG, _BY_FAMILY, _REQUEST, _SHOW_NAME_AND_PEER, _NAME, _PEER = 4, 20, 1, 5, 0, 2
+SOCK_DIAG, BY_FAMILY, _REQUEST, _SHOW_NAME_AND_PEER, _NAME, _PEER = 4, 20, 1, 5, 0, 2
 _HEADERS_BYTES = 32
 
 
@@ -84,9 +83,9 @@ class AgentSockets:
         for process in self._known:
             with suppress(psutil.Error, OSError):
                 found.append(self._sockets_of(process))
-        paths = _unix_servers({inode for each in found for inode in each.inodes})
+        inodes = {inode for each in found for inode in each.inodes}
         servers = self._servers([connection for each in found for connection in each.connections])
-        addresses = {*servers, *(each for each in paths if not re.fullmatch(UNNOTICED, each))}
+        addresses = {*servers, *unix_servers(inodes, inodes)}
         return addresses, any(each.may_be_hooked for each in found)
 
     def _sockets_of(self, process: psutil.Process) -> _Sockets:
@@ -110,7 +109,7 @@ class AgentSockets:
     def _servers(self, connections: Collection[Any]) -> Iterator[str]:
         for each in connections:
             is_inbound = each.type == socket.SOCK_STREAM and each.laddr and each.laddr.port in self._served
-            if not each.raddr or is_inbound or each.raddr.port in (0, _DNS_PORT):
+            if not each.raddr or is_inbound or each.raddr.port in (0, DNS_PORT):
                 continue
             host = each.raddr.ip.removeprefix("::ffff:")
             is_local = ip_address(host).is_loopback or each.raddr.ip == each.laddr.ip
@@ -151,29 +150,36 @@ def _socket_inodes(pid: int) -> set[int]:
     return found
 
 
-def _unix_servers(inodes: Collection[int]) -> Iterator[str]:
-    """Yields the names of the other processes' Unix sockets that some sockets are connected to.
+def unix_servers(inodes: Collection[int], agents: Collection[int]) -> Iterator[str]:
+    """Yields the names of the Unix sockets that some sockets are connected to, unless those are the ``agents``.
 
     ``/proc`` does not show a Unix socket's peer, so this asks the kernel as ``ss`` does.
     """
     with (
         suppress(OSError, AttributeError),
-        socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG) as kernel,
+        socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, SOCK_DIAG) as kernel,
     ):
         kernel.settimeout(1)
         for inode in inodes:
             own = _unix_facts(kernel, inode)
             peer = struct.unpack("=I", own[_PEER])[0] if _PEER in own and _NAME not in own else 0
-            if peer and peer not in inodes and (name := _unix_facts(kernel, peer).get(_NAME)):
-                yield os.fsdecode(name.rstrip(b"\0").replace(b"\0", b"@")).encode(errors="replace").decode()
+            if peer and peer not in agents and (name := _unix_facts(kernel, peer).get(_NAME)):
+                path = name.rstrip(b"\0").replace(b"\0", b"@").decode(errors="replace")
+                if not re.fullmatch(DEVICES, path):
+                    yield path
 
 
 def _unix_facts(kernel: socket.socket, inode: int) -> dict[int, bytes]:
     """Returns the attributes of a Unix socket; none for any other socket."""
     request = struct.pack("=BBHIIIii", socket.AF_UNIX, 0, 0, 0xFFFFFFFF, inode, _SHOW_NAME_AND_PEER, -1, -1)
-    kernel.send(struct.pack("=IHHII", 16 + len(request), _BY_FAMILY, _REQUEST, 0, 0) + request)
-    answer, found = kernel.recv(4096), dict[int, bytes]()
-    rest = answer[_HEADERS_BYTES:] if struct.unpack_from("=H", answer, 4)[0] == _BY_FAMILY else b""
+    kernel.send(struct.pack("=IHHII", 16 + len(request), BY_FAMILY, _REQUEST, 0, 0) + request)
+    answer = kernel.recv(4096)
+    return attributes_in(answer[_HEADERS_BYTES:]) if struct.unpack_from("=H", answer, 4)[0] == BY_FAMILY else {}
+
+
+def attributes_in(rest: bytes) -> dict[int, bytes]:
+    """Returns the attributes at the end of a netlink message, by type."""
+    found = {}
     while rest:
         size, kind = struct.unpack_from("=HH", rest)
         found[kind], rest = rest[4:size], rest[max(4, (size + 3) & ~3) :]

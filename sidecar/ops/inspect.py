@@ -45,6 +45,7 @@ from sidecar.util.host import home
 
 OK, PROBLEMS_FOUND = 0, 1
 PREFIX_SHORTEST = 4
+_ASSUMPTIONS_SHOWN = 5
 _OUTPUT_LINES = 3
 _LISTED_MAX = 10
 _PAGE = 1000
@@ -364,11 +365,14 @@ def _print_commands(screen: CommandOutput, commands: Iterable[Json], *, everythi
             screen.quote("\n".join(shown), longest=sys.maxsize if everything else 200)
 
 
-def _print_verdict(screen: CommandOutput, protection: Protection, refusal: str) -> None:
+def _print_verdict(screen: CommandOutput, protection: Protection, refusal: str, *, everything: bool) -> None:
     if refusal:
         screen.line(screen.paint(refusal, RED))
     screen.line(f"verdict: {protection.headline}")
-    for text in protection.lines:
+    assumed = protection.assumptions
+    if not everything and (more := len(assumed[_ASSUMPTIONS_SHOWN:])):
+        assumed[_ASSUMPTIONS_SHOWN:] = [f"and {more} more, which --all lists"]
+    for text in (*protection.lines, *assumed, protection.system_check):
         screen.line(f"  {visible(text, 2000)}")
 
 
@@ -427,7 +431,7 @@ def show(
             f"{calls.missed:,} missed; tokens: {calls.tokens:,} spent, {calls.saved_tokens:,} saved"
         )
     if protection is not None:
-        _print_verdict(screen, protection, refusal)
+        _print_verdict(screen, protection, refusal, everything=everything)
     if isinstance(parent, dict):
         screen.line(f"parent: {_id(parent['task'])} ({step_of(parent['call'])})")
     if handoff.fork:
@@ -452,7 +456,7 @@ def show(
         screen.line(text)
     if protection is not None and screen.out.isatty() and len(lines) > shutil.get_terminal_size().lines // 2:
         screen.line()  # the first one may have scrolled away
-        _print_verdict(screen, protection, refusal)
+        _print_verdict(screen, protection, refusal, everything=everything)
     if problems:
         screen.line()
         screen.line(screen.paint(f"WRONG  {problems}", RED))

@@ -298,6 +298,7 @@ _ABOUT_FILES: dict[str, Callable[[Json], str]] = {
     "question": lambda body: f"a question may still be open: {body['label']}",
     "doubt": lambda body: f"{body.get('of', 'files')}: in doubt: {body['reason']}",
     "mark": lambda _: "session: noted before the framework changes it",
+    "exempt": lambda body: f"exempt: {', '.join(dict.fromkeys(rule for rule, _, _ in body['uses']))}",
     "memory": lambda _: "session: in the agent's memory",
     "grant": lambda body: f"a token's refresh {'is sent' if body['grant']['is_open'] else 'has ended'}",
     "reads": lambda body: "database: " + ("a read is replayed" if "used" in body else "reads"),

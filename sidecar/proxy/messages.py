@@ -9,6 +9,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
+from bridge.admission import Use
 from bridge.calls.identity.keys import Call, CallContext
 from bridge.steps.records import Recording
 from sidecar.recording.driver import StepDrivers
@@ -227,10 +228,13 @@ class Recorder(Protocol):
         """Returns the files of which the hook must report this run's reads."""
 
     async def note_local_change(self, token: str, change: Mapping[str, str]) -> Json:
-        """Commits a run's use of a file, a program or a driver. ``proxy.unrecorded`` describes the answer."""
+        """Commits a run's use of a file, a program or a driver. ``admission.gate`` describes the answer."""
 
-    async def note_started(self, token: str, program: str) -> Json:
-        """Like ``note_unrecorded``, for a program whose stand-in has found that it is no step."""
+    async def note_use(self, token: str, use: Use) -> Json:
+        """See ``Gate.note``."""
+
+    def is_server(self, pid: int) -> bool:
+        """Returns whether one of the agent's processes has received a run's message."""
 
     async def note_own_server(self, token: str, address: str, *, may_store: bool) -> Json:
         """Like ``note_unrecorded``, for a server that is one of the agent's processes."""
@@ -238,7 +242,7 @@ class Recorder(Protocol):
     async def note_unrecorded_program(self, token: str, name: str) -> None:
         """Commits that a run starts a program without the stand-in. It may be a command that the model ordered."""
 
-    async def note_unrecorded(self, token: str, address: str) -> Json:
+    async def note_unrecorded(self, token: str, address: str, facts: str = "") -> Json:
         """Commits that the run with this token is about to use a connection that is not recorded."""
 
     async def note_unreadable(self, token: str, address: str, *, is_shared: bool, is_in_step: bool) -> Json:

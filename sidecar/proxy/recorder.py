@@ -14,6 +14,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Protocol
 
+from bridge.admission import Fact, Use, Verb
 from bridge.calls.content.answers import AnswerReader
 from bridge.calls.identity.attribution import RUN_HEADER, token_in, traces_of
 from bridge.calls.identity.credentials import issued_identities
@@ -22,14 +23,13 @@ from bridge.calls.identity.keys import Call, CallContext, describe
 from bridge.calls.services.apis import Api
 from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
-from bridge.protection import OWN_SERVER
 from bridge.steps.kinds import mcp
 from bridge.steps.kinds.catalog import kind_of
 from bridge.steps.kinds.value import Report
 from sidecar.errors import StoreError
 from sidecar.ports import AgentLink, EntryReader, KeyValue, PushSender
 from sidecar.proxy.admission.attribution import Attribution, Origin
-from sidecar.proxy.admission.unrecorded import UnrecordedUses
+from sidecar.proxy.admission.gate import Gate
 from sidecar.proxy.exchange import Exchanges
 from sidecar.proxy.kinds.refreshes import Refreshes
 from sidecar.proxy.kinds.sessions import StoredSessions
@@ -96,7 +96,7 @@ class JournalRecorder:
         self._sessions = StoredSessions(env, store, attribution, steps, self._unattributed.journal)
         self._refreshes = Refreshes(env, store, sender, attribution, steps)
         self.functions: dict[str, str] = {}
-        self._uses = UnrecordedUses(env, attribution, steps, self._unattributed.journal)
+        self.gate = Gate(env, attribution, steps, self._unattributed.journal)
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
         self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
         self._listed_live = BoundedDict[str, set[str]](REMEMBERED_MAX)
@@ -129,6 +129,7 @@ class JournalRecorder:
             if resumed is not None:
                 await resumed.relay(request, send, reply)
             elif call.is_unjournalled:
+                await self.gate.note(token_in(headers)[0], Use(Verb.SENT, call.label, [Fact.PROTOCOL]))
                 await self._forward_session_call(call, request, headers, send, reply)
             elif function in self.functions:  # part of that function's call
                 if (run := self._run_of(self.functions[function].removesuffix("?"))) is not None:
@@ -137,7 +138,8 @@ class JournalRecorder:
             elif call.is_optional:
                 await self._answer_listing(call, request, headers, send, reply)
             else:
-                await self._answer(call, request, headers, send, reply)
+                await self.gate.system.look()
+                await self._answer(call, request, headers, self.gate.system.around(call, send), reply)
         except CallRefused as refusal:
             await self._refuse(refusal, call, tokens, reply)
         except StoreError as error:
@@ -191,29 +193,34 @@ class JournalRecorder:
     async def note_local_change(self, token: str, change: Mapping[str, str]) -> Json:
         """Commits that a run changes the local machine; see ``Recorder.note_local_change``."""
         run_token = self.functions.get(token, token).removesuffix("?")
-        return await self._uses.note_local(run_token, change, is_in_step=token in self.functions)
+        return await self.gate.note_local(run_token, change, is_in_step=token in self.functions)
 
-    async def note_unrecorded(self, token: str, address: str) -> Json:
+    async def note_unrecorded(self, token: str, address: str, facts: str = "") -> Json:
         """Commits a use of a connection that is not recorded; see ``Recorder.note_unrecorded``."""
-        return await self._uses.note_connection(token.removesuffix("?"), address)
+        return await self.gate.note_connection(token.removesuffix("?"), address, facts)
 
     async def note_unreadable(self, token: str, address: str, *, is_shared: bool, is_in_step: bool) -> Json:
         """See ``Recorder.note_unreadable``."""
         is_in_step |= token in self.functions
         token = self.functions.get(token, token).removesuffix("?")
-        return await self._uses.note_unreadable(token, address, is_shared=is_shared, is_in_step=is_in_step)
+        return await self.gate.note_unreadable(token, address, is_shared=is_shared, is_in_step=is_in_step)
 
     async def note_unmetered(self, token: str, host: str, port: int) -> Json:
         """See ``Recorder.note_unmetered``."""
-        return await self._uses.note_unmetered(token.removesuffix("?"), host, port)
+        return await self.gate.note_unmetered(token.removesuffix("?"), host, port)
 
-    async def note_started(self, token: str, program: str) -> Json:
-        """See ``Recorder.note_started``."""
-        return await self._uses.note(token, "started", program)
+    async def note_use(self, token: str, use: Use) -> Json:
+        """See ``Gate.note``."""
+        return await self.gate.note(token, use)
+
+    def is_server(self, pid: int) -> bool:
+        """See ``Recorder.is_server``."""
+        return self.gate.system.is_server(pid)
 
     async def note_own_server(self, token: str, address: str, *, may_store: bool) -> Json:
         """See ``Recorder.note_own_server``."""
-        return await self._uses.note(token.removesuffix("?"), OWN_SERVER, address, may_store=may_store)
+        use = Use(Verb.OWN_SERVER, address)
+        return await self.gate.note(token.removesuffix("?"), use, may_store=may_store) if token else {}
 
     async def note_unrecorded_program(self, token: str, name: str) -> None:
         """See ``Recorder.note_unrecorded_program``."""
@@ -410,6 +417,8 @@ class JournalRecorder:
         elif runs and call.effect.guarded:
             await self._unattributed.answer(runs, call, request, send, reply)
         else:
+            for run in runs:
+                await self.gate.note(run.token, Use(Verb.SENT, call.label, [Fact.NO_EFFECT]))
             await forward(request, send, reply)
 
     async def _refuse(self, refusal: CallRefused, call: Call, tokens: Sequence[str], reply: Reply) -> None:

@@ -21,7 +21,7 @@ import psutil
 from bridge.calls.identity.attribution import is_run_token
 from bridge.calls.identity.headers import SESSION_HEADER
 from bridge.calls.identity.keys import COMMANDS
-from bridge.calls.services.coding_agents import UNNOTICED
+from bridge.calls.services.coding_agents import DEVICES
 from bridge.calls.spend import leads_to_model
 from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse, write
@@ -196,7 +196,7 @@ class ProxyServer:
         """Returns whether ``HOST:PORT`` or a socket's path is the sidecar's, or for name lookups."""
         host, _, port = address.rpartition(":")
         if address.startswith(("/", "@")) or not port.isdecimal():
-            return bool(re.fullmatch(UNNOTICED, address))
+            return bool(re.fullmatch(DEVICES, address))
         return is_loopback(host.strip("[]")) and int(port) == self.config.control_port
 
     async def is_own(self, address: str) -> bool:
@@ -520,9 +520,9 @@ class _Session:
         elif path == "/.dhp/unrecorded":
             address = report.get("address", "")[:ADDRESS_CHARACTERS_MAX]
             if address.isprintable() and address and not self._proxy.is_harmless(address):
-                if await self._proxy.is_own(address):
+                if not (facts := report.get("facts", "")) and await self._proxy.is_own(address):
                     return await self._recorder.note_own_server(token, address, may_store=True)
-                return await self._recorder.note_unrecorded(token, address)
+                return await self._recorder.note_unrecorded(token, address, facts)
         elif self._proxy.commands is not None:
             try:
                 pid, status = int(report["pid"]), int(report["status"])

@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from bridge.calls.identity.keys import COMMANDS, Effect
 from bridge.calls.stored.commands import result_in
 from bridge.calls.stored.ledger import COMMANDS_FORMAT, CallPhase, content_of
+from bridge.lifecycle.coverage import NOT_SEEN
 from bridge.step_kinds import StepKind, kind_of_entry
 from bridge.steps.history import History
 from bridge.steps.kinds.command import PROCESSES
@@ -55,6 +56,7 @@ class RunCommands:
     Attributes:
         running: those that have processes.
         model_calls, steps: how many of each the agent has asked for.
+        written: the paths that they have written, if there is no workspace.
         rewritten: the paths outside the snapshots that this run has set back to an earlier command's state.
         has_rewritten_more: there are more of those than are known.
         may_be_bypassed: a coding agent may have started a shell that the sidecar has not recognized.
@@ -65,6 +67,7 @@ class RunCommands:
         self.running: set[RunningCommand] = set()
         self.model_calls = self.steps = 0
         self.may_be_bypassed = self.has_rewritten_more = False
+        self.written: set[str] = set()
         self.rewritten: set[str] = set()
         self._writes_again: bool | None = None
         self._answers: deque[_Answer] = deque(maxlen=ANSWERS_KEPT)
@@ -218,5 +221,5 @@ async def note_unrecorded(journal: CallJournal, use: str) -> None:
         COMMANDS, "RUN (not recorded)", Effect.ONCE, key := f"unrecorded:{position}", key, kind=StepKind.COMMAND
     )
     journal.append(History(run.number).intent(run.task, position, step, "", None) | {"outline": {}, "use": use})
-    failure = {"phase": CallPhase.FAILED, "call": position, "reason": "not recorded", "unknown": True}
+    failure = {"phase": CallPhase.FAILED, "call": position, "reason": NOT_SEEN, "unknown": True}
     await journal.committed(journal.append(failure))

@@ -190,16 +190,21 @@ class CallJournal:
             entry = {"phase": CallPhase.UNRECORDED, "call": 0, **unmetered(host), "address": address}
             await self.committed(self.append(entry | self._declaration("used", address)))
 
-    async def note_outside(self, verb: str, name: str, may_store: bool) -> None:
+    async def note_outside(self, verb: str, name: str, may_store: bool, rule: str = "") -> None:
         """Commits a task's first use of a file, a program or a driver that is neither recorded nor saved.
+
+        ``rule`` names its exemption, if it has one.
 
         Raises:
             CallRefused: the run may no longer write.
         """
         known, use = self.ledger.outside if self.ledger else {}, (verb, name)
         is_reviewed = self.run.journal is not None and use not in self.run.journal.handoff.coverage.unreviewed
-        if use not in known or may_store > known[use] or is_reviewed:
-            body = {"phase": CallPhase.OUTSIDE, "call": 0, "use": use} | self._declaration(verb, name)
+        was_exempt = not rule and self.ledger is not None and self.ledger.rules.get(use) != ""
+        if use not in known or may_store > known[use] or is_reviewed or was_exempt:
+            body = {"phase": CallPhase.OUTSIDE, "call": 0, "use": use, "rule": rule} | self._declaration(
+                verb, name
+            )
             await self.committed(self.append(body | ({"may_store": True} if may_store or known.get(use) else {})))
 
     def append(self, body: Json, private: Json | None = None, *, may_wait: bool = False) -> int:

@@ -42,7 +42,7 @@ async def stage(tmp_path):
 
 @pytest.fixture
 def agent(tmp_path):
-    return [str(python_of("model_clients")), AGENT[-1], "--log", str(tmp_path / "agent.jsonl")]
+    return [str(python_of("model_clients")), AGENT[-1], "--log", str(tmp_path / "notes.log")]
 
 
 async def test_alone_the_sdk_tries_twice_and_pays_once(stage, agent):

@@ -9,12 +9,13 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from fnmatch import fnmatchcase
 from itertools import pairwise
 from typing import Final
 
 from bridge.a2a.protocol.dialect import INPUT_REQUIRED, state_of
 from bridge.a2a.task.journal_fold import message_of
+from bridge.admission import Exempt, Verb, as_journalled
+from bridge.admission import is_declared as is_declared  # noqa: PLC0414 - released here
 from bridge.advice import repeatable_option
 from bridge.calls.stored.ledger import OPEN_QUESTION, STORED_SESSION, STORES_FORMAT, CallLedger, CallPhase
 from bridge.errors import FormatNewer
@@ -22,7 +23,7 @@ from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json, parse_stored
 from bridge.review import DONE
 
-APPENDED: Final = "appended to"
+APPENDED: Final = Verb.APPENDED
 UNRECORDED: Final = (
     "has used a connection, a file or a program that is not recorded. The sidecar's log and dhp-sidecar show of "
     "that task name it; if a repeat does no harm, list it in --record-repeatable"
@@ -35,13 +36,6 @@ _READ: Final = TERMINAL | {Kind.DISPATCHED, Kind.INPUT, Kind.BOUND, Kind.CALL, K
 
 Uses = Mapping[tuple[str, str], bool]
 """Maps each unrecorded use, as a verb and an object, to whether the agent may have stored state there."""
-
-
-def is_declared(name: str, repeatable: Sequence[str]) -> bool:
-    """Returns whether ``record.repeatable`` lists an address, its host, a path or a directory above it."""
-    names = (name.lower(), name.rpartition(":")[0].lower())
-    globs = (glob.lower() for each in repeatable for glob in (each, f"{each}/*"))
-    return any(fnmatchcase(each, glob) for glob in globs for each in names if each)
 
 
 def _names(text: str, id_: str) -> bool:
@@ -57,6 +51,16 @@ def unrecorded_uses(calls: CallLedger | None, repeatable: Sequence[str], *, is_h
     if calls.has_written and not (is_hooked or calls.outside):  # an older release has noted only this much
         uses["wrote", "a file"] = True
     return {use: may_store for use, may_store in uses.items() if not is_declared(use[1], repeatable)}
+
+
+def unreplayable_uses(calls: CallLedger | None, repeatable: Sequence[str], *, is_hooked: bool) -> Uses:
+    """Returns those of ``unrecorded_uses`` that keep a task's turns from being replayed."""
+    rules, found = calls.rules if calls else {}, {}
+    for use, may_store in unrecorded_uses(calls, repeatable, is_hooked=is_hooked).items():
+        answer = as_journalled(*use, rules.get(use) or "", home="")
+        if not isinstance(answer, Exempt) or answer.cost:
+            found[use] = may_store
+    return found
 
 
 def in_words(uses: Uses) -> str:
@@ -203,7 +207,7 @@ def own_obstacle(task: TaskRecord, repeatable: Sequence[str]) -> str:
 def _obstacle(task: TaskRecord, repeatable: Sequence[str], late_ms: int, *, needs_hook: bool) -> str:
     if not task.is_readable:
         return "was stored by a newer release"
-    if unrecorded_uses(task.calls, repeatable, is_hooked=task.is_hooked):
+    if unreplayable_uses(task.calls, repeatable, is_hooked=task.is_hooked):
         return UNRECORDED
     if any(name.startswith(DRIVER) for _, name in unrecorded_uses(task.calls, (), is_hooked=task.is_hooked)):
         return "has used a native driver, whose database may hold the conversation and would get that turn twice"

@@ -42,7 +42,7 @@ class CodingAgent(NamedTuple):
     """
 
     programs: Sequence[str]
-    package: str = ""
+    package: str
     sessions: SessionStore | None = None
 
 
@@ -62,7 +62,7 @@ _PI: Final = SessionStore(
 AGENTS: Final = (
     CodingAgent(["claude"], "@anthropic-ai/claude-", _CLAUDE),
     CodingAgent(["codex", "codex.js"], "@openai/codex", _CODEX),
-    CodingAgent(["gemini", "a2a-server.mjs", "gemini-cli-a2a-server"], "@google/gemini-cli"),
+    CodingAgent(["gemini", "gemini-cli-a2a-server"], "@google/gemini-cli"),
     CodingAgent(["opencode", ".opencode"], "opencode-ai/"),
     CodingAgent(["pi-coding-agent"], "/pi-coding-agent/", _PI),  # other programs are called pi too
     CodingAgent(["qwen"], "@qwen-code/qwen-code"),
@@ -74,15 +74,19 @@ INSERTIONS: Final = (
 )
 """The texts that an agent writes into the middle of its model's command."""
 
-UNNOTICED: Final = (
+DEVICES: Final = (
     r"/dev/(?:null|zero|full|u?random|tty|ptmx|pts/\d+|std(?:in|out|err)|log)|/proc/\d+/.*"
     r"|/dev/shm/(?:sem\.|psm_).*|.*/GMfifo\d+"  # of Python's multiprocessing, and of make
     r"|(?:/var)?/run/(?:nscd|systemd/(?:resolve|userdb|journal))/.*"
-    r"|.*/(?:__pycache__|\.\w+_cache|pytest-of-[^/]+|node-compile-cache|\.npm/_logs)(?:/.*)?"
 )
-"""The paths whose use changes nothing that a later command needs: devices, name lookups, logs and pure caches."""
+"""The paths that keep nothing: devices, name lookups and the system's log."""
+UNNOTICED: Final = (
+    rf"{DEVICES}|.*/(?:__pycache__|\.\w+_cache|pytest-of-[^/]+|node-compile-cache|\.npm/_logs)(?:/.*)?"
+)
+"""The paths whose use changes nothing that a later command needs: those, logs and pure caches."""
 CACHES: Final = (
-    r".*/(?:\.cache|\.vite(?:-temp)?|\.npm|Library/Caches|\.cargo/registry|go/pkg/mod|\.m2/repository)(?:/.*)?"
+    r".*/(?:\.cache|\.vite(?:-temp)?|\.npm|Library/Caches|\.cargo/registry|go/pkg/mod|\.m2/repository"
+    r"|data-gym-cache)(?:/.*)?"  # tiktoken's
 )
 """A command may write to these again without harm. A later one may need what it has put there."""
 
@@ -123,22 +127,26 @@ def is_coding_agent(arguments: Sequence[str]) -> bool:
     return bool(known_name(arguments))
 
 
+def is_published(text: str) -> bool:
+    """Returns whether a path, or the text of a wrapper script, names the package of one of ``AGENTS``."""
+    return any(each.package in text for each in AGENTS)
+
+
+def program_of(arguments: Sequence[str]) -> str:
+    """Returns the program that a command line starts, or its script if that is an interpreter; or ""."""
+    if arguments and name_of(arguments[0]).startswith(_INTERPRETERS):
+        return next((each for each in arguments[1:] if not each.startswith("-")), "")
+    return arguments[0] if arguments else ""
+
+
 def known_name(arguments: Sequence[str]) -> str:
     """Returns the name by which a coding agent is recognised without its command line, or ""."""
     return agent.programs[0] if (agent := _agent_of(arguments)) else ""
 
 
 def _agent_of(arguments: Sequence[str]) -> CodingAgent | None:
-    paths = arguments[:1]
-    if paths and name_of(paths[0]).startswith(_INTERPRETERS):
-        paths = [each for each in arguments[1:] if not each.startswith("-")][:1]
-    found = (
-        agent
-        for agent in AGENTS
-        for path in paths
-        if name_of(path) in agent.programs or (agent.package and agent.package in path)
-    )
-    return next(found, None)
+    path = program_of(arguments)
+    return next((each for each in AGENTS if name_of(path) in each.programs or each.package in path), None)
 
 
 def session_of(arguments: Sequence[str], directory: str, env: Mapping[str, str]) -> Session | None:

@@ -28,7 +28,9 @@ may hold a secret are encrypted together in ``sealed``.
 - ``unrecorded``: the agent is about to use a connection to an ``address`` that is not recorded. About no call.
   With ``repeatable``, here and in ``outside``, the sidecar had a declaration for it.
 - ``outside``: the agent is about to make another ``use`` of something that is neither recorded nor saved, as a
-  verb and its object. With ``may_store``, it may keep state there. About no call.
+  verb and its object. With ``may_store``, it may keep state there. Its ``rule`` is the exemption of
+  ``bridge.admission``, or "". About no call.
+- ``exempt``: the ``uses`` that the gate has exempted, each as a rule, a verb and a target. About no call.
 - ``question``: a re-run waits for an operator, because the agent may still hold a question. About no call.
 - ``session``: a coding agent is about to use a session that it saves by itself. About no call.
 - ``mark``: a framework is about to use a session in a store that outlives its process; see ``sessions``. A
@@ -134,6 +136,7 @@ class CallPhase(StrEnum):
     LOCAL = "local"
     UNRECORDED = "unrecorded"
     OUTSIDE = "outside"
+    EXEMPT = "exempt"
     QUESTION = "question"
     SESSION = "session"
     MARK = "mark"
@@ -192,6 +195,7 @@ class CallLedger:
         unrecorded: the addresses to which the agent has had connections that are not recorded.
         outside: its other uses of that kind, by verb and object, each with whether it may have stored state.
         grants: the names of the OAuth grants that it has refreshed.
+        rules: the gate's answer for each of ``outside``; see ``bridge.admission.as_journalled``.
         has_written: the agent itself has written such a file.
         has_lasting_session: its framework has used a session store that outlives the agent's process.
         has_volatile_session: its framework has used a session store that is known to be in memory.
@@ -220,6 +224,7 @@ class CallLedger:
     has_written: bool = False
     unrecorded: set[str] = field(default_factory=set)
     outside: dict[tuple[str, str], bool] = field(default_factory=dict)
+    rules: dict[tuple[str, str], str | None] = field(default_factory=dict)
     has_lasting_session: bool = False
     has_volatile_session: bool = False
     has_calls: bool = False
@@ -234,7 +239,7 @@ class CallLedger:
         """The task's spend."""
         return self.input_tokens + self.output_tokens
 
-    def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901, PLR0915
+    def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901
         """Applies the body of a ``call`` entry. An erased one has no phase and changes nothing.
 
         Raises:
@@ -245,10 +250,7 @@ class CallLedger:
         if phase in (CallPhase.INTENT, CallPhase.HELD, CallPhase.REPLAYED) and "copied" not in body:
             self._note_drift(body)
         if phase == CallPhase.FORMAT:
-            if body["format"] > GATE_FORMAT:
-                raise FormatNewer(f"its calls are recorded in format {body['format']}; upgrade this sidecar")
-            self.format = self.format if body["format"] >= REVIEW_FORMAT else body["format"]
-            self.has_gate_format |= body["format"] == GATE_FORMAT
+            self._note_format(body["format"])
         elif phase == CallPhase.FORK:
             self._is_fork, self.is_copying = True, "copying" in body
         elif "copied" in body:  # an effect of unknown outcome stops a fork only when it makes that call
@@ -292,6 +294,12 @@ class CallLedger:
         elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
             self._end(step, body)
 
+    def _note_format(self, number: int) -> None:
+        if number > GATE_FORMAT:
+            raise FormatNewer(f"its calls are recorded in format {number}; upgrade this sidecar")
+        self.format = self.format if number >= REVIEW_FORMAT else number
+        self.has_gate_format |= number == GATE_FORMAT
+
     def _note_drift(self, body: Mapping[str, Any]) -> None:
         run, first = self._drift
         self._drift = (
@@ -313,7 +321,10 @@ class CallLedger:
         elif body["phase"] == CallPhase.UNRECORDED:
             self.unrecorded.add(body["address"])
         else:
-            self.outside[body["use"][0], body["use"][1]] = "may_store" in body
+            verb, name = body["use"]
+            self.outside[verb, name] = "may_store" in body
+            if self.rules.get((verb, name)) != "":  # a later exemption does not undo an unrecorded use
+                self.rules[verb, name] = body.get("rule")
 
     def _end(self, step: str, body: Mapping[str, Any]) -> None:
         phase, (used_in, used_out) = body["phase"], body.get("usage") or (0, 0)

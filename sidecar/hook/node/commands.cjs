@@ -6,6 +6,7 @@ const { accessSync, closeSync, constants, openSync, readSync, statSync } = requi
 const path = require('node:path');
 const background = require('./background.cjs');
 const proxy = require('./proxy.cjs');
+const reports = require('./reports.cjs');
 const runs = require('./runs.cjs');
 
 const { DHP_COMMANDS: DIRECTORY, DHP_RELAY_PYTHON: PYTHON } = process.env;
@@ -45,7 +46,10 @@ function changed(env) {
 function throughStandIn(program, words, env, directory) {
   const [run, file] = [runs.current(), DIRECTORY && found(program, env, String(directory || '.'))];
   if (!file || file.startsWith(DIRECTORY) || env.DHP_STDIO_RELAY) return undefined;
-  if (!run && !SHELLS.includes(path.basename(file))) return undefined; // the sidecar can tell only whose script that has
+  if (!run && !SHELLS.includes(path.basename(file))) { // the sidecar can tell only whose script a shell has
+    reports.report(null, 'started', path.basename(file), [], reports.callers());
+    return undefined;
+  }
   run?.draws?.flush(); // the command may depend on them
   const token = run ? run.token + (background.isInDoubt() ? '?' : '') : '';
   const about = { token, fresh: (env.DHP_HOOK_RUN ?? '').split('.').pop(), changed: changed(env) };

@@ -7,7 +7,7 @@ const fresh = require('./fresh.cjs');
 const { guarded } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
-const { beforeUse } = require('./unrecorded.cjs');
+const { beforeUse } = require('./reports.cjs');
 
 const PATH = '/.dhp/database';
 const ROWS_BYTES_MAX = 4 << 20;

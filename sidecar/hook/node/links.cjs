@@ -14,7 +14,7 @@ const runs = require('./runs.cjs');
 const { listensAt } = require('./libraries/http_server.cjs');
 const { Transport } = require('./transport.cjs');
 const trust = require('./trust.cjs');
-const { beforeUse } = require('./unrecorded.cjs');
+const { beforeUse } = require('./reports.cjs');
 
 const ATTEMPTS_MAX = 2;
 const OWN_CONNECTION = ['lookup', 'localAddress', 'localPort', 'blockList'];

@@ -1,9 +1,11 @@
 // Tells the sidecar that the hook watches this process, and which of its drivers the hook cannot see into.
 'use strict';
 
+const { readlinkSync } = require('node:fs');
 const path = require('node:path');
 const { guarded, unsupported, wrap } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
+const reports = require('./reports.cjs');
 const runs = require('./runs.cjs');
 
 /** The addons that reach their files or servers from native code. */
@@ -36,6 +38,7 @@ function noteDrivers(run) {
 function onMessage(run) {
   if (proxy.COMMAND) return undefined;
   guarded('a driver', () => noteDrivers(run));
+  reports.onMessage();
   if (isAnnounced) return undefined;
   const answered = (text) => {
     proxy.reports.isStrict ||= text.includes('"strict"');
@@ -44,7 +47,18 @@ function onMessage(run) {
   };
   // A stalled sidecar may yet refuse the message.
   const failed = (error) => error.message === 'timeout' && process.env.DHP_PROXY_HOSTS === '*';
-  return proxy.ask(`/.dhp/hook?pid=${process.pid}`, run.token).then(answered, failed);
+  return introduce(run).then(() => proxy.ask(`/.dhp/hook?pid=${process.pid}`, run.token)).then(answered, failed);
+}
+
+/** Names this process to the system check. If that fails, `show` says that there was no check. */
+async function introduce(run) {
+  try {
+    const query = new URLSearchParams({ serves: process.pid, namespace: readlinkSync('/proc/self/ns/pid') });
+    await proxy.ask(`/.dhp/local?${query}`, run.token);
+  } catch {
+    // this is not Linux, or the sidecar is down
+  }
+  await reports.sendClaims().catch(() => {});
 }
 
 /** Reports a new driver for all runs that are at work, since any of them may use it. */

@@ -113,7 +113,7 @@ function report(path, members, token) {
   const unanswered = isNeeded ? { refused: 'it cannot be journalled' } : undefined;
   const answer = text === undefined ? unanswered : JSON.parse(text || '{}');
   if (!answer?.refused) return answer;
-  const message = `dhp-sidecar refused the use of ${Object.values(members)}: ${answer.refused}`;
+  const message = `dhp-sidecar refused the use of ${Object.values(members)[0]}: ${answer.refused}`;
   return { error: Object.assign(new Error(message), { code: 'EPERM' }) };
 }
 

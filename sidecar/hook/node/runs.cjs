@@ -95,8 +95,11 @@ let onFirstMessage;
 /** Returns the run that the calling code works for, or null. */
 function current() {
   const store = storage.getStore();
-  return store === undefined ? inherited : store instanceof Worker ? store.run : store;
+  return store === undefined ? inherited : store instanceof Worker ? store.run : store || null;
 }
+
+/** Whether one of the hook's adapters has called this code, which is therefore no use of the agent's. */
+const isInAdapter = () => storage.getStore() === null;
 
 /** Makes the calling code go on as a worker that has taken an item of this run. */
 function serve(producer) {
@@ -106,7 +109,7 @@ function serve(producer) {
 
 const isServing = () => storage.getStore() instanceof Worker;
 
-/** Calls `action`, and makes it and all that it starts work for a run, or for none if that is null. */
+/** Calls `action`, and makes it and all that it starts work for a run, for an adapter (null), or for neither (false). */
 const using = (run, action) => storage.run(run, action);
 
 /** Makes the whole process work for the run that started it. */
@@ -136,4 +139,4 @@ function ofMessage(token, after) {
   return run;
 }
 
-module.exports = { BY_SITE, Run, current, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };
+module.exports = { BY_SITE, Run, current, isInAdapter, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };

@@ -54,7 +54,7 @@ class Transport {
   begin(run) {
     const make = () => new AsyncResource('DHP_REQUEST');
     this.#context?.emitDestroy();
-    this.#context = run === runs.current() ? make() : runs.using(run, make);
+    this.#context = run === runs.current() ? make() : runs.using(run ?? false, make);
   }
 
   /** Closes the socket's own connection, without the client noticing. */

@@ -309,6 +309,10 @@ class Attribution:
                 for journal, position in written:
                     await journal.written(position)
 
+    def note_checked(self, *, is_checked: bool) -> None:
+        """Notes whether the system check sees the agent's process."""
+        self._agent.process.is_checked = is_checked
+
     def note_passed(self, address: str) -> None:
         """Notes a connection that the proxy passes on unrecorded, for the runs that no hook watches."""
         if not self._agent.process.is_hooked:

@@ -11,13 +11,15 @@ from pathlib import Path
 
 import psutil
 
+from bridge.admission import Fact, Use, Verb
+from bridge.calls.identity.attribution import is_run_token
 from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.services.coding_agents import is_coding_agent, known_name
 from bridge.steps.kinds.command import Identity
 from bridge.steps.orders import script_of, wrapper_paths
 from sidecar.agent_side import files, leftovers
 from sidecar.agent_side.client import AgentSideClient, KeeperLost
-from sidecar.agent_side.commands import Ancestry, all_alive, ancestry_of, runner_with_socket
+from sidecar.agent_side.commands import Ancestry, all_alive, ancestry_of, is_published_agent, runner_with_socket
 from sidecar.agent_side.processes import CODING_AGENT
 from sidecar.agent_side.shells import DIRECTORY, Shells
 from sidecar.config import Config
@@ -103,11 +105,12 @@ class Commands:
             return
         start = Start.of(first.members)
         try:
-            agent, parent = await self._ancestry(start)
+            ancestry = await self._ancestry(start)
+            agent = ancestry.pids
             if any(each.runner in agent for each in self._sessions):  # it is part of a command
                 frames.send("p", variables=self.shells.plain(start.env))
                 return
-            plan = await self._plan(recorder, start, agent, parent) if agent else self.shells.plain(start.env)
+            plan = await self._plan(recorder, start, ancestry) if agent else self.shells.plain(start.env)
         except (CallRefused, StoreError) as error:
             refusal = error if isinstance(error, CallRefused) else journal_unavailable(str(error))
             if refusal.reason == "fenced":
@@ -126,15 +129,13 @@ class Commands:
             finally:
                 self._sessions.remove(session)
 
-    async def _plan(
-        self, recorder: Recorder, start: Start, agent: Sequence[int], parent: list[str]
-    ) -> Plan | Mapping[str, str | None]:
+    async def _plan(self, recorder: Recorder, start: Start, ancestry: Ancestry) -> Plan | Mapping[str, str | None]:
         """Returns how to record a command, or the variables with which a program that is none is started."""
         shells, env, steps, ask = self.shells, start.env, recorder.steps, self.side.ask
         program = await ask(files.real_program, start.arguments[0], start.directory, env.get("PATH", ""))
         start = start._replace(real_program=program)
         hint = start.token.removesuffix("?") or env.get(CODING_AGENT, "")
-        is_of_coder = CODING_AGENT in env or is_coding_agent(parent)
+        is_of_coder = CODING_AGENT in env or ancestry.is_of_coding_agent
         orders = {
             run: order
             for run in recorder.runs_of(start.token)
@@ -143,9 +144,10 @@ class Commands:
         runs = recorder.runs_of(hint)
         if not orders and is_coding_agent(start.resolved_arguments):
             self.has_coding_agents = True
+            is_published = await ask(is_published_agent, start.resolved_arguments, start.directory, program)
             for run in runs:
                 steps.commands(run).may_be_bypassed = True
-                await _note_unrecorded(recorder, run, start)
+                await _note_unrecorded(recorder, run.token, start, *[Fact.PUBLISHED] * is_published)
             if CODING_AGENT not in env:  # a coding agent's own children end with it, or it with them
                 starter = next((each for each in runs if each.token == hint), None)
                 await self.coding_agents.watch(start, hint or "0", starter)
@@ -157,13 +159,16 @@ class Commands:
         if not (orders or (start.token and not is_of_coder)):
             for run in runs if is_of_coder and script_of(start.arguments) else ():
                 steps.commands(run).may_be_bypassed = True
+            if is_of_coder or recorder.is_server(ancestry.pids[0]):
+                token = hint if is_run_token(hint) else ""
+                await _note_unrecorded(recorder, token, start, *[Fact.UNORDERED] * is_of_coder)
             return shells.plain(env) if is_of_coder else shells.passed(start.pid, env)
         orderer = _orderer(orders, hint, start.directory)
         token = orderer.token if orderer is not None else start.token
         known = next((each for each in (*runs, *orders) if each.token == token.removesuffix("?")), None)
         await self.coding_agents.note_work(env, known)
         if known is not None and not await self._records(recorder, known):
-            await _note_unrecorded(recorder, known, start)
+            await _note_unrecorded(recorder, known.token, start)
             return shells.plain(env)
         order = orders[orderer] if orderer is not None else next(iter(orders.values()), "")
         named = wrapper_paths(script_of(start.arguments), order) if order else []
@@ -172,7 +177,9 @@ class Commands:
         identity = _identity(start, order, absent, directory, is_of_coder=is_of_coder)
         named = await ask(files.resolved, named) if named else []
         temporary = await ask(leftovers.temporary_directories, env.get("TMPDIR", ""))
-        return Plan(token, identity, order, named, temporary, agent, shells.plain(env), self.observes, is_over)
+        return Plan(
+            token, identity, order, named, temporary, ancestry.pids, shells.plain(env), self.observes, is_over
+        )
 
     async def _records(self, recorder: Recorder, run: Run) -> bool:
         """Whether a run's commands are steps. They always are if it has a recording of one."""
@@ -181,15 +188,15 @@ class Commands:
         return COMMANDS in driver.history.targets or (driver.facts.policy.sends and can_replay)
 
 
-async def _note_unrecorded(recorder: Recorder, run: Run, start: Start) -> None:
-    """Commits that a run starts a program that is no step.
+async def _note_unrecorded(recorder: Recorder, token: str, start: Start, *facts: Fact) -> None:
+    """Gives the gate a program that is no step.
 
     Raises:
         CallRefused: the run is a rehearsal.
     """
     name = known_name(start.resolved_arguments) or Path(start.arguments[0]).name
-    if answer := await recorder.note_started(run.token, name):
-        raise CallRefused("not_recorded", answer["refused"])
+    if refusal := (await recorder.note_use(token, Use(Verb.STARTED, name, facts))).get("refused"):
+        raise CallRefused("not_recorded", refusal)
 
 
 def _may_observe(config: Config, privileged: str) -> bool:

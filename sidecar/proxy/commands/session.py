@@ -10,10 +10,12 @@ from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequen
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from http import HTTPStatus
+from pathlib import Path
 from typing import NamedTuple, Protocol
 
 import psutil
 
+from bridge.admission import Fact, Use, Verb
 from bridge.calls.identity.attribution import RUN_HEADER
 from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.stored.commands import Result
@@ -383,6 +385,7 @@ class CommandSession:
         except KeeperLost:
             raise UpstreamFailed("the command was interrupted", sent=True) from None
         self._has_left_processes = result.is_running and not is_abandoned
+        await self._note_costs(result)
         await memory.reserve(memory.ANSWER_COPIES * len(self._output))
         body, self._output = result.body(bytes(self._output) + content), bytearray()
         if self._journal is not None and result.saved:
@@ -391,6 +394,21 @@ class CommandSession:
         is_large = len(body) > self._config.record.answer_bytes_max
         headers += [(OMITTED_HEADER, "its output is larger than record.answer_bytes_max")] * is_large
         yield Response(HTTPStatus.OK, headers, single_chunk(body))
+
+    async def _note_costs(self, result: Result) -> None:
+        """Tells the gate what would keep a re-run from simply replaying this command; see ``command.reuse``."""
+        if self._journal is None:
+            return
+        note, written = self._recorder.note_use, self._recorder.steps.commands(self._journal.run).written
+        if result.is_running and self._uses:
+            await note(self.token, Use(Verb.STARTED, step_of(self.call), [Fact.LEFT_RUNNING]))
+        if not (
+            result.saved or command.is_declared(self._plan.identity.text, self._config.record.rules().repeatable)
+        ):
+            paths = {str(Path(self._root, each[0])) for each in result.left}
+            for path in [*sorted(paths & written), *[self._root] * result.has_more]:
+                await note(self.token, Use(Verb.WROTE, path, [Fact.REWRITTEN, Fact.SEEN]))
+            written |= paths
 
     async def _end(self) -> Json:
         """Returns the members of the frame ``r``, or none if the command must be interrupted."""

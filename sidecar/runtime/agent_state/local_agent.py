@@ -32,6 +32,7 @@ class AgentProcess:
         since: the link's ``refused_at``.
         id: names it in journals, if it has a keeper, so that its end is certain to be seen. Otherwise "".
         is_hooked: the hook has said that it watches this process.
+        is_checked: the system check sees it.
         rehearsed: by public id, the agent's task and context ids of the earlier tasks that it has been sent again.
         failures: by public context id, why a rehearsal has failed, and the agent's context id after that.
         tokens: by public task id, the token of its last run or rehearsal.
@@ -44,6 +45,7 @@ class AgentProcess:
     since: int
     id: str
     is_hooked: bool = False
+    is_checked: bool = False
     rehearsed: dict[str, tuple[str, str]] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
     failures: dict[str, tuple[str, str]] = field(default_factory=lambda: BoundedDict(REMEMBERED_MAX))
     tokens: dict[str, str] = field(default_factory=lambda: BoundedDict(REFUSED_RUNS_MAX))

@@ -123,6 +123,18 @@ async def _may_always_end(run: Run, *, is_question: bool) -> bool:  # noqa: ARG0
     return True
 
 
+class UseCheck(Protocol):
+    """Journals the uses of a run that no hook has reported, and its exemptions."""
+
+    async def watch(self, run: Run) -> None:
+        """Begins to watch a run, which is about to be sent a message."""
+        ...
+
+    async def settle(self, run: Run) -> None:
+        """Journals what is left, before a run ends its turn or is given up."""
+        ...
+
+
 class OutputGuard(Protocol):
     """Finds replayed secrets in outputs that must not hold them."""
 
@@ -223,7 +235,9 @@ class Run:
         waited_at: the monotonic time at which the last of those ended, or another call showed progress.
         unrecorded: the addresses of its connections that are journalled as not recorded.
         unmetered: those of them that lead to a model.
-        files_reported: how many files its hook has reported.
+        files_reported: how many files of the workspace its hook has reported.
+        is_muted: its hook has reported so many unrecorded files that it reports no more.
+        exemptions: the rule, the verb and the target of those that are not journalled yet.
         watched_files: the files that an earlier run has appended to, if reading one could bring a question back.
         halting: the run is about to be given up, so no further call may be sent.
         token_is_shared: a call of another run has carried its token, which is therefore no evidence.
@@ -269,6 +283,8 @@ class Run:
     unrecorded: set[str] = field(default_factory=set)
     unmetered: set[str] = field(default_factory=set)
     files_reported: int = 0
+    is_muted: bool = False
+    exemptions: dict[tuple[str, ...], None] = field(default_factory=dict)
     watched_files: Sequence[str] = ()
     halting: bool = False
     token_is_shared: bool = False
@@ -395,6 +411,7 @@ class Runs:
         passes_state: whether the agent's calls carry their run's ``tracestate``; None before the first one.
         server_ids: returns a run's ``History.server_ids``.
         on_change: called when a run becomes active, and when it no longer is.
+        uses: None until the recorder is made.
     """
 
     def __init__(
@@ -413,6 +430,7 @@ class Runs:
         self.drained = BoundedDict[str, None](ENDED_MAX)
         self.reserving: set[str] = set()
         self.passes_state: bool | None = None
+        self.uses: UseCheck | None = None
         self.on_change: Callable[[Run], None] = lambda _: None
 
     def attach(self, journal: OwnedJournal, halt: Callable[[str], None]) -> Run:
@@ -454,6 +472,10 @@ class Runs:
         """Calls ``Run.hold_calls`` for a task's active run, if it has one."""
         for run in [each for each in self.active.values() if each.task == task and each.journal is not None]:
             await run.hold_calls()
+            with suppress(TimeoutError):  # a frozen container must not keep its task
+                async with asyncio.timeout(HALT_S):
+                    if self.uses is not None:
+                        await self.uses.settle(run)
 
     def add_zombie(self, zombie: Zombie) -> None:
         """Notes a run that may still be at work."""

@@ -251,7 +251,14 @@ class TaskAgentClient(StoredHeaders):
     async def may_end_turn(self, *, is_question: bool) -> bool:
         """See ``TurnGuard``."""
         run = self.recorded_run
+        if run is not None and self._runs.uses is not None:
+            await self._runs.uses.settle(run)
         return run is None or await self._runs.may_end_turn(run, is_question=is_question)
+
+    async def watch_uses(self) -> None:
+        """See ``UseCheck.watch``."""
+        if self.recorded_run is not None and self._runs.uses is not None:
+            await self._runs.uses.watch(self.recorded_run)
 
     async def guard_output(self, relay: Relay) -> None:
         """Has a relay's events checked; see ``OutputGuard``."""

@@ -287,6 +287,7 @@ class AgentOperations:
         """Carries out ``Send``."""
         self._stream = None
         await self.client.guard_output(self.relay)
+        await self.client.watch_uses()
         if self._workspace is not None and request.kind is RequestKind.FOLLOW:
             await self._workspace.continue_with(request.input["id"], self._is_stopped)
             if not await self._journal.may_act():

@@ -74,7 +74,7 @@ log = logging.getLogger(__name__)
 
 _ENDS_TURN = (Finish, Reply, Suspend, Replay)
 _USES_MAX = 2000
-_OBSERVED = ("process", "hooked")
+_OBSERVED = ("process", "hooked", "checked")
 """The members of a ``bound`` entry that say which process has the run, and that the hook has watched all of it."""
 
 
@@ -467,6 +467,7 @@ class Relay:
         if process is not None:
             is_hooked = process.is_hooked and ("hooked" in observed or not self._bound_ids[0])
             observed = ({"process": process.id} if process.id else {}) | ({"hooked": True} if is_hooked else {})
+            observed |= {"checked": True} if is_hooked and process.is_checked else {}
             if self._bound_ids[0] and self._has_moved_without_memory(process):
                 self.note_forgotten(AGENT_RESTARTED, "the agent has continued the task from its own store")
         if (ids, observed) != (self._bound_ids, self._observed):

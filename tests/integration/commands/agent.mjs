@@ -9,7 +9,7 @@ import { connect as connectSecurely } from 'node:tls';
 
 const [NOTES, CONTROL] = process.argv.slice(2);
 const note = (what, members) =>
-  appendFileSync(`${NOTES}/agent.jsonl`, `${JSON.stringify({ what, pid: process.pid, ...members })}\n`);
+  appendFileSync(`${NOTES}/notes.log`, `${JSON.stringify({ what, pid: process.pid, ...members })}\n`);
 
 const pool = {};
 let runs = 0;

@@ -24,7 +24,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 NOTES = Path(sys.argv[1])
-LOG = os.open(NOTES / "agent.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT)  # so that no task opens a file
+LOG = os.open(NOTES / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)  # so that no task opens a file
 PIPES = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
 KEPT, RUNS = {}, itertools.count()
 

@@ -101,7 +101,7 @@ class Bench:
         """Returns the results without a sidecar."""
         (file := self.stage.directory / "steps.json").write_text(json.dumps(steps))
         subprocess.run([*self._env(self.files), *agent, self.stage.directory, file], check=True)
-        return json.loads((self.stage.directory / "agent.jsonl").read_text().splitlines()[-1])["results"]
+        return json.loads((self.stage.directory / "notes.log").read_text().splitlines()[-1])["results"]
 
     async def send(self, *steps, **fields):
         (self.stage.directory / "go").unlink(missing_ok=True)

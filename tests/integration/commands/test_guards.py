@@ -110,7 +110,7 @@ async def test_an_agent_under_exec_gives_no_orders_and_inherits_no_secret(stage)
 async def start_as_nobody(bench, *options, **more):
     if not NOBODY.can(HERE / "agent.py", os.R_OK):
         pytest.skip("the user nobody cannot read this checkout")
-    (log := bench.stage.directory / "agent.jsonl").touch()
+    (log := bench.stage.directory / "notes.log").touch()
     for each in (log, bench.temporary, bench.outside):
         NOBODY.give(each)
     await bench.start("--user", "nobody", *options, agent=[interpreter(NOBODY), HERE / "agent.py"], **more)

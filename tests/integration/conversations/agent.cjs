@@ -4,7 +4,7 @@ const http = require('node:http');
 const net = require('node:net');
 
 const [DIRECTORY, STORE = 'memory'] = process.argv.slice(2);
-const LOG = fs.openSync(`${DIRECTORY}/agent.jsonl`, 'a');
+const LOG = fs.openSync(`${DIRECTORY}/notes.log`, 'a');
 const IS_RESTARTED = fs.fstatSync(LOG).size > 0;
 const note = (what, details) => fs.writeSync(LOG, `${JSON.stringify({ what, pid: process.pid, ...details })}\n`);
 const [histories, tasks, asking] = [{}, {}, {}];

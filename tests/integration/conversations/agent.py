@@ -21,7 +21,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 DIRECTORY, STORE = Path(sys.argv[1]), sys.argv[2] if sys.argv[2:] else "memory"
-LOG = os.open(DIRECTORY / "agent.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 IS_RESTARTED = os.fstat(LOG).st_size > 0
 histories, tasks, asking = defaultdict(list), {}, set()
 LIBRARY = {}

@@ -16,7 +16,7 @@ PROMPT = "You are version one."
 QUESTION = "May I pay?"
 AMOUNT = 10
 DIRECTORY, URL = Path(sys.argv[1]), sys.argv[2]
-LOG = os.open(DIRECTORY / "agent.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 CONTEXTS, TASKS = {}, set()
 
 

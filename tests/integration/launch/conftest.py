@@ -34,7 +34,7 @@ class Launched(Process):
 
     def notes(self, what):
         """What the agent has logged, over all of its starts."""
-        log = self.directory / "agent.jsonl"
+        log = self.directory / "notes.log"
         lines = log.read_text().rpartition("\n")[0].splitlines() if log.exists() else []
         return [note for note in map(json.loads, lines) if note["what"] == what]
 
@@ -85,7 +85,7 @@ def running(processes):
 @pytest.fixture
 def agent(tmp_path):
     """The test agent's command."""
-    return [*AGENT, "--log", os.fspath(tmp_path / "agent.jsonl")]
+    return [*AGENT, "--log", os.fspath(tmp_path / "notes.log")]
 
 
 @pytest.fixture

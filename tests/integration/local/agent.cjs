@@ -3,7 +3,7 @@ const fs = require('node:fs');
 const http = require('node:http');
 
 const DIRECTORY = process.argv[2];
-const LOG = fs.openSync(`${DIRECTORY}/agent.jsonl`, 'a');
+const LOG = fs.openSync(`${DIRECTORY}/notes.log`, 'a');
 const IS_RESTARTED = fs.fstatSync(LOG).size > 0;
 const canceled = new Set();
 const note = (what, value) => fs.writeSync(LOG, `${JSON.stringify({ what, value, pid: process.pid })}\n`);

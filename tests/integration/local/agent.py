@@ -17,7 +17,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 DIRECTORY = Path(sys.argv[1])
-LOG = os.open(DIRECTORY / "agent.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 IS_RESTARTED = os.fstat(LOG).st_size > 0
 CANCELED = set()
 """With ``--cancels``, the tasks that it calls canceled. Their code goes on."""

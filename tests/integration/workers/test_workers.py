@@ -47,7 +47,7 @@ class Served:
             "node": ["node", HERE / "cluster.cjs"],
         }[name]
         variables = {
-            "NOTES": self.stage.directory / "agent.jsonl", "PORT": self.port, "WORK": self.files,
+            "NOTES": self.stage.directory / "notes.log", "PORT": self.port, "WORK": self.files,
             "TMPDIR": self.temporary, "XDG_RUNTIME_DIR": self.temporary,
             "PYTHONPATH": overlay(HERE / "gunicorn.txt"),
         }  # fmt: skip

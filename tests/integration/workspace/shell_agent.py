@@ -22,7 +22,7 @@ plugin = {"directory": Path(args.directory)}
 
 
 def note(what):
-    with (args.notes / "agent.jsonl").open("a") as log:
+    with (args.notes / "notes.log").open("a") as log:
         log.write(json.dumps({"what": what, "pid": os.getpid()}) + "\n")
 
 

@@ -6,6 +6,8 @@ from bridge.a2a.protocol.extension import UNRECORDED
 from bridge.a2a.reconciliation.notices import Notices
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import advance
+from bridge.a2a.turns.repeats import unreplayable_uses
+from bridge.admission import FORGETS, RULES, Basis
 from bridge.advice import advice
 from bridge.calls.stored.ledger import FORMAT_ENTRY, REVIEW_ENTRY, CallLedger
 from bridge.journal import Draft, Fence, Kind, chain
@@ -17,6 +19,7 @@ from bridge.protection import (
     Protection,
     in_words,
     inheritance,
+    is_effect,
     moves_without_repeat,
     review_before_rerun,
 )
@@ -39,6 +42,10 @@ def used(address, **more):
 
 def outside(*use):
     return Kind.CALL, {"phase": "outside", "call": 0, "use": use}
+
+
+def call(phase, number=0, **more):
+    return Kind.CALL, {"phase": phase, "call": number, **more}
 
 
 def reviewed(reason="unrecorded", **more):
@@ -64,8 +71,7 @@ HARMLESS = outside(OWN_SERVER, "a:1"), outside("started", "claude"), outside("wr
 
 def test_an_attached_agents_settings_are_judged_by_its_own_home():
     cache, attached = outside("wrote", "/srv/b/.cache/x/y"), (Kind.BOUND, KNOWN[1] | {"home": "/srv/b"})
-    verdicts = [Protection.of(fold(each, cache), HOME).verdict for each in (attached, KNOWN)]
-    assert verdicts == ["protected", "protected_except"]
+    assert [len(Protection.of(fold(each, cache), HOME).uses) for each in (attached, KNOWN)] == [0, 1]
 
 
 @pytest.mark.parametrize(
@@ -74,7 +80,18 @@ def test_an_attached_agents_settings_are_judged_by_its_own_home():
         ((), "not_observed", False),
         ((KNOWN,), "protected", False),
         ((KNOWN, INTENT, (Kind.CALL, {"phase": "answer", "call": 4})), "protected", False),
-        ((FRESH, HOOKED, WATCHED, CLAIMED, KNOWN, *HARMLESS), "protected", False),
+        ((FRESH, HOOKED, WATCHED, CLAIMED, KNOWN, *HARMLESS), "protected_except", False),
+        ((KNOWN, *HARMLESS, call("mark")), "protected", False),
+        ((KNOWN, call("outside", use=["wrote", f"{HOME}/.x/y"], rule="")), "protected_except", True),
+        (
+            (KNOWN, *(call("outside", use=["wrote", "/a"], rule=each) for each in ("", "own-cache"))),
+            "protected_except",
+            True,
+        ),
+        ((KNOWN, call("outside", use=["wrote", "/a"], rule="of a later release")), "protected_except", True),
+        ((KNOWN, INTENT, call("answer", 4, omitted="it is large")), "protected_except", False),
+        ((KNOWN, INTENT, call("failed", 4, reason="not recorded", unknown=True)), "protected_except", False),
+        ((KNOWN, call("unprotected", reason="it is large")), "protected_except", False),
         ((FRESH, *UNSENT, KNOWN), "protected", False),
         ((KNOWN, FRESH, *reviewed("open_question"), KNOWN), "protected", False),
         ((KNOWN, REDIS), "protected_except", True),
@@ -152,3 +169,26 @@ def test_the_notice_reaches_the_task():
 )
 def test_a_drain_moves_only_work_that_is_recorded_or_has_a_checkpoint(entries, moves):
     assert moves_without_repeat(fold(*entries), ["declared:1"], HOME) is moves
+
+
+@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
+def test_the_user_is_told_of_each_assumption_and_each_cost(rule):
+    entry = call("exempt", uses=[[rule.name, "wrote", "/orders"]])
+    handoff = fold(KNOWN, call("outside", use=["wrote", "/orders"], rule=rule.name) if rule.keeps_state else entry)
+    found = Protection.of(handoff, HOME)
+
+    assert ("/orders" in str(found.lines + found.assumptions)) is (rule.basis is Basis.ASSUMED or bool(rule.cost))
+    assert (found.headline == "protected") is (not rule.cost)
+    assert bool(unreplayable_uses(handoff.calls, (), is_hooked=True)) is (rule.cost == FORGETS)
+
+
+def test_a_missing_system_check_is_shown_and_changes_no_verdict():
+    found = [Protection.of(fold(each), HOME) for each in (KNOWN, (Kind.BOUND, KNOWN[1] | {"checked": True}))]
+    assert [(each.verdict, "partial" in each.system_check) for each in found] == [
+        ("protected", False),
+        ("protected", True),
+    ]
+
+
+def test_an_entry_without_facts_is_judged_by_its_name():
+    assert [is_effect("started", name, HOME) for name in ("claude", "git")] == [False, True]

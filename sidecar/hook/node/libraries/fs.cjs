@@ -1,13 +1,18 @@
-// Tells the sidecar when a run first starts a program, and when it writes a file, because a re-run will do that again.
+// @ts-check
+// Reports the programs that a run starts and the files that it writes, with the facts that the gate asks for.
 'use strict';
 
 const fs = require('node:fs');
+const { tmpdir } = require('node:os');
 const path = require('node:path');
 const { guarded, wrap } = require('../patching.cjs');
 const proxy = require('../proxy.cjs');
+const reports = require('../reports.cjs');
 const runs = require('../runs.cjs');
 
-/** By function, the position of the argument that names the file. Streams call open(). */
+/** @typedef {import('../reports.cjs').Run} Run */
+
+/** @type {Record<string, number>} By function, the position of the argument that names the file. Streams call open(). */
 const FUNCTIONS = {
   open: 0, writeFile: 0, appendFile: 0, truncate: 0, unlink: 0, rm: 0, rmdir: 0, mkdir: 0, chmod: 0,
   readFile: 0, rename: 1, copyFile: 1, cp: 1, link: 1, symlink: 1,
@@ -15,44 +20,60 @@ const FUNCTIONS = {
 const { O_WRONLY, O_RDWR, O_CREAT, O_TRUNC, O_APPEND, O_EXCL } = fs.constants;
 const TEMPORARY_MAX = 4096;
 const { existsSync, statSync } = fs;
+const RECORDS_COMMANDS = Boolean(process.env.DHP_COMMANDS);
 
-/** For each run that has reported a program, whether the sidecar has answered. */
+/** @type {WeakMap<Run, boolean>} For each run that has reported a command, whether the sidecar has answered. */
 const programs = new WeakMap();
-/** By run: its `reported` files, whether the sidecar needs `more`, and the directory `within` which it does not. */
-const files = new WeakMap();
-/** The directories from mkdtemp(), which a re-run does not find. */
+/** @type {Set<string>} The directories from mkdtemp(), which a re-run does not find. */
 const temporary = new Set();
-/** By run, the temporary files that its commands were told to create. */
+/** @type {WeakMap<Run, Set<string>>} By run, the temporary files that its commands were told to create. */
 const outputs = new WeakMap();
+/** @type {Set<string>} */
 const locks = new Set();
 
+/** @param {string} file */
+const isInTemporaryDirectory = (file) => ['/tmp', '/var/tmp', tmpdir()].includes(path.dirname(file));
+
 /**
- * Reports the current run's first program. Its arguments may be secret, and are left out. The agent does not wait for
- * that, unless it is about to block its event loop for as long as the program runs. A child process has nothing to
- * add, since its start has been reported.
+ * Reports that a program is started, without its arguments. If it will be a step, a run's first is enough, and the
+ * agent need not wait for the answer. A child process has nothing to add, since its start has been reported.
+ * @param {string} command
+ * @param {boolean} blocks The agent is about to block its event loop for as long as the program runs.
  */
 function noteProgram(command, blocks) {
-  const run = runs.current();
-  if (!run || run.isInherited || programs.get(run) || (programs.has(run) && !blocks)) return;
-  const target = `/.dhp/local?${new URLSearchParams({ started: path.basename(String(command)).slice(-200) })}`;
+  const [run, name] = [runs.current(), path.basename(String(command)).slice(-200)];
+  if (run?.isInherited) return;
+  if (!RECORDS_COMMANDS) return void reports.report(run, 'started', name, [], reports.callers());
+  if (!run || programs.get(run) || (programs.has(run) && !blocks)) return;
+  const target = `/.dhp/local?${new URLSearchParams({ started: name })}`;
   programs.set(run, blocks);
   if (!blocks) proxy.ask(target, run.token).then(() => programs.set(run, true), () => programs.delete(run));
   else if (proxy.askNow(target, run.token) === undefined) programs.delete(run);
 }
 
-/** Notes the new temporary files that a recorded command names, so that their removal is not reported. */
+/**
+ * Notes the new temporary files that a recorded command names, whose removal is no effect.
+ * @param {string[]} words
+ */
 function noteOutputs(words) {
   const run = runs.current();
   if (!run) return;
-  const [known, places] = [outputs.get(run) ?? outputs.set(run, new Set()).get(run), ['/tmp', '/var/tmp', require('node:os').tmpdir()]];
+  const known = outputs.get(run) ?? new Set();
+  outputs.set(run, known);
   for (const file of words.join(' ').match(/\/[\w./-]+/g) ?? []) {
-    if (known.size < TEMPORARY_MAX && places.includes(path.dirname(file)) && !existsSync(file)) known.add(file);
+    if (known.size < TEMPORARY_MAX && isInTemporaryDirectory(file) && !existsSync(file)) known.add(file);
   }
 }
 
-/** Whether a call opens an empty lock file, or removes one that it has opened. A marker that outlives a kill is none. */
+/**
+ * Whether a call opens an empty lock file, or removes one that it has opened. A marker that outlives a kill is none.
+ * @param {string} file
+ * @param {string} name The function's.
+ * @param {string | number} flags
+ */
 function isLock(file, name, flags) {
   if (!file.endsWith('.lock') || !['open', 'unlink'].includes(name) || statSync(file, { throwIfNoEntry: false })?.size) return false;
+  /** @type {(letters: RegExp, bits: number) => boolean} */
   const has = (letters, bits) => (typeof flags === 'string' ? letters.test(flags) : Boolean(flags & bits));
   if (name === 'unlink') return locks.has(file);
   const isHeld = has(/[a+]/, O_APPEND | O_RDWR) && !has(/x/, O_EXCL);
@@ -60,13 +81,20 @@ function isLock(file, name, flags) {
   return isHeld;
 }
 
-function isIgnored(file) {
-  if (/^\/(dev(?!\/shm)|proc|sys)\//.test(file)) return true;
-  for (let each = file; each !== path.dirname(each); each = path.dirname(each)) if (temporary.has(each)) return true;
-  return false;
+/**
+ * Returns the directory from mkdtemp() that a path is or is in, if any.
+ * @param {string} file
+ */
+function temporaryRoot(file) {
+  for (let each = file; each !== path.dirname(each); each = path.dirname(each)) if (temporary.has(each)) return each;
+  return undefined;
 }
 
-/** Returns what a call does to its file, in the sidecar's words. */
+/**
+ * Returns what a call does to its file, in the sidecar's words.
+ * @param {string} name The function's.
+ * @param {any[]} args
+ */
 function actionOf(name, [, second, third]) {
   const flags = name === 'open' ? second : name.endsWith('File') ? (name === 'readFile' ? second : third)?.flag : undefined;
   if (typeof flags === 'string') return /[w+]/.test(flags) ? 'wrote' : flags.includes('a') ? 'appended' : 'read';
@@ -77,36 +105,52 @@ function actionOf(name, [, second, third]) {
   return { open: 'read', readFile: 'read', appendFile: 'appended', mkdir: 'created' }[name] ?? 'wrote';
 }
 
-/** Reports a call if the sidecar must know of it. Returns an error if the run must not make it. */
+/**
+ * Reports a call that changes a file, or reads a watched one. Returns an error if the run must not make it.
+ * @param {Run | null} run
+ * @param {string} name The function's.
+ * @param {any[]} args
+ */
 function inspect(run, name, args) {
-  const [given, action] = [args[FUNCTIONS[name]], actionOf(name, args)];
+  const [given, action, answers] = [args[FUNCTIONS[name]], actionOf(name, args), reports.answersOf(run)];
   if (!(typeof given === 'string' || given instanceof URL || Buffer.isBuffer(given))) return undefined; // it is open already
-  if (action === 'read' && !run.watched.length) return undefined;
+  if (!answers || (action === 'read' && !run?.watched.length)) return undefined;
   const file = path.resolve(given instanceof URL ? require('node:url').fileURLToPath(given) : String(given));
-  const state = files.get(run) ?? files.set(run, { reported: new Set(), more: true }).get(run);
-  const isNeeded = action === 'read' ? run.watched.includes(file) : state.more && !file.startsWith(`${state.within}/`);
-  if (!isNeeded || state.reported.has(action + file) || isIgnored(file) || (name === 'mkdir' && existsSync(file))) return undefined;
-  if (isLock(file, name, args[1]) || (['unlink', 'rm'].includes(name) && outputs.get(run)?.has(file))) return undefined;
-  const answer = proxy.report('local', { [action]: file.slice(-1000) }, run.token);
-  if (answer && !answer.error) {
-    state.reported.add(action + file);
-    if (action !== 'read') Object.assign(state, { more: false }, answer);
-  }
-  return answer?.error;
+  if (action === 'read') return run?.watched.includes(file) ? reports.report(run, action, file) : undefined;
+  const changesNothing = file === '/dev/null' || (name === 'mkdir' && existsSync(file));
+  if (changesNothing || answers.covered.some((each) => file.startsWith(each))) return undefined;
+  const root = temporaryRoot(file);
+  if (root && isInTemporaryDirectory(root)) return reports.report(run, 'wrote', root, ['temporary']);
+  const callers = reports.callers();
+  const facts = Object.entries({
+    scratch: root,
+    library: callers.length,
+    lock: isLock(file, name, args[1]),
+    output: run && ['unlink', 'rm'].includes(name) && outputs.get(run)?.has(file),
+  });
+  const held = facts.filter(([, holds]) => holds).map(([fact]) => fact);
+  return reports.report(run, root ? 'wrote' : action, root ?? file, held, callers);
 }
 
+/** @param {string | Buffer} directory */
 function noteTemporary(directory) {
   if (directory) guarded('a temporary directory', () => temporary.add(path.resolve(String(directory))));
-  if (temporary.size > TEMPORARY_MAX) temporary.delete(temporary.values().next().value);
+  if (temporary.size > TEMPORARY_MAX) temporary.delete(temporary.values().next().value ?? '');
   return directory;
 }
 
+/** @typedef {(this: unknown, original: Function, args: any[]) => unknown} Replacement */
+/** @type {(owner: object, name: string, replacement: Replacement) => void} */
+const cover = wrap;
+
 function install() {
   for (const name of Object.keys(FUNCTIONS)) {
-    for (const [owner, member] of [[fs, name], [fs, `${name}Sync`], [fs.promises, name]]) {
-      wrap(owner, member, function (original, args) {
+    /** @type {[object, string][]} */
+    const forms = [[fs, name], [fs, `${name}Sync`], [fs.promises, name]];
+    for (const [owner, member] of forms) {
+      cover(owner, member, function (original, args) {
         const run = runs.current();
-        const error = run && !run.isInherited && guarded('a change to a file', () => inspect(run, name, args));
+        const error = !run?.isInherited && guarded('a change to a file', () => inspect(run, name, args));
         if (!error) return original.apply(this, args);
         if (owner === fs.promises) return Promise.reject(error);
         if (member === name && typeof args.at(-1) === 'function') return process.nextTick(args.at(-1), error);
@@ -114,11 +158,11 @@ function install() {
       });
     }
   }
-  wrap(fs, 'mkdtempSync', (original, args) => noteTemporary(original(...args)));
-  wrap(fs.promises, 'mkdtemp', (original, args) => original(...args).then(noteTemporary));
-  wrap(fs, 'mkdtemp', (original, args) =>
-    original(...args.map((each) => (typeof each === 'function' ? (error, made) => (error ? each(error) : each(error, noteTemporary(made))) : each))),
-  );
+  /** @type {(callback: Function) => (error: Error | null, made: string) => void} */
+  const noting = (callback) => (error, made) => (error ? callback(error) : callback(error, noteTemporary(made)));
+  cover(fs, 'mkdtempSync', (original, args) => noteTemporary(original(...args)));
+  cover(fs.promises, 'mkdtemp', (original, args) => original(...args).then(noteTemporary));
+  cover(fs, 'mkdtemp', (original, args) => original(...args.map((each) => (typeof each === 'function' ? noting(each) : each))));
 }
 
 module.exports = { install, noteOutputs, noteProgram };

@@ -47,7 +47,7 @@ function install() {
     if ((run || runs.current()) && typeof args[0]?.emit === 'function' && Object.isExtensible(args[0])) {
       // The events of the request's body come from its socket, which is older than the run.
       wrap(args[0], 'emit', function (original, rest) {
-        return runs.using(run, () => original.apply(this, rest));
+        return runs.using(run ?? false, () => original.apply(this, rest));
       });
     }
     const response = event === 'stream' ? args[0] : args[1];
@@ -60,7 +60,7 @@ function install() {
       });
     }
     // In http2, a request is emitted from within its stream's event, after the ids have been fetched.
-    if (!run || (isRequest && args[0].stream)) return runs.using(run, deliver);
+    if (!run || (isRequest && args[0].stream)) return runs.using(run ?? false, deliver);
     const waits = [presence.onMessage(run), ...(headers['dhp-rerun'] === '1' ? [run.fetchIds(), drawsOf(run)?.fetch()] : [])];
     if (!waits.some(Boolean)) return runs.using(run, deliver);
     Promise.all(waits).then(([isRefused]) => (isRefused ? response.destroy() : process.nextTick(runs.using, run, deliver)));

@@ -10,7 +10,7 @@ const { Link, namedIn, refusal, unprotected } = require('../links.cjs');
 const { guarded, hiddenIn, wrap } = require('../patching.cjs');
 const proxy = require('../proxy.cjs');
 const runs = require('../runs.cjs');
-const { beforeUse } = require('../unrecorded.cjs');
+const { beforeUse } = require('../reports.cjs');
 const { listensAt } = require('./http_server.cjs');
 
 const REQUEST_LINE = /^([A-Z-]+) (\S+)( HTTP\/1\.[01]\r\n|$)/;

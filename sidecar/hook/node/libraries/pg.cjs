@@ -6,6 +6,7 @@ const background = require('../background.cjs');
 const { announce } = require('../databases.cjs');
 const frames = require('../frames.cjs');
 const { adapt, guarded, need, onImport, onLoad, wrap } = require('../patching.cjs');
+const reports = require('../reports.cjs');
 const runs = require('../runs.cjs');
 const { Link } = require('../transactions.cjs');
 
@@ -50,6 +51,7 @@ class Connection {
 
   constructor(client) {
     Object.assign(this, { client, link: new Link(targetOf(client), this) });
+    reports.claim(this.link.target);
     client.connection.on('readyForQuery', ({ status }) => {
       this.isOpen = status !== 'I';
       this.#wake?.();
@@ -197,6 +199,7 @@ function coverClient(Client, file) {
     const [connection, config, run] = [connectionOf(this), args[0], runs.current()];
     if (!connection && run) announce(run, guarded('pg', () => targetOf(this)) ?? 'pg');
     if (!connection || !config) return original.apply(this, args);
+    if (!run && !/^\s*(select|show|set|begin|commit|rollback)\b/i.test(config.text ?? config)) reports.beforeUse({ path: connection.link.target }, null);
     if (typeof config.submit === 'function') return connection.pass(args, original);
     if (!run && !connection.waiting && !connection.link.concerns([config.text, config].find((each) => typeof each === 'string') ?? '')) return original.apply(this, args.map(bound));
     const query = new Query(...args);

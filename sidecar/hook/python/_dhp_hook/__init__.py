@@ -56,12 +56,13 @@ DATABASES = {
     "a2a.server.tasks.database_push_notification_config_store": "a2a.patch",
     "a2a.server.tasks.database_task_store": "a2a.patch",
     "aiosqlite.core": "aiosqlite.patch",
-    "asyncpg.connection": "asyncpg.patch",
     "psycopg": "psycopg.patch",
     "psycopg2": "psycopg2.patch",
     "sqlite3.dbapi2": "sqlite3.patch",
 }
-"""These apply only to the agent's own processes, under ``run --`` or ``--attach``."""
+"""For the agent's own processes. Without a keeper they record nothing, and only report the writes."""
+DATABASES_ON_SOCKETS = {"asyncpg.connection": "asyncpg.patch"}
+"""Without a keeper, ``SOCKETS`` reports these."""
 MAIL = {"email.utils": "smtplib.patch_ids", "smtplib": "smtplib.patch"}
 SESSIONS = {
     "agents.memory.session": "openai_agents.patch_sessions",
@@ -129,5 +130,5 @@ def install() -> None:
     patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))
     if not runs.IS_COMMAND:
         patching.on_import(SESSIONS)
-        patching.on_import(MAIL, SIGNALS, SOCKETS, NATIVE)
-        patching.on_import(DATABASES if variables.HOOK["DHP_PROXY_HOSTS"] == "*" else {})
+        patching.on_import(MAIL, SIGNALS, SOCKETS, NATIVE, DATABASES)
+        patching.on_import(DATABASES_ON_SOCKETS if variables.HOOK["DHP_PROXY_HOSTS"] == "*" else {})

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from .programs import processes as processes
     from .uses import changes as changes
     from .uses import presence as presence
-    from .uses import unrecorded as unrecorded
+    from .uses import reports as reports
+    from .uses import sockets as sockets
     from .work import background as background
     from .work import queues as queues
 
@@ -37,7 +38,7 @@ _SUBPACKAGES = {
     "drawn": ("askers", "draws", "fresh", "ids", "occurrences", "sites"),
     "network": ("calls", "connections"),
     "programs": ("children", "commands", "coding_agents", "processes"),
-    "uses": ("changes", "presence", "unrecorded"),
+    "uses": ("changes", "presence", "reports", "sockets"),
     "work": ("background", "queues"),
 }
 _import = __import__

@@ -112,17 +112,18 @@ def fetch(path: str, token: str = "", body: bytes = b"") -> bytes:
     return answer.partition(b"\r\n\r\n")[2]
 
 
-def notify(path: str, name: str, text: str, token: str = "") -> bytes:
-    """Sends a text to one of the proxy's own paths, and returns the answer. It blocks.
+def notify(path: str, name: str, text: str, token: str = "", **more: str) -> bytes:
+    """Sends named texts to one of the proxy's own paths, and returns the answer. It blocks.
 
     Raises:
         OSError: the proxy has not answered.
     """
-    quoted = "".join(f"%{each:02x}" for each in text.encode(errors="replace"))
-    return fetch(f"/.dhp/{path}?{name}={quoted}", token)
+    texts = {name: text, **more}.items()
+    query = "&".join(f"{key}=%{each.encode(errors='replace').hex('%')}" for key, each in texts if each)
+    return fetch(f"/.dhp/{path}?{query}", token)
 
 
-def report(path: str, name: str, text: str, token: str) -> dict[str, Any]:
+def report(path: str, name: str, text: str, token: str, **more: str) -> dict[str, Any]:
     """Like ``notify``, for something that a run is about to do.
 
     Raises:
@@ -130,7 +131,7 @@ def report(path: str, name: str, text: str, token: str) -> dict[str, Any]:
     """
     must_answer = is_strict and path in ("local", "unrecorded")
     try:
-        body = notify(path, name, text, token)
+        body = notify(path, name, text, token, **more)
     except OSError:
         if not must_answer:
             raise

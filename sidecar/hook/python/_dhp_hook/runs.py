@@ -56,12 +56,15 @@ class Run:
         texts: renderings of the clock, and ids that are not replayed, each with its longest run of digits, or
             None until that is needed.
         sent: the ids and texts that have occurred in a call. They are never forgotten.
-        addresses: those of its connections past the proxy that the sidecar has been told of.
+        addresses: the databases and drivers whose unrecorded use the sidecar has been told of.
+        answers: the gate's, once it has reported a use.
         watched: the files that it must not read without the sidecar's word.
         dates: the objects that hold a clock reading, by ``id``.
         seconds: the readings of ``time.time()``, each with whether a library took it.
         ticks: those of ``time.perf_counter()``, which are not replayed; see ``timings``.
     """
+
+    answers: "lazy.reports.Answers | None" = None
 
     def __init__(self, token: str, scope: str = "", *, rerun: bool = False) -> None:
         self.token, self.scope, self.rerun = token, scope, rerun

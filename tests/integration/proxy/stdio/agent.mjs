@@ -9,7 +9,7 @@ import { StdioClientTransport } from '@modelcontextprotocol/sdk/client/stdio.js'
 import { ListRootsRequestSchema } from '@modelcontextprotocol/sdk/types.js';
 
 const [cwd, port, command, ...args] = process.argv.slice(2);
-const note = (what) => appendFileSync(`${cwd}/agent.jsonl`, `${JSON.stringify({ what, pid: process.pid })}\n`);
+const note = (what) => appendFileSync(`${cwd}/notes.log`, `${JSON.stringify({ what, pid: process.pid })}\n`);
 
 async function connect() {
   const env = { ...(existsSync(`${cwd}/inherit`) && process.env), ACCOUNT: 'ann' };

@@ -27,7 +27,7 @@ shared = []
 
 
 def note(what, **details):
-    with (DIRECTORY / "agent.jsonl").open("a") as log:
+    with (DIRECTORY / "notes.log").open("a") as log:
         log.write(json.dumps({"what": what, "pid": os.getpid(), **details}) + "\n")
 
 

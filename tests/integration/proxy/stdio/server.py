@@ -1,4 +1,4 @@
-"""An MCP server over stdio with a cart. It logs its starts and calls to ``agent.jsonl`` in its directory.
+"""An MCP server over stdio with a cart. It logs its starts and calls to ``notes.log`` in its directory.
 
 It uses only the standard library, so that it starts in a moment. With ``--sdk`` it uses the ``mcp`` package.
 """
@@ -16,7 +16,7 @@ cart, answers = [], {}
 
 
 def note(what, **details):
-    with Path("agent.jsonl").open("a") as log:
+    with Path("notes.log").open("a") as log:
         log.write(json.dumps({"what": what, "pid": os.getpid(), **details}) + "\n")
 
 

@@ -14,6 +14,7 @@ from contextlib import ExitStack, suppress
 
 from .. import runs
 from ..loops import finish
+from ..uses import reports, sockets
 from . import postgres, sql, timings
 from .databases import Channel, Database, RunDatabases, refusal, report
 from .drivers import (
@@ -63,6 +64,7 @@ class Link:
 
     def __init__(self, target: str, identity: str = "", opened_by: runs.Run | None = None) -> None:
         self._target, self._identity, self._is_postgres = target, identity, not target.startswith("sql:/")
+        reports.claim(target)
         self._maker = opened_by.token if opened_by else ""
         self._key = target, identity or (runs.ORIGINALS[0](8).hex() if opened_by else "")
         self.impure: set[str] = set()
@@ -126,8 +128,8 @@ class Link:
             self._note_setting(statement, operation)
         if statement.makes_temporary:
             self._temporary.update(statement.tables)
-        if run is None and statement.tables and statement.empties and not runs.has_served():
-            _emptied.setdefault(self._target, set()).update(statement.tables)
+        if run is None:
+            self._note_without_run(statement)
         database = None if run is None or kind in _ALWAYS_SENT else await self._open(run, operation)
         if run is None or database is None:
             return await self._run(operation)
@@ -148,11 +150,19 @@ class Link:
             return await self._live(part, entry, operation)
         return await self._live_alone(part, entry, operation)
 
+    def _note_without_run(self, statement: sql.Statement) -> None:
+        if statement.kind in (sql.WRITE, sql.MAY_WRITE, sql.SCRIPT, sql.STREAM_IN):
+            sockets.before_use(self._target)
+        if statement.tables and statement.empties and not runs.has_served():
+            _emptied.setdefault(self._target, set()).update(statement.tables)
+
     def note_unrecorded(self, name: str, *, writes: bool, is_open: bool) -> None:
         """Notes a use of the connection that cannot be recorded, such as COPY, before it happens.
 
         Its transaction is still a step if it commits, so that a re-run asks for a review and repeats nothing.
         """
+        if writes and current_run() is None:
+            sockets.before_use(self._target)
         if (run := current_run()) is not None and RunDatabases.of(run).opened.get(self._key, True):
             report(run, self._target)
             self._passed += [(run, sql.Statement(sql.STREAM_IN if writes else sql.STREAM, name))] * is_open

@@ -34,11 +34,11 @@ def patch_grpc(module: Any) -> None:
     """Covers the calls of gRPC's clients. Many programs import gRPC and never call it."""
 
     def call(original: Function, *args: Any, **kwargs: Any) -> Any:
-        if (run := runs.current()) is not None and not runs.in_store.get():
+        if (run := runs.current()) is not None:
             try:
                 if address := _address_of(args[0]):
-                    lazy.unrecorded.before_use(address)
-                else:
+                    lazy.sockets.before_use(address)
+                elif not runs.in_store.get():
                     lazy.presence.note_use(run, "gRPC")
             except Refused:
                 raise
@@ -62,10 +62,10 @@ def patch_zmq(module: Any) -> None:
 
     def use(original: Function, *args: Any, **kwargs: Any) -> Any:
         if args and runs.current() is not None:
-            with (unrecorded := lazy.unrecorded).harmless:
+            with lazy.sockets.harmless:
                 scheme, _, address = args[0].get(module.zmq.LAST_ENDPOINT).decode().partition("://")
                 if scheme != "inproc":
-                    unrecorded.before_use(address)
+                    lazy.sockets.before_use(address)
         return original(*args, **kwargs)
 
     for name in ("send", "recv"):

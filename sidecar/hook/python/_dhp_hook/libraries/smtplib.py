@@ -239,7 +239,7 @@ def _send(original: Function, client: Any, s: Any) -> Any:
         if _verb(s) not in _ENVELOPE:
             connection.operation.hand_over()
     elif _verb(s) in _MESSAGE and runs.current() is not None:  # the program speaks SMTP itself
-        with (unrecorded := lazy.unrecorded).harmless:
-            unrecorded.before_use(connection.address)
+        with lazy.sockets.harmless:
+            lazy.sockets.before_use(connection.address)
     with runs.inside_store():
         return original(client, s)

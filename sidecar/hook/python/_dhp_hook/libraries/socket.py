@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 def _watch(kind: "Any", names: "tuple[str, ...]", socket_of: "Function" = lambda itself: itself) -> None:
     def write(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
         if args and runs.current() is not None:
-            with (unrecorded := lazy.unrecorded).harmless:
+            with lazy.sockets.harmless:
                 if (connection := socket_of(args[0])) is not None:
-                    unrecorded.before_write(connection)
+                    lazy.sockets.before_write(connection)
         return original(*args, **kwargs)
 
     for name in names:
@@ -29,8 +29,8 @@ def patch(module: "Any") -> None:
     @wrap(module.socket, "accept")
     def accept(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
         result = original(*args, **kwargs)
-        with (unrecorded := lazy.unrecorded).harmless:
-            unrecorded.note_accepted(result[0])
+        with lazy.sockets.harmless:
+            lazy.sockets.note_accepted(result[0])
         return result
 
 
@@ -55,11 +55,11 @@ def patch_uvloop(module: "Any") -> None:
     _watch(asyncio.StreamWriter, ("write", "writelines"), socket_of)
 
     async def connect(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
-        if runs.current() is not None:
-            with (unrecorded := lazy.unrecorded).harmless:
+        if runs.current() is not None or runs.has_served():
+            with lazy.sockets.harmless:
                 given = [*args[2:4], *filter(None, map(kwargs.get, ("path", "host", "port")))]
                 if given and None not in given:
-                    unrecorded.before_use(tuple(given) if given[1:] else given[0])
+                    lazy.sockets.before_use(tuple(given) if given[1:] else given[0])
         return await original(*args, **kwargs)
 
     wrap(module.Loop, "create_connection")(connect)

@@ -236,7 +236,7 @@ class Connection(_Connection):  # type: ignore[misc, valid-type]
         is_new = bool(path) and not os.path.exists(path)
         _Connection.__init__(self, *args, **kwargs)
         # A run's temporary file ends with it.
-        is_lasting = path and not lazy.changes.is_ignored(path) and os.path.isfile(path)
+        is_lasting = path and not lazy.changes.temporary_root(path) and os.path.isfile(path)
         maker = runs.current() if is_new else None
         self._dhp = transactions.Link(f"sql:{os.path.realpath(path)}", "", maker) if is_lasting else None
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 
-from .. import proxy, variables
+from .. import proxy, runs, variables
 from ..patching import log_once
 
 TYPE_CHECKING = False
@@ -103,7 +103,8 @@ def _bundle(file: str, beside: str) -> str:
         content = b"\n".join([*certificates, _BEGIN + sidecars.read().rpartition(_BEGIN)[2]])
     path = os.path.join(os.path.dirname(beside), f"trust-{sha256(content).hexdigest()[:16]}.pem")
     if not os.path.exists(path):
-        with open(partial := f"{path}.{os.urandom(8).hex()}", "wb") as written:
-            written.write(content)
-        os.replace(partial, path)
+        with runs.inside_store():  # it is no change to a task's files
+            with open(partial := f"{path}.{os.urandom(8).hex()}", "wb") as written:
+                written.write(content)
+            os.replace(partial, path)
     return path

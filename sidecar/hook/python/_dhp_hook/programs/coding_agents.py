@@ -31,7 +31,7 @@ def before_signal(target: int) -> None:
         if not _field(pid, _FLAGS) & _EXITING:  # otherwise the signal comes too late to be the cause
             _signalled.add(pid)
             try:
-                with runs.using(None):  # it is no change to a task's files
+                with runs.using(None), runs.inside_store():  # it is no change to a task's files
                     os.unlink(f"{_DIRECTORY}/{pid}")
             except OSError:
                 pass

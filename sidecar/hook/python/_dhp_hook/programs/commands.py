@@ -57,13 +57,16 @@ def through_stand_in(program: Any, arguments: Any, env: Any, directory: Any = No
     path = _found(os.fsdecode(program), own, os.fsdecode(directory or "."))
     if not (path and words) or path.startswith(_DIRECTORY) or "DHP_STDIO_RELAY" in own:
         return None
-    if not (run or os.path.basename(path) in _SHELLS) or lazy.changes.has_harmless_caller():
-        return None  # without a run, the sidecar can tell only whose script a shell has
+    if not (run or os.path.basename(path) in _SHELLS):  # the sidecar can tell only whose script a shell has
+        if runs.has_served():
+            lazy.changes.note_program(path)
+        return None
+    if runs.current() is not None and lazy.changes.note_program(path):
+        return None
     import json
 
     fresh = own.get(runs.VARIABLE, "").rpartition(".")[2]
     about = json.dumps({"token": run, "fresh": fresh, "changed": _changed(own)})
-    lazy.changes.note_program(path)
     lazy.changes.note_outputs(words)
     report_draws()
     return [variables.HOOK["DHP_RELAY_PYTHON"], "-I", "-S", _STAND_IN, _DIRECTORY, about, path, *words]

@@ -101,7 +101,8 @@ def _hook_first(env: Any) -> dict[str, str]:
 def options_of(function: Function, command: Any, options: dict[str, Any], *, serves: bool) -> dict[str, Any]:
     """Reports that an event loop starts a program, and returns the options with the child's environment."""
     with harmless:
-        lazy.changes.note_program(command[0] if command and function.__name__.endswith("exec") else "sh")
+        if runs.current() is not None:
+            lazy.changes.note_program(command[0] if command and function.__name__.endswith("exec") else "sh")
     env = environment_of(options.get("env"), command, serves=serves)
     return options if env is None else {**options, "env": env}
 

@@ -1,4 +1,4 @@
-"""Tells the sidecar of a run's first program and of its writes to files, which a re-run may repeat.
+"""Reports the programs that a run starts and the files that it writes, with the facts that the gate asks for.
 
 Python's audit events show both, whichever library is used. The report is committed before the action happens.
 """
@@ -8,14 +8,13 @@ from __future__ import annotations
 import os
 import sys
 
-from .. import lazy, proxy, runs
-from ..patching import PACKAGES, Refused, log_once
+from .. import lazy, runs, variables
+from ..patching import Refused, log_once
+from . import reports
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
-
-REMEMBERED_MAX = 4096
 
 _PROGRAMS = {"subprocess.Popen": 0, "os.exec": 0, "os.posix_spawn": 0, "os.spawn": 1, "os.system": 0}
 _FILES = {
@@ -26,24 +25,14 @@ _FILES = {
 _TEMPORARY = ("tempfile.mkstemp", "tempfile.mkdtemp")
 _EVENTS = frozenset((*_PROGRAMS, *_FILES, *_TEMPORARY))
 _SOCKETS = frozenset(("socket.connect", "socket.sendto", "socket.sendmsg"))
-"""They are for ``unrecorded``. A second audit hook would slow every event down."""
-_HARMLESS_CALLERS = (
-    "platform.", "ctypes.util.", "uuid.", "logging.", "tempfile.", "shutil._rmtree",
-    "importlib._bootstrap_external.", "_frozen_importlib_external.",
-)  # fmt: skip
-"""They ask about the system, keep a log, make temporary or compiled files, or follow another event."""
-_FRAMES_MAX = 6
-_NAME_MAX = 1000
+"""They are for ``sockets``. A second audit hook would slow every event down."""
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
 _watching: list[bool] = []
-_reported: dict[str, None] = {}
 _temporary: dict[str, None] = {}
 _locks: dict[str, None] = {}
 _outputs: dict[str, str] = {}
 """The temporary files that commands were told to create, each with its run."""
-_saved: dict[str, str] = {}
-"""By run, the directory whose files the sidecar needs to hear no more of."""
 
 
 def watch() -> None:
@@ -54,50 +43,65 @@ def watch() -> None:
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if event in _EVENTS and (run := runs.current()) is not None and f"wrote {run.token}" not in _reported:
+    if event in _EVENTS and (answers := reports.current()) is not None:
         try:
-            _inspect(run, event, arguments)
+            _inspect(answers, event, arguments)
         except Refused:
             raise
         except Exception as error:  # it would fail the agent's own operation
             log_once(f"a change to files cannot be inspected: {type(error).__name__}")
-    elif event in _SOCKETS and runs.current() is not None and not runs.IS_COMMAND:
-        with (unrecorded := lazy.unrecorded).harmless:
-            unrecorded.on_audit(event, *arguments)
+    elif event in _SOCKETS and reports.current() is not None and not runs.IS_COMMAND:
+        with lazy.sockets.harmless:
+            lazy.sockets.on_audit(event, *arguments)
 
 
-def _inspect(run: runs.Run, event: str, arguments: tuple[Any, ...]) -> None:
+def _inspect(answers: reports.Answers, event: str, arguments: tuple[Any, ...]) -> None:
+    run = runs.current()
     if event in _TEMPORARY:
-        _remember(_temporary, os.fsdecode(arguments[0]))
+        reports.remember(_temporary, os.path.abspath(os.fsdecode(arguments[0])), None)
+        _note_change(answers, event, os.path.abspath(os.fsdecode(arguments[0])), 0)
     elif event in _PROGRAMS:
-        if not has_harmless_caller():
+        # Without a run, ``commands`` reports the programs that are no steps. A relay's calls are steps.
+        is_reported = variables.HOOK["DHP_COMMANDS"] or lazy.commands.starter.get()
+        if run is not None or not (is_reported or "relay.py" in str(arguments[1:2])):
             note_program("sh" if event == "os.system" else arguments[_PROGRAMS[event]])
     elif isinstance(name := arguments[_FILES[event]], int):
         pass
     elif event != "open" or arguments[2] & _WRITES:
-        path = os.path.abspath(os.fsdecode(name))
-        changes_nothing = _leaves_no_state(run, event, path, arguments[2] if event == "open" else 0)
-        appends = event == "open" and arguments[2] & (os.O_APPEND | os.O_RDWR | os.O_TRUNC) == os.O_APPEND
-        is_saved = run.token in _saved and path.startswith(_saved[run.token])
-        if not (changes_nothing or is_saved or is_ignored(path) or has_harmless_caller()):
-            _report("appended" if appends else "created" if event == "os.mkdir" else "wrote", path)
-    elif run.watched and (path := os.path.abspath(os.fsdecode(name))) in run.watched:
-        _report("read", path)
+        _note_change(answers, event, os.path.abspath(os.fsdecode(name)), arguments[2] if event == "open" else 0)
+    elif run is not None and run.watched and (path := os.path.abspath(os.fsdecode(name))) in run.watched:
+        reports.report("read", path)
 
 
-def _leaves_no_state(run: runs.Run, event: str, path: str, flags: int) -> bool:
-    """Whether an event finds its directory made, removes a command's output, or uses an empty lock file.
+def _note_change(answers: reports.Answers, event: str, path: str, flags: int) -> None:
+    changes_nothing = path == os.devnull or (event == "os.mkdir" and os.path.isdir(path))
+    if changes_nothing or path.startswith(answers.covered):
+        return
+    if root := temporary_root(path):
+        fact = "temporary" if _is_in_temporary_directory(root) else "scratch"
+        callers, is_library = reports.callers() if fact == "scratch" else ([], False)
+        reports.report("wrote", root, [fact, *["library"] * is_library], callers)
+        return
+    (callers, is_library), run = reports.callers(), runs.current()
+    facts = {
+        "library": is_library,
+        "lock": _is_lock(event, path, flags),
+        "output": event == "os.remove" and run is not None and _outputs.get(path) == run.token,
+    }
+    appends = flags & (os.O_APPEND | os.O_RDWR | os.O_TRUNC) == os.O_APPEND
+    action = "appended" if appends else "created" if event == "os.mkdir" else "wrote"
+    reports.report(action, path, [name for name, holds in facts.items() if holds], callers)
+
+
+def _is_lock(event: str, path: str, flags: int) -> bool:
+    """Whether an event opens an empty lock file, or removes one that was opened so.
 
     A lock file that is only written, or is created exclusively, may be a marker that outlives a kill.
     """
-    if event == "os.mkdir":
-        return os.path.isdir(path)
-    if event == "os.remove" and _outputs.get(path) == run.token:
-        return True
     if not path.endswith(".lock") or (os.path.exists(path) and os.path.getsize(path)):
         return False
-    if event == "open" and flags & (os.O_APPEND | os.O_RDWR) and not flags & os.O_EXCL:
-        _remember(_locks, path)
+    if flags & (os.O_APPEND | os.O_RDWR) and not flags & os.O_EXCL:
+        reports.remember(_locks, path, None)
         return True
     return event == "os.remove" and path in _locks
 
@@ -113,58 +117,19 @@ def note_outputs(words: list[str]) -> None:
     run = runs.current()
     for path in re.findall(r"/[\w./-]+", " ".join(words)) if run else ():
         if run and _is_in_temporary_directory(path) and not os.path.lexists(path):
-            _remember(_outputs, path, run.token)
+            reports.remember(_outputs, path, run.token)
 
 
-def is_ignored(path: str) -> bool:
-    """Whether a file is a device, a compiled module or one that a run has made for a while."""
-    if path.startswith(("/dev/", "/proc/", "/sys/")) and not path.startswith("/dev/shm/"):  # noqa: S108
-        return True
-    parts = path.split(os.sep)
-    is_temporary = any(os.sep.join(parts[: count + 1]) in _temporary for count in range(len(parts)))
-    return is_temporary or "__pycache__" in parts
+def temporary_root(path: str) -> str:
+    """Returns the file of ``mkstemp`` or the directory of ``mkdtemp`` that a path is or is in, or ""."""
+    names = path.split(os.sep)
+    paths = (os.sep.join(names[: count + 1]) for count in range(len(names)))
+    return next((each for each in paths if each in _temporary), "")
 
 
-def has_harmless_caller() -> bool:
-    """Whether a harmless function is among the innermost callers that belong to the standard library."""
-    frame: Any = sys._getframe(1)
-    library, depth = os.path.dirname(os.__file__), _FRAMES_MAX
-    while frame is not None and depth:
-        if frame.f_globals.get("__package__") not in PACKAGES:
-            file, module = frame.f_code.co_filename, frame.f_globals.get("__name__")
-            if "-packages/" in file or not file.startswith((library, "<frozen ")):
-                return False
-            if f"{module}.{frame.f_code.co_name}".startswith(_HARMLESS_CALLERS):
-                return True
-            depth -= 1
-        frame = frame.f_back
-    return False
-
-
-def note_program(program: Any) -> None:
-    """Reports that the current run starts a program. Its arguments may be secret, and are left out."""
-    _report("started", os.path.basename(os.fsdecode(program)) if not isinstance(program, int) else "a program")
-
-
-def _remember(table: dict[str, Any], key: str, value: str | None = None) -> None:
-    table[key] = value
-    for old in [*table][:-REMEMBERED_MAX] if len(table) > 2 * REMEMBERED_MAX else ():
-        table.pop(old, None)
-
-
-def _report(action: str, name: str) -> None:
-    run = runs.current()
-    if run is None or runs.in_store.get() or not _watching:
-        return
-    key, last = f"{action} {run.token} {'' if action == 'started' else name}", f"wrote {run.token}"
-    if key in _reported or last in _reported:
-        return
-    try:
-        answer = proxy.report("local", action, name[-_NAME_MAX:], run.token)
-    except Refused:
-        raise
-    except OSError:  # the sidecar may be back for the next change
-        return
-    _remember(_reported, key if "more" in answer or action in ("started", "read") else last)
-    if "within" in answer:
-        _remember(_saved, run.token, answer["within"] + os.sep)
+def note_program(program: Any) -> bool:
+    """Reports that a program is started, without its arguments. Returns whether it only asks about the system."""
+    name = "a program" if isinstance(program, int) else os.path.basename(os.fsdecode(program))
+    return (
+        bool(_watching) and reports.report("started", name, (), reports.callers()[0]).get("rule") == "system-probe"
+    )

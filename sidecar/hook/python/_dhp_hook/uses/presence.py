@@ -8,6 +8,7 @@ import os
 
 from .. import proxy, runs
 from ..patching import Refused
+from . import reports
 
 _announced: list[bool] = []
 _drivers: list[str] = []
@@ -19,9 +20,22 @@ def on_message(run: runs.Run) -> None:
     Raises:
         Refused: the message is meant for a worker that has ended. Servers take this error for a lost connection.
     """
-    if not (_announced or _is_admitted(run)):
-        raise Refused(errno.EPIPE, "dhp-sidecar sends this message again")
+    if not _announced:
+        _introduce(run)
+        if not _is_admitted(run):
+            raise Refused(errno.EPIPE, "dhp-sidecar sends this message again")
+    reports.on_message()
     _note_drivers(run)
+
+
+def _introduce(run: runs.Run) -> None:
+    """Names this process to the system check."""
+    try:
+        namespace = os.readlink("/proc/self/ns/pid")
+        if b'"new"' in proxy.notify("local", "serves", str(os.getpid()), run.token, namespace=namespace):
+            reports.send_claims()
+    except OSError:  # ``show`` then says that there was no check
+        pass
 
 
 def _is_admitted(run: runs.Run) -> bool:

@@ -1,4 +1,4 @@
-"""Tells the sidecar, once for each run and address, of a connection that does not lead through the proxy."""
+"""Reports the connections that do not lead through the proxy."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from _socket import SOCK_STREAM
 
 from .. import proxy, runs
 from ..patching import Harmless, Refused
+from . import reports
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-ADDRESSES_MAX = 64
 harmless = Harmless("a connection may be missing from its task's journal")
 _served: set[object] = set()
 """The local addresses of the connections that this process has accepted."""
@@ -30,7 +30,7 @@ def before_write(connection: Any) -> None:
     """Reports the peer of a socket that the current run is about to write to."""
     try:
         peer = connection.getpeername()
-        if _is_new(peer) and connection.getsockname() not in _served:
+        if _is_foreign(peer) and connection.getsockname() not in _served:
             before_use(peer)
     except Refused:
         raise
@@ -47,11 +47,8 @@ def on_audit(event: str, connection: Any, address: Any) -> None:
 
 
 def before_use(address: Any) -> None:
-    """Reports that the current run is about to use an address, in the form that ``socket`` has it."""
-    run = runs.current()
-    if run is None or not _is_new(address):
-        return
-    if len(run.addresses) >= ADDRESSES_MAX and not _is_new(address := "further addresses"):
+    """Reports that the calling code is about to use an address, in the form that ``socket`` has it."""
+    if not _is_foreign(address):
         return
     if type(address) is not tuple:
         text = os.fsdecode(address).replace("\0", "@")
@@ -60,20 +57,12 @@ def before_use(address: Any) -> None:
         text = f"[{host}]:{address[1]}" if ":" in host else f"{host}:{address[1]}"
     else:  # the kernel itself, as with netlink
         return
-    try:
-        proxy.report("unrecorded", "address", text, run.token)
-    except Refused:
-        raise
-    except OSError:  # the connection must work without the sidecar
-        pass
-    run.addresses.add(address)  # only now, so that another thread's bytes wait too
+    reports.report("address", text)
 
 
-def _is_new(address: Any) -> bool:
+def _is_foreign(address: Any) -> bool:
     """A pair of sockets has no address. A recorded function's connections are part of its step."""
-    run = runs.current()
-    if run is None or runs.in_store.get():
+    if not address or type(address) not in (tuple, str, bytes):
         return False
-    if not address or type(address) not in (tuple, str, bytes) or address in run.addresses:
-        return False
-    return not (run.token.startswith("fn") or (type(address) is tuple and proxy.is_at(*address[:2])))
+    is_in_function = (run := runs.current()) is not None and run.token.startswith("fn")
+    return not (is_in_function or (type(address) is tuple and proxy.is_at(*address[:2])))

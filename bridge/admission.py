@@ -1,0 +1,295 @@
+"""The gate: decides whether something that an agent uses is a step, is unrecorded, or is exempt.
+
+Hooks, the proxy and the system check only report facts. A use is unrecorded unless one of ``RULES`` exempts it.
+The answer is journalled, and ``bridge.protection`` derives the verdict and recovery from it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Sequence
+from enum import Enum, StrEnum, auto
+from fnmatch import fnmatchcase
+from typing import Final, NamedTuple
+
+from bridge.calls.services.coding_agents import CACHES, DEVICES, is_coding_agent, is_published
+
+
+class Verb(StrEnum):
+    """What an agent does to a target. The values are journalled, and shown after "the agent"."""
+
+    WROTE = "wrote"
+    APPENDED = "appended to"
+    CREATED = "created"  # a directory
+    STARTED = "started"  # a program
+    USED = "used"  # an address, a database or a native library
+    OWN_SERVER = "used its own server at"
+    SENT = "sent"  # a request that the proxy has read
+
+
+FILE_VERBS: Final = (Verb.WROTE, Verb.APPENDED, Verb.CREATED)
+
+
+class Fact(StrEnum):
+    """What is known of a use. ``HOOK_FACTS`` come from a hook, and the others from the sidecar."""
+
+    TEMPORARY = auto()  # the process has made the path with mkstemp or mkdtemp, in the directory for that
+    SCRATCH = auto()  # likewise, in another directory
+    OUTPUT = auto()  # the run removes a temporary file that it had told a command to create
+    LOCK = auto()  # an empty *.lock file is opened without truncation, or removed afterwards
+    STORE = auto()  # the code is inside a session store or a driver that an adapter protects
+    LIBRARY = auto()  # the nearest caller outside the standard library is an installed package
+    NO_RUN = auto()  # the code works for no known run
+    STEP = auto()  # the use is a step, or happens inside one
+    SAVED = auto()  # the workspace's snapshots have the file
+    PUBLISHED = auto()  # the program is a known coding agent by its package, and not just by its name
+    UNORDERED = auto()  # such an agent starts the program, and its model has not ordered that
+    SEEN = auto()  # only the system shows the use
+    TEXT = auto()  # the file ends in text
+    DURING_STEP = auto()  # a recorded function was running when the system showed the use
+    UNCOUNTED = auto()  # the file has changed, but the agent's I/O counters do not account for that
+    NO_EFFECT = auto()  # the request is a model call or a read
+    PROTOCOL = auto()  # the request is a handshake, a request for a token, or telemetry
+    REWRITTEN = auto()  # commands have written the file more than once, and no workspace saves it
+    LEFT_RUNNING = auto()  # the command is an effect, and has left a background process
+    OLD_ENTRY = auto()  # a release before the gate has journalled the use, without facts
+
+
+HOOK_FACTS: Final = frozenset({Fact.TEMPORARY, Fact.SCRATCH, Fact.OUTPUT, Fact.LOCK, Fact.STORE, Fact.LIBRARY})
+
+
+class Use(NamedTuple):
+    """One thing that an agent does outside its memory.
+
+    Attributes:
+        target: a path, a program's name, an address or a request's label.
+        callers: innermost first, the standard library's functions and then the packages that it happens in.
+    """
+
+    verb: str
+    target: str
+    facts: Collection[Fact] = ()
+    callers: Sequence[str] = ()
+
+    def having(self, *facts: Fact) -> Use:
+        """Returns the use with more facts."""
+        return self._replace(facts=(*self.facts, *facts))
+
+
+class Policy(NamedTuple):
+    """The options and the places that the rules depend on.
+
+    Attributes:
+        repeatable: the items of ``record.repeatable``.
+        home, directory: the agent's home and working directory.
+        asks_review: the task runs under ``--unrecorded review``.
+    """
+
+    repeatable: Sequence[str] = ()
+    home: str = ""
+    directory: str = ""
+    asks_review: bool = False
+
+
+class Basis(StrEnum):
+    """Why an exemption holds."""
+
+    PROVED = auto()
+    DECLARED = auto()
+    ASSUMED = auto()
+
+
+class Exempt(NamedTuple):
+    """A rule under which a re-run may repeat a use without a notice or a review.
+
+    Attributes:
+        cost: what a kill costs all the same, or "". A task with such a use is not called protected.
+        keeps_state: the agent may keep a question or a conversation there.
+        ignores_target: the answer holds for any target with the same facts and callers.
+    """
+
+    name: str
+    basis: Basis
+    applies: Callable[[Use, Policy], object]
+    cost: str = ""
+    keeps_state: bool = False
+    ignores_target: bool = False
+
+
+class Admitted(Enum):
+    """The answers other than an exemption."""
+
+    STEP = auto()
+    UNRECORDED = auto()
+
+
+FORGETS: Final = "its turns cannot be replayed, so a restarted agent forgets the conversation"
+_SENT_AGAIN: Final = "its task was not known, so a re-run sends it again, and its turn cannot be replayed"
+_RUNS_AGAIN: Final = "a re-run runs the commands that wrote it again, unless --workspace holds it"
+_NEEDS_REVIEW: Final = "its background process ends with the agent, so a re-run may need a review"
+
+_IMPORTS: Final = ("importlib._bootstrap_external.", "_frozen_importlib_external.")
+_PROBES: Final = ("platform.", "ctypes.util.", "uuid.")
+_LOGGERS: Final = frozenset({"loguru", "structlog", "winston", "pino", "log4js", "bunyan"})
+_LOG_NAME: Final = re.compile(r".*/(?:(?!\d+\.)[^/]+\.log(?:[.-][\d._-]+)?|LOG|logs?/[^/]+)")
+"""LevelDB and RocksDB keep their data in files such as 000003.log."""
+_CACHE: Final = re.compile(rf"{CACHES}|.*/(?:__pycache__|\.\w+_cache|node-compile-cache)(?:/.*)?")
+_TELEMETRY_PORTS: Final = (":4317", ":4318", ":6831", ":8125", ":8126")
+"""Those of OTLP, Jaeger, StatsD and Datadog."""
+
+
+def is_declared(name: str, repeatable: Sequence[str]) -> bool:
+    """Returns whether ``record.repeatable`` lists an address, its host, a path or a directory above it."""
+    names = (name.lower(), name.rpartition(":")[0].lower())
+    globs = (glob.lower() for each in repeatable for glob in (each, f"{each}/*"))
+    return any(fnmatchcase(each, glob) for glob in globs for each in names if each)
+
+
+def settings_directory(path: str, home: str) -> str:
+    """Returns the hidden directory in a home that holds a file, or "". Programs keep their own state there."""
+    start = f"{home.rstrip('/')}/"
+    top, *rest = path.removeprefix(start).split("/")
+    depth = {".cache": 1, ".config": 1, ".local": 2}.get(top, 0)
+    is_inside = path.startswith(start) and top.startswith(".") and len(rest) > depth
+    return start + "/".join([top, *rest[:depth]]) if is_inside else ""
+
+
+def _has(*facts: Fact) -> Callable[[Use, Policy], bool]:
+    return lambda use, _: all(each in use.facts for each in facts)
+
+
+def _is_called_by(use: Use, *functions: str) -> bool:
+    return any(each.startswith(functions) for each in use.callers)
+
+
+def _own_path(use: Use, policy: Policy) -> str:
+    """Returns a file's path without the agent's directory or home, whose names say nothing about the file."""
+    if use.verb not in FILE_VERBS:
+        return ""
+    roots = [each for each in (policy.directory, policy.home) if use.target.startswith(f"{each}/")]
+    return use.target.removeprefix(max(roots, key=len, default=""))
+
+
+def _is_standard_cleanup(use: Use, _: Policy) -> bool:
+    """``tempfile`` probes its directory. ``rmtree`` removes the files of a tree that has been judged whole."""
+    return _is_called_by(use, "tempfile.", "shutil._rmtree") and Fact.SCRATCH not in use.facts
+
+
+def _is_log(use: Use, policy: Policy) -> object:
+    if not (path := _own_path(use, policy)):
+        return False
+    if _is_called_by(use, "logging.") or not _LOGGERS.isdisjoint(use.callers):
+        return True
+    if use.verb == Verb.CREATED:
+        return path.endswith(("/log", "/logs"))
+    is_appended_by_library = use.verb == Verb.APPENDED and Fact.LIBRARY in use.facts
+    return (is_appended_by_library or Fact.TEXT in use.facts) and _LOG_NAME.fullmatch(path)
+
+
+def _is_in_cache(use: Use, policy: Policy) -> object:
+    return Fact.OLD_ENTRY not in use.facts and _CACHE.fullmatch(_own_path(use, policy))
+
+
+def _is_librarys_cache(use: Use, policy: Policy) -> object:
+    is_librarys = Fact.LIBRARY in use.facts or Fact.SEEN in use.facts
+    return (is_librarys or use.verb == Verb.CREATED) and _is_in_cache(use, policy)
+
+
+def _writes_hidden_in_home(use: Use, policy: Policy) -> bool:
+    """Whether a use writes in a hidden directory of the home, other than one that the agent works in."""
+    hidden = settings_directory(use.target, policy.home)
+    return use.verb == Verb.WROTE and bool(hidden) and not f"{policy.directory}/".startswith(f"{hidden}/")
+
+
+def _is_agents_cache(use: Use, policy: Policy) -> object:
+    return _writes_hidden_in_home(use, policy) and _is_in_cache(use, policy)
+
+
+def _is_named_after_caller(use: Use, policy: Policy) -> bool:
+    """Whether a hidden path has the name of a package that writes it, as ``~/.gemini`` has."""
+    hidden = _own_path(use, policy).lower().partition("/.")[2]
+    packages = " ".join(each for each in use.callers if "." not in each).lower()
+    return not set(re.findall(r"[a-z\d]{4,}", hidden)).isdisjoint(re.findall(r"[a-z\d]+", packages))
+
+
+def _is_setting(use: Use, policy: Policy) -> bool:
+    if not _writes_hidden_in_home(use, policy):
+        return False
+    is_trusted = Fact.LIBRARY in use.facts and not policy.asks_review
+    return is_trusted or Fact.OLD_ENTRY in use.facts or _is_named_after_caller(use, policy)
+
+
+def _is_housekeeping(use: Use, policy: Policy) -> bool:
+    if Fact.UNORDERED in use.facts:
+        return True
+    is_coding_agents = use.verb == Verb.STARTED and any(is_published(f"/{each}/") for each in use.callers)
+    return Fact.NO_RUN in use.facts and (is_coding_agents or _is_named_after_caller(use, policy))
+
+
+def _is_telemetry(use: Use, _: Policy) -> bool:
+    return use.verb == Verb.USED and Fact.NO_RUN in use.facts and use.target.endswith(_TELEMETRY_PORTS)
+
+
+def _is_coding_agent(use: Use, _: Policy) -> bool:
+    is_old_start = Fact.OLD_ENTRY in use.facts and use.verb == Verb.STARTED
+    return Fact.PUBLISHED in use.facts or (is_old_start and is_coding_agent([use.target]))
+
+
+_PROVED, _ASSUMED = Basis.PROVED, Basis.ASSUMED
+DECLARED: Final = Exempt(
+    "declared", Basis.DECLARED, lambda use, policy: is_declared(use.target, policy.repeatable)
+)
+RULES: Final = (
+    Exempt("device", _PROVED, lambda use, _: re.fullmatch(DEVICES, use.target)),
+    Exempt("bytecode", _PROVED, lambda use, _: _is_called_by(use, *_IMPORTS), ignores_target=True),
+    Exempt("temporary", _PROVED, _has(Fact.TEMPORARY)),
+    Exempt("cleanup", _PROVED, _is_standard_cleanup, ignores_target=True),
+    Exempt("command-output", _PROVED, _has(Fact.OUTPUT)),
+    Exempt("system-probe", _PROVED, lambda use, _: _is_called_by(use, *_PROBES), ignores_target=True),
+    Exempt("store", _PROVED, _has(Fact.STORE)),
+    Exempt("workspace", _PROVED, _has(Fact.SAVED)),
+    Exempt("lost-run", _PROVED, _has(Fact.NO_EFFECT), _SENT_AGAIN),
+    Exempt("background-process", _PROVED, _has(Fact.LEFT_RUNNING), _NEEDS_REVIEW),
+    Exempt("protocol", _ASSUMED, _has(Fact.PROTOCOL)),
+    DECLARED,
+    Exempt("scratch", _ASSUMED, lambda use, policy: Fact.SCRATCH in use.facts and not policy.asks_review),
+    Exempt("lock", _ASSUMED, _has(Fact.LOCK)),
+    Exempt("log", _ASSUMED, _is_log),
+    Exempt("cache", _ASSUMED, _is_librarys_cache),
+    Exempt("telemetry", _ASSUMED, _is_telemetry),
+    Exempt("housekeeping", _ASSUMED, _is_housekeeping),
+    Exempt("during-step", _ASSUMED, _has(Fact.DURING_STEP)),
+    Exempt("other-writer", _ASSUMED, _has(Fact.UNCOUNTED)),
+    Exempt("unsaved-file", _ASSUMED, _has(Fact.REWRITTEN), _RUNS_AGAIN),
+    Exempt("own-cache", _ASSUMED, _is_agents_cache, keeps_state=True),
+    Exempt("settings", _ASSUMED, _is_setting, FORGETS, keeps_state=True),
+    Exempt("directory", _ASSUMED, lambda use, _: use.verb == Verb.CREATED, FORGETS, keeps_state=True),
+    Exempt("own-server", _ASSUMED, lambda use, _: use.verb == Verb.OWN_SERVER, FORGETS, keeps_state=True),
+    Exempt("coding-agent", _ASSUMED, _is_coding_agent, FORGETS, keeps_state=True),
+)
+"""The first that applies counts. Their names are journalled, so none may change."""
+_BY_NAME: Final = {each.name: each for each in RULES}
+
+
+def admit(use: Use, policy: Policy) -> Admitted | Exempt:
+    """Judges a use."""
+    rule = next((each for each in RULES if each.applies(use, policy)), None)
+    if Fact.STEP in use.facts and (
+        rule is None or rule.keeps_state or (rule is DECLARED and use.verb == Verb.STARTED)
+    ):
+        return Admitted.STEP
+    return rule or Admitted.UNRECORDED
+
+
+def as_journalled(verb: str, target: str, rule: str | None, home: str) -> Admitted | Exempt:
+    """Returns the answer for a use in a journal. An unknown rule, from a later release, exempts nothing.
+
+    Args:
+        verb: the use's.
+        target: the use's.
+        rule: the name in its entry; "" if it is unrecorded, and None if the entry is older than the gate.
+        home: the agent's.
+    """
+    if rule is None:
+        return admit(Use(verb, target, [Fact.OLD_ENTRY]), Policy(home=home))
+    return _BY_NAME.get(rule, Admitted.UNRECORDED)

@@ -1,0 +1,291 @@
+"""Reads from ``/proc`` what an agent has written and sent since the last look, whichever library did it.
+
+A file that the agent holds open is its own. Any program may have changed another file in its directories, so the
+agent's I/O counters must account for that. ``docs/internals/gate.md`` lists what this cannot see.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import time
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from typing import NamedTuple
+
+import psutil
+
+from bridge.calls.services.coding_agents import is_coding_agent
+from sidecar.agent_side.directories import Directories, Stamp, stamp_of
+from sidecar.agent_side.processes import COMMAND
+from sidecar.agent_side.traffic import Traffic
+from sidecar.agent_side.tree import RELAY, ProcessTree, variable_of
+from sidecar.hook import STAND_IN
+
+FOUND_MAX = 256
+_LIST_EVERY_S = 2.0
+_TAIL_BYTES = 512
+
+
+class Scope(NamedTuple):
+    """What to look at.
+
+    Attributes:
+        tree: the processes of an agent with a keeper.
+        ports: the sidecar's own.
+        skipped: the directories that need no search, such as the workspace.
+    """
+
+    tree: ProcessTree
+    ports: frozenset[int]
+    skipped: tuple[str, ...]
+
+
+class Write(NamedTuple):
+    """A file that has changed.
+
+    Attributes:
+        stays_open: the agent had it open at the last look too, so no hook need have seen this write.
+        is_counted: it is open in the agent, or the agent's counters account for the change.
+    """
+
+    path: str
+    appends: bool
+    is_text: bool
+    stays_open: bool
+    is_counted: bool
+
+
+class Findings(NamedTuple):
+    """The result of a look.
+
+    Attributes:
+        directory: the agent's working directory; "" if the system shows none of its servers.
+        cpu_s: the time that the look has taken.
+    """
+
+    writes: list[Write]
+    addresses: list[str]
+    directory: str
+    cpu_s: float
+
+
+class _Counters(NamedTuple):
+    """The bytes that processes have passed to ``write``, and those of the pages on disk that they have dirtied."""
+
+    written: int = 0
+    dirtied: int = 0
+
+
+class _OpenFile(NamedTuple):
+    stamp: Stamp
+    appends: bool
+    is_mapped: bool
+
+
+def look(scope: Scope, servers: tuple[tuple[int, str], ...], *, searches: bool) -> Findings:
+    """Returns what has changed since the last call with this scope.
+
+    Args:
+        scope: see ``Scope``.
+        servers: the id and the PID namespace of each process whose hook has received a message.
+        searches: False if a command has run meanwhile, which explains the changes to closed files.
+    """
+    return _footprint(scope).look(servers, searches=searches)
+
+
+@lru_cache(1)
+def _footprint(scope: Scope) -> Footprint:
+    return Footprint(scope)
+
+
+class Footprint:
+    """One agent's open files, sockets and counters, as they were at the last look."""
+
+    def __init__(self, scope: Scope) -> None:
+        self._scope, self._traffic = scope, Traffic(scope.ports)
+        self._directories = Directories(scope.skipped)
+        self._servers: Collection[tuple[int, str]] = ()
+        self._pids: list[int] = []
+        self._listed_at, self._directory = 0.0, ""
+        self._counters: dict[int, _Counters] = {}
+        self._open: dict[str, _OpenFile] = {}
+        self._outputs: set[str] = set()
+        self._own: set[str] = set()  # the closed files that the agent is known to write
+
+    def look(self, servers: Collection[tuple[int, str]], *, searches: bool) -> Findings:
+        """See ``look``."""
+        began = time.thread_time()
+        if servers != self._servers or time.monotonic() > self._listed_at + _LIST_EVERY_S:
+            self._list_processes(servers)
+        counted, self._counters = self._counters, self._read_counters()
+        was_open, sockets = self._open, self._read_descriptors()
+        writes, growth = list[Write](), dict[str, int]()
+        for path, file in (was_open | self._open).items():
+            now = file.stamp if path in self._open else stamp_of(path)
+            before = was_open[path].stamp if path in was_open else None
+            has_changed = self._directories.is_recent(now) if before is None else now != before
+            if has_changed or file.is_mapped:
+                growth[path] = max(0, now.size - before.size) if before else 0
+                if path not in self._outputs and (now.size or (before and before.size)):
+                    writes.append(Write(path, file.appends, _is_text(path), path in was_open, is_counted=True))
+        if searches:
+            writes += self._closed_files(counted, growth)
+        else:
+            self._directories.skip()
+        addresses = [address for address, pid in self._traffic.used(sockets) if _has_native_code(pid)]
+        writes = [each._replace(path=each.path.encode(errors="replace").decode()) for each in writes]
+        is_visible = any(pid in self._counters for pid, _ in servers)
+        return Findings(writes, addresses, self._directory * is_visible, time.thread_time() - began)
+
+    def _list_processes(self, servers: Collection[tuple[int, str]]) -> None:
+        """Finds the agent's processes, apart from commands, coding agents and MCP servers, which are steps."""
+        tree, found = self._scope.tree, set[psutil.Process]()
+        self._servers, self._listed_at = servers, time.monotonic()
+        for pid, namespace in servers:
+            with suppress(OSError, psutil.Error):
+                if namespace == os.readlink("/proc/self/ns/pid"):
+                    server = psutil.Process(pid)
+                    self._directory = server.cwd()
+                    self._directories.add(self._directory, server.cmdline()[1:], server.environ())
+                    found.update([server] if tree.keeper else [server, *server.children(recursive=True)])
+        serving, parents, steps = dict(servers), dict[int, int](), set[int]()
+        for process in found | tree.members() if found else ():
+            with suppress(psutil.Error):
+                if process.pid not in serving and _is_step(process):
+                    steps.add(process.pid)
+                parents[process.pid] = process.ppid()
+        while more := {pid for pid, parent in parents.items() if parent in steps} - steps - serving.keys():
+            steps |= more
+        self._pids = [*parents.keys() - steps]
+
+    def _read_counters(self) -> dict[int, _Counters]:
+        """A parent inherits the counters of a dead child, so the keeper's show a killed agent's last writes."""
+        keeper, found = self._scope.tree.keeper, {}
+        for pid in self._pids:
+            with suppress(OSError, IndexError):
+                found[pid] = _counters_of(f"{pid}")
+        with suppress(OSError, IndexError):
+            total, own = _counters_of(f"{keeper}"), _counters_of(f"{keeper}/task/{keeper}")
+            found[keeper] = _Counters(total.written - own.written, total.dirtied - own.dirtied)
+        return found
+
+    def _read_descriptors(self) -> dict[int, str]:
+        """Notes the files that are open for writing. Returns the link in ``/proc`` of each socket, by inode."""
+        known, self._open, sockets = self._open, {}, dict[int, str]()
+        for pid in self._pids:
+            for link, target in _descriptors(pid):
+                is_standard = link.endswith(("/0", "/1", "/2"))
+                if target.startswith("socket:["):
+                    sockets |= {} if is_standard else {int(target[8:-1]): link}
+                elif target.startswith("/"):
+                    with suppress(OSError):
+                        if file := _open_file(pid, link, target, known.get(target)):
+                            self._open[target] = file
+                            self._outputs.update([target] * is_standard)
+        return sockets
+
+    def _closed_files(self, counted: dict[int, _Counters], open_growth: dict[str, int]) -> list[Write]:
+        """Returns the changed files that the agent does not hold open, if it has written anything."""
+        used = _used_between(counted, self._counters)
+        changed = self._directories.changes(has_written=used.written > 0, has_dirtied=used.dirtied > 0)
+        changed = {path: each for path, each in changed.items() if not (path in open_growth or path in self._open)}
+        if not changed or not any(map(_has_native_code, dict(self._servers).keys() & counted or self._pids)):
+            return []
+        used = _used_between(counted, self._read_counters())  # a write may have come during the search
+        output = sum(size for path, size in open_growth.items() if path in self._outputs)
+        spare = used.written - (sum(open_growth.values()) - output)  # the sidecar may share the output's file
+        held, writes = _held_by_others({*self._pids}), list[Write]()
+        changed = {path: each for path, each in changed.items() if path not in held}
+        total = sum(each.growth for each in changed.values())
+        for path, change in [*changed.items()][:FOUND_MAX]:
+            # A write to a page that is still dirty, or is in memory, dirties none.
+            is_exact = not {change.growth, change.size, total}.isdisjoint({spare, spare - output} - {0})
+            is_likely = used.dirtied > 0 or change.is_in_memory or path in self._own
+            is_counted = is_exact or (is_likely and spare >= change.growth)
+            self._own.update([path] * (is_counted and len(self._own) < FOUND_MAX))
+            writes.append(Write(path, False, _is_text(path), stays_open=False, is_counted=is_counted))
+        return writes
+
+
+def _is_step(process: psutil.Process) -> bool:
+    words = process.cmdline()
+    is_marked = variable_of(process, COMMAND) or variable_of(process, RELAY)
+    return bool(is_marked) or str(STAND_IN) in words or is_coding_agent(words)
+
+
+def _counters_of(process: str) -> _Counters:
+    with open(f"/proc/{process}/io", "rb", buffering=0) as file:
+        words = file.read(4096).split()
+    return _Counters(int(words[3]), int(words[11]))
+
+
+def _used_between(before: dict[int, _Counters], now: dict[int, _Counters]) -> _Counters:
+    """Returns the sum of the processes' increases. A dead process's counters have moved to its parent."""
+    written = sum(each.written for each in now.values()) - sum(each.written for each in before.values())
+    dirtied = sum(each.dirtied for each in now.values()) - sum(each.dirtied for each in before.values())
+    return _Counters(written, dirtied)
+
+
+def _descriptors(pid: int) -> Iterator[tuple[str, str]]:
+    with suppress(OSError):
+        for name in os.listdir(f"/proc/{pid}/fd"):
+            try:
+                yield (link := f"/proc/{pid}/fd/{name}"), os.readlink(link)
+            except OSError:
+                continue
+
+
+def _is_writable(link: str) -> bool:
+    return bool(os.lstat(link).st_mode & stat.S_IWUSR)
+
+
+def _open_file(pid: int, link: str, path: str, known: _OpenFile | None) -> _OpenFile | None:
+    """Describes a descriptor if it writes to a regular file that has a name."""
+    if not (_is_writable(link) and stat.S_ISREG((found := os.stat(link)).st_mode) and found.st_nlink):
+        return None
+    stamp = Stamp(found.st_ctime_ns, found.st_size)
+    if known is not None:
+        return known._replace(stamp=stamp)
+    with open(link.replace("/fd/", "/fdinfo/"), "rb") as file:
+        flags = int(file.read().split()[3], 8)
+    # A write through a shared map may leave no time. SQLite and LMDB map only their locks in that way.
+    may_be_mapped = flags & os.O_RDWR and not path.endswith(("-shm", "-lock", "/lock.mdb"))
+    maps = _maps(pid).splitlines() if may_be_mapped else []
+    is_mapped = any(b" rw-s " in each and each.endswith(os.fsencode(path)) for each in maps)
+    return _OpenFile(stamp, flags & (os.O_APPEND | os.O_RDWR) == os.O_APPEND, is_mapped)
+
+
+def _maps(pid: int) -> bytes:
+    with open(f"/proc/{pid}/maps", "rb") as file:
+        return file.read()
+
+
+def _has_native_code(pid: int) -> bool:
+    """Whether a process may open files and sockets past the hook. Node does that only in an addon."""
+    try:
+        return not os.readlink(f"/proc/{pid}/exe").endswith("/node") or b".node\n" in _maps(pid)
+    except OSError:
+        return True
+
+
+def _held_by_others(agent: Collection[int]) -> set[str]:
+    """Returns the files that other programs have open for writing."""
+    found = set()
+    for pid in (each for each in psutil.pids() if each not in agent):
+        for link, target in _descriptors(pid):
+            with suppress(OSError):
+                if target.startswith("/") and _is_writable(link):
+                    found.add(target)
+    return found
+
+
+def _is_text(path: str) -> bool:
+    """Whether a file that may be a log ends in text. To close a database would drop this process's locks on it."""
+    if "log" not in "/".join(path.lower().split("/")[-2:]) or ".db" in path:
+        return False
+    with suppress(OSError), open(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW), "rb") as file:
+        file.seek(max(0, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
+        return b"\0" not in file.read(_TAIL_BYTES)
+    return True  # it has been rotated away

@@ -1,0 +1,145 @@
+"""Reports a use to the sidecar's gate before it happens, and remembers the answer. The hook exempts nothing.
+
+``sidecar/proxy/admission/gate.py`` describes the requests and the answers.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from .. import proxy, runs
+from ..patching import PACKAGES, Refused
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from typing import Any
+
+REMEMBERED_MAX = 4096
+FILE_ACTIONS = ("wrote", "appended", "created")
+_TARGET_MAX = 1000
+_FUNCTIONS_MAX, _FRAMES_MAX = 6, 24
+_STANDARD_LIBRARY = (os.path.dirname(os.__file__), "<frozen ")
+
+_claims: dict[str, None] = {}
+
+
+class Answers:
+    """The gate's answers for one run, or for the code without a run since the last message.
+
+    Attributes:
+        known: by action, target, facts and callers. The target is "" if the answer holds for any.
+        covered: the directories whose files need no report, each with a final slash.
+    """
+
+    def __init__(self) -> None:
+        self.known: dict[object, dict[str, Any]] = {}
+        self.covered: tuple[str, ...] = ()
+
+
+_without_run: list[Answers] = []
+"""Empty while no run is at work, so that the agent's other work costs nothing."""
+
+
+def on_message() -> None:
+    """Has the uses without a run reported anew, since they may be this message's."""
+    _without_run[:] = [Answers()]
+
+
+def current() -> Answers | None:
+    """Returns the answers for the calling code, or None if its uses need no report."""
+    if (run := runs.current()) is None:
+        return next(iter(_without_run), None)
+    run.answers = run.answers or Answers()
+    return run.answers
+
+
+def report(action: str, target: str, facts: Sequence[str] = (), callers: Sequence[str] = ()) -> dict[str, Any]:
+    """Reports a use unless the gate has answered its like. Returns the answer, which is empty without a sidecar.
+
+    Raises:
+        Refused: the run must not make this use.
+    """
+    if (answers := current()) is None:
+        return {}
+    run, facts = runs.current(), (*facts, *["store"] * runs.in_store.get())
+    exact, general = ((action, each, facts, *callers) for each in (target, ""))
+    if (answer := answers.known.get(exact, answers.known.get(general))) is not None:
+        return answer
+    more = {"facts": ",".join(facts), "callers": ",".join(callers)}
+    if action in FILE_ACTIONS:
+        more["real"] = os.path.realpath(target)[-_TARGET_MAX:]
+    path = "unrecorded" if action == "address" else "local"
+    try:
+        answer = proxy.report(path, action, target[-_TARGET_MAX:], run.token if run else "", **more)
+    except OSError as error:
+        if run is not None and isinstance(error, Refused):
+            raise
+        if action == "address":  # each write to a socket would try again
+            remember(answers.known, exact, {})
+        return {}
+    remember(answers.known, general if "any" in answer else exact, answer)
+    if "idle" in answer:
+        try:  # noqa: SIM105
+            _without_run.remove(answers)
+        except ValueError:  # a message has come meanwhile
+            pass
+    elif action in FILE_ACTIONS and ("within" in answer or "more" not in answer):
+        answers.covered += (answer.get("within", "") + os.sep,)
+    return answer
+
+
+def callers() -> tuple[list[str], bool]:
+    """Returns the standard library's functions and then the packages that the calling code is in, innermost first.
+
+    They end at the agent's own code. Also returns whether a package is among them.
+    """
+    frame: Any = sys._getframe(1)
+    functions: list[str] = []
+    packages: dict[str, None] = {}
+    for _ in range(_FRAMES_MAX):
+        while frame is not None and frame.f_globals.get("__package__") in PACKAGES:
+            frame = frame.f_back
+        if frame is None:
+            break
+        file, module = frame.f_code.co_filename, str(frame.f_globals.get("__name__"))
+        if "-packages/" in file:
+            packages[module.partition(".")[0]] = None
+        elif not file.startswith(_STANDARD_LIBRARY):
+            break
+        elif not packages and len(functions) < _FUNCTIONS_MAX:
+            functions.append(f"{module}.{frame.f_code.co_name}")
+        frame = frame.f_back
+    return [*functions, *packages], bool(packages)
+
+
+def claim(target: str) -> None:
+    """Tells the system check that an adapter covers a database, or that ``logging`` has a file open."""
+    if target not in _claims:
+        remember(_claims, target, None)
+        if not runs.IS_COMMAND and (runs.has_served() or runs.current() is not None):
+            _send_claim(target)
+
+
+def send_claims() -> None:
+    """Sends all claims to a sidecar that is new to this process."""
+    for handler in [each() for each in getattr(sys.modules.get("logging"), "_handlerList", ())]:
+        if type(path := getattr(handler, "baseFilename", None)) is str:
+            remember(_claims, os.path.realpath(path), None)
+    for target in [*_claims]:
+        _send_claim(target)
+
+
+def _send_claim(target: str) -> None:
+    try:  # noqa: SIM105
+        proxy.notify("local", "claimed", target[-_TARGET_MAX:])
+    except OSError:  # its use may then count as unrecorded
+        pass
+
+
+def remember(table: dict[Any, Any], key: object, value: object) -> None:
+    """Adds to a table, which loses its older half when it is full."""
+    table[key] = value
+    for old in [*table][:-REMEMBERED_MAX] if len(table) > 2 * REMEMBERED_MAX else ():
+        table.pop(old, None)

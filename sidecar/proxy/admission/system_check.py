@@ -1,0 +1,252 @@
+"""Checks the hook against the system: a write or a connection that no report explains goes to the gate.
+
+The check looks before each message and step, at the end of a turn, when a run is lost, and between those now and
+then. The system knows no task, so a finding counts for every run that has been sent its message.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import cached_property
+from pathlib import PurePosixPath
+from typing import NamedTuple
+
+from bridge.admission import Fact, Use, Verb
+from bridge.calls.identity.keys import Call
+from bridge.step_kinds import StepKind
+from sidecar.agent_side import footprint
+from sidecar.agent_side.client import KeeperLost
+from sidecar.agent_side.footprint import Findings, Scope, Write
+from sidecar.agent_side.sockets import own_ports
+from sidecar.proxy.messages import Request, Response, Send
+from sidecar.runtime.agent_state.runs import HALT_S, Run
+from sidecar.runtime.environment import Environment
+from sidecar.util.background import spawn
+from sidecar.util.caches import BoundedDict
+
+log = logging.getLogger(__name__)
+
+PAUSE_S, CPU_SHARE = 0.1, 0.005
+"""The least pause between two looks that no step has asked for, and the share of one core that they may take."""
+REPORTS_MAX, SERVERS_MAX = 20_000, 64
+REPORT_LASTS_S = 1.0
+"""For how long a report explains a change although its run is not at work."""
+_LOCAL_KINDS = (StepKind.FUNCTION, StepKind.COMMAND, StepKind.STDIO)
+_LOOPBACK = ("127.", "localhost", "[::1]")
+_SQLITE_SUFFIX = re.compile(r"-(wal|shm|journal|mj\w+)$")
+_POSTGRES = re.compile(r"(?:sql:[^/]+:|.*/\.s\.PGSQL\.)(\d+)(?:/.*)?")
+_NUMERIC = re.compile(r"([\d.]+|\[.*\]):\d+")
+
+
+class _Report(NamedTuple):
+    use: Use
+    tokens: set[str]
+    at: float
+
+
+class SystemCheck:
+    """Compares what the system shows of the agent with what its hook has reported.
+
+    Args:
+        on_use: takes an unexplained use, for one run.
+
+    Attributes:
+        directory: the agent's working directory; "" until the system has shown the agent.
+    """
+
+    def __init__(self, env: Environment, on_use: Callable[[Run, Use], Awaitable[object]]) -> None:
+        self._env, self._on_use, self.directory = env, on_use, ""
+        self._servers = BoundedDict[tuple[int, str], None](SERVERS_MAX)
+        self._reports = BoundedDict[str, _Report](REPORTS_MAX)
+        self._claims = BoundedDict[str, None](REPORTS_MAX)
+        self._habits = BoundedDict[Use, None](SERVERS_MAX)  # the unexplained uses of earlier looks
+        self._runs: set[Run] = set()
+        self._running = Counter[StepKind]()
+        self._looking = asyncio.Lock()
+        self._next: asyncio.Task[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._has_failed = False
+
+    def is_server(self, pid: int) -> bool:
+        """Returns whether a process has received a run's message."""
+        return any(pid == each for each, _ in self._servers)
+
+    async def note_server(self, pid: int, namespace: str, run: Run | None) -> bool:
+        """Notes a process that is about to work on a run's message. Returns whether it is new."""
+        if is_new := (pid, namespace) not in self._servers:
+            self._servers[pid, namespace] = None
+        if is_new and run is not None:  # the writes of its start are no run's
+            self._runs.discard(run)
+            await self.watch(run)
+        return is_new
+
+    def note_claim(self, target: str) -> None:
+        """Notes a database that an adapter covers, in whichever run it is used."""
+        self._claims[_key(target)] = None
+
+    def is_claimed(self, address: str) -> bool:
+        """Returns whether an adapter covers the connections to an address. A database's name is no address."""
+        return not address.startswith("sql:") and not self._claims.keys().isdisjoint(_keys(address))
+
+    def note_report(self, use: Use, token: str) -> None:
+        """Notes a use that the hook has seen. A file's path has no links."""
+        key, use = _key(use.target), use._replace(callers=tuple(use.callers))
+        tokens = self._reports.pop(key).tokens if key in self._reports else set()
+        self._reports[key] = _Report(
+            use, (tokens & self._tokens()) | {token} if token else self._tokens(), time.monotonic()
+        )
+        if Fact.STORE in use.facts and use.verb != Verb.CREATED:
+            self._claims[key] = None
+
+    async def watch(self, run: Run) -> None:
+        """Counts all later findings for a run, which is about to be sent a message."""
+        await self.look()
+        self._runs = {run, *(each for each in self._runs if each.is_wanted)}
+
+    async def look(self) -> None:
+        """Returns when the agent's unexplained uses until now are journalled. Callers share the next look."""
+        if self._servers:
+            await asyncio.shield(self._start_look())
+
+    def around(self, call: Call, send: Send) -> Send:
+        """Returns a step's ``send``, which looks before the agent goes on if its target may write local files."""
+        is_local_effect = bool(call.effect) and call.target.startswith(_LOOPBACK)
+        if not (self._servers and (is_local_effect or call.kind in _LOCAL_KINDS)):
+            return send
+
+        @asynccontextmanager
+        async def looking(request: Request) -> AsyncIterator[Response]:
+            async with AsyncExitStack() as stack:
+                self._running[call.kind] += 1
+                try:
+                    response = await stack.enter_async_context(send(request))
+                    await asyncio.wait([self._start_look()], timeout=HALT_S)  # a frozen agent loses no answer
+                finally:
+                    self._running[call.kind] -= 1
+                yield response
+
+        return looking
+
+    def _start_look(self) -> asyncio.Task[None]:
+        self._next = self._next or spawn(self._look())
+        return self._next
+
+    async def _look(self) -> None:
+        async with self._looking:
+            self._next = None
+            runs = [each for each in self._runs if each.is_wanted]
+            is_in_function, found = self._running[StepKind.FUNCTION], await self._findings()
+            uses = [*self._unexplained(found)]
+            if is_in_function or self._running[StepKind.FUNCTION]:
+                uses = [each.having(Fact.DURING_STEP) for each in uses]
+            elif runs:
+                self._habits |= dict.fromkeys(each for each in uses if self._is_lost_in_a_kill(each))
+            if not found.directory:  # the agent has died, and may have done so again since the last look
+                uses += self._habits
+                self._habits.clear()
+                self._runs -= {*runs}
+            self.directory = found.directory or self.directory
+            if uses:
+                await asyncio.gather(*(self._charge(run, uses) for run in runs))
+            if self._timer is not None:
+                self._timer.cancel()
+            pause_s = max(PAUSE_S, min(found.cpu_s / CPU_SHARE, 10 * PAUSE_S))
+            self._timer = asyncio.get_running_loop().call_later(pause_s, self._look_if_at_work)
+
+    def _look_if_at_work(self) -> None:
+        self._runs = {each for each in self._runs if each.is_wanted}
+        if self._runs:
+            self._start_look()
+
+    async def _charge(self, run: Run, uses: list[Use]) -> None:
+        for use in uses:
+            await self._on_use(run, use)
+
+    def _is_lost_in_a_kill(self, use: Use) -> bool:
+        """Whether the system cannot show a use afterwards. A container's keeper dies with its agent."""
+        return use.verb == Verb.USED or self._env.config.attaches
+
+    @cached_property
+    def _ports(self) -> frozenset[int]:
+        return own_ports()
+
+    @cached_property
+    def _store(self) -> str:
+        """The start of the paths of the files beside a SQLite journal."""
+        return f"{self._env.config.store_path.resolve()}-"
+
+    @cached_property
+    def _skipped(self) -> tuple[str, ...]:
+        config = self._env.config
+        return (str(config.workspace.directory).partition("{")[0],) if config.saves_files else ()
+
+    async def _findings(self) -> Findings:
+        side = self._env.agent_side
+        try:
+            scope = Scope(side.tree, self._ports, self._skipped)
+            searches = not (self._running[StepKind.COMMAND] or self._running[StepKind.STDIO])
+            return await side.ask(footprint.look, scope, tuple(self._servers), searches=searches)
+        except KeeperLost:
+            self._servers.clear()  # the next container may have the same ids
+        except Exception:
+            if not self._has_failed:
+                log.warning("the agent's files and sockets cannot be checked", exc_info=True)
+            self._has_failed, self.directory = True, ""
+        return Findings([], [], "", 0.0)
+
+    def _unexplained(self, found: Findings) -> Iterator[Use]:
+        yield from filter(None, map(self._use_of, found.writes))
+        for address in found.addresses:
+            reports = [self._reports[each] for each in _keys(address) if each in self._reports]
+            is_unix = address.startswith(("/", "@"))  # only the hook can tell when such a socket is used
+            if not (self.is_claimed(address) or any(is_unix or self._is_current(each) for each in reports)):
+                yield Use(Verb.USED, address, (Fact.SEEN, Fact.NO_RUN))
+
+    def _use_of(self, write: Write) -> Use | None:
+        path = write.path
+        is_journal = path.startswith(self._store)
+        if is_journal or path in self._claims or _SQLITE_SUFFIX.sub("", path) in self._claims:
+            return None
+        if (report := self._report_of(path)) is not None:
+            if write.stays_open:
+                return report.use._replace(target=path) if self._tokens() - report.tokens else None
+            if self._is_current(report) or Fact.TEMPORARY in report.use.facts:
+                return None
+        if not write.stays_open and any(each.is_muted for each in self._runs):
+            write = write._replace(is_counted=False)
+        facts = (Fact.SEEN, Fact.NO_RUN, *[Fact.TEXT] * write.is_text, *[Fact.UNCOUNTED] * (not write.is_counted))
+        return Use(Verb.APPENDED if write.appends else Verb.WROTE, path, facts)
+
+    def _report_of(self, path: str) -> _Report | None:
+        """Returns the report of a file, or of the temporary directory that holds it."""
+        for name in (path, *map(str, PurePosixPath(path).parents)):
+            if (report := self._reports.get(name)) is not None:
+                is_temporary = Fact.TEMPORARY in report.use.facts or Fact.SCRATCH in report.use.facts
+                if name == path or is_temporary:
+                    return report
+        return None
+
+    def _tokens(self) -> set[str]:
+        return {each.token for each in self._runs if each.is_wanted}
+
+    def _is_current(self, report: _Report) -> bool:
+        return bool(report.tokens & self._tokens()) or time.monotonic() < report.at + REPORT_LASTS_S
+
+
+def _keys(address: str) -> set[str]:
+    return {_key(address), f":{address.rpartition(':')[2]}"}
+
+
+def _key(target: str) -> str:
+    """Returns what a report and a finding have in common. The system knows no host by name, only its port."""
+    if server := _POSTGRES.fullmatch(target):
+        return f":{server[1]}"
+    if target.startswith(("/", "@", "sql:")) or _NUMERIC.fullmatch(target):
+        return target.removeprefix("sql:")
+    return f":{target.rpartition(':')[2]}"

@@ -1,0 +1,95 @@
+"""The system shows the writes and connections of native code, which no hook sees."""
+
+import os
+import signal
+import sys
+
+import pytest
+
+from bridge.a2a.protocol.extension import FORGOTTEN
+from sidecar.testing.processes import Process, free_port
+from tests.integration.launch.conftest import Attached, Launched
+from tests.integration.local.test_protection import REVIEW, review_of
+from tests.matrix import matrix
+
+pytestmark = pytest.mark.skipif(not os.access("/proc/self/io", os.R_OK), reason="it needs Linux's I/O counters")
+CLEAN, NOT_RECORDED = ("protected", set()), ("protected_except", {"unrecorded"})
+KEPT = "kept = libc.open(b'store.bin', os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)"
+WRITES = {"open": "libc.write(kept, b'row', 3)", "closed": "native_append('rows.bin')"}
+
+
+async def test_only_the_task_that_uses_native_code_is_charged(gated, counter):
+    await gated.start(gated.agent(at_start=f"{KEPT}; link = native_connect({counter().port})"))
+    late = f"libc.send(native_connect({counter().port}), b'x', 1, 0)"
+
+    for code in (*WRITES.values(), *WRITES.values(), "libc.send(link, b'x', 1, 0)", late):
+        assert (await gated.judged("1"), await gated.judged(code)) == (CLEAN, NOT_RECORDED), code
+
+
+@pytest.mark.parametrize("file", WRITES)
+async def test_a_write_just_before_the_death_holds_the_rerun(gated, file):
+    await gated.start(gated.agent(at_start=KEPT), *REVIEW)
+    await gated.holding(seen := gated.send(f"""
+        note("hold")
+        while not (DIRECTORY / "go").exists(): time.sleep(0.01)
+        {WRITES[file]}; os.kill(os.getpid(), 9)
+    """))  # fmt: skip
+    gated.stage.go()
+
+    [place] = (await review_of(gated, seen.task_id))["places"]
+    assert (gated.files / place).read_text().strip() == "row"
+
+
+@pytest.mark.parametrize(("name", "rows", "is_forgotten"), [("rows.bin", 1, True), (".cache/a", 2, False)])
+async def test_a_conversation_is_replayed_over_a_cache_but_not_over_a_store(gated, name, rows, is_forgotten):
+    (gated.files / ".cache").mkdir()
+    await gated.start(gated.agent(at_start=KEPT.replace("store.bin", name)))
+    await gated.result(gated.stage.send(gated.sidecar, WRITES["open"], contextId="c"))
+    os.kill(gated.sidecar.notes("start")[0]["pid"], signal.SIGKILL)
+    await gated.sidecar.noted("start", 2)
+    await gated.stage.ready()
+    await gated.result(seen := gated.stage.send(gated.sidecar, "1", contextId="c"))
+
+    notices = (await gated.stage.task(gated.sidecar, seen.task_id)).get("metadata", {})
+    assert ((gated.files / name).read_text(), FORGOTTEN in notices) == ("row" * rows, is_forgotten)
+
+
+async def test_a_recorded_function_and_another_programs_file_are_not_charged(gated):
+    await gated.start(gated.agent(at_start=f"{KEPT}; from sidecar.worker import recorded"))
+    function = f"@recorded\ndef insert(): {'; '.join(WRITES.values())}\ninsert()"
+    assert await gated.judged(function) == ("protected", {"during-step"})
+
+    await gated.holding(seen := gated.send("note('hold')", "while not os.path.exists('edited'): time.sleep(0.01)"))
+    (gated.files / "edited").write_text("by a person" * 100)
+    await gated.result(seen)
+    assert (await gated.protection(seen)).verdict == "protected"
+
+
+@pytest.mark.parametrize("shape", matrix(["exec", "attached"], ["exec"]))
+async def test_an_agent_that_runs_apart_is_checked_too(gated, shape):
+    stage, port, proxy = gated.stage, free_port(), free_port()
+    table = "db = __import__('sqlite3').connect('shop.db', isolation_level=None, check_same_thread=False)"
+    agent = [*gated.agent(at_start=f"{KEPT}; {table}; db.execute('create table t (a)')"), stage.directory]
+    agent = ["env", f"LOCAL_AGENT_PORT={port}", *agent]
+    if shape == "attached":
+        gated.sidecar = Attached(stage, agent, ["--store", stage.store_url])
+    else:
+        options = [
+            "--store",
+            stage.store_url,
+            "--agent",
+            f"http://127.0.0.1:{port}",
+            "--record-hosts",
+            "a.invalid",
+        ]
+        gated.sidecar = Launched(stage.directory, "run", (), [*options, "--record-port", proxy])
+        words = map(str, [sys.executable, "-m", "sidecar.cli", "exec", "--record-port", proxy, "--", *agent])
+        variables = {"XDG_STATE_HOME": str(stage.directory)}
+        stage.processes += [gated.sidecar, Process("exec", words, variables, stage.directory, gated.sidecar.probe)]
+    await stage.ready()
+
+    assert await gated.judged("db.execute('select * from t')") == CLEAN
+    assert await gated.judged("db.execute('insert into t values (1)')") == (
+        NOT_RECORDED if shape == "exec" else CLEAN
+    )
+    assert [await gated.judged(each) for each in WRITES.values()] == [NOT_RECORDED] * 2

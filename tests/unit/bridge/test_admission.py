@@ -1,0 +1,39 @@
+"""A use is unrecorded unless a rule exempts it, and no rule follows from where an agent happens to be."""
+
+import pytest
+
+from bridge.admission import Fact, Policy, Use, Verb, admit
+
+POLICY = Policy(["cache:6379", "git"], "/srv/a", "/srv/a/.cache/logs/app")
+OWN, LIBRARY, SEEN = POLICY.directory, [Fact.LIBRARY], [Fact.SEEN, Fact.NO_RUN]
+
+
+@pytest.mark.parametrize(
+    ("use", "answer"),
+    [
+        (Use(Verb.WROTE, f"{OWN}/rows", SEEN), "UNRECORDED"),
+        (Use(Verb.WROTE, f"{OWN}/rows"), "UNRECORDED"),
+        (Use(Verb.WROTE, f"{OWN}/.cache/rows"), "UNRECORDED"),
+        (Use(Verb.WROTE, f"{OWN}/.cache/rows", SEEN), "cache"),
+        (Use(Verb.WROTE, "/dev/ttyUSB0"), "UNRECORDED"),
+        (Use(Verb.WROTE, "/db/000003.log", SEEN).having(Fact.TEXT), "UNRECORDED"),
+        (Use(Verb.WROTE, "/db/wal.log", SEEN), "UNRECORDED"),
+        (Use(Verb.WROTE, "/db/LOG", SEEN).having(Fact.TEXT), "log"),
+        (Use(Verb.APPENDED, "/a.txt", callers=["logging._open"]), "log"),
+        (Use(Verb.CREATED, "/b/logs"), "log"),
+        (Use(Verb.WROTE, "/srv/a/.gemini/a", LIBRARY, ["@google/gemini-cli"]), "settings"),
+        (Use(Verb.APPENDED, "/srv/a/.gemini/a", LIBRARY, ["@google/gemini-cli"]), "UNRECORDED"),
+        (Use(Verb.WROTE, "/srv/a/.gemini/a", [Fact.LIBRARY, Fact.STEP]), "STEP"),
+        (Use(Verb.STARTED, "claude"), "UNRECORDED"),
+        (Use(Verb.STARTED, "claude", [Fact.PUBLISHED]), "coding-agent"),
+        (Use(Verb.STARTED, "rg", [Fact.UNORDERED]), "housekeeping"),
+        (Use(Verb.STARTED, "rg", [Fact.NO_RUN], ["@google/gemini-cli-core"]), "housekeeping"),
+        (Use(Verb.STARTED, "git", [Fact.STEP]), "STEP"),
+        (Use(Verb.STARTED, "uname", [Fact.STEP], ["subprocess.run", "platform.get"]), "system-probe"),
+        (Use(Verb.USED, "cache:6379"), "declared"),
+        (Use(Verb.USED, "10.0.0.1:4317", SEEN), "telemetry"),
+        (Use(Verb.USED, "10.0.0.1:4317"), "UNRECORDED"),
+    ],
+)
+def test_the_gates_answer(use, answer):
+    assert admit(use, POLICY).name == answer
