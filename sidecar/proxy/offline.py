@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
 from contextlib import ExitStack
 from functools import cached_property
 from typing import NoReturn
@@ -12,13 +11,13 @@ from bridge.calls.identity.keys import Call
 from bridge.forks.regression import Comparison
 from bridge.step_kinds import StepKind
 from bridge.steps.kinds.value import Report
-from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, single_chunk
+from sidecar.proxy.messages import Request, Response, UpstreamFailed, single_chunk
+from sidecar.proxy.parsing import ParsedCall
 from sidecar.proxy.recorder import JournalRecorder
 from sidecar.proxy.replay import local_output
 from sidecar.proxy.steps import StepCall
 from sidecar.recording.journal import CallRefused
 from sidecar.recording.values import ValueJournal
-from sidecar.util.encoding import decoded
 
 _FAILURE_HEADERS = (("content-type", "application/json"), ("x-should-retry", "false"), ("dhp-replayed", "true"))
 
@@ -47,21 +46,18 @@ class OfflineRecorder(JournalRecorder):
         """The calls that were refused and are no difference, because no task records their like."""
         return {}
 
-    async def _forward_session_call(
-        self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
-    ) -> None:
-        if call.kind is not StepKind.STDIO:
-            self._turn_away(call, "handshakes, token requests and telemetry are never recorded")
-        await super()._forward_session_call(call, request, headers, send, reply)
+    async def _forward_exempt(self, parsed: ParsedCall) -> None:
+        if parsed.call.kind is not StepKind.STDIO:
+            self._turn_away(parsed.call, "handshakes, token requests and telemetry are never recorded")
+        await super()._forward_exempt(parsed)
 
-    async def _answer(
-        self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
-    ) -> None:
+    async def _answer(self, parsed: ParsedCall) -> None:
         async with self.comparing:
             comparison = self.comparison
+        call, request, headers = parsed.call, parsed.request, parsed.headers
         runs = (await self._attribution.origin_of(call, headers)).runs
         if runs and all(each.journal is None for each in runs):  # earlier turns are replayed after a kill
-            await super()._answer(call, request, headers, _refuse_to_send, reply)
+            await super()._answer(parsed._replace(send=_refuse_to_send))
             return
         run = next((each for each in runs if comparison and each.task == comparison.task), None)
         if run is None or comparison is None:
@@ -76,8 +72,7 @@ class OfflineRecorder(JournalRecorder):
             await run.note_call(call, has_read=driver.transactions is not None)
             comparison.tolerance.note(call.fresh)
             await local_output.match(journal, driver, call)
-            data = decoded(request.body, headers.get("content-encoding", ""), len(request.body) << 8)
-            sent = run.requests.redacted(call, request.path, headers, data or request.body)
+            sent = run.requests.redacted(call, request.path, headers, parsed.content)
             comparison.client_port = request.client_port
             if (found := comparison.match(driver.history, call, request.path, sent)) is None:
                 _fail(comparison)
@@ -86,11 +81,11 @@ class OfflineRecorder(JournalRecorder):
             if comparison.is_killed(run.number):
                 raise ConnectionResetError("the agent has been killed")
             if found.status:
-                await reply(Response(found.status, _FAILURE_HEADERS, single_chunk(b"{}")))
+                await parsed.reply(Response(found.status, _FAILURE_HEADERS, single_chunk(b"{}")))
                 return
             if found.recording.answer_at and "sealed" in await journal.read(found.recording.answer_at):
                 _fail(comparison, f"the answer of {found.name} is encrypted; give the sidecar's --secret-key-file")
-            carrier = StepCall(self._env, self._shared, journal, driver, call, request, send, reply)
+            carrier = StepCall(self._env, self._shared, journal, driver, parsed)
             carrier.on_taken = choosing.close
             try:
                 await carrier.answer()

@@ -1,28 +1,23 @@
 """Answers each of the agent's calls from a recording, from its target, or with a refusal.
 
-``attribution`` finds the call's run. ``steps`` then answers it, or ``unknown_origin`` if it is an effect that
-several runs may have made. Any other call is forwarded.
+A call is parsed (``parsing``), admitted and attributed to its run (here), matched (``steps``), and then journalled
+and sent (``exchange``). ``unknown_origin`` takes an effect that several runs may have made.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
-from functools import partial
 from http import HTTPStatus
 from typing import Protocol
 
 from bridge.admission import Fact, Use, Verb
-from bridge.calls.content.answers import AnswerReader
-from bridge.calls.identity.attribution import RUN_HEADER, token_in, traces_of
-from bridge.calls.identity.credentials import issued_identities
+from bridge.calls.identity.attribution import RUN_HEADER, traces_of
 from bridge.calls.identity.headers import SESSION_HEADER
-from bridge.calls.identity.keys import Call, CallContext, describe
 from bridge.calls.services.apis import Api
-from bridge.errors import MalformedJson
-from bridge.jsontext import object_at, parse, write
+from bridge.jsontext import write
 from bridge.steps.kinds import mcp
 from bridge.steps.kinds.catalog import kind_of
 from bridge.steps.kinds.value import Report
@@ -34,20 +29,17 @@ from sidecar.proxy.exchange import Exchanges
 from sidecar.proxy.kinds.refreshes import Refreshes
 from sidecar.proxy.kinds.sessions import StoredSessions
 from sidecar.proxy.messages import (
-    FUNCTION_TOKEN,
-    OWN_HEADERS,
     Reply,
     Request,
     Response,
     Send,
     UpstreamFailed,
-    forward,
     single_chunk,
     with_header,
-    without,
 )
 from sidecar.proxy.outbound.child_sidecars import RESUME_HEADER
 from sidecar.proxy.outbound.children import Children
+from sidecar.proxy.parsing import CallParser, ParsedCall
 from sidecar.proxy.replay import replies
 from sidecar.proxy.replay.secret_reuse import checked_send, unattributed_send, unshared_send, watched_reply
 from sidecar.proxy.steps import StepCall
@@ -62,13 +54,8 @@ from sidecar.runtime.agent_state.workers import Admission
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.sessions import OwnLease
 from sidecar.util.background import wait_for_event
-from sidecar.util.caches import BoundedDict
-from sidecar.util.encoding import decoded
 
 log = logging.getLogger(__name__)
-
-REMEMBERED_MAX = 10_000
-"""How many issued tokens, and how many MCP servers' tool lists, are kept."""
 
 
 class RecorderStore(EntryReader, KeyValue, Protocol):
@@ -90,16 +77,13 @@ class JournalRecorder:
     ) -> None:  # fmt: skip
         self._env, self._lease, self._store, self._attribution = env, lease, store, attribution
         children = self._children = Children(env.config.children, sender.cancel_child)
-        self._sealer, self._digest_keys, self._rules = sender, digest_keys, env.config.record.rules()
+        self._parser = CallParser(env.config, digest_keys)
         self._shared = Exchanges(link, env.observer, env.config.record.answer_bytes_max, children)
         self.steps, self._unattributed = steps, UnattributedEffects(env, self._shared, store, steps, journal_of)
         self._sessions = StoredSessions(env, store, attribution, steps, self._unattributed.journal)
         self._refreshes = Refreshes(env, store, sender, attribution, steps)
         self.functions: dict[str, str] = {}
         self.gate = Gate(env, attribution, steps, self._unattributed.journal)
-        self._issued = BoundedDict[str, str](REMEMBERED_MAX)
-        self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
-        self._listed_live = BoundedDict[str, set[str]](REMEMBERED_MAX)
         for target in () if env.config.has_keeper else env.config.record.unmatched_declarations():
             log.warning(
                 "%r in record.idempotent, record.repeatable or record.effects is no route and no recorded host, "
@@ -107,43 +91,143 @@ class JournalRecorder:
                 target,
             )
 
+    # --- the way of a call ------------------------------------------------------------------------------------
+
     async def handle(self, request: Request, send: Send, reply: Reply) -> None:
         """Answers one call; see ``Recorder.handle``."""
-        headers: dict[str, str] = {}
-        for name, value in request.headers:
-            headers[name] = (
-                f"{headers[name]}{'; ' if name == 'cookie' else ', '}{value}" if name in headers else value
-            )
-        function, _ = token_in(headers)
-        if FUNCTION_TOKEN.fullmatch(function):
-            del headers[RUN_HEADER]
-        call, tokens = self._describe(request, headers), request.sharers or [headers.get(RUN_HEADER, "")]
-        call = replace(call, parent=request.parent) if request.parent else call
-        request = replace(request, headers=without(request.headers, *OWN_HEADERS))
-        if call.api in (Api.CREDENTIAL, Api.CODE_EXCHANGE) or object_at(call.body).get("method") == "tools/list":
-            reply = partial(self._learning, call, request, reply)
+        parsed = self._parser.parse(request, send, reply)
         try:
-            if self._lease.superseded:
-                raise fenced()
-            resumed = self._shared.resumable.pop((call.target, call.session, headers.get(RESUME_HEADER, "")), None)
-            if resumed is not None:
-                await resumed.relay(request, send, reply)
-            elif call.is_unjournalled:
-                await self.gate.note(token_in(headers)[0], Use(Verb.SENT, call.label, [Fact.PROTOCOL]))
-                await self._forward_session_call(call, request, headers, send, reply)
-            elif function in self.functions:  # part of that function's call
-                if (run := self._run_of(self.functions[function].removesuffix("?"))) is not None:
-                    _, send, reply = self._guarded(run, call, request, send, reply)
-                await forward(request, send, reply)
-            elif call.is_optional:
-                await self._answer_listing(call, request, headers, send, reply)
-            else:
-                await self.gate.system.look()
-                await self._answer(call, request, headers, self.gate.system.around(call, send), reply)
+            await self._admit(parsed)
         except CallRefused as refusal:
-            await self._refuse(refusal, call, tokens, reply)
+            await self._refuse(refusal, parsed)
         except StoreError as error:
-            await self._refuse(journal_unavailable(str(error)), call, tokens, reply)
+            await self._refuse(journal_unavailable(str(error)), parsed)
+
+    async def _admit(self, parsed: ParsedCall) -> None:
+        """Decides whether a call is a step, belongs to another step, or is exempt."""
+        if self._lease.superseded:
+            raise fenced()
+        call, position = parsed.call, parsed.headers.get(RESUME_HEADER, "")
+        if (resumed := self._shared.resumable.pop((call.target, call.session, position), None)) is not None:
+            await resumed.relay(parsed.request, parsed.send, parsed.reply)
+        elif call.exemption:
+            await self.gate.note(parsed.token, Use(Verb.SENT, call.label, [Fact.PROTOCOL]))
+            await self._forward_exempt(parsed)
+        elif parsed.function in self.functions:
+            run = self._run_of(self.functions[parsed.function].removesuffix("?"))
+            await (parsed if run is None else self._guarded(run, parsed)).forward()
+        elif call.is_optional:
+            await self._answer_listing(parsed)
+        else:
+            await self.gate.system.look()
+            parsed = parsed._replace(send=self.gate.system.around(call, parsed.send))
+            await self._answer(parsed)
+
+    async def _answer(self, parsed: ParsedCall) -> None:
+        """Finds a call's run. If that finishes before the call is sent, it is treated as background work."""
+        origin, is_sent = await self._attribution.origin_of(parsed.call, parsed.headers), False
+
+        def send(request: Request) -> AbstractAsyncContextManager[Response]:
+            nonlocal is_sent
+            is_sent = True
+            return parsed.send(request)
+
+        try:
+            with self._attribution.at_work(origin, parsed.call, parsed.headers, parsed.request.hung_up):
+                await self._answer_from(origin, parsed._replace(send=send))
+        except CallRefused as refusal:
+            finished = [each for each in origin.runs if each.journal is not None and each.has_finished]
+            if is_sent or refusal.reason != "fenced" or not finished:
+                raise
+            for each in finished:
+                await wait_for_event(each.detached, HALT_S)
+                if each.follows_others or not each.detached.is_set():  # a re-run may have taken a recording
+                    raise
+            await self._answer(parsed)
+
+    async def _answer_from(self, origin: Origin, parsed: ParsedCall) -> None:
+        call, send, runs = parsed.call, parsed.send, origin.runs
+        if call.parent and [each.token for each in runs] != [parsed.token]:
+            call = replace(call, parent=0)  # that step is in another journal
+        if not origin.is_certain:
+            if call.effect.guarded:
+                await self._attribution.note_late_use(parsed.token)
+            send = unattributed_send(self.steps.secrets, runs, parsed.token, call, parsed.request, send)
+        parsed = parsed._replace(call=call, send=send)
+        if (run := await self._certain_run(origin, parsed)) is not None:
+            await self._answer_step(run, parsed)
+        elif runs and call.effect.guarded:
+            await self._unattributed.answer(runs, parsed)
+        else:
+            for run in runs:
+                await self.gate.note(run.token, Use(Verb.SENT, call.label, [Fact.NO_EFFECT]))
+            await parsed.forward()
+
+    async def _answer_step(self, run: Run, parsed: ParsedCall) -> None:
+        journal = self.steps.journal(run, parsed.request.hung_up)
+        try:
+            driver = await self.steps.of(journal)
+            await run.note_call(parsed.call, has_read=driver.transactions is not None)
+            self._unattributed.note_taken(driver.history, run.task, parsed.call)
+            parsed, values = self._guarded(run, parsed), ValueJournal(journal, self._store, self.steps.secrets)
+            async with checked_send(values, parsed.call, parsed.send) as send:
+                await StepCall(self._env, self._shared, journal, driver, parsed._replace(send=send)).answer()
+        except CallRefused as refusal:
+            if refusal.reason == "fenced" and not run.has_finished:
+                self._attribution.note_refusal(run.token)
+            raise
+
+    async def _certain_run(self, origin: Origin, parsed: ParsedCall) -> Run | None:
+        """Returns the run that has made a call, or else the likely one if its recording answers the call."""
+        if origin.is_certain:
+            return origin.runs[0]
+        if origin.likely is None:
+            return None
+        history = (await self.steps.of(self.steps.journal(origin.likely, parsed.request.hung_up))).history
+        found = history.find(kind_of(parsed.call).describe(parsed.call))
+        return origin.likely if found is not None and not found.origin and history.may_replay(found) else None
+
+    def _guarded(self, run: Run, parsed: ParsedCall) -> ParsedCall:
+        """Returns a call that cannot send a secret which was replayed to another task."""
+        secrets = self.steps.secrets
+        values = ValueJournal(self.steps.journal(run), self._store, secrets)
+        call, send = unshared_send(secrets, values, run, parsed.call, parsed.request, parsed.send)
+        return parsed._replace(call=call, send=send, reply=watched_reply(secrets, run, parsed.reply))
+
+    async def _answer_listing(self, parsed: ParsedCall) -> None:
+        """Answers a run's request for an MCP list as a step. Forwards any other: an agent needs it to start."""
+        names_run = bool(parsed.token or traces_of(parsed.headers, parsed.call.body))
+        if not parsed.request.is_from_sidecar and (names_run or len(self._attribution.runs_of("")) == 1):
+            with suppress(CallRefused, StoreError):
+                origin = await self._attribution.origin_of(parsed.call, parsed.headers)
+                if (run := await self._certain_run(origin, parsed)) is not None:
+                    await self._answer_step(run, parsed)
+                    return
+        await self._forward_exempt(parsed)
+
+    async def _forward_exempt(self, parsed: ParsedCall) -> None:
+        """Forwards a handshake, a token request, telemetry or a list that is no step."""
+        call = parsed.call
+        if call.api is Api.MCP_SESSION and parsed.request.method == "POST":
+            if mcp.answers_server(call.body):
+                self.note_server_answered(call.target, call.session)
+            # An answer to the server's question or a cancellation belongs with the run's tool calls.
+            if old := self._attribution.old_session(parsed.token, call.target, call.session):
+                parsed = parsed._replace(request=with_header(parsed.request, SESSION_HEADER, old))
+        await (self._refreshes.answer(parsed) if call.api is Api.CREDENTIAL else parsed.forward())
+
+    async def _refuse(self, refusal: CallRefused, parsed: ParsedCall) -> None:
+        if parsed.call.effect.guarded and refusal.reason != "store_unavailable":
+            tokens = parsed.request.sharers or [parsed.headers.get(RUN_HEADER, "")]
+            await self.note_refused(tokens, parsed.call.target, refusal.reason)
+        self._env.observer.count("calls.refused", reason=refusal.reason)
+        text = f"dhp-sidecar refused this call: {refusal.message}"
+        body = write({"error": {"type": refusal.code, "code": refusal.reason, "message": text}})
+        retry = "true" if refusal.status == HTTPStatus.SERVICE_UNAVAILABLE else "false"
+        headers = [("content-type", "application/json"), ("x-should-retry", retry)]
+        await parsed.reply(Response(refusal.status, headers, single_chunk(body)))
+
+    # --- the hook's and the server's other questions ----------------------------------------------------------
 
     async def recorded_ids(self, token: str) -> dict[str, str]:
         """Returns the ids that a task's earlier runs sent out; see ``Recorder.recorded_ids``."""
@@ -315,173 +399,3 @@ class JournalRecorder:
             row = await self._store.handoff_row(task)
             return row is not None and not row.terminal
         return True
-
-    def _describe(self, request: Request, headers: Mapping[str, str]) -> Call:
-        # Compressed bytes cannot identify a call: gzip's header holds the time.
-        body = decoded(request.body, headers.get("content-encoding", ""), self._env.config.front.request_bytes_max)
-        context = CallContext(
-            request.url, self._digest_keys, self._issued, self._read_only.get(_server(request), ())
-        )
-        if request.identify is not None:
-            return request.identify(context)
-        return describe(
-            request.target, request.method, request.path, headers, request.body if body is None else body,
-            rules=self._rules, context=context,
-        )  # fmt: skip
-
-    async def _answer(
-        self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
-    ) -> None:
-        """Answers a call. If its run finishes before it is sent, it is treated as background work."""
-        origin, is_sent = await self._attribution.origin_of(call, headers), False
-
-        def noting(sent: Request) -> AbstractAsyncContextManager[Response]:
-            nonlocal is_sent
-            is_sent = True
-            return send(sent)
-
-        try:
-            await self._answer_once(origin, call, request, headers, noting, reply)
-        except CallRefused as refusal:
-            finished = [each for each in origin.runs if each.journal is not None and each.has_finished]
-            if is_sent or refusal.reason != "fenced" or not finished:
-                raise
-            for each in finished:
-                await wait_for_event(each.detached, HALT_S)
-                if each.follows_others or not each.detached.is_set():  # a re-run may have taken a recording
-                    raise
-            await self._answer(call, request, headers, send, reply)
-
-    async def _answer_once(
-        self, origin: Origin, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
-    ) -> None:
-        if call.parent and [each.token for each in origin.runs] != [token_in(headers)[0]]:
-            call = replace(call, parent=0)  # that step is in another journal
-        with self._attribution.at_work(origin, call, headers, request.hung_up):
-            if not origin.is_certain:
-                if call.effect.guarded:
-                    await self._attribution.note_late_use(token_in(headers)[0])
-                send = unattributed_send(
-                    self.steps.secrets, origin.runs, token_in(headers)[0], call, request, send
-                )
-            await self._answer_from(await self._confirmed(origin, call, request), call, request, send, reply)
-
-    def _guarded(
-        self, run: Run, call: Call, request: Request, send: Send, reply: Reply
-    ) -> tuple[Call, Send, Reply]:
-        """Returns the call, ``send`` and ``reply`` for a run that must not use other tasks' replayed secrets."""
-        secrets = self.steps.secrets
-        values = ValueJournal(self.steps.journal(run), self._store, secrets)
-        return *unshared_send(secrets, values, run, call, request, send), watched_reply(secrets, run, reply)
-
-    async def _answer_listing(
-        self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
-    ) -> None:
-        """Answers a run's request for an MCP list as a step. Forwards any other: an agent needs it to start."""
-        names_run = bool(token_in(headers)[0] or traces_of(headers, call.body))
-        if not request.is_from_sidecar and (names_run or len(self._attribution.runs_of("")) == 1):
-            with suppress(CallRefused, StoreError):
-                origin = await self._confirmed(await self._attribution.origin_of(call, headers), call, request)
-                if origin.is_certain:
-                    await self._answer_from(origin, call, request, send, reply)
-                    return
-        await self._forward_session_call(call, request, headers, send, reply)
-
-    async def _confirmed(self, origin: Origin, call: Call, request: Request) -> Origin:
-        """Returns an origin, made certain if its likely run has a recording that answers the call."""
-        if (likely := origin.likely) is not None and not origin.is_certain:
-            history = (await self.steps.of(self.steps.journal(likely, request.hung_up))).history
-            found = history.find(kind_of(call).describe(call))
-            if found is not None and not found.origin and history.may_replay(found):
-                return Origin([likely], is_certain=True)
-        return origin
-
-    async def _answer_from(self, origin: Origin, call: Call, request: Request, send: Send, reply: Reply) -> None:
-        runs, is_certain, _ = origin
-        if is_certain:
-            journal = self.steps.journal(runs[0], request.hung_up)
-            try:
-                driver = await self.steps.of(journal)
-                await runs[0].note_call(call, has_read=driver.transactions is not None)
-                self._unattributed.note_taken(driver.history, runs[0].task, call)
-                call, send, reply = self._guarded(runs[0], call, request, send, reply)
-                values = ValueJournal(journal, self._store, self.steps.secrets)
-                async with checked_send(values, call, send) as checked:
-                    await StepCall(
-                        self._env, self._shared, journal, driver, call, request, checked, reply
-                    ).answer()
-            except CallRefused as refusal:
-                if refusal.reason == "fenced" and not runs[0].has_finished:
-                    self._attribution.note_refusal(runs[0].token)
-                raise
-        elif runs and call.effect.guarded:
-            await self._unattributed.answer(runs, call, request, send, reply)
-        else:
-            for run in runs:
-                await self.gate.note(run.token, Use(Verb.SENT, call.label, [Fact.NO_EFFECT]))
-            await forward(request, send, reply)
-
-    async def _refuse(self, refusal: CallRefused, call: Call, tokens: Sequence[str], reply: Reply) -> None:
-        if call.effect.guarded and refusal.reason != "store_unavailable":
-            await self.note_refused(tokens, call.target, refusal.reason)
-        self._env.observer.count("calls.refused", reason=refusal.reason)
-        text = f"dhp-sidecar refused this call: {refusal.message}"
-        body = write({"error": {"type": refusal.code, "code": refusal.reason, "message": text}})
-        retry = "true" if refusal.status == HTTPStatus.SERVICE_UNAVAILABLE else "false"
-        headers = [("content-type", "application/json"), ("x-should-retry", retry)]
-        await reply(Response(refusal.status, headers, single_chunk(body)))
-
-    # --- calls that are not journalled ------------------------------------------------------------------------
-
-    async def _forward_session_call(
-        self, call: Call, request: Request, headers: Mapping[str, str], send: Send, reply: Reply
-    ) -> None:
-        """Forwards a handshake, a token request, telemetry or a list that is no step."""
-        if call.api is Api.CREDENTIAL:
-            await self._refreshes.answer(token_in(headers)[0], call, request, send, reply)
-            return
-        if call.api is Api.MCP_SESSION and request.method == "POST":
-            if mcp.answers_server(call.body):
-                self.note_server_answered(call.target, call.session)
-            # An answer to the server's question or a cancellation belongs with the run's tool calls.
-            old = self._attribution.old_session(token_in(headers)[0], call.target, call.session)
-            request = with_header(request, SESSION_HEADER, old) if old else request
-        await forward(request, send, reply)
-
-    async def _learning(self, call: Call, request: Request, reply: Reply, response: Response) -> None:
-        """Passes an answer on, and stores the facts in it that later calls need."""
-        await reply(replace(response, body=self._learn(call, request, response)))
-
-    async def _learn(self, call: Call, request: Request, response: Response) -> AsyncIterator[bytes]:
-        """Yields an answer. Before its last chunk, notes the tokens that it issues or the tools it lists."""
-        content, headers, bytes_max = b"", dict(response.headers), self._shared.answer_bytes_max
-        async for chunk in response.body:
-            if len(content) <= bytes_max:
-                content += chunk
-                # A chunk that ends otherwise cannot complete it, and parsing each would take quadratic time.
-                if "content-encoding" in headers or chunk.rstrip()[-1:] in (b"}", b""):
-                    plain = decoded(content, headers.get("content-encoding", ""), bytes_max) or b""
-                    self._note_answer(call, request, headers, plain)
-            yield chunk
-
-    def _note_answer(self, call: Call, request: Request, headers: Mapping[str, str], content: bytes) -> None:
-        if call.api in (Api.CREDENTIAL, Api.CODE_EXCHANGE):
-            with suppress(MalformedJson):
-                self._issued |= issued_identities(
-                    request.url, dict(request.headers), call.body, parse(content), self._issued
-                )
-        else:
-            reader = AnswerReader.of_whole(Api.MCP_CALL, call.body, headers.get("content-type", ""), content)
-            known = self._read_only.setdefault(_server(request), set())
-            live, is_replayed = self._listed_live.setdefault(_server(request), set()), "dhp-replayed" in headers
-            with suppress(AttributeError, LookupError, TypeError):
-                for tool in (reader.result or {})["result"]["tools"]:
-                    if is_replayed and tool["name"] in live:  # the server's own word is newer
-                        continue
-                    live.update([] if is_replayed else [tool["name"]])
-                    is_read_only = (tool.get("annotations") or {}).get("readOnlyHint") is True
-                    (known.add if is_read_only else known.discard)(tool["name"])
-
-
-def _server(request: Request) -> str:
-    return request.target + request.path

@@ -8,7 +8,7 @@ from dataclasses import replace
 from http import HTTPStatus
 
 from bridge.calls import drift
-from bridge.calls.identity.keys import COMMANDS, Call, Effect, differences, outline
+from bridge.calls.identity.keys import COMMANDS, Effect, differences, outline
 from bridge.calls.spend import is_paid_for, job_of, model_of
 from bridge.calls.stored.ledger import step_of
 from bridge.calls.stored.requests import StoredRequest
@@ -25,15 +25,15 @@ from bridge.steps.records import Recording
 from bridge.workspace.tree import escaped
 from sidecar.errors import FilesInDoubt
 from sidecar.proxy.exchange import Exchange, Exchanges, SessionLost
-from sidecar.proxy.messages import AnswerUnusable, Reply, Request, Send, UpstreamFailed
+from sidecar.proxy.messages import AnswerUnusable, Reply, Send, UpstreamFailed
 from sidecar.proxy.outbound.children import ChildCall, with_aliases
+from sidecar.proxy.parsing import ParsedCall
 from sidecar.proxy.replay import deploys, local_output, replies
 from sidecar.recording.driver import PendingStep, StepDriver
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.records import Json
 from sidecar.runtime.agent_state.runs import CallFiles
 from sidecar.runtime.environment import Environment
-from sidecar.util.encoding import decoded
 
 log = logging.getLogger(__name__)
 
@@ -48,17 +48,16 @@ class StepCall:
         is_held: see ``LiveStep``, which this class implements.
     """
 
-    def __init__(  # noqa: PLR0913, PLR0917
-        self, env: Environment, shared: Exchanges, journal: CallJournal, driver: StepDriver, call: Call,
-        request: Request, send: Send, reply: Reply,
-    ) -> None:  # fmt: skip
-        run = journal.run
+    def __init__(
+        self, env: Environment, shared: Exchanges, journal: CallJournal, driver: StepDriver, parsed: ParsedCall
+    ) -> None:
+        run, call, request, self._content = journal.run, parsed.call, parsed.request, parsed.content
         if call.effect and run.journal is not None and not env.may_repeat(run.journal.handoff):
             call = replace(call, effect=Effect.REPEATABLE)  # there is no re-run to guard against
         self._config, self._observer, self._shared = env.config, env.observer, shared
         self._journal, self._run, self._driver, self._history = journal, run, driver, driver.history
         self._call, self._request, self._headers = call, request, dict(request.headers)
-        self._send, self._plain_reply, self._kind = send, reply, kind_of(call)
+        self._send, self._plain_reply, self._kind = parsed.send, parsed.reply, kind_of(call)
         self._step, self._is_own = self._kind.describe(call), True
         # An optional call may come at another point than before, so it must not restore or save any files.
         self._workspace = None if self._step.is_optional else run.files
@@ -86,8 +85,8 @@ class StepCall:
             self._run.requests.note_secrets(self._call, self._request.path, self._headers)
         if self._run.journal is not None:
             overspent = await self._check_spend()
-        await local_output.match(self._journal, self._driver, self._call)
         if self._step.is_paid:
+            await local_output.match(self._journal, self._driver, self._call)
             await deploys.match(self._journal, self._driver, self._call)
         if (files := self._workspace) is None:
             await self._ask(overspent)
@@ -358,9 +357,10 @@ class StepCall:
     def _described(self, intent: Json) -> Json:
         """Adds the members that locate a later miss, name the snapshot, or are only for people to read."""
         call, driver, config = self._call, self._driver, self._config
-        intent = intent | model.steady_members(driver.local_output, call)
-        intent |= model.frame_members(driver.local_output, driver.frames, call)
+        intent = {**intent}
         if self._step.is_paid:
+            intent |= model.steady_members(driver.local_output, call)
+            intent |= model.frame_members(driver.local_output, driver.frames, call)
             intent |= driver.deploys.members(
                 driver.frames.without_values(driver.local_output.without_values(call)[0])[0]
             )
@@ -373,11 +373,7 @@ class StepCall:
         return intent | driver.deploys.take_outdated() | (self._files or {}) | {"outline": outline(call)}
 
     def _stored_request(self) -> StoredRequest | None:
-        call, request, config = self._call, self._request, self._config
-        if not (self._is_own and config.stores_requests):
+        if not (self._is_own and self._config.stores_requests):
             return None
-        data = request.body
-        if call.body is None:
-            encoding = self._headers.get("content-encoding", "")
-            data = decoded(data, encoding, config.front.request_bytes_max) or data
-        return self._run.requests.redacted(call, request.path, self._headers, data)
+        data = self._content if self._call.body is None else self._request.body
+        return self._run.requests.redacted(self._call, self._request.path, self._headers, data)

@@ -21,6 +21,7 @@ from sidecar.errors import StoreError
 from sidecar.ports import EntryReader
 from sidecar.proxy.exchange import Exchanges
 from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, forward, with_header
+from sidecar.proxy.parsing import ParsedCall
 from sidecar.proxy.steps import StepCall
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review
@@ -58,13 +59,13 @@ class UnattributedEffects:
         if call.effect or self._recipients:
             rules.note_taken(self._recipients, task, history, kind_of(call).describe(call))
 
-    async def answer(self, runs: Sequence[Run], call: Call, request: Request, send: Send, reply: Reply) -> None:
+    async def answer(self, runs: Sequence[Run], parsed: ParsedCall) -> None:
         """Answers an effect that any of these runs may have made; see ``StepCall.answer``."""
-        call, began = replace(call, fresh=Fresh()), time.monotonic()
+        call, request, began = replace(parsed.call, fresh=Fresh()), parsed.request, time.monotonic()
         journals = [self._steps.journal(run, request.hung_up) for run in runs if not run.detached.is_set()]
         drivers = [await self._steps.of(each) for each in journals]
         calls = [
-            StepCall(self._env, self._shared, journal, driver, call, request, send, reply)
+            StepCall(self._env, self._shared, journal, driver, parsed._replace(call=call))
             for journal, driver in zip(journals, drivers, strict=True)
         ]
         while True:
@@ -77,7 +78,7 @@ class UnattributedEffects:
             if isinstance(choice, rules.Candidate):
                 return await calls[candidates.index(choice)].answer()
             if choice is rules.Choice.SEND:
-                return await self._send(runs, call, request, send, reply)
+                return await self._send(runs, call, request, parsed.send, parsed.reply)
             if choice is rules.Choice.HOLD:
                 await asyncio.gather(*map(_hold, calls))
                 raise in_review()

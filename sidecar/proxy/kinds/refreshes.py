@@ -23,7 +23,8 @@ from bridge.steps.model import Outcome, Step
 from sidecar.errors import SecretUnreadable, StoreError
 from sidecar.ports import KeyValue, Sealer
 from sidecar.proxy.admission.attribution import Attribution
-from sidecar.proxy.messages import Reply, Request, Response, Send, UpstreamFailed, forward, single_chunk, without
+from sidecar.proxy.messages import Request, Response, Send, UpstreamFailed, single_chunk, without
+from sidecar.proxy.parsing import ParsedCall
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallRefused, in_review
 from sidecar.records import Json
@@ -56,32 +57,31 @@ class Refreshes:
         )
         self._process, self._locks = secrets.token_hex(8), WeakValueDictionary[str, asyncio.Lock]()
 
-    async def answer(self, run_token: str, call: Call, request: Request, send: Send, reply: Reply) -> None:
+    async def answer(self, parsed: ParsedCall) -> None:
         """Answers a token request. One without a refresh token is forwarded.
 
         Raises:
             CallRefused, StoreError: nothing was sent.
             UpstreamFailed, ConnectionError: see ``Recorder.handle``.
         """
-        token = presented_token(call.body, request.body, dict(request.headers).get("content-type", ""))
+        token = presented_token(parsed.call.body, parsed.content, parsed.headers.get("content-type", ""))
         if not token or self._env.config.observes:
-            return await forward(request, send, reply)
-        runs, digest = self._attribution.runs_of(run_token), digest_of(request.url, token)
+            return await parsed.forward()
+        runs, digest = self._attribution.runs_of(parsed.token), digest_of(parsed.request.url, token)
         try:
             copies = [each for run in runs for each in await self._copies_in(run)]
             named = (each["grant"]["name"] for each in copies if digest in each["tokens"])
             name = await self._store.get_value(f"oauth-token/{digest}") or next(named, digest)
             async with self._locks.setdefault(name, asyncio.Lock()):
-                response = await self._refresh(await self._load(name, copies), runs, token, call, request, send)
+                response = await self._refresh(await self._load(name, copies), runs, token, parsed)
         except StoreError:
             if self._env.config.store.on_failure != "bypass":
                 raise
-            return await forward(request, send, reply)
-        return await reply(response)
+            return await parsed.forward()
+        return await parsed.reply(response)
 
-    async def _refresh(
-        self, grant: Grant, runs: Sequence[Run], token: str, call: Call, request: Request, send: Send
-    ) -> Response:
+    async def _refresh(self, grant: Grant, runs: Sequence[Run], token: str, parsed: ParsedCall) -> Response:
+        call, request = parsed.call, parsed.request
         digest, last = digest_of(request.url, token), Json()
         task, run_token = (runs[0].task, runs[0].token) if len(runs) == 1 else ("", "")
         sender, is_spent = f"{self._process}/{run_token}", grant.newest not in ("", digest)
@@ -90,7 +90,7 @@ class Refreshes:
         if (grant.is_open and grant.sender != sender) or (is_spent and not last):
             await self._ask_operator(grant, runs, call)
         # Only the same client, asking for the same scope, may be given a recorded answer.
-        rest = dict(request.headers).get("authorization"), with_token(call.body, request.body, token, "")
+        rest = parsed.headers.get("authorization"), with_token(call.body, parsed.content, token, "")
         asked = digest_of(request.url, ascii([request.url, rest]))
         is_rerun = task and grant.task == task and grant.sender != sender and not grant.is_open
         grant = grant._replace(task=task, sender=sender)
@@ -98,8 +98,7 @@ class Refreshes:
             await self._save(grant, runs, digest)
             return Response(HTTPStatus.OK, [*map(tuple, last["headers"])], single_chunk(content_of(last)))
         if last:
-            data = decoded(request.body, dict(request.headers).get("content-encoding", ""), BYTES_MAX) or b""
-            body = with_token(call.body, data, token, last["token"])
+            body = with_token(call.body, parsed.content, token, last["token"])
             request = replace(request, body=body, headers=without(request.headers, "content-encoding"))
         else:
             grant = grant._replace(newest=digest)
@@ -107,7 +106,7 @@ class Refreshes:
         for run in runs:
             run.in_flight.add(settled)
         try:
-            return await self._spend(grant, runs, digest, asked, request, send)
+            return await self._spend(grant, runs, digest, asked, request, parsed.send)
         finally:
             settled.set()
             for run in runs:

@@ -1,0 +1,173 @@
+"""Finds the process, the command and the run behind a connection, and journals its uses that are no steps."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import replace
+
+import psutil
+
+from bridge.calls.identity.attribution import is_run_token
+from bridge.calls.spend import leads_to_model
+from sidecar.agent_side.processes import CODING_AGENT, RUN
+from sidecar.config.options import authority, is_loopback
+from sidecar.proxy.commands.session import CommandSession
+from sidecar.proxy.inbound.client import Client
+from sidecar.proxy.inbound.connection import Connection
+from sidecar.proxy.inbound.processes import ServerOwner
+from sidecar.proxy.messages import (
+    Recorder,
+    Request,
+    with_header,
+)
+from sidecar.proxy.port import ProxyPort
+from sidecar.proxy.routes import Origin, Refusal
+from sidecar.records import Json
+from sidecar.util.background import spawn
+
+ADDRESS_CHARACTERS_MAX = 300
+OWN_SERVERS = (ServerOwner.AGENT, ServerOwner.SAME_COMMAND)
+"""The calls to these are passed on unrecorded."""
+
+
+class Caller:
+    """The program at the agent's end of one connection."""
+
+    def __init__(self, proxy: ProxyPort, recorder: Recorder, connection: Connection, client: Client) -> None:
+        self._proxy, self._routes, self._recorder = proxy, proxy.routes, recorder
+        self._connection, self._client = connection, client
+        self._command: asyncio.Task[CommandSession | None] | None = None
+        self._pid: int | None = None if proxy.private else 0
+
+    async def with_origin(self, request: Request, server: Origin, listener: ServerOwner | None) -> Request:
+        """Adds the run and the step of the command that makes a call, or the run that has started its program."""
+        if (commands := self._proxy.commands) is None:
+            return request
+        command, token = await self._own_command(), dict(request.headers).get("dhp-run", "")
+        if listener is ServerOwner.OTHER_COMMAND:
+            await commands.note_request(server.port, command.token if command else token.removesuffix("?"))
+        if command is not None and command.token and token.removesuffix("?") in ("", command.token):
+            if listener is ServerOwner.OTHER_COMMAND and request.method not in ("GET", "HEAD"):
+                await command.note_server(server.port)
+            active = [each.token for each in self._recorder.runs_of("")]
+            if active == [command.token] or not (command.may_serve_others or token.endswith("?")):
+                return replace(with_header(request, "dhp-run", command.token), parent=command.call)
+            for run in (each for each in self._recorder.runs_of("") if each.token in command.callers):
+                self._recorder.steps.commands(run).may_be_bypassed = True  # it may be an unknown coding agent
+            return with_header(request, "dhp-run", f"{command.token}?") if token else request
+        if (
+            not token
+            and commands.has_coding_agents
+            and is_run_token((env := (await self._client.program()).env).get(CODING_AGENT, ""))
+        ):
+            if len(runs := self._recorder.runs_of(env[CODING_AGENT])) == 1:
+                await commands.coding_agents.note_work(env, runs[0])
+            return with_header(request, "dhp-run", f"{env[CODING_AGENT]}?")
+        return request
+
+    async def process_id(self) -> int | None:
+        """Returns the id of its process, or None if that is not one of the agent's. Without a keeper it is 0."""
+        if self._pid is None:
+            self._pid = await self._proxy.processes.owner(self._connection.ends)
+        return self._pid
+
+    async def _own_command(self) -> CommandSession | None:
+        """Returns the command that the client is a process of."""
+        if self._command is None and (commands := self._proxy.commands) is not None:
+            self._command = spawn(commands.with_socket(self._connection.client_port, psutil.CONN_ESTABLISHED))
+        return await self._command if self._command else None
+
+    async def parent(self) -> int:
+        """Returns the step of the client's command, unless that may work for several runs."""
+        command = await self._own_command()
+        return 0 if command is None or command.may_serve_others else command.call
+
+    async def note_not_connected(self, token: str, server: Origin, *, timed_out: bool = False) -> None:
+        """Journals a failed connection."""
+        if not await self.parent():  # a command's result covers it
+            await self._recorder.note_not_connected(token, server.authority, timed_out=timed_out)
+
+    async def note_unmetered(self, token: str, server: Origin, path: str) -> Json:
+        """Reports an unrecorded connection to the recorder if it leads to a model outside the agent."""
+        if not (server.host.isprintable() and leads_to_model(server.host, path)):
+            return {}
+        if is_loopback(server.host) and await self._proxy.processes.listener(server) is not ServerOwner.FOREIGN:
+            return {}
+        return await self._recorder.note_unmetered(token, server.host[:ADDRESS_CHARACTERS_MAX], server.port)
+
+    async def note_unrecorded(
+        self,
+        server: Origin,
+        headers: Mapping[str, str],
+        path: str = "",
+        *,
+        is_upgrade: bool = False,
+        is_unreadable: bool = False,
+    ) -> None:
+        """Journals a connection that passes. It ``is_unreadable`` if it would be recorded but for its TLS."""
+        if leads_to_model(server.host, path) and not self._client.direct:
+            env = {} if "dhp-run" in headers else (await self._client.program()).env
+            if answer := await self.note_unmetered(_token_in(headers, env), server, path):
+                # With 426, clients that can do so fall back from a WebSocket to HTTP.
+                raise Refusal(426 if is_upgrade else 409, "max_usd", answer["refused"])
+        if (command := await self._own_command()) is not None:
+            await command.note_unrecorded(server.host, server.port)
+        is_guarded = (
+            self._client.is_proven or (is_unreadable and self._proxy.private)
+        ) and not self._client.direct
+        if is_guarded and await self._client.listener(server) not in OWN_SERVERS:
+            await self._guard(server, command)
+        elif not (command or self._client.direct or self._client.function) and self._recorder.runs_of(""):
+            env = {} if "dhp-run" in headers else (await self._client.program()).env
+            token = _token_in(headers, env)
+            is_sidecar = is_loopback(server.host) and server.port == self._proxy.config.control_port
+            if is_sidecar:
+                return
+            listener, address, answer = (
+                await self._client.listener(server),
+                authority(server.host, server.port),
+                {},
+            )
+            if not token:
+                if listener not in OWN_SERVERS:
+                    self._recorder.note_passed(address)
+            elif listener is ServerOwner.AGENT:
+                answer = await self._recorder.note_own_server(token, address, may_store=False)
+            elif listener not in OWN_SERVERS:
+                answer = await self._recorder.note_unrecorded(token, address)
+            if answer:
+                raise Refusal(409, "call_refused", answer["refused"])
+
+    async def _guard(self, server: Origin, command: CommandSession | None) -> None:
+        """Journals or refuses the connection of a program that lacks the proxy's password or its CA.
+
+        A browser keeps its tunnels open from task to task, so that is repeated whenever the runs have changed.
+        """
+        program, address = await self._client.program(), authority(server.host, server.port)
+        token = self._client.function or (command.token if command else _token_in({}, program.env))
+        checked: object = None
+
+        async def check() -> None:
+            nonlocal checked
+            is_shared = command.may_serve_others if command else RUN not in program.env
+            state = is_shared, [(each.token, each.is_wanted) for each in self._recorder.runs_of("")]
+            if state != checked:
+                is_in_step = bool(command and command.call and not is_shared)
+                answer = await self._recorder.note_unreadable(
+                    token, address, is_shared=is_shared, is_in_step=is_in_step
+                )
+                if answer:
+                    text = f"the connection of {program.name!r} to {address} is refused: {answer['refused']}"
+                    self._proxy.unprotected.log(text)
+                    raise ConnectionRefusedError(text)
+                checked = state
+
+        await check()
+        self._connection.before_copy = check
+        if self._client.is_proven and self._routes.records(server) and not self._proxy.config.offline:
+            self._proxy.unprotected.note(server, f"{program.name!r} does not take the proxy's password")
+
+
+def _token_in(headers: Mapping[str, str], env: Mapping[str, str]) -> str:
+    return headers.get("dhp-run") or env.get(CODING_AGENT) or env.get(RUN, "").partition(".")[0]

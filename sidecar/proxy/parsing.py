@@ -1,0 +1,135 @@
+"""Parses a request once, for all later stages of the recorder."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+
+from bridge.calls.content.answers import AnswerReader
+from bridge.calls.identity.attribution import RUN_HEADER, token_in
+from bridge.calls.identity.credentials import issued_identities
+from bridge.calls.identity.keys import Call, CallContext, describe
+from bridge.calls.services.apis import Api
+from bridge.errors import MalformedJson
+from bridge.jsontext import object_at, parse
+from sidecar.config import Config
+from sidecar.proxy.messages import (
+    FUNCTION_TOKEN,
+    OWN_HEADERS,
+    Reply,
+    Request,
+    Response,
+    Send,
+    forward,
+    without,
+)
+from sidecar.util.caches import BoundedDict
+from sidecar.util.encoding import decoded
+
+REMEMBERED_MAX = 10_000
+"""How many issued tokens, and how many MCP servers' tool lists, are kept."""
+
+
+class ParsedCall(NamedTuple):
+    """One request on its way through the recorder.
+
+    Attributes:
+        call: its identity.
+        request: as it may be sent, without the proxy's own headers.
+        headers: all of them by name, with repeated ones joined.
+        content: its body, decompressed.
+        token: that of the run which it names, or "".
+        function: the token of the ``@recorded`` function that it names instead, or "".
+    """
+
+    call: Call
+    request: Request
+    headers: Mapping[str, str]
+    content: bytes
+    token: str
+    function: str
+    send: Send
+    reply: Reply
+
+    async def forward(self) -> None:
+        """Passes it on unrecorded."""
+        await forward(self.request, self.send, self.reply)
+
+
+class CallParser:
+    """Identifies requests. It learns from answers which caller a token names, and which MCP tools only read."""
+
+    def __init__(self, config: Config, digest_keys: Sequence[bytes]) -> None:
+        self._config, self._digest_keys, self._rules = config, digest_keys, config.record.rules()
+        self._issued = BoundedDict[str, str](REMEMBERED_MAX)
+        self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
+        self._listed_live = BoundedDict[str, set[str]](REMEMBERED_MAX)
+
+    def parse(self, request: Request, send: Send, reply: Reply) -> ParsedCall:
+        """Returns a request with all that is read from it."""
+        headers: dict[str, str] = {}
+        for name, value in request.headers:
+            separator = "; " if name == "cookie" else ", "
+            headers[name] = f"{headers[name]}{separator}{value}" if name in headers else value
+        token, function = token_in(headers)[0], ""
+        if FUNCTION_TOKEN.fullmatch(token):
+            token, function = "", token
+            del headers[RUN_HEADER]
+        # Compressed bytes cannot identify a call: gzip's header holds the time.
+        content = decoded(request.body, headers.get("content-encoding", ""), self._config.front.request_bytes_max)
+        content = request.body if content is None else content
+        context = CallContext(
+            request.url, self._digest_keys, self._issued, self._read_only.get(_server(request), ())
+        )
+        if request.identify is not None:
+            call = request.identify(context)
+        else:
+            call = describe(
+                request.target, request.method, request.path, headers, content, rules=self._rules, context=context
+            )
+        call = replace(call, parent=request.parent) if request.parent else call
+        request = replace(request, headers=without(request.headers, *OWN_HEADERS))
+        if call.api in (Api.CREDENTIAL, Api.CODE_EXCHANGE) or object_at(call.body).get("method") == "tools/list":
+            reply = partial(self._learning, call, request, reply)
+        return ParsedCall(call, request, headers, content, token, function, send, reply)
+
+    async def _learning(self, call: Call, request: Request, reply: Reply, response: Response) -> None:
+        """Passes an answer on, and stores the facts in it that later calls need."""
+        await reply(replace(response, body=self._learn(call, request, response)))
+
+    async def _learn(self, call: Call, request: Request, response: Response) -> AsyncIterator[bytes]:
+        """Yields an answer. Before its last chunk, notes the tokens that it issues or the tools it lists."""
+        content, headers, bytes_max = b"", dict(response.headers), self._config.record.answer_bytes_max
+        async for chunk in response.body:
+            if len(content) <= bytes_max:
+                content += chunk
+                # A chunk that ends otherwise cannot complete it, and parsing each would take quadratic time.
+                if "content-encoding" in headers or chunk.rstrip()[-1:] in (b"}", b""):
+                    plain = decoded(content, headers.get("content-encoding", ""), bytes_max) or b""
+                    self._note_answer(call, request, headers, plain)
+            yield chunk
+
+    def _note_answer(self, call: Call, request: Request, headers: Mapping[str, str], content: bytes) -> None:
+        if call.api in (Api.CREDENTIAL, Api.CODE_EXCHANGE):
+            with suppress(MalformedJson):
+                self._issued |= issued_identities(
+                    request.url, dict(request.headers), call.body, parse(content), self._issued
+                )
+        else:
+            reader = AnswerReader.of_whole(Api.MCP_CALL, call.body, headers.get("content-type", ""), content)
+            known = self._read_only.setdefault(_server(request), set())
+            live, is_replayed = self._listed_live.setdefault(_server(request), set()), "dhp-replayed" in headers
+            with suppress(AttributeError, LookupError, TypeError):
+                for tool in (reader.result or {})["result"]["tools"]:
+                    if is_replayed and tool["name"] in live:  # the server's own word is newer
+                        continue
+                    live.update([] if is_replayed else [tool["name"]])
+                    is_read_only = (tool.get("annotations") or {}).get("readOnlyHint") is True
+                    (known.add if is_read_only else known.discard)(tool["name"])
+
+
+def _server(request: Request) -> str:
+    return request.target + request.path
