@@ -555,8 +555,8 @@ Starts COMMAND in a temporary copy of this directory, and sends it each task.
 Recorded calls are answered from the task, so no API key is needed. On Linux the
 agent has no network. Its other local tools do run.
 
-With --kill, the agent is killed during each step in turn, and a table says what
-each kill would cost.
+With --kill, the agent is killed during each step and between turns, and a table
+says what each kill would cost. Your own files stay as they are.
 
   dhp-sidecar test --kill 0f3a -- python agent.py
   dhp-sidecar export 0f3a > task.jsonl
@@ -571,9 +571,9 @@ each kill would cost.
     )
     parser.add_argument("--kill", action="store_true", help="kill the agent during each step, and report the cost")
     parser.add_argument(
-        "--kills", metavar="N", type=positive, default=20, help="try at most so many of the steps (default: 20)"
+        "--kills", metavar="N", type=positive, default=20, help="try at most so many kills (default: 20)"
     )
-    parser.add_argument("--seed", metavar="N", type=whole, default=0, help="chooses those steps (default: 0)")
+    parser.add_argument("--seed", metavar="N", type=whole, default=0, help="chooses those kills (default: 0)")
     parser.add_argument(
         "--allow", metavar="HOST:PORT|PATH", action="append", default=[],
         help="let the agent really use this server or file, such as a test database",

@@ -6,14 +6,16 @@ killed run and its re-run costs something, because that is what a real journal w
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import IntEnum
 from hashlib import sha256
 from typing import Final, NamedTuple
 
 from bridge.advice import avoided, declared, repeatable_option
 from bridge.calls import drift
-from bridge.calls.identity.keys import Call, differences, outline
+from bridge.calls.content.prompts import prompt_of
+from bridge.calls.identity.keys import Call, Effect, differences, outline
 from bridge.calls.stored.requests import StoredRequest
 from bridge.forks.regression import Comparison, Expected, Match
 from bridge.step_kinds import StepKind, database_of
@@ -23,11 +25,45 @@ from bridge.steps.kinds.command import is_declared
 from bridge.steps.model import Step
 from bridge.steps.records import Recording
 
+KEEP_TURNS: Final = (
+    "record or declare what the earlier turns use, so that they can be replayed; or store the conversation"
+)
 _STEADY: Final = "get that value from a function that has the decorator @recorded, and record the task again"
 _OWN_HISTORY: Final = (
     "keep a separate history for each contextId, since a shared one is rebuilt only for one caller's first tasks. "
     "If you test an export, export the earlier tasks too"
 )
+
+
+class Moment(IntEnum):
+    """When a kill comes, and whom it hits."""
+
+    BETWEEN_TURNS = 0
+    STEP = 1
+    CHILD = 2  # during a model call, and only the child process that makes it
+
+
+class Point(NamedTuple):
+    """One kill. ``task`` is a position in the file, and ``number`` that of a step, or of the turn that follows."""
+
+    task: int
+    moment: Moment
+    number: int
+
+
+class Asked(NamedTuple):
+    """How a model call or an effect was last made.
+
+    Attributes:
+        drift: how it differs from its recording, or "".
+        messages: the length of its prompt.
+        is_paid, needs_review: what the sidecar's death during it costs.
+    """
+
+    drift: str
+    messages: int
+    is_paid: bool
+    needs_review: bool
 
 
 class Fault(NamedTuple):
@@ -42,7 +78,7 @@ class Cost:
     """What one kill has cost.
 
     Attributes:
-        step: the step during which the agent was killed.
+        step: when the agent was killed.
         paid: the model calls that were paid again.
         repeated: the effects that were repeated.
         is_same: whether the task had the same result; None if a review would have come first.
@@ -77,6 +113,9 @@ class Kill(Comparison):
         kill: kills the agent, and returns when it is dead.
         repeatable: the items of ``record.repeatable``.
         killed_run: the number of the run that has been killed, or 0.
+        has_rerun: a later run has made a call.
+        asked: the model calls and the effects, by name.
+        on_model_call: called with the number of each model call in the fork.
     """
 
     victim: int = 0
@@ -84,6 +123,10 @@ class Kill(Comparison):
     repeatable: Sequence[str] = ()
     cost: Cost = field(default_factory=Cost)
     killed_run: int = 0
+    has_rerun: bool = False
+    asked: dict[str, Asked] = field(default_factory=dict)
+    on_model_call: Callable[[int], None] = lambda _: None
+    _drift: str = ""
     _made: dict[int, _Made] = field(default_factory=dict)
     _all: dict[int, Expected] = field(default_factory=dict)
 
@@ -93,10 +136,13 @@ class Kill(Comparison):
     def match(self, history: History, call: Call, path: str, sent: StoredRequest) -> Match | None:
         """See ``Comparison.match``. The agent is killed while it waits for the victim's answer."""
         step, expected = kind_of(call).describe(call), {**self.expected}
-        is_exact = history.find(step) is not None
+        is_exact, self._drift = history.find(step) is not None, ""
+        self.has_rerun |= self.killed_run not in (0, history.run)
         if (found := super().match(history, call, path, sent)) is None:
             return None
         number, now = found.recording.call, _Made(step, call, sent, is_exact)
+        if number in self._all:
+            self._note_asked(found, now)
         if self.killed_run in (0, history.run):
             self._made.setdefault(number, now)
             self.ids |= call.fresh.ids
@@ -106,9 +152,23 @@ class Kill(Comparison):
         elif number in self._made and number in self._all and step.is_paid:
             self._note_lost_turns(found, self._all[number].request, now)
         if number == self.victim and not self.killed_run:
-            self.killed_run, self.expected, self.cost.step = history.run, {**self._all}, found.name
-            self.kill()
+            self.kill_run(history.run, found.name)
         return found
+
+    def kill_run(self, run: int, when: str) -> None:
+        """Kills the agent, and expects all calls of its re-run."""
+        self.killed_run, self.expected, self.cost.step = run, {**self._all}, when
+        self.kill()
+
+    def _note_asked(self, found: Match, now: _Made) -> None:
+        is_paid, is_command = now.step.is_paid, self._is_guarded_command(found.recording)
+        can_be_checked = self._all[found.recording.call].intent.get("transaction", {}).get("xid")
+        needs_review = is_command or (now.call.effect is Effect.ONCE and not can_be_checked)
+        if is_paid or is_command or now.call.effect.guarded:
+            messages = len(prompt_of(now.sent.body)) if is_paid else 0
+            self.asked[found.name] = Asked(self._drift, messages, is_paid and not needs_review, needs_review)
+        if is_paid:
+            self.on_model_call(found.recording.call)
 
     def is_killed(self, run: int) -> bool:
         """See ``Comparison.is_killed``."""
@@ -121,6 +181,9 @@ class Kill(Comparison):
         alike = (number for number, each in self.expected.items() if each.intent["label"] == call.label)
         if found is None and (number := next((each for each in alike if each in history.unused), 0)):
             self.difference, found = before, history.unused[number]
+            recorded = self.expected[number]
+            paths = differences(recorded.intent["outline"], call)
+            self._drift = drift.in_words(recorded.request, sent, call.api, paths)
             found.accept(step)
             found.header_keys = None
         return found
@@ -131,9 +194,8 @@ class Kill(Comparison):
         cause = f"{found.name} differs in the re-run: {drift.in_words(first.sent, now.sent, call.api, paths)}"
         if now.step.is_paid and not call.effect.guarded:
             self.cost.paid += 1
-            self.cost.faults.append(
-                Fault(cause, f"if that text does not matter, list it in --record-masks; else {_STEADY}")
-            )
+            mask = f"if that text does not matter, list it in --record-masks; else {_STEADY}"
+            self.cost.faults.append(Fault(cause, KEEP_TURNS if drift.LOST_TURNS in cause else mask))
         elif call.effect.guarded or self._is_guarded_command(found.recording):
             declaration = avoided(call.label, database_of(call.target), call.kind)
             self.cost.note_review(Fault(cause, f"{_STEADY}. Or, if a repeat does no harm, {declaration}"))
@@ -190,8 +252,20 @@ def faults_of(uses: Iterable[tuple[str, str]], *, is_hooked: bool = True) -> lis
     return faults
 
 
-def sample(points: Collection[tuple[int, int]], count: int, seed: int) -> list[tuple[int, int]]:
-    """Returns at most ``count`` points in order. It prefers each task's last, which has the most to lose."""
-    last = sorted(dict(points).items(), reverse=True)
-    others = sorted({*points} - {*last}, key=lambda each: sha256(f"{seed} {each}".encode()).digest())
-    return sorted([*last, *others][:count])
+def first_other_request(killed: Mapping[str, Asked], unkilled: Mapping[str, Asked]) -> str:
+    """Returns how a kill has changed a later request, or "". Its recorded answer hides that from the result."""
+    for name, now in killed.items():
+        usual = unkilled.get(name, now)
+        if now.messages != usual.messages:
+            return f"the prompt of {name} has {now.messages} messages instead of {usual.messages}"
+        if now.drift and not usual.drift:
+            return f"{name} differs: {now.drift}"
+    return ""
+
+
+def sample(points: Collection[Point], count: int, seed: int) -> list[Point]:
+    """Returns at most ``count`` points in order. It prefers a task's last of each sort: most is at stake there."""
+    last = {(each.task, each.moment): each for each in sorted(points)}.values()
+    first = sorted(last, key=lambda each: (-each.task, each.moment is not Moment.STEP))
+    others = sorted({*points} - {*last}, key=lambda each: sha256(f"{seed} {each[::2]}".encode()).digest())
+    return sorted([*first, *others][:count])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from sidecar.agent import AgentSettings, HttpAgentLink
 from sidecar.agent.address import loopback_port
@@ -11,7 +11,8 @@ from sidecar.agent.card import CardSearch
 from sidecar.agent_side import workers
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
-from sidecar.ports import Probe
+from sidecar.ports import AgentRun, Probe
+from sidecar.records import Json
 
 UNCOUNTED_HEADER = "dhp-uncounted"
 """Has the hook keep a request out of a worker's limit, unless it is a client's message in a first run."""
@@ -28,6 +29,7 @@ class LaunchedLink(HttpAgentLink):
     Attributes:
         code: the ``fingerprint`` of the agent that was started last.
         is_hung: the watchdog has given the agent up, and it has not answered since.
+        before_message: called before each message is sent, so that a test can kill the agent between turns.
     """
 
     def __init__(self, config: Config, side: AgentSideClient, changed: Callable[[], None]) -> None:
@@ -36,6 +38,7 @@ class LaunchedLink(HttpAgentLink):
         self.side, self._absence = side, _STARTING
         self.reason, self.is_hung, self.code = _STARTING, False, ""
         self._http.suspended = True
+        self.before_message: Callable[[], None] = lambda: None
         self._workers: set[int] = set()
         self.refused_at = time.time_ns() // 1_000_000  # unless a memo says otherwise, the process is new
 
@@ -43,6 +46,18 @@ class LaunchedLink(HttpAgentLink):
     def endpoint(self) -> str:
         """The agent's name in journals. It outlasts a restart, as the agent's own storage may."""
         return self._name
+
+    @property
+    def port(self) -> int | None:
+        """The agent's port on this machine."""
+        return loopback_port(self._served_at)
+
+    async def start(
+        self, params: Json, headers: Mapping[str, str] | None = None, unary: Json | None = None
+    ) -> AgentRun:
+        """See ``HttpAgentLink.start``."""
+        self.before_message()
+        return await super().start(params, headers, unary)
 
     async def attach(self, url: str) -> bool:
         """Calls the agent at this URL from now on, and returns whether it is ready."""
@@ -73,7 +88,7 @@ class LaunchedLink(HttpAgentLink):
 
     async def lacks_workers(self) -> bool:
         """Returns whether a master holds the agent's port, and has no worker to answer there."""
-        port, side = loopback_port(self._served_at), self.side
+        port, side = self.port, self.side
         if not self._http.marks or await self.probe() is Probe.ALIVE:
             return False
         return not await side.ask_or(set[int](), workers.at_port, side.tree, port)
@@ -81,7 +96,7 @@ class LaunchedLink(HttpAgentLink):
     async def _is_unchanged(self) -> bool:
         """A read of the card would count towards a worker's limit of requests."""
         has_master = self.ready and bool(self._http.marks)
-        return has_master and await self.look_for_workers(loopback_port(self._served_at))
+        return has_master and await self.look_for_workers(self.port)
 
     async def refresh(self) -> bool:
         """Reads the card if the agent runs, and returns ``ready``."""

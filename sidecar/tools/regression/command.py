@@ -20,6 +20,7 @@ import uvloop
 from bridge.advice import quoted
 from bridge.calls.stored.ledger import CallPhase, step_of
 from bridge.calls.stored.requests import diff_values
+from bridge.forks.changes import Changes
 from bridge.forks.comparison import Tolerance, result_of
 from bridge.forks.copies import Copy
 from bridge.forks.regression import Comparison, Expected
@@ -39,7 +40,8 @@ from sidecar.runtime.journals.views import task_identity
 from sidecar.telemetry.logs import configure
 from sidecar.tools.regression import namespace
 from sidecar.tools.regression.cases import Case, cases_of
-from sidecar.tools.regression.containment import Containment
+from sidecar.tools.regression.changes import Copies
+from sidecar.tools.regression.containment import Containment, temporary_directories
 from sidecar.tools.regression.refusals import Refusals
 from sidecar.tools.regression.sandbox import Sandbox, stand_in_keys
 from sidecar.util.command_line import (
@@ -65,11 +67,12 @@ class Trial:
     renamed: Mapping[str, str] = field(default_factory=dict)
     refused: Sequence[str] = ()
     unreached: Sequence[str] = ()
+    changes: Changes = field(default_factory=dict)
 
     RESULTS: ClassVar[Sequence[str]] = ("refused", "unreached")
     """The attributes that a run changes, apart from the cases."""
     IS_STRICT: ClassVar[bool] = False
-    """Whether the agent must be kept from the real files that the tasks have used."""
+    """Whether the agent must be kept from the user's files, and its ``changes`` to the copies are read."""
 
     @property
     def has_ended(self) -> bool:
@@ -197,7 +200,7 @@ def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]
     if snapshots and not (place or base.workspace.directory):
         raise ConfigError("the export has files, but not their place", "give the --workspace that the agent uses")
     # A copy cannot be mounted over the directory that holds it.
-    places = (Path(each).resolve() for each in (tempfile.gettempdir(), "/tmp", "/var/tmp"))  # noqa: S108
+    places = [*map(Path, temporary_directories())]
     parent = next(
         (each for each in places if not each.is_relative_to(Path.cwd()) and os.access(each, os.W_OK)), None
     )
@@ -209,14 +212,20 @@ def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]
         is_inside = containment.has_namespace
         sandbox = Sandbox(root, base.command, env, base.workspace.directory, place, may_mount=is_inside)
         if trial.IS_STRICT:
-            sandbox.copy_too(containment.directories(trial.cases, base))
             containment.check_paths(trial.cases, sandbox.exposed)
+        (root / "tmp").mkdir()
         sandbox.give(base.agent_user)
+        files = containment.barrier(root, trial.cases) if trial.IS_STRICT else None
+        directories = sandbox.copies | {each.upper: each.target for each in (files.overlays if files else ())}
+        if files and not any(places[0].is_relative_to(each.target) for each in files.overlays):
+            sandbox.env["TMPDIR"], directories[root / "tmp"] = str(root / "tmp"), places[0]
+        copies = Copies(directories if trial.IS_STRICT else {})
         trial.renamed, config = sandbox.renamed, trial.configured(_config(base, root, sandbox, intents))
         (root / "log").touch()
         work = partial(_serve, trial, config, sandbox, root / "log", is_inside=is_inside)
-        outcome = namespace.run_inside(work, root, sandbox.mounts, containment.addresses) if is_inside else work()
-        if outcome is not None:
+        inside = partial(namespace.run_inside, work, root, sandbox.mounts, containment.addresses, files)
+        if (outcome := inside() if is_inside or files else work()) is not None:
+            trial.changes = copies.changes()
             vars(trial).update(outcome[0])
             for case, result in zip(trial.cases, outcome[1], strict=True):
                 case.difference, case.calls = result
@@ -248,6 +257,7 @@ def _config(base: Config, root: Path, sandbox: Sandbox, intents: Sequence[Json])
     """Returns a sidecar's options. Of the user's, it has only those about the agent and the matching of calls."""
     flags = dict.fromkeys(("port", "control_port", "grpc_port", "record.port"), "0")
     flags |= {"log.level": "error", "log.format": "text", "takeover.attempts_max": "1"}
+    flags["record.directory"] = str(root / "record")
     config = load(flags, {"XDG_STATE_HOME": str(root / "state")}, sandbox.command)
     routes = {each["target"]: _stand_in_route(each) for each in intents if re.fullmatch(r"[\w-]+", each["target"])}
     routes |= base.record.upstreams()
@@ -291,6 +301,7 @@ def _process_state(sandbox: Sandbox, log: Path) -> Iterator[None]:
     variables, streams = dict(os.environ), {number: os.dup(number) for number in (1, 2)}
     os.environ.clear()
     os.environ.update(sandbox.env)
+    tempfile.tempdir = None  # TMPDIR may have changed
     try:
         with log.open("ab") as file, chdir(sandbox.cwd):
             for number in streams:

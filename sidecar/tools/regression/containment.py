@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -14,14 +13,13 @@ from bridge.a2a.turns.repeats import DRIVER, is_declared, unrecorded_uses
 from bridge.advice import quoted
 from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.journal import Kind
-from bridge.protection import settings_directory
-from bridge.step_kinds import database_of
+from bridge.step_kinds import database_of, kind_of_target
 from sidecar.config import Config
 from sidecar.config.options import authority
 from sidecar.errors import ConfigError
-from sidecar.tools.regression import namespace
+from sidecar.tools.regression import barrier, namespace
 from sidecar.tools.regression.cases import Case
-from sidecar.tools.regression.namespace import Address
+from sidecar.tools.regression.namespace import Address, Barrier
 from sidecar.util.host import home
 
 Use = tuple[str, str]
@@ -44,6 +42,16 @@ class Containment:
     def has_namespace(self) -> bool:
         """Whether the agent gets its own network."""
         return not self.is_waived and namespace.is_available()
+
+    @property
+    def guards_files(self) -> bool:
+        """Whether the user's files must stay as they are under ``--kill``."""
+        return not (self.is_waived or "/" in self.allowed)
+
+    @property
+    def has_overlays(self) -> bool:
+        """Whether the agent then gets a copy of any file that it writes."""
+        return self.guards_files and self.has_namespace and namespace.has_overlays()
 
     @property
     def addresses(self) -> list[Address]:
@@ -83,6 +91,12 @@ class Containment:
         """Raises ConfigError if a task has done something that the test can neither replay nor contain."""
         if self.is_waived:
             return
+        if self.guards_files and not (self.has_overlays or barrier.has_landlock()):
+            raise ConfigError(
+                "this system has neither overlay mounts nor Landlock, so the test's agent could change your files "
+                "through an absolute path or a link",
+                "if it keeps its files under relative paths, or this machine is disposable, give --allow /",
+            )
         for case in cases:
             if not self.has_namespace and "hooked" not in (case.handoff.bound or {}):
                 text = f"task {case.handoff.task_id} was not observed, and this system allows no network namespace"
@@ -100,7 +114,7 @@ class Containment:
 
     def check_paths(self, cases: Sequence[Case], exposed: Sequence[str]) -> None:
         """Raises ConfigError if a message or a model has told the agent a real directory."""
-        for case in () if self.is_waived else cases:
+        for case in () if self.is_waived or self.has_overlays else cases:
             messages = [each.body or b"" for each in case.entries if each.kind in (Kind.DISPATCHED, Kind.INPUT)]
             answers = [
                 each["text"].encode()
@@ -116,17 +130,17 @@ class Containment:
                         text, f"if the agent's tools may really change it, give --allow {quoted(path)}"
                     )
 
-    def directories(self, cases: Sequence[Case], config: Config) -> list[Path]:
-        """Returns the further directories that the agent gets copies of, since some tasks have written there."""
-        files = (
-            name
-            for case in cases
-            for verb, name in _uses(case)
-            if self._is_outside(verb, name, case, config)
-            if not _is_foreign(verb, name)
-        )
-        found = sorted(filter(None, {*map(_directory_for, files)})) if self.has_namespace else []
-        return [each for each in found if {*found}.isdisjoint(each.parents)]
+    def barrier(self, root: Path, cases: Sequence[Case]) -> Barrier | None:
+        """Returns what keeps the agent from the user's files. ``root`` is the test's temporary directory."""
+        if not self.guards_files:
+            return None
+        real = [Path(each).resolve() for each in self.allowed if each.startswith("/") and Path(each).exists()]
+        if not self.has_overlays:
+            return Barrier([root, *real])
+        written = [home(), *temporary_directories(), *files_of(cases)]
+        overlays = barrier.overlays_in(root, [Path(each).resolve() for each in written])
+        # A real database whose journal is in an overlay could be corrupted, so a single file is always copied.
+        return Barrier([*(each for each in real if not each.is_file()), root], overlays)
 
     def _is_outside(self, verb: str, name: str, case: Case, config: Config) -> bool:
         """Whether a use is that of a file which is not allowed, and is in neither of the usual copies."""
@@ -140,16 +154,14 @@ class Containment:
         if self._is_outside(verb, name, case, config):
             is_temporary = Path(name).parent in (Path(tempfile.gettempdir()), Path("/tmp"))  # noqa: S108
             is_scratch = is_temporary and is_declared(name, config.record.rules().repeatable)
-            return (
-                is_scratch or _is_foreign(verb, name) or (self.has_namespace and _directory_for(name) is not None)
-            )
+            return is_scratch or _is_foreign(verb, name) or self.has_overlays
         if name.startswith("/"):
             return verb != "used" or is_declared(name, self.allowed)  # a socket's path leads out of the namespace
         if address := _address(name):
             return self.has_namespace or address in self.addresses
         if name.startswith(DRIVER):
-            return is_declared(name, self.allowed)  # its files may be anywhere
-        # A program without a network can still change files outside the copy.
+            return self.has_overlays or is_declared(name, self.allowed)  # its files may be anywhere
+        # A program without a network can still signal other processes.
         return verb == "started" and is_coding_agent([name])
 
 
@@ -158,12 +170,24 @@ def _is_foreign(verb: str, name: str) -> bool:
     return verb == "opened" and not os.path.lexists(Path(name).parent)
 
 
-def _directory_for(name: str) -> Path | None:
-    """Returns the directory to copy for a file, or None if that would hide too much."""
-    start = Path(settings_directory(name, home()) or Path(name).parent)
-    found = next(each for each in (start, *start.parents) if each.is_dir())
-    needed = (Path.cwd(), Path.home(), Path(tempfile.gettempdir()).resolve(), Path(sys.prefix))
-    return None if any(each.is_relative_to(found) for each in needed) else found
+def temporary_directories() -> list[str]:
+    """Returns the directories for temporary files, the user's own choice first."""
+    return [*map(os.path.realpath, (tempfile.gettempdir(), "/tmp", "/var/tmp", "/dev/shm"))]  # noqa: S108
+
+
+def files_of(cases: Sequence[Case]) -> list[str]:
+    """Returns the files that some tasks are known to have written without a recording, or opened as databases."""
+    return sorted(
+        {name for case in cases for verb, name in _uses(case) if verb != "used" and name.startswith("/")}
+    )
+
+
+def servers_of(cases: Sequence[Case]) -> list[str]:
+    """Returns the servers that some tasks have used without a recording, or on which they had effects."""
+    calls = (each for case in cases for each in case.original.calls.values() if each.get("effect"))
+    targets = {each["target"] for each in calls if "target" in each and not kind_of_target(each["target"])}
+    used = {name for case in cases for verb, name in _uses(case) if verb == "used"}
+    return sorted(targets | {each for each in used if each.startswith("/") or _address(each)})
 
 
 def _address(text: str) -> Address | None:

@@ -1,7 +1,10 @@
-"""``dhp-sidecar test --kill``: kills the agent during each step of a recorded task, and says what that costs."""
+"""``dhp-sidecar test --kill``: kills the agent at each step and turn of a task, and says what that costs."""
 
 from __future__ import annotations
 
+import asyncio
+import itertools
+import re
 import shutil
 import sys
 import time
@@ -13,15 +16,29 @@ from dataclasses import dataclass, field, replace
 import psutil
 
 from bridge.a2a.turns.shared_history import TASKS_MAX
-from bridge.advice import advice
+from bridge.advice import advice, quoted
+from bridge.calls.services.apis import MODELS
+from bridge.forks.changes import Changes, Rules
 from bridge.forks.comparison import result_of, with_numbered_ids
-from bridge.forks.kills import Cost, Fault, Kill, faults_of, sample
+from bridge.forks.kills import (
+    KEEP_TURNS,
+    Asked,
+    Cost,
+    Fault,
+    Kill,
+    Moment,
+    Point,
+    faults_of,
+    first_other_request,
+    sample,
+)
 from bridge.forks.regression import Comparison
 from bridge.journal import Entry
 from bridge.jsontext import Json
 from bridge.lifecycle.handoff import Handoff
-from bridge.protection import NOT_OBSERVED, Protection, repeated_uses
+from bridge.protection import NOT_OBSERVED, Protection, remedy, repeated_uses
 from bridge.step_kinds import database_of
+from sidecar.agent_side.processes import with_socket
 from sidecar.config import Config
 from sidecar.errors import ConfigError
 from sidecar.hook.commands.processes import are_alive
@@ -32,21 +49,30 @@ from sidecar.proxy.offline import OfflineRecorder
 from sidecar.tools.regression import command
 from sidecar.tools.regression.cases import Case, cases_of
 from sidecar.tools.regression.command import Trial
-from sidecar.tools.regression.containment import Containment, Use
+from sidecar.tools.regression.containment import Containment, Use, files_of, servers_of, temporary_directories
 from sidecar.util.command_line import EXIT_INTERRUPTED, GREEN, RED, counted, visible
 from sidecar.util.host import home
 
 BAR_WIDTH = 24
+_AT_START = Point(0, Moment.BETWEEN_TURNS, 0)
+"""A restart before any task, which costs nothing."""
 _HEADINGS = ("killed during", "paid again", "effects repeated", "reviews", "result")
-_UNOBSERVED = (
-    "The task was not observed by the hook, so this is no proof: files that the agent writes outside its "
-    "directory are neither seen nor protected."
+_UNOBSERVED = "The task was not observed by the hook, so this is no proof: it may have used other servers."
+_ONE_TURN = "Not tried: a kill between turns. For that, test a later task of a conversation."
+_IN_COMMAND = (
+    "Not tried: a kill of only the command that calls a model, because the test replays that command whole. The "
+    "agent would see it fail."
+)
+_CHILD = (
+    "make the agent exit when that process dies, so that the task runs again; or call the model in the agent's "
+    "own process"
 )
 _SHARED = (
     "The agent keeps one history for all conversations. A kill needs a review once its process has served several "
     f"callers, tasks at the same time, or more than {TASKS_MAX} tasks."
 )
 _SQLITE = "Not tried: a kill in the instant of a SQLite COMMIT. It needs a review, which Postgres would not."
+_DENIED = re.compile(r"read-?only|permission denied|unable to open database", re.IGNORECASE)
 _UNLIKE = (
     "make the agent's result depend only on its message and its calls, or list what may vary in --record-masks"
 )
@@ -54,25 +80,29 @@ _UNLIKE = (
 
 @dataclass
 class KillTrial(Trial):
-    """Runs a file's tasks, and kills the agent during one step.
+    """Runs a file's tasks, and kills the agent once.
 
     Attributes:
-        point: the task's position in the file and the step's in the task, or None for no kill.
-        steps: how many steps each task has.
+        point: that kill, or None for none.
+        points: those that are possible, as far as a run without a kill shows them.
+        asked: for each task, see ``Kill``.
+        forgotten: why the sidecar has not restored a conversation, or "".
         uses: what the agent has used that is not recorded: until the kill, or in all without one.
         results: by task, the result without a kill, if a replay's pace has changed it.
         is_shared: the agent's conversations share one history.
     """
 
-    point: tuple[int, int] | None = None
+    point: Point | None = None
     cost: Cost = field(default_factory=Cost)
-    steps: list[int] = field(default_factory=list)
+    points: list[Point] = field(default_factory=list)
+    asked: list[dict[str, Asked]] = field(default_factory=list)
+    forgotten: str = ""
     uses: list[Use] = field(default_factory=list)
     results: dict[str, Json] = field(default_factory=dict)
     is_shared: bool = False
     _id_numbers: dict[str, int] = field(default_factory=dict)
 
-    RESULTS = (*Trial.RESULTS, "cost", "steps", "uses", "results", "is_shared")
+    RESULTS = (*Trial.RESULTS, "cost", "points", "asked", "forgotten", "uses", "results", "is_shared")
     IS_STRICT = True
 
     def configured(self, config: Config) -> Config:
@@ -80,31 +110,70 @@ class KillTrial(Trial):
         return replace(config, takeover=replace(config.takeover, attempts_max=3), has_kills=True)
 
     async def _run(self, case: Case, sidecar: Sidecar, recorder: OfflineRecorder) -> list[str]:
-        difference = await super()._run(case, sidecar, recorder)
-        self.is_shared |= bool(sidecar.agent.process.history.name)
-        return difference
+        link = sidecar.link
+        assert isinstance(link, LaunchedLink)
+        link.before_message = lambda: None
+        if self.point == (len(self.asked), Moment.BETWEEN_TURNS, 0):
+            self.cost.step = f"the pause before task {case.handoff.task_id[:8]}"
+            await _restart(link)
+        try:
+            return await super()._run(case, sidecar, recorder)
+        finally:  # also after a timeout
+            self.is_shared |= bool(sidecar.agent.process.history.name)
+            is_child, last = self.point and self.point.moment is Moment.CHILD, recorder.comparison
+            if is_child and isinstance(last, Kill) and last.killed_run and not last.has_rerun:
+                cause = "the task does not run again if only the child process that calls the model is killed"
+                self.cost.faults.append(Fault(cause, _CHILD))
 
     async def _begin(self, case: Case, sidecar: Sidecar) -> Comparison:
         plain, repeatable = await super()._begin(case, sidecar), sidecar.config.record.rules().repeatable
-        at, number = self.point or (-1, 0)
-        victim = [*plain.expected][number] if at == len(self.steps) else 0
-        self.steps.append(len(plain.expected))
+        task, steps, link, turns = len(self.asked), [*plain.expected], sidecar.link, itertools.count()
+        assert isinstance(link, LaunchedLink)
+        point = self.point if self.point and self.point.task == task else None
+        victim = steps[point.number] if point and point.moment is not Moment.BETWEEN_TURNS else 0
+        self.points += (Point(task, Moment.STEP, number) for number in range(len(steps)))
 
         def kill() -> None:
             self.uses = uses_of(sidecar.ownership.owners[plain.task].journal.handoff, repeatable)
-            assert isinstance(sidecar.link, LaunchedLink)
-            _kill_descendants(sidecar.link.side.pid)
+            if not (point and point.moment is Moment.CHILD):
+                _kill_descendants(link.side.pid)
+            elif child := _child_at(link, comparison.client_port):
+                self.cost.step = self.cost.step.replace(" ", ", only the child ", 1)
+                _kill_descendants(child)
+            else:
+                self.cost.step = ""
 
-        return Kill(**vars(plain), victim=victim, kill=kill, repeatable=repeatable, cost=self.cost)
+        def on_model_call(call: int) -> None:
+            if self.point is None and _child_at(link, comparison.client_port):
+                self.points = [each for each in self.points if each[:2] != (task, Moment.CHILD)]
+                self.points.append(Point(task, Moment.CHILD, steps.index(call)))
+
+        def before_message() -> None:
+            pause = Point(task, Moment.BETWEEN_TURNS, next(turns))
+            self.points += [pause] if pause != _AT_START else []
+            if pause == point and pause.number:
+                run = sidecar.ownership.owners[plain.task].journal.handoff.attempts
+                comparison.kill_run(run, f"the pause before turn {pause.number + 1}")
+
+        comparison = Kill(
+            **vars(plain), victim=victim, kill=kill, repeatable=repeatable, cost=self.cost,
+            on_model_call=on_model_call,
+        )  # fmt: skip
+        link.before_message = before_message
+        self.asked.append(comparison.asked)
+        return comparison
 
     def _at_end(self, case: Case, comparison: Comparison, entries: Sequence[Entry]) -> list[str]:
         assert isinstance(comparison, Kill)
         fork = Handoff.fold(comparison.task, entries)
+        is_same_run = fork.attempts == comparison.killed_run
         if self.point is None:
             self.uses += uses_of(fork, comparison.repeatable)
+        if notice := (fork.bound or {}).get("forgotten"):
+            self.forgotten = re.sub(r"^task \S+", "an earlier task", notice.get("obstacle") or notice["reason"])
         if fork.review is not None:
             self.cost.note_review(Fault(fork.review.get("detail") or fork.review["reason"], _avoidance(fork)))
-        elif skipped := comparison.forget_skipped(has_checkpoint=bool(fork.cut)):
+        elif skipped := comparison.forget_skipped(has_checkpoint=bool(fork.cut) or is_same_run):
             cause = f"the re-run ends without {skipped.step} ({skipped.intent['label']}), which had happened"
             self.cost.note_review(
                 Fault(cause, "keep what decides on that effect in a recorded call or in --workspace")
@@ -125,6 +194,26 @@ class KillTrial(Trial):
 def _avoidance(fork: Handoff) -> str:
     found = advice(fork.task_id, fork.review or {})
     return " ".join(dict.fromkeys(each.get("avoid", "") for each in found["questions"])).strip()
+
+
+async def _restart(link: LaunchedLink) -> None:
+    """Kills the idle agent, and waits until the sidecar has started another."""
+    while not link.ready:  # noqa: ASYNC110 - readiness has no event
+        await asyncio.sleep(command.POLL_S)
+    _kill_descendants(killed := link.side.pid)
+    while link.side.pid == killed:  # noqa: ASYNC110
+        await asyncio.sleep(command.POLL_S)
+
+
+def _child_at(link: LaunchedLink, port: int) -> int:
+    """Returns the process that is connected from a port if it descends from the agent's server, or else 0."""
+    members = link.side.tree.members(relays=True)
+    with suppress(psutil.Error):
+        if caller := with_socket(members, port, psutil.CONN_ESTABLISHED):
+            return (
+                caller.pid if with_socket(members & {*caller.parents()}, link.port or 0, psutil.CONN_LISTEN) else 0
+            )
+    return 0
 
 
 def _kill_descendants(pid: int) -> None:
@@ -166,76 +255,167 @@ def run(  # noqa: PLR0913
         screen.line()
         if len(files) > 1:
             screen.line(visible(source, command.LINE_MAX))
-
-        def trial(
-            point: tuple[int, int] | None, results: dict[str, Json], cases: list[Case] = cases
-        ) -> tuple[KillTrial, list[str]]:
-            each = KillTrial([*map(copy, cases)], timeout_s, point=point, results=results)
-            screen.out.flush()
-            return each, command.carry_out(each, config, containment)
-
-        repeatable = config.record.rules().repeatable
-        uses = dict.fromkeys(use for each in cases for use in uses_of(each.handoff, repeatable))
-        faults = _faults_of(uses, cases)
         try:
-            containment.check(cases, config)
+            if not _KillTest(screen, config, containment, cases, timeout_s).passes(source, count, seed):
+                status = PROBLEMS_FOUND
+        except KeyboardInterrupt:
+            return EXIT_INTERRUPTED
+    return status
+
+
+@dataclass
+class _KillTest:
+    """All trials of one file.
+
+    Attributes:
+        unkilled: the changes of the runs without a kill.
+        notes: the findings that do not fail the test.
+    """
+
+    screen: CommandOutput
+    config: Config
+    containment: Containment
+    cases: list[Case]
+    timeout_s: float
+    unkilled: list[Changes] = field(default_factory=list)
+    notes: set[str] = field(default_factory=set)
+
+    def passes(self, source: str, count: int, seed: int) -> bool:
+        """Runs the trials, and prints their outcome."""
+        screen, cases, repeatable = self.screen, self.cases, self.config.record.rules().repeatable
+        faults = _faults_of(
+            dict.fromkeys(use for each in cases for use in uses_of(each.handoff, repeatable)), cases
+        )
+        try:
+            self.containment.check(cases, self.config)
         except ConfigError:
             _print_faults(screen, faults)
             raise
         with _progress(0, 1, "without a kill"):
-            control, log = trial(None, {})
-        if not control.has_ended:
-            return EXIT_INTERRUPTED
+            control, log = self._trial(None, {})
         faults += _faults_of(control.uses, cases)
-        points = [(at, step) for at, steps in enumerate(control.steps) for step in range(steps)]
-        points = [each for each in points if not cases[each[0]].is_background]
-        if any(each.difference for each in control.cases) or not points:
-            _print_no_kill(screen, source, control, log, containment, faults)
-            status = PROBLEMS_FOUND
-            continue
-        if control.results:
-            screen.line(
-                "Without a kill, the result is not the recorded one. After a kill, either counts as the same."
-            )
-        if any(Protection.of(each.handoff, home()).verdict == NOT_OBSERVED for each in cases):
-            screen.line(_UNOBSERVED)
-        _print_limits(screen, control)
+        points = [each for each in control.points if not cases[each.task].is_background]
+        if difference := _first_difference(control):
+            command.report(screen, source, control, log, self.containment)
+            faults.append(Fault(f"without a kill, {difference[0]}", self._fix(control, log)))
+            _print_no_kill(screen, faults, f"even without one, {difference[0]}")
+            return False
+        if not any(each.moment is Moment.STEP for each in points):
+            _print_no_kill(screen, faults, "the task has no recorded step, so a re-run repeats all that it does")
+            return False
+        self.unkilled.append(control.changes)
         costs, chosen = list[Cost](), sample(points, count, seed)
         for point in chosen:
             with _progress(len(costs), len(chosen), f"kill {len(costs) + 1} of {len(chosen)}"):
-                killed, _ = trial(point, control.results)
-            if not killed.has_ended:
-                return EXIT_INTERRUPTED
-            costs.append(_cost_of(killed))
+                costs.append(self._cost(self._trial(point, control.results)[0], control))
         faults += (fault for each in costs for fault in each.faults)
-        _print_costs(screen, costs, faults, f" of {len(points)} steps, with --seed {seed}" * (chosen != points))
-        status = PROBLEMS_FOUND if faults else status
-    return status
+        kills = counted(len(costs), "kill")
+        if len(chosen) < len(points):
+            kills = f"a sample of {kills} out of {len(points)}, with --seed {seed}"
+        _print_costs(screen, costs, [*self._limits(control), *sorted(self.notes)], faults, kills)
+        return not faults
+
+    def _trial(self, point: Point | None, results: dict[str, Json]) -> tuple[KillTrial, list[str]]:
+        trial = KillTrial([*map(copy, self.cases)], self.timeout_s, point=point, results=results)
+        self.screen.out.flush()
+        log = command.carry_out(trial, self.config, self.containment)
+        if not trial.has_ended:
+            raise KeyboardInterrupt
+        return trial, log
+
+    def _cost(self, trial: KillTrial, control: KillTrial) -> Cost:
+        cost, difference = trial.cost, _first_difference(trial)
+        left = [] if difference or cost.reviews else self._compare(trial, control)
+        if not (difference or cost.faults):
+            difference = [*filter(None, map(first_other_request, trial.asked, control.asked))][:1]
+        if trial.forgotten:
+            self.notes.add(f"After a kill, the sidecar does not restore the conversation: {trial.forgotten}.")
+        if difference and not cost.reviews:
+            cost.is_same, lines = False, "\n".join(difference[: command.LOG_LINES])
+            cost.faults.append(Fault(f"after a kill, {lines}", KEEP_TURNS if trial.forgotten else _UNLIKE))
+        if not cost.step:  # never say that a kill cost nothing if there was none
+            cost.step, cost.is_same = "(the step was not reached)", False
+            cost.faults.append(Fault("the agent did not make the same steps in each run", _UNLIKE))
+        cost.repeated = max(len(trial.uses), len(left))  # both may have found the same file
+        cost.faults = [*_faults_of(trial.uses, trial.cases), *left, *cost.faults]
+        return cost
+
+    def _compare(self, trial: KillTrial, control: KillTrial) -> list[Fault]:
+        """Returns a fault for each file or table that a kill has left otherwise."""
+        declared, faults = self.config.record.rules(), []
+        rules = Rules(declared.masks, declared.repeatable, temporary_directories())
+        if len(self.unkilled) == 1 and not all(
+            each.excuse for each in rules.differences(trial.changes, self.unkilled)
+        ):
+            second, _ = self._trial(_AT_START, control.results)
+            self.unkilled.append(control.changes if _first_difference(second) else second.changes)
+        for place, lines, excuse in rules.differences(trial.changes, self.unkilled):
+            if excuse:
+                self.notes.add(f"Differs after a kill, and is not counted: {place} ({excuse}).")
+            else:
+                cause = "\n".join([f"after a kill, {place} is not as without one", *lines])
+                faults.append(Fault(cause, remedy(("wrote", place.path.removesuffix("/*")))))
+        return faults
+
+    def _limits(self, control: KillTrial) -> Iterator[str]:
+        """Yields what the table does not show."""
+        calls = [body for each in self.cases for body in each.original.calls.values()]
+        where = "" if self.containment.has_overlays else ", only in the working directory and the workspace"
+        yield f"Compared with a run without a kill: files and SQLite databases{where}."
+        allowed = (each for each in self.containment.allowed if each != "/")
+        if servers := {*servers_of(self.cases), *self.containment.unreachable((), control.unreached), *allowed}:
+            yield f"Not compared: the state of {', '.join(sorted(servers))}."
+        asked = [each for task in control.asked for each in task.values()]
+        paid, reviews = sum(each.is_paid for each in asked), sum(each.needs_review for each in asked)
+        reviews += sum(each.get("effect") == "once" for each in calls if each.get("parent"))  # inside commands
+        yield (
+            "If the sidecar dies too (not tried, and not counted), the step in flight is paid again at "
+            f"{counted(paid, 'step')}, and may need a review at {counted(reviews, 'step')}."
+        )
+        if not any(each.moment is Moment.BETWEEN_TURNS for each in control.points):
+            yield _ONE_TURN
+        if any(each.get("parent") and each.get("api") in MODELS for each in calls):
+            yield _IN_COMMAND
+        if any(
+            database_of(each.get("target", "")).startswith("/") and each.get("effect") == "once" for each in calls
+        ):
+            yield _SQLITE
+        if control.results:
+            yield "Without a kill, the result is not the recorded one. After a kill, either counts as the same."
+        if any(Protection.of(each.handoff, home()).verdict == NOT_OBSERVED for each in self.cases):
+            yield _UNOBSERVED
+        if control.is_shared:
+            yield _SHARED
+
+    def _fix(self, control: KillTrial, log: Sequence[str]) -> str:
+        """Returns what to do about a task that the agent does not reproduce, the likeliest cause first."""
+        difference, fixes = _first_difference(control), []
+        if denied := next(filter(_DENIED.search, (*difference, *log)), ""):
+            fixes.append(f"the test has denied a write ({denied.strip()}): give it a spare directory with --allow")
+        if servers := self.containment.unreachable(self.cases, control.unreached):
+            fixes.append(f"start a spare server, and give --allow {quoted(','.join(servers))}")
+        if control.refused:
+            fixes.append(f"make the agent work without the refused call {control.refused[0].partition(': ')[0]}")
+        if not control.asked:
+            fixes.append("give the test the command, the directory and the variables with which the agent starts")
+        elif "--" in difference[0].rpartition(" ")[2]:
+            fixes.append(f"see the option {difference[0].rpartition(' ')[2].strip('()')}")
+        else:
+            files = ", ".join(files_of(self.cases)[:3]) or "a cache or a memory"
+            fixes.append(
+                f"the test starts a new process on today's files, so record the first task of a new process, and "
+                f"then put back the files that the agent had before it, such as {files}. Keep the code and the "
+                "variables the same"
+            )
+        return "; or else ".join(fixes)
+
+
+def _first_difference(trial: KillTrial) -> list[str]:
+    return next((each.difference for each in trial.cases if each.difference), [])
 
 
 def _faults_of(uses: Iterable[Use], cases: Sequence[Case]) -> list[Fault]:
     return faults_of(uses, is_hooked=any(each.handoff.coverage.is_hooked for each in cases))
-
-
-def _print_limits(screen: CommandOutput, control: KillTrial) -> None:
-    calls = (body for each in control.cases for body in each.original.calls.values())
-    if any(database_of(each.get("target", "")).startswith("/") and each.get("effect") == "once" for each in calls):
-        screen.line(_SQLITE)
-    if control.is_shared:
-        screen.line(_SHARED)
-
-
-def _cost_of(trial: KillTrial) -> Cost:
-    cost = trial.cost
-    cost.repeated, cost.faults = len(trial.uses), [*_faults_of(trial.uses, trial.cases), *cost.faults]
-    heading, *lines = next((each.difference for each in trial.cases if each.difference), None) or [""]
-    if heading and not cost.reviews:
-        cost.is_same = False
-        cost.faults.append(Fault("\n".join([f"after a kill, {heading}", *lines[: command.LOG_LINES]]), _UNLIKE))
-    if not cost.step:  # never say that a kill cost nothing if there was none
-        cost.step, cost.is_same = "(the step was not reached)", False
-        cost.faults.append(Fault("the agent did not make the same steps in each run", _UNLIKE))
-    return cost
 
 
 @contextmanager
@@ -253,15 +433,19 @@ def _progress(done: int, total: int, text: str) -> Iterator[None]:
         sys.stderr.flush()
 
 
-def _print_costs(screen: CommandOutput, costs: Sequence[Cost], faults: Sequence[Fault], sampled: str) -> None:
+def _print_costs(
+    screen: CommandOutput, costs: Sequence[Cost], notes: Sequence[str], faults: Sequence[Fault], kills: str
+) -> None:
     rows: list[tuple[Sequence[str], str]] = [(_HEADINGS, "")]
     for each in costs:
         result = {True: "same", False: "differs", None: "waits for a review"}[each.is_same]
         cells = (visible(each.step), str(each.paid), str(each.repeated), str(each.reviews), result)
         rows.append((cells, RED if each.faults else ""))
     screen.table(rows)
+    for line in ("", *notes):
+        screen.line(visible(line, command.LINE_MAX))
     _print_faults(screen, faults)
-    costly, kills = sum(bool(each.faults) for each in costs), counted(len(costs), "kill") + sampled
+    costly = sum(bool(each.faults) for each in costs)
     screen.line()
     if not faults:
         screen.line(f"{screen.paint('ok', GREEN)}    {kills}: none cost anything")
@@ -271,23 +455,15 @@ def _print_costs(screen: CommandOutput, costs: Sequence[Cost], faults: Sequence[
         screen.line(f"{screen.paint('FAIL', RED)}  {kills}: none cost anything, but one after the last step would")
 
 
-def _print_no_kill(
-    screen: CommandOutput, source: str, control: KillTrial, log: Sequence[str], containment: Containment,
-    faults: Sequence[Fault],
-) -> None:  # fmt: skip
-    if any(each.difference for each in control.cases):
-        command.report(screen, source, control, log, containment)
-        why = "the agent does not reproduce the task, even without a kill"
-    else:
-        why = "the task has no recorded step, so a re-run repeats all that it does"
+def _print_no_kill(screen: CommandOutput, faults: Sequence[Fault], why: str) -> None:
     _print_faults(screen, faults)
     screen.line()
-    screen.line(f"{screen.paint('FAIL', RED)}  no kill was tried: {why}")
+    screen.line(f"{screen.paint('FAIL', RED)}  no kill was tried: {visible(why, command.LINE_MAX)}")
 
 
 def _print_faults(screen: CommandOutput, faults: Sequence[Fault]) -> None:
     """Prints each fault once. Those of one step differ only in their values."""
-    for fault in {each.cause.partition(" differs in the re-run")[0]: each for each in faults}.values():
+    for fault in {re.split(" differs in the re-run|\n", each.cause)[0]: each for each in faults}.values():
         heading, _, rest = fault.cause.partition("\n")
         screen.line()
         screen.line(f"cause: {visible(heading, command.LINE_MAX)}")

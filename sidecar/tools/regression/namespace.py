@@ -7,7 +7,6 @@ remove the copies without meeting a mount.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import fcntl
 import ipaddress
 import os
@@ -26,13 +25,15 @@ from typing import NamedTuple, TypeVar
 import psutil
 
 from sidecar.errors import ConfigError
+from sidecar.tools.regression import barrier
+from sidecar.tools.regression.barrier import BIND, RECURSIVE, Overlay, call
 from sidecar.tools.regression.refusals import name_servers
 from sidecar.util.background import cancel_and_wait, spawn
 
 T = TypeVar("T")
 
 _NEWNS, _NEWUSER, _NEWNET = 0x20000, 0x10000000, 0x40000000
-_RDONLY, _REMOUNT, _BIND, _REC, _PRIVATE = 0x1, 0x20, 0x1000, 0x4000, 0x40000
+_RDONLY, _REMOUNT, _PRIVATE = 0x1, 0x20, 0x40000
 _LOCKED = 0x2 | 0x4 | 0x8
 """nosuid, nodev and noexec, which ``statvfs`` and ``mount`` number alike. An ordinary user must keep them."""
 _SET_FLAGS, _SET_ADDRESS, _SET_NETMASK, _UP = 0x8914, 0x8916, 0x891C, 0x1
@@ -55,22 +56,48 @@ class Address(NamedTuple):
     port: int
 
 
+class Barrier(NamedTuple):
+    """The paths that a test may really change, and overlays for the rest. Without any, Landlock denies writes."""
+
+    real: Sequence[Path]
+    overlays: Sequence[Overlay] = ()
+
+
 @cache
 def is_available() -> bool:
     """Returns whether the system lets this user have the namespaces."""
+    return _succeeds(lambda root: _enter([Mount(root, root, is_read_only=True)], ()))
+
+
+@cache
+def has_overlays() -> bool:
+    """Returns whether it also lets this user mount overlays."""
+
+    def write(root: Path) -> None:
+        (lower := root / "lower").mkdir()
+        _enter((), (), Barrier([root / "own"], [Overlay(lower, root / "own" / "upper").create()]))
+        (lower / "file").touch()
+
+    return _succeeds(write)
+
+
+def _succeeds(probe: Callable[[Path], None]) -> bool:
     if sys.platform != "linux":
         return False
     with tempfile.TemporaryDirectory() as name:
         if not (child := os.fork()):
             try:
-                _enter([Mount(Path(name), Path(name), is_read_only=True)], ())
+                probe(Path(name))
                 os._exit(0)
             finally:
                 os._exit(1)
         return os.waitpid(child, 0)[1] == 0
 
 
-def run_inside(work: Callable[[], T], root: Path, mounts: Sequence[Mount], allowed: Sequence[Address]) -> T | None:
+def run_inside(
+    work: Callable[[], T], root: Path, mounts: Sequence[Mount], allowed: Sequence[Address],
+    files: Barrier | None = None,
+) -> T | None:  # fmt: skip
     """Returns the result of some work, or None if it was interrupted. This process must have no other thread.
 
     Args:
@@ -78,13 +105,16 @@ def run_inside(work: Callable[[], T], root: Path, mounts: Sequence[Mount], allow
         root: a temporary directory.
         mounts: are made in this order.
         allowed: can be reached under their own names.
+        files: keeps it from the user's files, also on a system without namespaces.
     """
     outer, inner = socket.socketpair()
     with outer, inner, tempfile.TemporaryFile() as result:
         if not (child := os.fork()):
             try:
                 try:
-                    listeners = _prepare(root, mounts, allowed)
+                    listeners = _prepare(root, mounts, allowed, files) if is_available() else []
+                    if files and not files.overlays:
+                        barrier.deny_writes([*files.real, *(each.target for each in mounts)])
                     socket.send_fds(inner, [b"."], [each.fileno() for each in listeners])
                     outcome: object = work()
                 except Exception as error:  # noqa: BLE001 - the parent raises it
@@ -110,32 +140,30 @@ def run_inside(work: Callable[[], T], root: Path, mounts: Sequence[Mount], allow
 # --- the child ---------------------------------------------------------------------------------------------------
 
 
-def _call(function: str, *arguments: object) -> None:
-    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments):
-        raise OSError(number := ctypes.get_errno(), f"{function}: {os.strerror(number)}")
-
-
 def _mount(source: Path | None, target: Path, flags: int) -> None:
-    _call("mount", source and os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None)
+    call("mount", bytes(source) if source else None, os.fsencode(target), None, flags, None)
 
 
-def _enter(mounts: Sequence[Mount], addresses: Sequence[str]) -> None:
+def _enter(mounts: Sequence[Mount], addresses: Sequence[str], files: Barrier | None = None) -> None:
+    sockets = barrier.unix_sockets() if files else []
     user, group = os.geteuid(), os.getegid()
     try:
-        _call("unshare", _NEWNS | _NEWNET)
+        call("unshare", _NEWNS | _NEWNET)
     except PermissionError:
-        _call("unshare", _NEWNS | _NEWNET | _NEWUSER)
+        call("unshare", _NEWNS | _NEWNET | _NEWUSER)
         for name, text in (
             ("setgroups", "deny"),
             ("uid_map", f"{user} {user} 1"),
             ("gid_map", f"{group} {group} 1"),
         ):
             Path(f"/proc/self/{name}").write_text(text)
-    _mount(None, Path("/"), _REC | _PRIVATE)
+    _mount(None, Path("/"), RECURSIVE | _PRIVATE)
+    if files and files.overlays:
+        barrier.mount_overlays(files.overlays, files.real, sockets)
     for source, target, is_read_only in mounts:
-        _mount(source, target, _BIND | _REC)
+        _mount(source, target, BIND | RECURSIVE)
         if is_read_only:
-            _mount(None, target, _REMOUNT | _BIND | _RDONLY | os.statvfs(target).f_flag & _LOCKED)
+            _mount(None, target, _REMOUNT | BIND | _RDONLY | os.statvfs(target).f_flag & _LOCKED)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
         fcntl.ioctl(control, _SET_FLAGS, struct.pack("16sh22x", b"lo", _UP))
         for number, address in enumerate(dict.fromkeys(addresses)):
@@ -144,7 +172,9 @@ def _enter(mounts: Sequence[Mount], addresses: Sequence[str]) -> None:
                 fcntl.ioctl(control, request, packed)
 
 
-def _prepare(root: Path, mounts: Sequence[Mount], allowed: Sequence[Address]) -> list[socket.socket]:
+def _prepare(
+    root: Path, mounts: Sequence[Mount], allowed: Sequence[Address], files: Barrier | None
+) -> list[socket.socket]:
     """Enters the namespaces, and returns a listener for each allowed address."""
     names = {each.host for each in allowed if not _is_address(each.host)} - {"localhost"}
     local = {name: str(_STAND_IN + number) for number, name in enumerate(sorted(names))} | {
@@ -163,8 +193,9 @@ def _prepare(root: Path, mounts: Sequence[Mount], allowed: Sequence[Address]) ->
         _enter(
             mounts,
             [each for each in (*own, *hosts, *name_servers()) if ":" not in each and not each.startswith("127.")],
+            files,
         )
-        _call("prctl", _DEATH_SIGNAL, signal.SIGTERM)
+        call("prctl", _DEATH_SIGNAL, signal.SIGTERM)
         return [
             socket.create_server((host, each.port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
             for host, each in zip(hosts, allowed, strict=True)

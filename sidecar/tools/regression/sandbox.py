@@ -60,6 +60,7 @@ class Sandbox:
         workspace: the temporary workspace, or "".
         mounts: what must be mounted before the agent starts.
         renamed: the exported task's directories, by the temporary ones.
+        copies: the real directories, by their copies.
 
     Raises:
         ConfigError: the agent would use its real workspace, or the working directory is too large.
@@ -75,6 +76,7 @@ class Sandbox:
         self.renamed = {str(self.cwd): place.get("cwd") or str(here)}
         self.command = [os.path.abspath(each) if _leads_outside(each) else each for each in command]  # noqa: PTH100
         self.env = {**env, "PWD": str(self.cwd)}
+        self.copies = {self._copied: here}
         self._root, self._paths, self._bytes = root, 0, 0
         self._copy(here, self._copied, root)
         self.mounts += [Mount(self._copied, here)] if self._may_mount else []
@@ -90,12 +92,6 @@ class Sandbox:
         hidden = [each.target for each in self.mounts]
         found = (Path(each) for each in self.renamed.values())
         return [str(each) for each in found if each.exists() and not any(map(each.is_relative_to, hidden))]
-
-    def copy_too(self, directories: Sequence[Path]) -> None:
-        """Gives the agent copies in the place of some further directories."""
-        for number, each in enumerate(directories):
-            self._copy(each, copy := self._root / f"other{number}", self._root)
-            self.mounts.append(Mount(copy, each))
 
     def give(self, user: User) -> None:
         """Makes the agent's user the owner of the copies."""
@@ -133,6 +129,7 @@ class Sandbox:
         if made.resolve() != made:
             raise ConfigError(f"the workspace {old} leads through a link", "give its real path as --workspace")
         made.mkdir(parents=True, exist_ok=True)
+        self.copies |= {} if is_inside else {made: old}
         self.workspace = str(new / (name + mark + rest))
         recorded = place.get("path", str(old)).partition(CONTEXT)
         self.renamed[str(new)] = os.path.dirname(recorded[0]) if recorded[1] else recorded[0]  # noqa: PTH120
@@ -143,13 +140,6 @@ class Sandbox:
         for path in [*source.iterdir()] if os.access(source, os.R_OK | os.X_OK) else ():
             self._paths += 1
             if self._paths > COPIED_PATHS_MAX or self._bytes > COPIED_BYTES_MAX:
-                if not source.is_relative_to(Path.cwd()):
-                    hint = (
-                        "if the test may really change the files that the task wrote there, give --allow for them"
-                    )
-                    raise ConfigError(
-                        f"the directory that contains {source} is too large to be copied for a test", hint
-                    )
                 hint = "run the test from the agent's own directory"
                 raise ConfigError(f"the working directory {Path.cwd()} is too large to be copied for a test", hint)
             with suppress(OSError):

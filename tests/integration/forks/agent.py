@@ -1,7 +1,9 @@
 """An LLM agent with a local tool, a recorded function and a payment. ``behaviour.json`` stands for its code."""
 
+import ctypes
 import datetime as dt
 import json
+import multiprocessing
 import os
 import shutil
 import socket
@@ -62,6 +64,30 @@ def book(file, item):
         return before, db.execute("INSERT INTO orders VALUES (?)", [item]).lastrowid
 
 
+def native_write(file):
+    """Adds a row or a line behind the hook's back, as a library in C or Rust would."""
+    if file.endswith(".db"):
+        library, database = ctypes.CDLL(getattr(sys.modules["_sqlite3"], "__file__", None)), ctypes.c_void_p()
+        library.sqlite3_open(file.encode(), ctypes.byref(database))
+        script = "PRAGMA journal_mode=WAL; CREATE TABLE IF NOT EXISTS notes (id, text);"
+        script += "INSERT INTO notes VALUES (hex(randomblob(6)), 'tea')"
+        library.sqlite3_exec(database, script.encode(), None, None, None)
+    else:
+        libc = ctypes.CDLL(None)
+        libc.write(number := libc.open(file.encode(), os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644), b"tea\n", 4)
+        libc.close(number)
+
+
+def ask_in_child():
+    child = multiprocessing.get_context("fork").Process(target=ask, args=([], "Think."))
+    child.start()
+    child.join()
+    if child.exitcode and "--exits" in sys.argv:
+        os._exit(1)
+    if child.exitcode:
+        raise OSError("the child has died")
+
+
 def process_id():
     return os.getpid()
 
@@ -77,6 +103,12 @@ def brief_work(text, behaviour):
         steady(count)(port)
     for file in behaviour.get("databases", ()):
         ask(messages, f"Booked {book(file, behaviour.get('item', 'tea'))}")
+    for file in behaviour.get("native", ()):
+        native_write(file)
+    if behaviour.get("child"):
+        ask_in_child()
+    if file := behaviour.get("writes"):
+        Path(file).write_text("done")
     post("/pay", {"worker": steady(process_id)() if behaviour.get("posts_pid") else 0, "reply": {"echo": None}})
     last = ask(messages, "Sum up.")
     MEMORY[:] = messages
@@ -114,10 +146,16 @@ class Handler(BaseHTTPRequestHandler):
             task = TASKS.get(rpc["params"].get("id"))
             return self.answer(frame | ({"result": task} if task else {"error": {"code": -32001, "message": "?"}}))
         message = rpc["params"]["message"]
-        task = {"id": str(uuid.uuid4()), "contextId": message.get("contextId") or str(uuid.uuid4())}
+        task = {
+            "id": message.get("taskId") or str(uuid.uuid4()),
+            "contextId": message.get("contextId") or str(uuid.uuid4()),
+        }
         try:
             task["artifacts"] = [{"artifactId": "a", "parts": [{"text": work(message["parts"][0]["text"])}]}]
             task["status"] = {"state": "TASK_STATE_COMPLETED"}
+            if message["parts"][0]["text"] == "Ask me.":
+                said = {"messageId": task["id"], "role": "ROLE_AGENT", "parts": [{"text": "Again?"}]}
+                task |= {"status": {"state": "TASK_STATE_INPUT_REQUIRED", "message": said}, "artifacts": []}
         except OSError as error:
             said = {"messageId": str(uuid.uuid4()), "role": "ROLE_AGENT", "parts": [{"text": str(error)}]}
             task["status"] = {"state": "TASK_STATE_FAILED", "message": said}
@@ -143,6 +181,8 @@ if url := os.environ.get("CURL"):
     subprocess.run(["env", "-i", shutil.which("curl"), "-s", url], check=False)
 if "--connect" in sys.argv:
     socket.create_connection((sys.argv[-2], int(sys.argv[-1]))).close()
+if "--writes" in sys.argv:
+    native_write(sys.argv[-1])
 if "--stray" in sys.argv:
     stray()
 ThreadingHTTPServer(("127.0.0.1", 0), Handler).serve_forever()

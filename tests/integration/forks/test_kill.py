@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import shutil
+import subprocess
 import sys
 from contextlib import closing
 from functools import partial
@@ -12,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from sidecar.ops.readonly import open_journals
-from sidecar.tools.regression import namespace
+from sidecar.tools.regression import barrier, namespace
 from sidecar.tools.regression.refusals import name_servers
 from tests.integration.forks.project import AGENT, Project
 from tests.integration.support.puppet import Upstream
@@ -52,13 +53,19 @@ def contained():
         pytest.skip("the system allows no network namespace")
 
 
-async def killed(project, task, *options):
+@pytest.fixture
+def overlays():
+    if not namespace.has_overlays():
+        pytest.skip("the system allows no overlay mounts")
+
+
+async def killed(project, task, *options, arguments=()):
     """Returns the exit status, the rows without their first cell, and the output."""
     done = await project.run(
-        "test", "--kill", task[:8], "--store", project.stage.store_url, *options, "--", *AGENT
+        "test", "--kill", task[:8], "--store", project.stage.store_url, *options, "--", *AGENT, *arguments
     )
     assert project.sent() == []
-    rows = re.findall(r"^call-\d+ .*?  (\d+) +(\d+) +(\d+) +(\w.*)$", done.out, re.MULTILINE)
+    rows = re.findall(r"^(?:call-|the pause).*?  (\d+) +(\d+) +(\d+) +(\w.*)$", done.out, re.MULTILINE)
     return done.status, [" ".join(each) for each in rows], done.out + done.err
 
 
@@ -69,7 +76,7 @@ async def test_a_process_id_in_an_effect_fails_and_is_named(project):
     assert re.search(
         r"cause: .*/pay\) differs in the re-run: .*worker.*\d+.*\nfix: .*@recorded.*--record-repeatable", out
     )
-    assert "2 kills of 3 steps, with --seed 3: 2 cost something" in out
+    assert "a sample of 2 kills out of 3, with --seed 3: 2 cost something" in out
 
 
 @matrix
@@ -118,7 +125,7 @@ async def test_a_stored_task_is_tested_with_the_earlier_tasks_of_its_conversatio
             for text in ("One.", "Two."):
                 task = await project.task(text, {"contextId": "talk"}, brief=1, remembers=1)
             status, rows, out = await killed(project, task)
-    assert (status, rows) == (0, ["0 0 0 same"] * 6), out
+    assert (status, rows) == (0, ["0 0 0 same"] * 7), out
 
 
 @matrix
@@ -136,7 +143,7 @@ async def test_so_is_a_turn_of_an_agent_that_answers_with_messages(tmp_path):
                     return max(reader.find(""), key=lambda each: reader.first_entry(each).at)
 
             status, rows, out = await killed(project, await asyncio.to_thread(last))
-    assert (status, rows) == (0, ["0 0 0 same"] * 6), out
+    assert (status, rows) == (0, ["0 0 0 same"] * 7), out
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
@@ -217,3 +224,113 @@ async def test_an_export_with_sqlite_writes_passes_in_another_checkout(
         (tmp_path / "behaviour.json").write_text(json.dumps({"brief": 1, "databases": files, "item": "cake"}))
         with pytest.raises(pytest.fail.Exception, match="FAIL"):
             await asyncio.to_thread(replay)
+
+
+def contents(directory):
+    return {each: each.read_bytes() for each in directory.rglob("*") if each.is_file()}
+
+
+@pytest.mark.usefixtures("overlays")
+async def test_writes_that_the_recorder_missed_are_found_and_the_users_files_stay(project, tmp_path):
+    task = await project.task("Note.", brief=1)
+    (project.directory / "link").symlink_to(tmp_path)
+    (tmp_path / "linked.txt").write_text("mine\n")
+    files = [f"{tmp_path}/far.db", "link/linked.txt", f"{project.directory}/near.db"]
+    project.edit(brief=1, native=files)
+    before = contents(tmp_path), contents(project.directory)
+    status, _, out = await killed(project, task, "--kills", "1", arguments=["--writes", f"{tmp_path}/starts.txt"])
+    assert (status, (contents(tmp_path), contents(project.directory))) == (1, before), out
+    places = {f"the table notes of {files[0]}", f"{tmp_path}/linked.txt", f"the table notes of {files[2]}"}
+    assert {*re.findall("after a kill, (.*) is not as without one", out)} == places, out
+    assert f"Not compared: the state of {project.env['UPSTREAM'].removeprefix('http://')}." in out
+    assert "paid again at 2 steps, and may need a review at 1 step." in out
+
+
+@matrix
+@pytest.mark.usefixtures("overlays")
+async def test_a_store_passes_once_it_is_declared_and_only_an_allowed_directory_changes(project, tmp_path):
+    task = await project.task("Note.", brief=1)
+    (spare := tmp_path / "spare").mkdir()
+    project.edit(brief=1, native=[f"{tmp_path}/far.db", f"{spare}/real.txt"])
+    status, _, out = await killed(project, task, "--kills", "1", "--record-repeatable", tmp_path, "--allow", spare)
+    assert (status, "far.db (declared repeatable)" in out, [*contents(tmp_path)]) == (
+        0,
+        True,
+        [spare / "real.txt"],
+    ), out
+
+
+@pytest.mark.skipif(not barrier.has_landlock(), reason="the system has no Landlock")
+@pytest.mark.parametrize("missing", ["is_available", pytest.param("has_overlays", marks=matrix)])
+async def test_without_overlays_a_write_elsewhere_is_denied_and_named(project, tmp_path, missing):
+    export = await project.export(await project.task("Note.", brief=1))
+    project.edit(brief=1, native=[f"{tmp_path}/native.txt"], writes=f"{tmp_path}/state")
+    script = f"""if True:
+        from sidecar import cli
+        from sidecar.tools.regression import namespace
+        namespace.{missing} = lambda: False
+        cli.main()
+    """
+    command = [sys.executable, "-c", script, "test", "--kill", export, "--", *AGENT]
+    done = await asyncio.to_thread(
+        subprocess.run, command, cwd=project.directory, env=project.env, capture_output=True, text=True
+    )
+    assert re.search(f"fix: +the test has denied a write.*{tmp_path}/state", done.stdout), done
+    assert contents(tmp_path) == {}
+
+
+async def test_an_ordinary_user_gets_copies_of_all_files_and_no_unix_socket(overlays):
+    script = """if True:
+        import os, pathlib, shutil, socket, tempfile
+        from sidecar.tools.regression import containment, namespace
+        import concurrent.futures.thread
+        if not os.geteuid():
+            os.setgid(65534), os.setuid(65534)
+            __import__("ctypes").CDLL(None).prctl(4, 1)  # dumpable again, as after an exec
+        with tempfile.TemporaryDirectory(dir="/tmp") as root, tempfile.TemporaryDirectory(dir="/var/tmp") as name:
+            (file := pathlib.Path(name, "file")).write_text("mine")
+            server = socket.create_server(f"{name}/socket", family=socket.AF_UNIX)
+            def work():
+                is_reached = not socket.socket(socket.AF_UNIX).connect_ex(f"{name}/socket")
+                file.write_text("changed"), shutil.rmtree(name), os.mkdir(name)
+                return is_reached, os.listdir(name)
+            if namespace.is_available():
+                files = containment.Containment().barrier(pathlib.Path(root), [])
+                found = namespace.run_inside(work, pathlib.Path(root), [], [], files)
+                assert (found, file.read_text()) == ((False, []), "mine"), found
+    """
+    process = await asyncio.create_subprocess_exec(sys.executable, "-c", script, stderr=asyncio.subprocess.PIPE)
+    assert ((await process.communicate())[1].decode(), process.returncode) == ("", 0)
+
+
+@pytest.mark.parametrize("arguments", [[], pytest.param(["--exits"], marks=matrix)])
+async def test_a_child_that_calls_the_model_is_killed_alone(project, arguments):
+    task = await project.task("Think.", brief=1, child=1)
+    _, rows, out = await killed(project, task, "--kills", "2", arguments=arguments)
+    assert rows == ["0 0 0 same", "0 0 0 same" if arguments else "0 0 0 differs"], out
+    assert (", only the child" in out, "make the agent exit" in out) == (True, not arguments)
+
+
+@matrix
+async def test_the_agent_is_killed_while_it_waits_for_an_answer(project):
+    task = await project.task("Ask me.", brief=1)
+    await project.task("Yes.", {"taskId": task}, brief=1)
+    status, rows, out = await killed(project, task, "--kills", "2")
+    assert (status, rows, "the pause before turn 2" in out) == (0, ["0 0 0 same"] * 2, True), out
+
+
+async def test_a_kill_between_turns_shows_a_lost_conversation_that_the_recorded_answers_hide(project):
+    await project.task("One.", {"contextId": "lost"}, brief=1)
+    task = await project.task("Two.", {"contextId": "lost"}, brief=1, remembers=1)
+    project.edit(brief=1, remembers=1, writes="state")
+    status, rows, out = await killed(project, task, "--kills", "2")
+    assert (status, rows[0], "has 1 messages instead of 5" in out) == (1, "0 0 0 differs", True), out
+
+
+@matrix
+async def test_a_task_that_is_not_reproduced_gets_its_first_difference_and_a_fix(project):
+    task = await project.task("Pay.")
+    project.edit(forgets=1)
+    status, _, out = await killed(project, task)
+    assert status == 1
+    assert re.search(r"cause: without a kill, the agent did not make call-\d+ .*/pay\)\nfix: .*put back", out), out

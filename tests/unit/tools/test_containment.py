@@ -1,4 +1,4 @@
-"""A test refuses a task that has used a native driver, and accepts the flag that its refusal names."""
+"""Without overlays, a test refuses what it cannot contain, and accepts the flag that its refusal names."""
 
 import shlex
 from types import SimpleNamespace
@@ -8,10 +8,13 @@ import pytest
 from bridge.calls.stored.ledger import CallLedger
 from sidecar.config import load
 from sidecar.errors import ConfigError
+from sidecar.tools.regression import barrier, namespace
 from sidecar.tools.regression.containment import Containment
 
 
-def test_a_native_driver_can_be_allowed_without_giving_up_the_namespace():
+def test_a_native_driver_can_be_allowed_without_giving_up_the_namespace(monkeypatch):
+    monkeypatch.setattr(namespace, "has_overlays", lambda: False)
+    monkeypatch.setattr(barrier, "has_landlock", lambda: True)
     calls, config = CallLedger(unrecorded={"the driver @libsql"}), load({}, {}, ["agent"])
     handoff = SimpleNamespace(
         task_id="t", bound={"hooked": True}, calls=calls, coverage=SimpleNamespace(further={})
@@ -22,3 +25,12 @@ def test_a_native_driver_can_be_allowed_without_giving_up_the_namespace():
     *_, flag, name = shlex.split(refusal.value.hint)
     Containment([name]).check(cases, config)
     assert (flag, Containment([name]).addresses) == ("--allow", [])
+
+
+def test_a_system_that_cannot_guard_the_users_files_needs_their_permission(monkeypatch):
+    monkeypatch.setattr(namespace, "has_overlays", lambda: False)
+    monkeypatch.setattr(barrier, "has_landlock", lambda: False)
+    config = load({}, {}, ["agent"])
+    with pytest.raises(ConfigError, match="could change your files") as refusal:
+        Containment().check([], config)
+    Containment(refusal.value.hint.split()[-1:]).check([], config)

@@ -7,7 +7,7 @@ import pytest
 from bridge.calls.identity.keys import CallRules, describe, outline
 from bridge.calls.stored.requests import RequestWriter
 from bridge.forks.comparison import Tolerance
-from bridge.forks.kills import Kill, faults_of, sample
+from bridge.forks.kills import Kill, Moment, Point, faults_of, first_other_request, sample
 from bridge.forks.regression import Comparison, Expected
 from bridge.journal import Kind
 from bridge.step_kinds import StepKind
@@ -118,6 +118,26 @@ def test_a_prompt_that_had_other_conversations_turns_is_paid_again():
     assert (task.kill.cost.paid, "contextId" in fault.fix) == (1, True)
 
 
+def test_a_request_that_only_a_killed_agent_makes_otherwise_is_named():
+    def asked(value):
+        (task := Task("/chat/completions")).run(1, value, "/chat/completions")
+        return task.kill.asked
+
+    assert first_other_request(asked("pid 1"), asked("pid 2")) == ""
+    assert '"other" where it had "exported"' in first_other_request(asked("other"), asked("exported"))
+    assert "2 messages instead of 1" in first_other_request(asked("pid 1|pid 1"), asked("pid 2"))
+
+
+def test_the_sidecars_death_costs_a_model_call_or_a_review_but_no_read_or_optional_step():
+    task = Task(*(paths := ("/chat/completions", "/read", "/pay", "/optional")))
+    task.kill = Kill("t", {each: task.kill.expected[each] for each in (10, 20, 30)}, {}, Tolerance())
+    task.run(1, "exported", *paths)
+    assert [(each.is_paid, each.needs_review) for each in task.kill.asked.values()] == [
+        (True, False),
+        (False, True),
+    ]
+
+
 def test_each_unrecorded_use_has_its_own_fix():
     used, wrote, started = faults_of([("used", "db:6379"), ("wrote", "/a b"), ("started", "git")])
     assert used.fix.endswith("--record-repeatable db:6379, and run this test with that option and --allow db:6379")
@@ -125,9 +145,10 @@ def test_each_unrecorded_use_has_its_own_fix():
 
 
 def test_a_sample_follows_from_its_seed_and_has_the_last_step():
-    points = [(0, each) for each in range(50)]
+    points = [Point(0, Moment.STEP, each) for each in range(50)]
     assert sample(points, 5, 1) == sample(points, 5, 1) != sample(points, 5, 2)
-    assert sample([*points, (1, 0), (1, 1)], 2, 1) == [(0, 49), (1, 1)]
+    later = [Point(1, Moment.BETWEEN_TURNS, 0), Point(1, Moment.STEP, 0), Point(1, Moment.STEP, 1)]
+    assert sample([*points, *later], 3, 1) == [points[-1], later[0], later[2]]
     assert (sample(points, 1, 1), sample(points, 99, 1)) == (points[-1:], points)
 
 

@@ -1,0 +1,69 @@
+"""Which differences between the files of a killed and an unkilled run count."""
+
+from collections import Counter
+
+import pytest
+
+from bridge.forks.changes import BINARY, Change, Place, Rules
+
+RULES = Rules(repeatable=["/app/harmless"], temporary=["/tmp"])
+VARIES = "varies without a kill too"
+
+
+def run(text, *paths, table=""):
+    lines = Counter(text.split("|"))
+    return {Place(each, table): Change(each.rpartition("/")[0], lines, Counter()) for each in paths or ["/app/f"]}
+
+
+def excuses(killed, *unkilled):
+    return [each.excuse for each in RULES.differences(killed, unkilled)]
+
+
+@pytest.mark.parametrize(
+    ("killed", "plain", "restarted", "expected"),
+    [
+        ("tea", "tea", "tea", []),
+        ("tea|tea", "tea", "tea", [""]),
+        ("tea", "tea|cake", "tea|cake", [""]),
+        ("tea 12:01", "tea 12:00", "tea 12:00", []),
+        ("start|start|tea", "start|tea", "start|start|tea", []),
+        ("start|start|tea|tea", "start|tea", "start|start|tea", [""]),
+        ("pid 9, count 1", "pid 7, count 1", "pid 8, count 1", [VARIES]),
+        ("pid 9, count 2", "pid 7, count 1", "pid 8, count 1", [""]),
+        ("[c tea, d tea]", "[a tea]", "[b tea]", [""]),
+        ("[c, d]", "[a]", "[b]", [""]),
+        ("c|d", "a", "b", [""]),
+    ],
+)
+def test_only_what_the_kill_has_changed_counts(killed, plain, restarted, expected):
+    assert excuses(run(killed), run(plain), run(restarted)) == expected
+
+
+def test_files_with_random_names_are_compared_by_their_directory():
+    unkilled = run("tea", "/app/a"), run("tea", "/app/b")
+    assert excuses(run("tea", "/app/c"), *unkilled) == [VARIES]
+    assert excuses(run("tea", "/app/c", "/app/d"), *unkilled) == excuses({}, *unkilled) == [""]
+    assert excuses(run("tea", "/tmp/left"), {}) == ["temporary"]
+
+
+@pytest.mark.parametrize(
+    ("path", "line", "expected"),
+    [
+        ("/app/harmless/f", "x", ["declared repeatable"]),
+        ("/app/agent.log", "x", ["taken for a log"]),
+        ("/app/000003.log", BINARY, [""]),
+        ("/home/.cache/f", "x", ["taken for a cache"]),
+        ("/home/.codex/f", "x", ["a coding agent's own state"]),
+        ("/home/.memory/f", "x", [""]),
+        ("/tmp/store", "x", [""]),
+        ("/app/__pycache__/f", "x", []),
+        ("/app/.git/refs/heads/main", "x", [""]),
+    ],
+)
+def test_a_difference_that_does_not_count_has_a_reason(path, line, expected):
+    assert excuses(run(f"{line}|{line}", path), run(line, path)) == expected
+
+
+def test_a_difference_names_its_table_and_rows():
+    [(place, lines, _)] = RULES.differences(run("b", table="t"), [run("a", table="t")])
+    assert (str(place), lines) == ("the table t of /app/f", ["- a", "+ b"])
