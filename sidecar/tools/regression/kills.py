@@ -46,6 +46,7 @@ from sidecar.launch.link import LaunchedLink
 from sidecar.main import Sidecar
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.proxy.offline import OfflineRecorder
+from sidecar.runtime.journals.views import task_identity
 from sidecar.tools.regression import command
 from sidecar.tools.regression.cases import Case, cases_of
 from sidecar.tools.regression.command import Trial
@@ -132,6 +133,7 @@ class KillTrial(Trial):
         point = self.point if self.point and self.point.task == task else None
         victim = steps[point.number] if point and point.moment is not Moment.BETWEEN_TURNS else 0
         self.points += (Point(task, Moment.STEP, number) for number in range(len(steps)))
+        *earlier, context = (task_identity(each.handoff, each.entries)[1] for each in self.cases[: task + 1])
 
         def kill() -> None:
             self.uses = uses_of(sidecar.ownership.owners[plain.task].journal.handoff, repeatable)
@@ -150,7 +152,7 @@ class KillTrial(Trial):
 
         def before_message() -> None:
             pause = Point(task, Moment.BETWEEN_TURNS, next(turns))
-            self.points += [pause] if pause != _AT_START else []
+            self.points += [pause] if pause.number or context in earlier else []
             if pause == point and pause.number:
                 run = sidecar.ownership.owners[plain.task].journal.handoff.attempts
                 comparison.kill_run(run, f"the pause before turn {pause.number + 1}")
@@ -382,7 +384,10 @@ class _KillTest:
             yield _SQLITE
         if control.results:
             yield "Without a kill, the result is not the recorded one. After a kill, either counts as the same."
-        if any(Protection.of(each.handoff, home()).verdict == NOT_OBSERVED for each in self.cases):
+        verdicts = [Protection.of(each.handoff, home()) for each in self.cases]
+        for cause, cost in dict.fromkeys(each for verdict in verdicts for each in verdict.costs):
+            yield f"The verdict warns that {cause}: {cost}."
+        if any(each.verdict == NOT_OBSERVED for each in verdicts):
             yield _UNOBSERVED
         if control.is_shared:
             yield _SHARED
