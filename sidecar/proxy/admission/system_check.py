@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from bridge.admission import Fact, Use, Verb
 from bridge.calls.identity.keys import Call
-from bridge.step_kinds import StepKind
+from bridge.step_kinds import StepKind, database_of
 from sidecar.agent_side import footprint
 from sidecar.agent_side.client import KeeperLost
 from sidecar.agent_side.footprint import Findings, Scope, Write
@@ -92,7 +92,7 @@ class SystemCheck:
 
     def is_claimed(self, address: str) -> bool:
         """Returns whether an adapter covers the connections to an address. A database's name is no address."""
-        return not address.startswith("sql:") and not self._claims.keys().isdisjoint(_keys(address))
+        return not database_of(address) and not self._claims.keys().isdisjoint(_keys(address))
 
     def note_report(self, use: Use, token: str) -> None:
         """Notes a use that the hook has seen. A file's path has no links."""
@@ -247,6 +247,6 @@ def _key(target: str) -> str:
     """Returns what a report and a finding have in common. The system knows no host by name, only its port."""
     if server := _POSTGRES.fullmatch(target):
         return f":{server[1]}"
-    if target.startswith(("/", "@", "sql:")) or _NUMERIC.fullmatch(target):
-        return target.removeprefix("sql:")
+    if database_of(target) or target.startswith(("/", "@")) or _NUMERIC.fullmatch(target):
+        return database_of(target) or target
     return f":{target.rpartition(':')[2]}"
