@@ -1,6 +1,5 @@
 """An agent whose tasks are programs, with a directory, a home and an installed library of its own."""
 
-import json
 import sys
 from textwrap import dedent
 
@@ -61,8 +60,10 @@ class Gated(Local):
         rules = {rule.name for _, rule in found.exemptions} - {"bytecode", "cleanup"}
         return found.verdict, rules | {"unrecorded"} if found.uses else rules
 
-    async def shown(self, seen):
-        return json.loads(await self.command("show", seen.task_id, "--json"))["protection"]
+    async def restart_agent(self):
+        await self.kill_agent()
+        await self.sidecar.noted("start", 2)
+        await self.stage.ready()
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """The system shows the writes and connections of native code, which no hook sees."""
 
 import os
-import signal
 import sys
 
 import pytest
@@ -45,9 +44,7 @@ async def test_a_conversation_is_replayed_over_a_cache_but_not_over_a_store(gate
     (gated.files / ".cache").mkdir()
     await gated.start(gated.agent(at_start=KEPT.replace("store.bin", name)))
     await gated.result(gated.stage.send(gated.sidecar, WRITES["open"], contextId="c"))
-    os.kill(gated.sidecar.notes("start")[0]["pid"], signal.SIGKILL)
-    await gated.sidecar.noted("start", 2)
-    await gated.stage.ready()
+    await gated.restart_agent()
     await gated.result(seen := gated.stage.send(gated.sidecar, "1", contextId="c"))
 
     notices = (await gated.stage.task(gated.sidecar, seen.task_id)).get("metadata", {})
