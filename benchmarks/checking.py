@@ -43,7 +43,7 @@ async def compare(model: ThreadingHTTPServer, given: argparse.Namespace, *, work
     async with AsyncExitStack() as stack:
         benches = []
         for code in (START, UNCHECKED):
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory())).resolve()
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
             benches.append(bench := Bench(await stack.enter_async_context(Stage(directory)), model))
             create_tree(bench.files, given.files)
             await bench.start(agent=[sys.executable, "-c", code], workspace=workspace)

@@ -50,6 +50,8 @@ class Fact(StrEnum):
     UNCOUNTED = auto()  # the file has changed, but the agent's I/O counters do not account for that
     NO_EFFECT = auto()  # the request is a model call or a read
     PROTOCOL = auto()  # the request is a handshake, a request for a token, or telemetry
+    REPEATABLE = auto()  # a command makes the use, and that command or the address is declared repeatable
+    NO_WORKSPACE = auto()  # a command writes the file, and no workspace saves it
     REWRITTEN = auto()  # commands have written the file more than once, and no workspace saves it
     LEFT_RUNNING = auto()  # the command is an effect, and has left a background process
     OLD_ENTRY = auto()  # a release before the gate has journalled the use, without facts
@@ -251,7 +253,9 @@ RULES: Final = (
     Exempt("lost-run", _PROVED, _has(Fact.NO_EFFECT), _SENT_AGAIN),
     Exempt("background-process", _PROVED, _has(Fact.LEFT_RUNNING), _NEEDS_REVIEW),
     Exempt("protocol", _ASSUMED, _has(Fact.PROTOCOL)),
+    Exempt("declared-command", Basis.DECLARED, _has(Fact.REPEATABLE)),
     DECLARED,
+    Exempt("command-file", _ASSUMED, _has(Fact.NO_WORKSPACE)),
     Exempt("scratch", _ASSUMED, lambda use, policy: Fact.SCRATCH in use.facts and not policy.asks_review),
     Exempt("lock", _ASSUMED, _has(Fact.LOCK)),
     Exempt("log", _ASSUMED, _is_log),

@@ -111,7 +111,8 @@ class JournalRecorder:
         if (resumed := self._shared.resumable.pop((call.target, call.session, position), None)) is not None:
             await resumed.relay(parsed.request, parsed.send, parsed.reply)
         elif call.exemption:
-            await self.gate.note(parsed.token, Use(Verb.SENT, call.label, [Fact.PROTOCOL]))
+            use = Use(Verb.SENT, f"a request to {call.target} ({call.exemption})", [Fact.PROTOCOL])
+            await self.gate.note(parsed.token, use)
             await self._forward_exempt(parsed)
         elif parsed.function in self.functions:
             run = self._run_of(self.functions[parsed.function].removesuffix("?"))
@@ -119,8 +120,7 @@ class JournalRecorder:
         elif call.is_optional:
             await self._answer_listing(parsed)
         else:
-            await self.gate.system.look()
-            parsed = parsed._replace(send=self.gate.system.around(call, parsed.send))
+            parsed = parsed._replace(send=await self.gate.system.before_step(call, parsed.send))
             await self._answer(parsed)
 
     async def _answer(self, parsed: ParsedCall) -> None:

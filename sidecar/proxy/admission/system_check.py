@@ -114,8 +114,10 @@ class SystemCheck:
         if self._servers:
             await asyncio.shield(self._start_look())
 
-    def around(self, call: Call, send: Send) -> Send:
-        """Returns a step's ``send``, which looks before the agent goes on if its target may write local files."""
+    async def before_step(self, call: Call, send: Send) -> Send:
+        """Looks, and returns a ``send`` that looks again at the answer if the target may write local files."""
+        if call.kind is not StepKind.SQL:  # each commit to SQLite would cause a search of the directories
+            await self.look()
         is_local_effect = bool(call.effect) and call.target.startswith(_LOOPBACK)
         if not (self._servers and (is_local_effect or call.kind in _LOCAL_KINDS)):
             return send

@@ -15,7 +15,7 @@ from typing import NamedTuple, Protocol
 
 import psutil
 
-from bridge.admission import Fact, Use, Verb
+from bridge.admission import Admitted, Fact, Policy, Use, Verb, admit
 from bridge.calls.identity.attribution import RUN_HEADER
 from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.stored.commands import Result
@@ -303,7 +303,16 @@ class CommandSession:
             kind == "connection" and not {address, use["host"]}.isdisjoint(declared)
         )
         is_write = kind in ("outside", "unsaved", "started")
-        if is_declared or (is_write and not self._config.saves_files) or (kind == "unsaved" and self._is_muted):
+        if kind == "unsaved" and self._is_muted:  # it runs again for just these files
+            return ""
+        facts = [
+            *[Fact.REPEATABLE] * is_declared,
+            *[Fact.NO_WORKSPACE] * (is_write and not self._config.saves_files),
+        ]
+        target = address if kind == "connection" else escaped(use.get("path", self._root))
+        made = Use(Verb.WROTE if is_write else Verb.USED, target, [Fact.STEP, *facts])
+        if admit(made, Policy()) is not Admitted.STEP:
+            await self._recorder.note_use(self.token, made)
             return ""
         return _USES[kind].format(path=escaped(use.get("path", "")), address=address)
 

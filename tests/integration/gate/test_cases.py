@@ -57,8 +57,11 @@ CASES = {
     "write(HOME + '/.notes/b')": NOT_RECORDED,
     "mkdir('reports')": (EXCEPT, {"directory"}),
     "connect(PORT)": NOT_RECORDED,
-    "start('sh', '-c', 'echo >> once')": (PROTECTED, set()),
-    "start('sh', '-c', 'echo >> twice'); start('sh', '-c', 'echo >> twice')": (EXCEPT, {"unsaved-file"}),
+    "start('sh', '-c', 'echo >> once')": (PROTECTED, {"command-file"}),
+    "start('sh', '-c', 'echo >> twice'); start('sh', '-c', 'echo >> twice')": (
+        EXCEPT,
+        {"command-file", "unsaved-file"},
+    ),
     "without_run(write, 'lost.json')": NOT_RECORDED,
     "without_run(connect, PORT)": NOT_RECORDED,
     "without_run(start, 'true')": NOT_RECORDED,

@@ -22,13 +22,13 @@ STORES = {  # the code at the start, an insert, and the number of rows
         "t.add(ids=[str(t.count())], embeddings=[[1.0]])", "t.count()",
     ),
     "lancedb": (
-        "import lancedb, pyarrow as pa; schema = pa.schema([('a', pa.int64())])\n"
-        "t = lancedb.connect('data').create_table('t', schema=schema, exist_ok=True)",
+        ("import lancedb, pyarrow as pa; schema = pa.schema([('a', pa.int64())])\n"
+         "t = lancedb.connect('data').create_table('t', schema=schema, exist_ok=True)"),
         "t.add([{'a': 1}])", "t.count_rows()",
     ),
     "tantivy": (
-        "import tantivy; os.makedirs('index', exist_ok=True)\n"
-        "t = tantivy.Index(tantivy.SchemaBuilder().add_text_field('a').build(), 'index'); writer = t.writer()",
+        ("import tantivy; os.makedirs('index', exist_ok=True)\n"
+         "t = tantivy.Index(tantivy.SchemaBuilder().add_text_field('a').build(), 'index'); writer = t.writer()"),
         "writer.add_document(tantivy.Document(a='x')); writer.commit()", "t.searcher().num_docs",
     ),
     "deltalake": (

@@ -15,6 +15,7 @@ from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.stored.commands import Result
 from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import NO_FENCE, Entry, Kind
+from bridge.lifecycle.coverage import Coverage
 from bridge.lifecycle.states import State
 from bridge.steps.kinds.command import Identity, body_of, identify
 from sidecar.agent_side.client import AgentSideClient
@@ -88,7 +89,7 @@ class Journal:
         self._world, self.log, self.lost = world, [], asyncio.Event()
         self.handoff = SimpleNamespace(
             tip=SimpleNamespace(seq=0), calls=None, state=State.RUNNING, cancel=None, terminal=None, fork={},
-            output=0, fence=NO_FENCE, attempts=0,
+            output=0, fence=NO_FENCE, attempts=0, coverage=Coverage(),
         )  # fmt: skip
 
     def append(self, kind, body):
