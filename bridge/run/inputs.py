@@ -81,7 +81,13 @@ class AgentHung(Input):
 
 @dataclass(frozen=True, slots=True)
 class CliKilled(Input):
-    """The coding agent that does the run's work was killed from outside. The agent's own process lives."""
+    """The coding agent that does the run's work was killed from outside. The agent's own process lives.
+
+    Attributes:
+        reason: another cause for which the run is dropped in the same way, or "".
+    """
+
+    reason: str = ""
 
 
 @dataclass(frozen=True, slots=True)

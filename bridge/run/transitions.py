@@ -47,6 +47,8 @@ NO_PROGRESS = described({"reason": "no_progress"})
 HUNG_AGAIN = described({"reason": "no_progress", "hung": True})
 UNPROVEN_END = described({"reason": "unproven_end"})
 CLI_KILLED = "cli_killed"
+STALE_ROWS = "stale_rows"
+"""The run was about to write in a transaction whose replayed rows have changed."""
 CANCELED_TEXT = "Canceled by the client."
 _TASK_NOT_FOUND = ERRORS["TaskNotFound"].jsonrpc
 
@@ -682,9 +684,10 @@ def agent_hung(run: Run, command: on.AgentHung, _: Facts) -> Step:
     return _give_up(run, ToReview(HUNG_AGAIN) if command.again else ToOrphan("agent_hangs", alive=True))
 
 
-def cli_killed(run: Run, _: on.CliKilled, facts: Facts) -> Step:
+def cli_killed(run: Run, event: on.CliKilled, facts: Facts) -> Step:
     """Orphans the task, and reads no further event: the agent is about to report a failure or half an answer."""
-    return _give_up(run._replace(streaming=False), ToOrphan("drain" if facts.draining else CLI_KILLED, alive=True))
+    reason = "drain" if facts.draining else event.reason or CLI_KILLED
+    return _give_up(run._replace(streaming=False), ToOrphan(reason, alive=True))
 
 
 def drop_stream(run: Run, _: on.CliKilled, __: Facts) -> Step:
@@ -766,7 +769,9 @@ def resolve(run: Run, command: on.Resolve, _: Facts) -> Step:
 
 def released(run: Run, _: on.Committed, __: Facts) -> Step:
     """Gives up the journal. No owner will reattach after a handover or a killed CLI, so that run is canceled."""
-    is_unwanted = isinstance(run.exit, ToOrphan) and (run.exit.planned or run.exit.reason == CLI_KILLED)
+    is_unwanted = isinstance(run.exit, ToOrphan) and (
+        run.exit.planned or run.exit.reason in (CLI_KILLED, STALE_ROWS)
+    )
     cancel = [do.CancelRun()] if is_unwanted and run.request is not None else []
     return Run(RunPhase.RELEASED), [do.Abandon(), *cancel]
 

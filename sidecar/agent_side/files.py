@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import ssl
+from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -53,6 +54,25 @@ def database_identity(path: Path, store: Path) -> str:
             with path.open("rb") as file:
                 return host.file_location(file.fileno())
     return ""
+
+
+def change_counter(path: str) -> int | None:
+    """Returns the change counter on a SQLite database's first page, or None if the file cannot be read.
+
+    The write-ahead log has the newest version of that page, if it has any. Its valid frames come first, and have
+    the salt of its header.
+    """
+    with suppress(OSError), Path(f"{path}-wal").open("rb", 0) as log:
+        head = log.read(32)
+        starts = range(32, os.fstat(log.fileno()).st_size, 24 + int.from_bytes(head[8:12]))
+        valid = bisect_left(starts, True, key=lambda at: os.pread(log.fileno(), 8, at + 8) != head[16:24])
+        for at in reversed(starts[:valid]):
+            frame = os.pread(log.fileno(), 56, at)
+            if int.from_bytes(frame[:4]) == 1 and frame[24:30] == b"SQLite" and frame[52:]:
+                return int.from_bytes(frame[48:52])
+    with suppress(OSError), Path(path).open("rb", 0) as file:
+        return int.from_bytes(file.read(28)[24:])
+    return None
 
 
 def system_ca_file() -> str:

@@ -56,7 +56,7 @@ def parse_sql(text: str) -> dict[str, Any]:
     """Returns what a text for Postgres does, for the Node hook. So both hooks read SQL by the same rules."""
     found = _sql().parse(text, True)
     derived = {"words": sorted(found.words), "makes_temporary": found.makes_temporary, "empties": found.empties}
-    return {**found._asdict(), **derived}
+    return {**found._asdict(), **derived, "is_query": found.is_query}
 
 
 @cache

@@ -16,6 +16,7 @@ from bridge.steps import inputs as on
 from bridge.steps.deploys import Deploys
 from bridge.steps.history import History
 from bridge.steps.kinds import connection
+from bridge.steps.kinds.lost_writes import ChangeCounter
 from bridge.steps.kinds.model import new_frames
 from bridge.steps.kinds.secret import ProcessSecrets
 from bridge.steps.machine import TURN_END, Machine
@@ -167,6 +168,7 @@ class StepDrivers:
 
     Attributes:
         secrets: those that the runs have been given again.
+        change_counters: those of SQLite files, by their identities.
     """
 
     def __init__(
@@ -174,6 +176,7 @@ class StepDrivers:
     ) -> None:
         self._env, self._store, self._sealer, self._version = env, store, sealer, version
         self.secrets, self.agent_side = ProcessSecrets(), env.agent_side
+        self.change_counters = BoundedDict[str, ChangeCounter](RUNS_KEPT)
         self._commands = BoundedDict[str, RunCommands](RUNS_KEPT)
         self._replaced_ids = BoundedDict[str, set[str]](RUNS_KEPT)
 

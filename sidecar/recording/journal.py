@@ -233,6 +233,8 @@ class CallJournal:
         position = self.append(intent)
         if "child" in intent:
             self.run.on_children()
+        if "transaction" in intent:
+            position = self.require_format(GATE_FORMAT) or position
         if number := KINDS[call.kind].format:
             return self.require_format(number) or position
         if "optional" in intent:

@@ -37,7 +37,7 @@ may hold a secret are encrypted together in ``sealed``.
   ``doubt`` that is ``of`` such a session, or of a shared ``history``, asks for its review. Both are about no call.
 - ``memory``: a framework keeps a session in its process's memory. About no call, and needs no newer format.
 - ``grant``: the state of an OAuth grant, and the digests of some of its ``tokens``; see ``identity.grants``.
-- ``reads``: transactions that wrote nothing; see ``bridge.steps.kinds.transaction``. It is about no call.
+- ``reads``: transactions that are open or wrote nothing; see ``bridge.steps.kinds.transaction``. About no call.
 - ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
 - ``format``: the entries that follow need a reader of this format.
 - ``fork``: the entries that ``bridge.forks.copies`` describes follow (``copying``), or are complete.
@@ -111,6 +111,7 @@ GATE_FORMAT: Final = 10
 """Like ``REVIEW_FORMAT``, it implies no other format. A reader of format 9 would misread these:
 
 - a ``grant`` whose refresh token has been superseded;
+- a transaction that is open, marks its plain queries, or says how to tell that its database has lost it;
 - an unrecorded use that such a reader takes for harmless.
 """
 
@@ -247,7 +248,10 @@ class CallLedger:
         """
         phase, step = body.get("phase"), step_of(body.get("call", 0))
         used_in, used_out = body.get("usage") or (0, 0)
-        if phase in (CallPhase.INTENT, CallPhase.HELD, CallPhase.REPLAYED) and "copied" not in body:
+        if (
+            phase in (CallPhase.INTENT, CallPhase.HELD, CallPhase.REPLAYED, CallPhase.READS)
+            and "copied" not in body
+        ):
             self._note_drift(body)
         if phase == CallPhase.FORMAT:
             self._note_format(body["format"])

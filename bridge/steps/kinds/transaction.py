@@ -1,43 +1,55 @@
 """A database transaction. One that has written is a step: its intent holds its rows, and precedes its COMMIT.
 
 Any other transaction that has ended is a *read*. Reads are journalled in batches, as ``reads`` entries, and no run
-need make them again. A transaction that was open at a kill is in no entry, and so runs again.
+need make them again.
+
+An *open* transaction is journalled like a read, in pieces, before each step that may depend on its rows. If a kill
+ends it, a re-run gets those rows only if it had neither written nor locked. Otherwise it *runs again*.
 
 The hook knows a transaction only statement by statement, so it is given the rows of the oldest unused one that
-begins alike. Its results are texts that only the hook understands.
+begins alike. A re-run may add or leave out plain queries, as caches make it do. All other statements must be the
+same, in the same order. Results are texts that only the hook understands.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
-from typing import Any, Final
+from hashlib import sha256
+from math import inf
+from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity import keys
 from bridge.calls.identity.credentials import without_secrets
 from bridge.calls.identity.fresh import FRESH_HEADER
 from bridge.calls.identity.keys import DATABASES, Call, CallContext, CallRules, Effect
 from bridge.calls.stored.ledger import CallPhase
-from bridge.jsontext import Json, write
+from bridge.jsontext import Json, object_at, parse, write
 from bridge.steps.history import History
 from bridge.steps.kinds import http
+from bridge.steps.kinds.lost_writes import ABORTED, COMMITTED, FORGOTTEN, ChangeCounter, Commit
 from bridge.steps.model import Outcome
 from bridge.steps.records import Recording
 
 IS_TOOL = False
 REPLAYS_FAILURES = False  # the database's errors are answers
 
-COMMITTED, ABORTED, FORGOTTEN = "committed", "aborted", "forgotten"
-"""What a server says of a transaction's id. Anything else means that it cannot tell."""
 FAILED_STATUS: Final = 422
 """The status of an answer that is the database's error."""
 OTHER_DATABASE: Final = "an earlier run's write is missing: the database was replaced, or has lost a commit"
 NO_ROWS: Final = "an earlier run has committed the same transaction, but its rows could not be recorded"
 OTHER_PATH: Final = "a transaction began like a recorded one, and then went on differently"
 OWN_WRITES: Final = "a new query would see what an earlier run wrote to {} further on in the task"
+OTHER_ROWS: Final = (
+    "the database has rolled an open transaction back, and {} now gives other rows, such as another serial id"
+)
+HALF_REPLAYED: Final = (
+    "it cannot be recorded and would run again, but {}, which may belong with it, is only replayed"
+)
 
+_DIGEST: Final = "#"
 _LABEL_MAX: Final = 80
 _STATEMENT_MAX: Final = 4000
 _VALUE_PATH = re.compile(r"\$\.values\[(\d+)\](?:\.parameters(?:\[(\d+)\]\Z|\.(\w+)))?")
@@ -83,6 +95,11 @@ def identify(request: Mapping[str, Any], context: CallContext, repeatable: Colle
     # The server says whether a transaction with an id has committed, so no review is due before a re-run.
     effect = Effect.IDEMPOTENT if request["xid"] else Effect.ONCE
     effect = Effect.REPEATABLE if is_declared(target, repeatable) else effect
+    if older := request.get("older_values"):
+        as_before = identify({**request, "values": older, "older_values": None}, context, repeatable)
+        call = replace(call, other_keys=(*call.other_keys, as_before.masked_key))
+    if replayed := request.get("replayed_keys"):  # its statements have been compared one by one
+        call = replace(call, key=replayed[0], masked_key=replayed[1])
     return replace(call, label=label_of(request["summary"]), effect=effect, private=("values",))
 
 
@@ -137,37 +154,125 @@ def _rows_in(body: Mapping[str, Any]) -> Any:
     return body.get("secret_rows", body.get("rows"))
 
 
+def stored_read(read: Mapping[str, Any]) -> Json:
+    """Returns a read as it is journalled. Results that no run is given again are kept only as digests."""
+    rows = [[key, _digest(result)] for key, result, *_ in read["rows"]] if read.get("runs_again") else read["rows"]
+    return {name: value for name, value in read.items() if name != "shown"} | {"rows": rows}
+
+
+def _digest(result: str) -> str:
+    return result if result.startswith(_DIGEST) else _DIGEST + sha256(result.encode()).hexdigest()[:16]
+
+
+Row = Sequence[str]
+"""The key and the result of a statement. That of a plain query has a third item."""
+
+
+def _is_query(row: Row) -> bool:
+    return bool(row[2:])
+
+
+def _reachable(rows: Sequence[Row], at: int, *, skips: bool) -> Iterator[int]:
+    """Yields the indexes at which a transaction may go on from ``at``. ``len(rows)`` stands for its end."""
+    yield at
+    while skips and at < len(rows) and _is_query(rows[at]):
+        yield (at := at + 1)
+
+
+def _index_of(keys: Collection[str], rows: Sequence[Row], at: int, *, skips: bool) -> int | None:
+    return next(
+        (each for each in _reachable(rows, at, skips=skips) if rows[each : each + 1] and rows[each][0] in keys),
+        None,
+    )
+
+
+def _index_after(given: Sequence[Row], rows: Sequence[Row], *, skips: bool) -> int | None:
+    """Returns where a transaction goes on after the results that the agent has, or None if it had others."""
+    at = 0
+    for row in given:
+        found = _index_of(row[:1], rows, at, skips=skips)
+        if found is not None and rows[found][1] == row[1]:
+            at = found + 1
+        elif not (skips and _is_query(row)) or any(each[0] == row[0] for each in rows):
+            return None
+    return at
+
+
+class Statement(NamedTuple):
+    """A statement that the agent is about to make.
+
+    Attributes:
+        keys: its key, and any that an older hook gave it.
+        words: those of its text, unless it writes.
+        is_inside: a transaction is open. Otherwise it is one by itself.
+    """
+
+    target: str
+    database: str
+    keys: Sequence[str]
+    words: Collection[str] = ()
+    is_inside: bool = False
+
+
 @dataclass(eq=False, slots=True)
 class Transaction:
     """A transaction of an earlier run.
 
     Attributes:
-        id: a read's, or "".
+        id: names it in its pieces. An older write has "".
         database: tells its database from another at the same address.
         rows: the key and the result of each statement, or None if they are not stored.
         commits: the agent ended it with a COMMIT.
         after: how many writes its run had finished when it began.
+        is_open: the journal does not have its end.
+        runs_again: as such, it has written or locked, or its rows have proved stale.
+        began, position: those of its first and its last entry.
         call: a write's step, or 0.
-        xid: the server's id of a write, or "".
+        xid, wal: see ``Commit``.
+        counter: a file's change counter after the write, and the time of that reading.
         tables: those that a write names as its targets.
+        verbs: which of ``create``, ``alter``, ``drop`` and ``truncate`` it has. An older write has None.
         has_failed: its COMMIT has raised an error.
-        is_lost: the server has lost it.
-        is_held: a connection is being given its rows.
+        is_lost: the database has lost it.
+        given: the rows that a connection has been given, while that holds it.
+        at: the index of the row that follows those.
     """
 
     target: str
     database: str
-    rows: Sequence[Sequence[str]] | None
+    rows: list[Row] | None
     commits: bool = True
     after: int = 0
     id: str = ""
+    is_open: bool = False
+    runs_again: bool = False
+    began: tuple[int, int] = (0, 0)
     position: int = 0
     call: int = 0
     xid: str = ""
+    wal: str = ""
+    counter: Sequence[int] = ()
     tables: Sequence[str] = ()
+    verbs: Sequence[str] | None = None
     has_failed: bool = False
     is_lost: bool = False
-    is_held: bool = False
+    given: list[Row] = field(default_factory=list)
+    at: int = 0
+
+    @property
+    def is_held(self) -> bool:
+        """Whether a connection is being given its rows."""
+        return bool(self.given)
+
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether it is open, and all of its rows have been given."""
+        return self.is_open and self.at == len(self.rows or ())
+
+    def first_keys(self) -> set[str]:
+        """Returns the keys with which a re-run's transaction may begin."""
+        rows = self.rows or ()
+        return {rows[at][0] for at in _reachable(rows, 0, skips=True) if at < len(rows)}
 
 
 class Transactions:
@@ -184,6 +289,9 @@ class Transactions:
         self._writes: dict[int, Transaction] = {}
         self._by_first: dict[tuple[str, str], dict[Transaction, None]] = {}
         self._targets: set[str] = set()
+        self._rolled_back: list[Transaction] = []  # the open ones that run again
+        self._earlier: dict[Transaction, Recording] = {}  # the writes of earlier runs, used or not
+        self._bypassed: dict[str, int] = {}  # by target, where an earlier run began an unrecorded write
 
     # --- loading ----------------------------------------------------------------------------------------------
 
@@ -191,36 +299,57 @@ class Transactions:
         """Applies an ``intent``, ``answer`` or ``reads`` entry, with its ``sealed`` members opened."""
         phase, is_own = body["phase"], body.get("run") == self._history.run
         if phase == CallPhase.READS:
-            for each in () if is_own else _rows_in(body) or ():
-                self._reads[each["id"]] = self._indexed(Transaction(**each, position=position))
-            self._forget([*body.get("dropped", ()), *(body.get("used", ()) if is_own else ())])
-        elif phase == CallPhase.ANSWER and body["call"] in self._writes:
-            self._writes[body["call"]].has_failed = body["status"] == FAILED_STATUS
+            self._apply_reads(position, body, is_own=is_own)
+        elif phase == CallPhase.ANSWER and (found := self._writes.get(body["call"])) is not None:
+            found.has_failed = body["status"] == FAILED_STATUS
+            found.counter = object_at(parse(body.get("text", "").encode() or b"{}")).get("counter", ())
         elif phase == CallPhase.INTENT and "transaction" in body:
-            self._unindex(self._writes.get(body["call"]))
             members = {**body["transaction"], "rows": _rows_in(body), "call": body["call"]}
-            self._writes[body["call"]] = self._indexed(Transaction(body["target"], **members, position=position))
+            found = self._writes[body["call"]] = Transaction(body["target"], **members, position=position)
+            start = self._reads.pop(found.id, None)
+            found.began = start.began if start else (position, 0)
+
+    def _apply_reads(self, position: int, body: Mapping[str, Any], *, is_own: bool) -> None:
+        for number, each in enumerate(_rows_in(body) or ()):
+            piece = Transaction(**each, position=position, began=(position, number))
+            start = self._reads.get(piece.id) or replace(piece, rows=[])
+            assert start.rows is not None
+            if is_own:
+                self._reads.pop(piece.id, None)
+            elif piece.at <= len(start.rows):  # otherwise a piece before it was not journalled
+                start.rows[piece.at :] = each["rows"]
+                self._reads[piece.id] = replace(piece, rows=start.rows, began=start.began, at=0)
+        self._forget([*body.get("dropped", ()), *(body.get("used", ()) if is_own else ())])
+        if (stale := self._reads.get(body.get("stale", ""))) is not None:
+            stale.runs_again = True
+        if "bypassed" in body and not is_own:
+            self._bypassed[body["bypassed"]] = position
+        for call in () if "copied" in body else body.get("lost", ()):
+            self._writes[call].is_lost = True
 
     def end_loading(self, begins_at: int) -> None:
-        """Forgets the reads before the point at which the run begins, and lets no doubtful write be sent again."""
-        self._forget([name for name, each in self._reads.items() if each.position < begins_at])
-        for _, recording in self._unused_writes():
+        """Forgets what precedes the point at which the run begins, and lets no doubtful write be sent again."""
+        self._rolled_back = [each for each in self._reads.values() if each.runs_again]
+        self._forget([name for name, each in self._reads.items() if each.runs_again or each.began[0] < begins_at])
+        self._bypassed = {target: at for target, at in self._bypassed.items() if at >= begins_at}
+        self._earlier = dict(self._unused_writes())
+        for recording in self._earlier.values():
             if recording.effect is Effect.IDEMPOTENT:
                 recording.effect = Effect.ONCE
+        for each in sorted([*self._reads.values(), *self._writes.values()], key=lambda each: each.began):
+            self._targets.add(each.target)
+            for key in each.first_keys():
+                self._by_first.setdefault((each.target, key), {})[each] = None
 
-    def _indexed(self, found: Transaction) -> Transaction:
-        self._targets.add(found.target)
-        if found.rows:
-            self._by_first.setdefault((found.target, found.rows[0][0]), {})[found] = None
-        return found
-
-    def _unindex(self, found: Transaction | None) -> None:
-        if found is not None and found.rows:
-            self._by_first[found.target, found.rows[0][0]].pop(found, None)
+    def use_up(self, found: Transaction) -> None:
+        """Gives no connection a transaction's rows any more."""
+        self._reads.pop(found.id, None)
+        for key in found.first_keys():
+            self._by_first.get((found.target, key), {}).pop(found, None)
 
     def _forget(self, reads: Collection[str]) -> None:
-        for name in reads:
-            self._unindex(self._reads.pop(name, None))
+        for each in filter(None, map(self._reads.get, reads)):
+            self.use_up(each)
 
     def _unused_writes(self, target: str = "") -> Iterator[tuple[Transaction, Recording]]:
         for call, recording in self._history.unused.items():
@@ -231,6 +360,10 @@ class Transactions:
     def has_any(self, target: str) -> bool:
         """Returns whether the run must still ask before each statement on a database."""
         return any(each.target == target for each in self._reads.values()) or any(self._unused_writes(target))
+
+    def has_older(self, target: str) -> bool:
+        """Returns whether a hook from before format 10 has recorded writes to a database."""
+        return any(each.verbs is None for each, _ in self._unused_writes(target))
 
     def exported_target(self, target: str, roots: Sequence[str]) -> str:
         """Returns the recorded file for which a test's file stands, or else its own target.
@@ -248,14 +381,53 @@ class Transactions:
 
     # --- whether the database has what the earlier runs wrote -------------------------------------------------
 
-    def to_check(self, target: str, database: str) -> list[tuple[str, bool]]:
-        """Returns the ids to ask a server about, each with whether its outcome is unknown."""
+    def _expected(self, target: str, database: str) -> Iterator[tuple[Transaction, Recording]]:
+        for each, recording in self._unused_writes(target):
+            is_settled = each.has_failed or recording.resolved or recording.is_copied or recording.replaced
+            if self._sends and each.database == database and not is_settled:
+                yield each, recording
+
+    def to_check(self, target: str, database: str) -> list[Commit]:
+        """Returns the commits to ask a server about."""
+        remade = {
+            name for each in self._writes.values() if each.verbs not in ([], ["truncate"]) for name in each.tables
+        }
         return [
-            (each.xid, recording.outcome is Outcome.UNKNOWN)
-            for each, recording in self._unused_writes(target)
-            if self._sends and each.xid and each.database == database
-            if not (each.has_failed or recording.resolved or recording.is_copied or recording.replaced)
+            Commit(each.xid, each.wal, {*each.tables} - remade, recording.outcome is Outcome.UNKNOWN)
+            for each, recording in self._expected(target, database)
+            if each.xid
         ]
+
+    def check_file(self, target: str, database: str, counter: ChangeCounter) -> Json:
+        """Finds the writes that a file has lost. Returns the members of the entry that says so, if any."""
+        lost = [
+            each
+            for each, _ in self._expected(target, database)
+            if each.counter and not each.is_lost and counter.has_been_below(*each.counter)
+        ]
+        for each in lost:
+            each.is_lost = True
+        return {"lost": [each.call for each in lost]} if lost else {}
+
+    def half_replayed(self, target: str, words: Collection[str]) -> str:
+        """Returns why an unrecorded write must not be repeated, or "". No ``words`` stand for any table."""
+        for each, recording in self._earlier.items() if target in self._bypassed else ():
+            is_apart = words and each.tables and {*words}.isdisjoint(each.tables)
+            may_cascade = not {"drop", "truncate"}.isdisjoint(each.verbs or ())
+            if each.target == target and recording.outcome is not Outcome.FAILED and (may_cascade or not is_apart):
+                return HALF_REPLAYED.format(recording.label)
+        return ""
+
+    def other_rows(self, piece: Mapping[str, Any]) -> str:
+        """Returns in words which statement has another result than before it was rolled back, or ""."""
+        aborted = [each for each, recording in self._earlier.items() if recording.outcome is Outcome.FAILED]
+        for each in (*self._rolled_back, *aborted):
+            for old, new, shown in zip(
+                (each.rows or ())[piece["at"] :], piece["rows"], piece["shown"], strict=False
+            ):
+                if old[0] == new[0] and _digest(old[1]) != _digest(new[1]):
+                    return OTHER_ROWS.format(label_of(shown))
+        return ""
 
     def check(self, target: str, statuses: Mapping[str, str]) -> list[tuple[int, bool]]:
         """Takes a server's answers. Returns the writes whose outcome is now known, and whether they happened."""
@@ -288,51 +460,60 @@ class Transactions:
 
     # --- matching ---------------------------------------------------------------------------------------------
 
-    def next(self, target: str, database: str, held: Transaction | None, at: int, key: str) -> Transaction | None:
-        """Returns the transaction that has the result of a statement, and holds it in place of ``held``.
+    def next(self, statement: Statement, held: Transaction | None) -> Transaction | None:
+        """Returns the transaction that has a statement's result, as the last of its ``given``.
 
-        Args:
-            target: the connection's.
-            database: likewise.
-            held: has answered the statements before this one.
-            at: how many those are.
-            key: the statement's.
+        It takes the place of ``held``, which has answered the statements before. Without one, that stays held.
         """
-        if held is not None and held.rows and at < len(held.rows) and held.rows[at][0] == key:
-            return held
-        alike = self._alike(target, database, held, at, key)
-        found = next((each for each, rows in alike if at < len(rows) and rows[at][0] == key), None)
-        self.release(held)
-        if found is not None:
-            found.is_held = True
-        return found
+        target, database, keys, words, is_inside = statement
+        for skips in (False, True) if is_inside else (False,):
+            for each, rows, start in self._alike(statement, held, skips=skips):
+                at = _index_of(keys, rows, start, skips=skips)
+                if at is None or (each.is_open and not is_inside):
+                    continue
+                if at > start and self.conflict(target, database, words, before=each.position):
+                    continue  # it was read further on in the task
+                given = held.given if held else []
+                given.append(rows[at])
+                self.release(held)
+                each.given, each.at = given, at + 1
+                return each
+        return None
 
-    def end(self, held: Transaction, count: int, *, commits: bool) -> Transaction | None:
-        """Returns the transaction that ends as the agent's does after some statements. A read is then used up."""
-        assert held.rows is not None
+    def end(self, held: Transaction, *, commits: bool) -> Transaction | None:
+        """Returns the transaction that ends as the agent's does, and uses it up. An open one fits any end."""
+        endings = (
+            each
+            for skips in (False, True)
+            for each, rows, start in self._alike(Statement(held.target, held.database, ()), held, skips=skips)
+            if (skips if each.is_open else each.commits == commits)
+            if len(rows) in _reachable(rows, start, skips=skips)
+        )
+        found = next(endings, held if held.is_open else None)
         self.release(held)
-        alike = [(held, held.rows), *self._alike(held.target, held.database, held, count, "")]
-        found = next((each for each, rows in alike if (len(rows), each.commits) == (count, commits)), None)
         if found is not None:
-            self._unindex(found)
-            self._reads.pop(found.id, None)
+            self.use_up(found)
         return found
 
     def release(self, held: Transaction | None) -> None:
         """Lets another connection have a transaction."""
         if held is not None:
-            held.is_held = False
+            held.given, held.at = [], 0
 
     def _alike(
-        self, target: str, database: str, held: Transaction | None, count: int, key: str
-    ) -> Iterator[tuple[Transaction, Sequence[Sequence[str]]]]:
-        """Yields the free transactions whose first results are those that the agent has been given."""
-        given = held.rows[:count] if held is not None and held.rows else []
-        for each in self._by_first.get((target, given[0][0] if given else key), ()):
-            assert each.rows is not None
-            is_free = not each.is_held and self._is_in(each, database) and self._may_replay(each)
-            if is_free and each.rows[:count] == given[:count]:
-                yield each, each.rows
+        self, statement: Statement, held: Transaction | None, *, skips: bool
+    ) -> Iterator[tuple[Transaction, Sequence[Row], int]]:
+        """Yields ``held`` and the free transactions that agree with its given rows, each with where it goes on."""
+        given = held.given if held else []
+        if held is not None:
+            yield held, held.rows or (), held.at
+        for key in dict.fromkeys([*(row[0] for row in given[:1]), *statement.keys]):
+            for each in self._by_first.get((statement.target, key), ()):
+                is_free = not each.is_held and self._is_in(each, statement.database) and self._may_replay(each)
+                at = _index_after(given, each.rows or (), skips=skips) if is_free else None
+                # A read that shares no statement with the agent's transaction is another one.
+                if at is not None and (at or each.call or not given):
+                    yield each, each.rows or (), at
 
     def _may_replay(self, found: Transaction) -> bool:
         recording = self._history.unused.get(found.call)
@@ -340,12 +521,12 @@ class Transactions:
             return not found.call
         return self._history.may_replay(recording) and not recording.is_withheld
 
-    def conflict(self, target: str, database: str, words: Collection[str]) -> str:
-        """Returns why a query with these words must not see the database yet, or ""."""
+    def conflict(self, target: str, database: str, words: Collection[str], before: float = inf) -> str:
+        """Returns why a query must not yet see the database, or its state at a position; or ""."""
         effects = set() if self._history.is_allowed(target) else {*self._history.unused_effects()}
         for each, recording in self._unused_writes(target):
             table = next((name for name in each.tables if name in words), "")
-            if table and recording in effects and not each.has_failed:
+            if table and recording in effects and each.position < before and not each.has_failed:
                 return OWN_WRITES.format(table) if self._is_in(each, database) else OTHER_DATABASE
         return ""
 

@@ -11,6 +11,9 @@ const ORIGINS_MAX = 8192;
 const HELPERS = /^(date-fns|dayjs|lodash(-es|\.\w+)?|luxon|moment|underscore)$/;
 /** So do these, and their entropy becomes an id and not a key. */
 const ID_MAKERS = /^(ksuid|nanoid|short-uuid|typeid-js|ulidx?|uuid|uuidv7)$/;
+/** They call the functions that the agent has given as the defaults of its columns. */
+const DEFAULT_CALLERS = /^(@mikro-orm\/core|@sequelize\/core|drizzle-orm|sequelize)$/;
+const SELECTING = /shuffle|^(array)?sample(Size)?$|^(sort|toSorted)$/i;
 const LAUNCHERS = /^(@langchain\/.+|@nestjs\/cli|mastra|next|nodemon|pm2|ts-node|tsx|vite-node)$/;
 
 const packageOf = (path) => /.*(?:^|\/)node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(path)?.[1];
@@ -44,7 +47,8 @@ function originOf(frame, file) {
 
 /**
  * Returns the code for which the caller of `above` draws, or undefined if that is Node itself. `frames` begins with
- * that code. `maker` is the id library in between, with its function that draws.
+ * that code. `maker` is the id library in between, with its function that draws. With `shapesData`, a library's draw
+ * becomes an order, a sample or a column's id, in which no call shows it.
  */
 function askerOf(above, limit = 6) {
   const all = allFrames(limit, above);
@@ -60,7 +64,8 @@ function askerOf(above, limit = 6) {
     else if (!HELPERS.test(origin)) {
       const isOwn = origin === 'agent';
       if (isOwn && index + 1 === frames.length && all.length === limit && limit < 24) break; // its caller is needed too
-      return { frames: frames.slice(index).filter((each) => !each.getFileName().startsWith('node:')), isOwn, maker };
+      const shapesData = maker ? DEFAULT_CALLERS.test(origin) : all.some((each) => SELECTING.test(each.getFunctionName()));
+      return { frames: frames.slice(index).filter((each) => !each.getFileName().startsWith('node:')), isOwn, maker, shapesData };
     }
   }
   return limit < 24 && all.length === limit ? askerOf(above, 24) : maker && { frames, isOwn: false, maker };

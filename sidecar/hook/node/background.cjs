@@ -123,6 +123,12 @@ function withCurrentDoubt(fetch) {
   return decide ? lookAgain() : answer.then();
 }
 
+/** Returns a function that runs with the doubt of the calling code, for a library that calls it from another stack. */
+function keepingDoubt(action) {
+  const call = { owner: runs.current(), verdict: isInDoubt() };
+  return call.owner ? (...args) => storage.run(call, action, ...args) : action;
+}
+
 /** Sets how this process came by its run. */
 function inherit(given) {
   trust = given;
@@ -152,4 +158,4 @@ function install() {
   }
 }
 
-module.exports = { isInDoubt, tokenOf, tokenWhenKnown, tokenOfUnseen, withCurrentDoubt, inherit, install };
+module.exports = { isInDoubt, tokenOf, tokenWhenKnown, tokenOfUnseen, withCurrentDoubt, keepingDoubt, inherit, install };

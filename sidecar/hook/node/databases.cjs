@@ -13,10 +13,13 @@ const PATH = '/.dhp/database';
 const ROWS_BYTES_MAX = 4 << 20;
 const BATCH_BYTES_MAX = 1 << 20;
 const [IDLE_MAX, SHOWN_MAX, PARSED_MAX, PARSED_BYTES_MAX] = [4, 2000, 2048, 4096];
-const TIME = /\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d\.\d{3} ?[+-]\d\d:\d\d/g;
+const TIME = /\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d{3})?( ?[+-]\d\d:\d\d)?/g;
 const WRITES = ['write', 'script', 'stream in'];
+const VERBS = ['alter', 'create', 'drop', 'truncate'];
+const PROCESS = require('node:crypto').randomBytes(6).toString('hex');
 
 const idle = [];
+let partsBegun = 0;
 
 /** A connection to the sidecar. An idle one keeps no process alive. */
 class Channel {
@@ -78,6 +81,8 @@ class RunDatabases {
   writes = 0;
   /** Its ids for which a replayed write has left an earlier run's in the database. */
   replacedIds = new Set();
+  /** The parts of open transactions that have rows for the next `flush`. */
+  open = new Set();
   #reads = [];
   #size = 0;
 
@@ -85,35 +90,48 @@ class RunDatabases {
     this.token = token;
   }
 
-  noteRead(read, statements, size) {
-    this.#reads.push([read, statements]);
+  noteRead(number, read, size) {
+    this.#reads.push([number, read]);
     if ((this.#size += size) >= BATCH_BYTES_MAX) this.flush();
   }
 
   /** Has the reads journalled, before anything that may depend on them. It blocks, but not for a commit. */
   flush() {
-    if (!this.#reads.length) return;
-    const reads = this.#reads.splice(0);
-    const statements = [...new Set(reads.flatMap(([, texts]) => texts))];
+    const numbered = [...this.#reads.splice(0), ...[...this.open].map((part) => [part.number, part.nextPiece()])];
+    const reads = numbered.sort(([one], [other]) => one - other).map(([, read]) => read).filter(Boolean);
+    this.open.clear();
     this.#size = 0;
-    const request = { op: 'reads', token: this.token, reads: reads.map(([each]) => each), statements };
+    if (!reads.length) return;
+    const request = { op: 'reads', token: this.token, reads, statements: [...new Set(reads.flatMap((each) => each.shown))] };
     guarded('the reads of a database', () => proxy.askNow(PATH, this.token, JSON.stringify(request)));
   }
 }
 
 const databasesOf = (run) => (run.databases ??= new RunDatabases(run.token));
 
-/** Returns one statement of a transaction. `text` has all that tells it from others. */
-const entryOf = (statement, text, ids = [], operation = undefined) => ({
-  statement, text, ids, operation, result: '',
-  key: require('node:crypto').createHash('sha256').update(text).digest('hex').slice(0, 32),
-});
+const keyOf = (text) => require('node:crypto').createHash('sha256').update(text).digest('hex').slice(0, 32);
+const valueOf = (text) => (text.length <= SHOWN_MAX ? JSON.parse(text) : keyOf(text));
+const isQuery = ({ statement, result }) => statement.is_query && result.startsWith('{"result"');
+const rowOf = (entry) => [entry.key, entry.result, ...(isQuery(entry) ? ['query'] : [])];
+const shownOf = ({ statement }) => Buffer.from(statement.shown.slice(0, SHOWN_MAX)).toString();
+/** Returns the milliseconds of a match of `TIME`. Prisma writes UTC without a zone. */
+const millisecondsOf = ([time, , zone]) => Date.parse(`${time.slice(0, 10)}T${time.slice(11).replace(' ', '')}${zone ? '' : 'Z'}`);
 
-/** What one run has done in a connection's open transaction. Tasks may share a connection. */
+/** Returns one statement of a transaction. `text` has all that tells it from others, and `older` its comments too. */
+const entryOf = (statement, text, ids = [], operation = undefined) => ({ statement, text, ids, operation, result: '', key: keyOf(text), older: '' });
+
+/** What one run has done in a connection's open transaction. Python's `Part` describes the members. */
 class Part {
   entries = [];
-  /** The sidecar's number of the recorded transaction that has answered every statement so far, or 0. */
+  number = (partsBegun += 1);
+  #id = `${PROCESS}.${this.number}`;
+  #journalled = 0;
   held = 0;
+  continues = '';
+  replayedKeys;
+  isLive = false;
+  onlyEnsures = true;
+  runsAgain = false;
   size = 0;
   /** Whether the results of all statements are kept. */
   isWhole = true;
@@ -121,13 +139,13 @@ class Part {
   writes = false;
   mayWrite = false;
 
-  constructor(run, token, database) {
-    Object.assign(this, { run, token, database, after: databasesOf(run).writes });
+  constructor(run, token, database, isOpen = false) {
+    Object.assign(this, { run, token, database, isOpen, after: databasesOf(run).writes });
   }
 
   request(op, members) {
     const { target, identity } = this.database;
-    return { op, token: this.token, target, database: identity, held: this.held, at: this.entries.length, ...members };
+    return { op, token: this.token, target, database: identity, held: this.held, open: this.continues, ...members };
   }
 
   ask(op, members) {
@@ -142,39 +160,56 @@ class Part {
     this.isWhole &&= Boolean(entry.result) && this.size <= ROWS_BYTES_MAX;
     if (!this.isWhole) entry.result = '';
     if (this.isWhole || (this.writes && this.size <= 16 * ROWS_BYTES_MAX) || !this.entries.length) this.entries.push(entry);
+    if (!this.isOpen || this.held) return;
+    this.isLive ||= !isQuery(entry);
+    databasesOf(this.run).open.add(this);
   }
 
-  get #rows() {
-    return this.isWhole ? this.entries.map(({ key, result }) => [key, result]) : null;
+  /** Ends its replay. If the recorded transaction was open, this one takes its place in the journal. */
+  goLive() {
+    [this.held, this.isLive] = [0, true];
+    if (this.continues) [this.#id, this.#journalled] = [this.continues, 0];
   }
 
-  get #shown() {
-    return this.entries.map(({ statement }) => Buffer.from(statement.shown.slice(0, SHOWN_MAX)).toString());
-  }
-
-  commitRequest(mode, xid) {
+  commitRequest(mode, identifier = {}) {
     const { entries } = this;
     const texts = entries.flatMap((each) => [each.text, ...each.ids]).join('\n');
+    this.isOpen = false;
     // pg writes a time field by field. The hook knows a reading by its milliseconds.
-    const text = Buffer.from([texts, ...(texts.match(TIME) ?? []).map((each) => Date.parse(each.replace(' ', 'T').replace(' ', '')))].join('\n'));
+    const text = Buffer.from([texts, ...[...texts.matchAll(TIME)].map(millisecondsOf)].join('\n'));
     return this.request('commit', {
-      mode, xid, rows: mode === 'live' ? this.#rows : null, statements: this.#shown,
-      values: entries.map((each) => (each.text.length <= SHOWN_MAX ? JSON.parse(each.text) : each.key)),
+      mode, id: this.#id, xid: '', ...identifier, statements: entries.map(shownOf), replayed_keys: this.replayedKeys,
+      rows: mode === 'live' && this.isWhole ? entries.map(rowOf) : null,
+      values: entries.map((each) => valueOf(each.text)),
+      older_values: entries.some((each) => each.older) ? entries.map((each) => valueOf(each.older || each.text)) : [],
+      verbs: VERBS.filter((verb) => entries.some((each) => each.statement.words?.includes(verb))),
       tables: [...new Set(entries.flatMap((each) => each.statement.tables))].sort(),
       summary: (entries.find((each) => each.statement.kind !== 'read') ?? entries[0]).statement.shown,
       fresh: guarded('a transaction', () => fresh.header(this.run, '', text)) ?? '',
     });
   }
 
-  /** Notes that it has ended without changing anything. */
+  /** Returns its rows from an index on, unless they may be another run's. */
+  #piece(at, members) {
+    if (this.token.endsWith('?') && runs.all().length > 1) return undefined;
+    const [{ target, identity }, entries] = [this.database, this.entries.slice(at)];
+    this.#journalled = this.entries.length;
+    return { id: this.#id, target, database: identity, after: this.after, at, rows: entries.map(rowOf), shown: entries.map(shownOf), ...members };
+  }
+
+  /** Returns the rows of an open transaction that the journal lacks. */
+  nextPiece() {
+    if (!this.isOpen || this.held) return undefined;
+    if (!this.isWhole) report(this.run, this.database.target);
+    return this.#piece(this.#journalled, { is_open: true, runs_again: this.runsAgain || !this.isWhole });
+  }
+
+  /** Notes that it has ended without changing anything. Of one that would have run again, the journal has only digests. */
   noteRead(commits) {
-    const { target, identity } = this.database;
-    if (!this.isWhole) report(this.run, target);
-    else if (!this.token.endsWith('?') || runs.all().length < 2) {
-      const read = { target, database: identity, rows: this.#rows, commits, after: this.after };
-      databasesOf(this.run).noteRead(read, this.#shown, this.size);
-    }
+    this.isOpen = false;
+    if (!this.isWhole) report(this.run, this.database.target);
+    else databasesOf(this.run).noteRead(this.number, this.#piece(this.runsAgain ? 0 : this.#journalled, { commits }), this.size);
   }
 }
 
-module.exports = { ROWS_BYTES_MAX, Channel, Part, parse, report, announce, databasesOf, entryOf };
+module.exports = { PROCESS, ROWS_BYTES_MAX, Channel, Part, parse, report, announce, databasesOf, entryOf, keyOf };

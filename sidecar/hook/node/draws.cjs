@@ -23,6 +23,8 @@ const TRIES_MAX = 3;
 /** How many of a run's calls are searched for the previous turn's draws, and how many of those are reported. */
 const [LEFT_CALLS, LEFT_MAX] = [8, 48];
 const IDS_KEPT = 16;
+/** How many of the libraries' newest ids a call is searched for. */
+const UNSENT_IDS_MAX = 256;
 const UNSTABLE = /[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d[\d:.]*|\d{10}[\d.]*|\/tmp\/\S+/gi;
 
 const { now } = Date;
@@ -50,6 +52,8 @@ class Draws {
   sources = new Map();
   /** The generator that stands for `Math.random` until the next call, once a line has drawn too often. */
   stream;
+  /** The keys of the libraries' new ids that no call has had yet, by their text. */
+  #unsentIds = new Map();
   #run;
   #started = `${(BigInt(now()) * 1_000_000n + (hrtime.bigint() % 1_000_000n)).toString(16).padStart(16, '0')}${randomBytes(2).toString('hex')}`;
   #process = '';
@@ -155,7 +159,15 @@ class Draws {
 
   /** Returns the value of a draw of the agent's: an earlier run's, or else the new one, which is JSON. */
   own(frames, kind, value, table = this.values) {
-    const key = this.ownKey(frames, kind);
+    return this.#drawn(this.ownKey(frames, kind), value, table);
+  }
+
+  /** The same for a source whose draws are told apart only by their order. */
+  inOrder(source, value) {
+    return this.#drawn(this.#counted(source), value, this.values);
+  }
+
+  #drawn(key, value, table) {
     const found = this.earlier(key);
     if (!found) this.note(key, value, table);
     return found ? found[1] : value;
@@ -185,6 +197,7 @@ class Draws {
     const key = this.lineKey(frames, kind);
     const draw = this.earlier(key) ?? [key, value];
     this.#run.remember(this.sources, draw[1], [...(this.sources.get(draw[1]) ?? []).slice(-7), draw]);
+    if (typeof value === 'string' && draw[1] === value) this.#run.remember(this.#unsentIds, value, key);
     return draw[1];
   }
 
@@ -192,6 +205,10 @@ class Draws {
   reportOfCall(text, headers, body, varying) {
     [this.#mayHaveLeft, this.stream] = [true, undefined];
     this.#repeats.clear();
+    for (const [id, key] of [...this.#unsentIds].slice(-UNSENT_IDS_MAX).filter(([each]) => text.includes(each))) {
+      this.#unsentIds.delete(id);
+      this.note(key, id);
+    }
     this.#reported = new Set(this.ids.values());
     const [secrets, texts] = occurrences.secretsIn(this.secrets, text, headers, body);
     if (JSON.stringify(this.#report() ?? 0).length > HEADER_BYTES_MAX) this.flush();

@@ -46,7 +46,7 @@ function install() {
   // A tool works for one run, which has reported the tool's start. It needs these only if it is sent messages.
   const forAgents = load(['libraries/array', 'libraries/bson', 'libraries/cuid2', 'libraries/fs', 'presence']);
   // A command is observed from outside.
-  const forSteps = load(process.env.DHP_HOOK_COMMAND ? [] : ['libraries/nodemailer', 'libraries/pg']);
+  const forSteps = load(process.env.DHP_HOOK_COMMAND ? [] : ['libraries/nodemailer', 'libraries/pg', 'libraries/prisma']);
   installAll([...always, ...(isTool ? [] : forAgents), ...forSteps]);
   if (isTool) runs.beforeFirstMessage(() => installAll(forAgents));
 }

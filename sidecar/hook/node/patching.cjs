@@ -149,17 +149,21 @@ const COVERS = 'dhp-sidecar.covers';
  * Edits the source of a package's ES module as Node reads it, because its exports cannot be replaced afterwards.
  * `edit` gets the source, and an expression for `cover`. It must keep the lines, and return any source that it does
  * not know unchanged. Node's loader names files by URL; a version that reads them in another way loads them as they are.
+ * With `alsoRequired`, a CommonJS file is edited too.
  */
-function onImport(path, cover, edit) {
-  if (imports.push({ path, cover, edit }) > 1) return;
+function onImport(path, cover, edit, alsoRequired = false) {
+  if (imports.push({ path, cover, edit, alsoRequired }) > 1) return;
   Object.defineProperty(process, Symbol.for(COVERS), { value: (index) => imports[index].cover });
   const read = (then) =>
     function readSource(original, args) {
       const content = apply(original, this, args);
-      const index = args[0] instanceof URL ? imports.findIndex((each) => each.path.test(args[0].pathname)) : -1;
+      const isRequired = typeof args[0] === 'string' && typeof content === 'string';
+      const file = isRequired ? args[0] : args[0] instanceof URL && args[0].pathname;
+      const index = file ? imports.findIndex((each) => (each.alsoRequired || !isRequired) && each.path.test(file)) : -1;
       if (index < 0 || !isCalledByLoader(readSource)) return content;
       const expression = `(globalThis.process?.[Symbol.for('${COVERS}')]?.(${index}) ?? ((same) => same))`;
-      return then(content, (source) => guarded(`${args[0]}`, () => Buffer.from(imports[index].edit(`${source}`, expression))) ?? source);
+      const asRead = isRequired ? String : Buffer.from;
+      return then(content, (source) => guarded(`${args[0]}`, () => asRead(imports[index].edit(`${source}`, expression))) ?? source);
     };
   wrap(fs, 'readFileSync', read((content, change) => change(content)));
   wrap(fs.promises, 'readFile', read((content, change) => content.then(change)));

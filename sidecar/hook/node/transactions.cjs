@@ -7,19 +7,20 @@
 // has the agent's `text` and `values`, its `run` and `token`, and `send()`, which returns the live outcome.
 'use strict';
 
-const { setTimeout: sleep } = require('node:timers/promises');
-const { Channel, Part, ROWS_BYTES_MAX, announce, databasesOf, entryOf, parse, report } = require('./databases.cjs');
+const { Channel, PROCESS, Part, ROWS_BYTES_MAX, announce, databasesOf, entryOf, keyOf, parse, report } = require('./databases.cjs');
 const frames = require('./frames.cjs');
 const runs = require('./runs.cjs');
 
-/** How long a re-run waits for the server to end the transaction of a process that has died. */
-const [CHECKS_MAX, CHECK_PAUSE_MS] = [100, 100];
 const UUID = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/g;
 const ALWAYS_SENT = ['begin', 'savepoint', 'release', 'set'];
 const LAST_IDS = ['lastval', 'currval'];
 const OTHER_PATH = 'a transaction began like a recorded one, and then went on differently';
 const STARTED = 'extract(epoch FROM pg_postmaster_start_time())::text';
-const PROCESS = `${process.pid} ${process.hrtime.bigint()}`;
+const WAL = "CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) || ' ' || pg_current_wal_insert_lsn() END";
+const SYSTEM = '(SELECT system_identifier::text FROM pg_control_system())';
+/** When a transaction gets an id. A NOTIFY, or a write to a foreign table, assigns none by itself. */
+const [ALWAYS, IF_ASSIGNED] = ['txid_current()', 'txid_current_if_assigned()'];
+const IF_CHANGED = `CASE WHEN EXISTS (SELECT 1 FROM pg_foreign_table) THEN ${ALWAYS} ELSE ${IF_ASSIGNED} END`;
 
 /** By target, the tables that this process has emptied before its first run. They lack the recorded writes. */
 const emptied = new Map();
@@ -43,6 +44,10 @@ class Link {
   #lost = new Set();
   /** Tells the database from another at its address. It is '' if the server cannot name its transactions. */
   #identity;
+  /** An expression for the end of the server's log, which some hosted servers do not show. */
+  #wal = 'NULL';
+  /** Whether the open transaction has written or locked. */
+  #hasLocks = false;
 
   constructor(target, driver) {
     Object.assign(this, { target, driver });
@@ -62,6 +67,7 @@ class Link {
     if (!isOpen) await this.#noteIdle();
     else if (!ends) await this.#addPassed();
     if (ends) return this.#end(operation.send, kind === 'commit');
+    this.#hasLocks ||= statement.locks || kind === 'write' || kind === 'script' || words.includes('create');
     if (statement.setting) this.#noteSetting(statement, operation);
     if (statement.makes_temporary) for (const each of tables) this.#temporary.add(each);
     if (!run && statement.empties && !runs.hasServed()) emptied.set(this.target, [...(emptied.get(this.target) ?? []), ...tables]);
@@ -69,12 +75,19 @@ class Link {
     if (!database) return operation.send();
     if (kind.startsWith('stream') || (kind === 'script' && isOpen && words.includes('begin'))) {
       this.noteUnrecorded(operation, statement.shown, kind !== 'stream');
+      await this.noteBypass(operation);
       return operation.send();
     }
     const part = isOpen ? this.#part(operation, database) : new Part(run, operation.token, database);
     const entry = this.#entry(statement, operation);
+    if (statement.bare && run.rerun) entry.older = this.#entry({ ...statement, bare: '' }, operation).text;
     if ((database.replays || part.held) && (await this.#find(part, entry))) return this.#replay(part, entry, isOpen);
     await this.#checkState(part, entry);
+    if (part.continues && !part.held) {
+      // Where a query sees the newest commits anyway, it may follow rows of any age.
+      const isolation = statement.is_query && (await this.#valueOf('SHOW transaction_isolation'));
+      if (isolation !== 'read committed') await this.#catchUp(part);
+    }
     return isOpen ? this.#live(part, entry) : this.#liveAlone(part, entry);
   }
 
@@ -87,41 +100,53 @@ class Link {
     if (this.driver.isOpen) this.#passed.push([operation, { kind: writes ? 'stream in' : 'stream', shown, tables: [] }]);
   }
 
+  /** Asks before a write that commits unrecorded. A re-run must not repeat it beside replayed ones. */
+  async noteBypass({ run, token, text }) {
+    if (this.driver.isOpen) return;
+    try {
+      const { kind, words, shown } = await parse(text);
+      if (kind === 'stream' || kind === 'read' || hasAny(words, [...this.#temporary])) return;
+      await new Part(run, token, { target: this.target, identity: '' }).ask('bypass', { words, summary: shown, is_new: false });
+    } catch (error) {
+      if (run.rerun) throw error; // a first run must work without the sidecar
+    }
+  }
+
   async #addPassed() {
     for (const [operation, statement] of this.#passed.splice(0)) {
       const database = await this.#open(operation);
       const part = database && this.#part(operation, database);
-      if (part?.held) await this.#catchUp(part);
+      if (part?.held || part?.continues) await this.#catchUp(part);
       part?.add(entryOf(statement, JSON.stringify(statement.shown)));
     }
   }
 
   async #noteIdle() {
-    [this.#localSettings, this.#passed] = [{}, []];
+    [this.#localSettings, this.#passed, this.#hasLocks] = [{}, [], false];
     // These have ended in a way that was not seen.
     for (const part of this.#parts.values()) if (part.writes || part.mayWrite) report(part.run, this.target);
     this.#parts.clear();
-    for (const system of ['(SELECT system_identifier::text FROM pg_control_system())', "''"]) {
+    for (const [system, wal] of [[SYSTEM, WAL], [SYSTEM, 'NULL'], ["''", WAL], ["''", 'NULL']]) {
       if (this.#identity !== undefined) return;
       const [[cluster, number, user] = []] = await this.driver.query(
-        `SELECT ${system}, oid::text, current_user || ' ' || current_setting('search_path'), txid_current_if_assigned() ` +
+        `SELECT ${system}, oid::text, current_user || ' ' || current_setting('search_path'), ${IF_ASSIGNED}, ${wal} ` +
         'FROM pg_database WHERE datname = current_database()',
       ).catch(() => []);
-      if (number) [this.#identity, this.#settings.connection] = [`${cluster}/${number}`, user];
+      if (number) [this.#identity, this.#settings.connection, this.#wal] = [`${cluster}/${number}`, user, wal];
     }
     this.#identity ??= '';
   }
 
-  #noteSetting({ setting, shown, is_local: isLocal }, { text, values }) {
+  #noteSetting({ setting, shown, bare, is_local: isLocal }, { text, values }) {
     const isCall = setting.includes('set_config');
     const key = isCall ? `${setting} ${/'([^']*)'/.exec(text)?.[1] ?? values?.[0]}` : setting;
     if (setting === 'all') this.#settings = { connection: this.#settings.connection };
     else if (/^reset/i.test(shown)) delete this.#settings[setting];
-    else (isLocal || (isCall && values?.at(-1) === 'true') ? this.#localSettings : this.#settings)[key] = [text, values];
+    else (isLocal || (isCall && values?.at(-1) === 'true') ? this.#localSettings : this.#settings)[key] = [bare || text, values];
   }
 
   #part({ run, token }, database) {
-    return this.#parts.get(run) ?? this.#parts.set(run, new Part(run, token, database)).get(run);
+    return this.#parts.get(run) ?? this.#parts.set(run, new Part(run, token, database, true)).get(run);
   }
 
   /** The A2A server gives a re-run's task another id, so that id does not count. */
@@ -130,7 +155,7 @@ class Link {
     if (statement.kind === 'rollback to') return entryOf({ ...statement, shown: 'ROLLBACK TO a_savepoint' }, '"undo"', [], operation);
     const settings = Object.entries({ ...this.#settings, ...this.#localSettings }).sort();
     const emptiedBy = hasAny(statement.words, emptied.get(this.target) ?? []) ? PROCESS : undefined;
-    const text = JSON.stringify({ text: operation.text, parameters: operation.values, settings, emptiedBy });
+    const text = JSON.stringify({ text: statement.bare || operation.text, parameters: operation.values, settings, emptiedBy });
     const ids = (text.match(UUID) ?? []).filter((each) => operation.run.texts.has(each));
     return entryOf(statement, ids.reduce((all, each) => all.replaceAll(each, '?'), text), ids, operation);
   }
@@ -142,33 +167,25 @@ class Link {
     const database = { target: this.target, identity: this.#identity };
     const part = new Part(run, token, database);
     let answer = await part.ask('open', { is_new: false });
-    if (answer.xids?.length) answer = await part.ask('checked', { statuses: await this.#statuses(answer.xids) });
+    while (answer.query) answer = await part.ask('checked', { found: await this.#valueOf(answer.query), facts: answer.facts });
     if (!opened.has(key)) opened.set(key, answer.passes ? null : Object.assign(database, { replays: answer.replays }));
     return opened.get(key);
   }
 
-  /** Asks the server about transactions. After its own crash it may have given a doubtful id to another one. */
-  async #statuses(xids) {
-    const text = 'SELECT x::text, CASE WHEN x < txid_snapshot_xmax(txid_current_snapshot()) ' +
-      `THEN coalesce(txid_status(x), 'forgotten') ELSE 'in progress' END, ${STARTED} ` +
-      `FROM unnest('{${xids.map(([xid]) => BigInt(xid.split('@')[0]))}}'::bigint[]) x`;
-    for (let checks = 1; ; checks += 1) {
-      const rows = await this.driver.query(text).catch(() => []);
-      const found = Object.fromEntries(xids.map(([xid, isDoubtful]) => {
-        const [number, started] = xid.split('@');
-        const [, status = 'unknown', start] = rows.find(([each]) => each === number) ?? [];
-        return [xid, isDoubtful && started !== start && status !== 'aborted' ? 'unknown' : status];
-      }));
-      if (checks === CHECKS_MAX || !xids.some(([xid, isDoubtful]) => isDoubtful && found[xid] === 'in progress')) return found;
-      await runs.using(null, () => sleep(CHECK_PAUSE_MS));
-    }
+  /** Returns the one value of a query, or '' if it fails. */
+  #valueOf(query) {
+    return this.driver.query(query).then(([[value]]) => value, () => '');
   }
 
   // --- live statements ---------------------------------------------------------------------------------------------
 
   async #live(part, entry) {
     const outcome = await entry.operation.send();
+    const { kind, is_query: isQuery, ensures } = entry.statement;
     entry.operation = undefined;
+    if (part.isOpen && kind === 'may write' && !outcome.raised) this.#hasLocks ||= Boolean(await this.#transactionId(IF_ASSIGNED));
+    part.onlyEnsures &&= isQuery || ensures;
+    part.runsAgain ||= this.#hasLocks || Boolean(outcome.raised) || kind === 'rollback to';
     if (entry.statement.tables.length) for (const each of LAST_IDS) this.#lost.delete(each);
     entry.result = part.isWhole ? stored(outcome) : '';
     part.add(entry);
@@ -199,7 +216,7 @@ class Link {
   async #script(part, entry) {
     part.add(entry);
     const channel = await Channel.take();
-    const answer = await channel.ask(part.commitRequest('direct', ''));
+    const answer = await channel.ask(part.commitRequest('direct'));
     const outcome = answer.go ? await entry.operation.send() : JSON.parse(answer.outcome || '{}');
     if (answer.go) await reportOutcome(channel, outcome);
     channel.release();
@@ -222,27 +239,34 @@ class Link {
 
   /** Gives an entry its recorded outcome, if it has one. */
   async #find(part, entry) {
-    const { tables, words, shown } = entry.statement;
+    const { tables, words, shown, is_query: isQuery, ensures } = entry.statement;
     const answer = await part.ask('next', {
-      key: entry.key, is_live: part.entries.length > 0 && !part.held, words: tables.length ? [] : words,
-      writes: databasesOf(part.run).writes, summary: shown,
+      key: entry.key, older_key: entry.older && keyOf(entry.older), summary: shown,
+      words: tables.length ? [] : words, writes: databasesOf(part.run).writes,
+      is_live: part.isLive, is_inside: part.isOpen, is_query: isQuery, ensures: ensures ? words : [],
     });
+    if (answer.aside) return false;
     if ('result' in answer) {
-      [part.held, entry.result] = [answer.held, answer.result];
+      [part.held, part.continues, entry.result] = [answer.held, answer.open, answer.result];
       return true;
     }
     part.database.replays = answer.replays;
-    if (part.held) await this.#catchUp(part);
+    part.onlyEnsures &&= !answer.sees_later_writes;
+    if (part.held && part.continues) part.goLive();
+    else if (part.held) await this.#catchUp(part);
     return false;
   }
 
   /** Goes on live in a transaction that began as a replay, if its reads still give the same rows. */
   async #catchUp(part) {
-    part.held = 0;
-    for (const { operation, statement, result } of part.entries) {
-      const isQuery = operation && statement.kind === 'read' && result.startsWith('{"result"');
-      if (!isQuery || stored(await operation.send()) !== result) await giveUp(part, OTHER_PATH);
+    if (part.held) part.goLive();
+    for (const { operation, statement, result } of part.entries.filter((each) => each.operation)) {
+      const isRead = (statement.kind === 'read' || part.continues) && result.startsWith('{"result"');
+      if (isRead && stored(await operation.send()) === result) continue;
+      if (part.continues) await part.ask('stale', { summary: statement.shown });
+      await giveUp(part, OTHER_PATH);
     }
+    part.continues = '';
   }
 
   async #replay(part, entry, isOpen) {
@@ -297,23 +321,26 @@ class Link {
   /** Notes the parts that have only read. Returns the others, and the server's id of the transaction. */
   async #writers(parts, commits) {
     const live = parts.filter((each) => !each.held && commits && (each.writes || each.mayWrite));
-    const xid = live.length ? await this.#transactionId(live.some((each) => each.writes)) : '';
+    const when = live.some((each) => each.writes) ? ALWAYS : IF_ASSIGNED;
+    const onlyEnsure = live.every((each) => each.onlyEnsures && each.isWhole);
+    const xid = live.length ? await this.#transactionId(onlyEnsure ? IF_CHANGED : when) : undefined;
     const writers = xid ? live : [];
     for (const part of parts) {
       if (part.held) {
-        const { is } = await part.ask('end', { commits });
+        const { is, keys } = await part.ask('end', { commits });
+        [part.replayedKeys, part.isOpen] = [keys, false];
         if (is === 'write') writers.push(part);
-        if (!is && commits && (part.writes || part.mayWrite)) await giveUp(part, OTHER_PATH);
+        if (!is && commits && !part.continues && (part.writes || part.mayWrite)) await giveUp(part, OTHER_PATH);
       } else if (!writers.includes(part) && part.entries.length) part.noteRead(commits);
     }
     return [writers, xid];
   }
 
-  /** Returns the open transaction's id and the server's start; '' if it has not written, or has failed. */
-  async #transactionId(isDue) {
-    const text = `SELECT CASE WHEN NOT pg_is_in_recovery() THEN txid_current${isDue ? '' : '_if_assigned'}()::text END, ${STARTED}`;
-    const [[xid, started]] = await this.driver.query(text).catch((error) => (error.code === '25P02' ? [[]] : Promise.reject(error)));
-    return xid ? `${xid}@${started}` : '';
+  /** Returns the open transaction's `xid` and `wal`, unless it has not written, or has failed. */
+  async #transactionId(when) {
+    const text = `SELECT CASE WHEN NOT pg_is_in_recovery() THEN (${when})::text END, ${STARTED}, ${this.#wal}`;
+    const [[xid, started, wal]] = await this.driver.query(text).catch((error) => (error.code === '25P02' ? [[]] : Promise.reject(error)));
+    return xid ? { xid: `${xid}@${started}`, wal: wal ?? '' } : undefined;
   }
 
   /** Commits after the intent of each live part is durable, and returns after their outcomes are. */
@@ -321,7 +348,7 @@ class Link {
     let [isDone, failure] = [false, undefined];
     for (const part of parts) {
       const channel = await Channel.take();
-      const request = part.held ? part.commitRequest('replayed', '') : part.commitRequest('live', xid);
+      const request = part.held ? part.commitRequest('replayed') : part.commitRequest('live', xid);
       const answer = await channel.ask({ ...request, sharers: parts.map((each) => each.token) });
       if (answer.go) going.push(channel);
       else {

@@ -6,17 +6,20 @@ JSON. A request has an ``op``, the run's ``token``, the database's ``target`` an
 
 | op | other members | answer |
 |---|---|---|
-| ``open`` | ``database`` of a server, ``is_new`` | ``passes``; or ``database``, ``replays`` and ``xids`` |
-| ``checked`` | ``statuses`` of those ids | |
-| ``reads`` | their ``statements``; ``reads``, each with the first fields of ``Transaction`` | |
-| ``next`` | ``key``, ``at``, ``words``, ``writes``, ``held``, ``is_live`` | ``result`` and ``held``; ``replays`` |
-| ``end`` | ``held``, ``at``, ``commits`` | ``is``: ``read``, ``write`` or null |
+| ``open`` | a server's ``database``, ``is_new``, ``restored_ms`` | ``passes``; or ``database``, ``replays`` |
+| ``checked`` | the value ``found`` for the ``query`` in the last answer, and its ``facts`` | ``replays`` |
+| ``reads`` | their ``statements``; ``reads``, each with fields of ``Transaction`` | |
+| ``next`` | see ``RunTransactions.next`` | ``result``, ``held`` and ``open``; ``aside``; or ``replays`` |
+| ``end`` | ``held``, ``commits`` | ``is``: ``read``, ``write`` or null; a write's ``keys`` |
+| ``stale`` | the ``open`` transaction whose rows have changed, ``summary`` | a refusal: the task runs again |
+| ``bypass`` | ``words``, ``summary`` and ``is_new`` of a write that cannot be recorded | |
 | ``hold`` | ``reason``, ``summary`` | nothing, if an operator has allowed it |
 | ``parse`` | a ``text`` for Postgres, without a run or a target | the hook's ``sql.Statement``, for Node |
 | ``commit`` | see ``_Commit`` | the recorded ``outcome``, or ``go`` |
 
 After ``go`` the hook commits, and sends ``{outcome, failed}``, or ``{unsent}`` if it has not. The last answer
 says that this is durable. ``next`` and ``end`` are only for a run that ``replays``.
+An older hook makes its own query for the ``xids`` in the answer to ``open``, and sends their ``statuses``.
 Node cannot block on that connection, so it sends ``reads`` as the body of a ``POST`` to the same path.
 """
 
@@ -38,29 +41,34 @@ from bridge.calls.identity.attribution import RUN_HEADER
 from bridge.calls.identity.fresh import Fresh
 from bridge.calls.identity.keys import DATABASES, Effect
 from bridge.calls.services.apis import Api
-from bridge.calls.stored.ledger import DIVERGED, STORES_FORMAT, CallPhase
+from bridge.calls.stored.ledger import DIVERGED, GATE_FORMAT, STORES_FORMAT, CallPhase
 from bridge.journal import Kind
 from bridge.jsontext import write
+from bridge.run.transitions import STALE_ROWS
 from bridge.step_kinds import StepKind
-from bridge.steps.kinds import transaction
-from bridge.steps.kinds.transaction import Transaction, Transactions
+from bridge.steps.kinds import lost_writes, transaction
+from bridge.steps.kinds.transaction import Statement, Transaction, Transactions
 from bridge.steps.machine import EFFECT_WAIT_MS
 from bridge.steps.model import Step
 from bridge.steps.records import Recording
 from sidecar import hook
-from sidecar.agent_side.files import database_identity
+from sidecar.agent_side.client import KeeperLost
+from sidecar.agent_side.files import change_counter, database_identity
 from sidecar.config import Config
 from sidecar.errors import StoreError
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.kinds.stdio import read_lines
 from sidecar.proxy.messages import LiveStep, Recorder, Request, Response, UpstreamFailed, single_chunk
-from sidecar.recording.driver import StepDriver
-from sidecar.recording.journal import CallJournal, CallRefused, in_review, journal_unavailable
+from sidecar.recording.driver import StepDriver, StepDrivers
+from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review, journal_unavailable
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.agent_state.runs import POLL_S
 from sidecar.util import host
 from sidecar.util.background import spawn
+
+CHECKS_MAX, CHECK_PAUSE_S = 100, 0.1
+"""How long a re-run waits for a server to end the transaction of a process that has died."""
 
 
 class RunTransactions:
@@ -71,7 +79,8 @@ class RunTransactions:
         held: the recorded ones that are being replayed, by the number that the hook knows.
     """
 
-    def __init__(self, config: Config, journal: CallJournal, driver: StepDriver) -> None:
+    def __init__(self, config: Config, journal: CallJournal, driver: StepDriver, steps: StepDrivers) -> None:
+        self._steps, self._has_other_rows = steps, False
         self._config, self._journal, self._driver, self._run = config, journal, driver, journal.run
         self.recorded = Transactions(driver.history, sends=not (self._run.journal is None or config.offline))
         self.held: dict[int, Transaction] = {}
@@ -86,7 +95,7 @@ class RunTransactions:
         journal = recorder.steps.journal(runs[0])
         driver = await recorder.steps.of(journal)
         if not isinstance(found := driver.transactions, cls):
-            found = driver.transactions = cls(config, journal, driver)
+            found = driver.transactions = cls(config, journal, driver, recorder.steps)
         await found._load()
         return found
 
@@ -105,6 +114,7 @@ class RunTransactions:
     def _append(self, members: Json) -> None:
         if members and self._run.journal is not None:
             self._journal.require_format(STORES_FORMAT)
+            self._journal.require_format(GATE_FORMAT)
             body = {"phase": CallPhase.READS, "call": 0, "run": self._run.number, **members}
             self._journal.append(body, may_wait=True)
 
@@ -126,14 +136,49 @@ class RunTransactions:
             return target
         return self.recorded.exported_target(target, [str(Path.cwd()), host.home()])
 
-    def open(self, target: str, database: str, *, is_new: bool) -> Json:
+    async def open(self, request: Json) -> Json:
         """Answers ``open``. A file that this run has made is empty, so nothing in it can be repeated."""
-        if is_new:
+        target, database = request["target"], request["database"]
+        if request["is_new"]:
             self.recorded.give_up_others(target, database)
-        return self.check(target, database, {}) | {"xids": self.recorded.to_check(target, database)}
+        await self.check_file(request)
+        answer = self._settle(target, database, {}) | {"is_older": self.recorded.has_older(target)}
+        if commits := self.recorded.to_check(target, database):
+            answer["xids"] = [(each.xid, each.is_doubtful) for each in commits]
+            answer |= {"query": lost_writes.next_query(commits, {}), "facts": {}}
+        return answer
 
-    def check(self, target: str, database: str, statuses: dict[str, str]) -> Json:
-        """Answers ``checked``, and journals the outcomes that the server has told."""
+    async def check_file(self, request: Json) -> Json:
+        """Reads a file's change counter, and journals which writes it has lost. Returns the reading, if any."""
+        target, database = request["target"], request["database"]
+        if not target.startswith(f"{DATABASES}/") or self._config.offline:
+            return {}
+        began_ms, value = self._driver.facts.wall_ms, None
+        with suppress(KeeperLost):
+            value = await self._steps.agent_side.ask_as_agent(change_counter, target.removeprefix(DATABASES))
+        if value is None:
+            return {}
+        counter = self._steps.change_counters.setdefault(database, lost_writes.ChangeCounter())
+        if request.get("restored_ms"):
+            counter.note(-1, request["restored_ms"])
+        counter.note(value, began_ms)
+        self._append(self.recorded.check_file(target, database, counter))
+        return {"counter": [value, self._driver.facts.wall_ms]}
+
+    async def check(self, request: Json) -> Json:
+        """Answers ``checked``, with a further query if the server has yet to tell something."""
+        target, database = request["target"], request["database"]
+        if "statuses" in request:
+            return self._settle(target, database, request["statuses"])
+        commits, facts = self.recorded.to_check(target, database), request["facts"]
+        facts |= json.loads(request["found"] or "{}") | {"checks": facts.get("checks", 0) + 1}
+        if request["found"] and facts["checks"] < CHECKS_MAX and (query := lost_writes.next_query(commits, facts)):
+            await asyncio.sleep(CHECK_PAUSE_S)
+            return {"query": query, "facts": facts}
+        return self._settle(target, database, {each.xid: lost_writes.status_of(each, facts) for each in commits})
+
+    def _settle(self, target: str, database: str, statuses: dict[str, str]) -> Json:
+        """Journals the outcomes that the server has told."""
         history = self._driver.history
         for call, has_happened in self.recorded.check(target, statuses):
             body = {"phase": CallPhase.ANSWER, "call": call, **operator_answer(Api.HTTP, None)}
@@ -147,22 +192,46 @@ class RunTransactions:
     async def note_reads(self, request: Json) -> None:
         """Appends reads. The commit of the intent or the output that follows covers them."""
         batch = uuid4().hex[:12]
-        reads = [each | {"id": f"{batch}.{at}"} for at, each in enumerate(request["reads"])]
+        reads = [
+            {"id": f"{batch}.{at}"} | transaction.stored_read(each) for at, each in enumerate(request["reads"])
+        ]
         self._append(await self.rows_member(reads, reads[0]["target"], request))
+        for each in request["reads"]:
+            self.compare(each)
+
+    def compare(self, piece: Json) -> None:
+        """Journals the first statement that runs again with another result. A review gives that as its cause."""
+        if "shown" in piece and not self._has_other_rows and (words := self.recorded.other_rows(piece)):
+            self._has_other_rows = True
+            self._append({"miss": {"words": words}})
 
     async def next(self, request: Json) -> Json:
-        """Answers ``next``. A query that would see a later write waits for a parallel branch to replay that."""
-        target, database, at = request["target"], request["database"], request["at"]
-        held = self.held.pop(request["held"], None)
-        found = None if request["is_live"] else self.recorded.next(target, database, held, at, request["key"])
+        """Answers ``next``. A query that would see a later write waits for a parallel branch to replay that.
+
+        The request has a ``Statement``, with ``key`` and ``older_key``; the run's number of ``writes``; whether
+        its transaction ``is_live`` or ``held``; whether it ``is_query``; and the words of one that ``ensures`` a
+        row. A new query runs ``aside``, and its transaction stays held.
+        """
+        recorded, target, database, words = self.recorded, request["target"], request["database"], request["words"]
+        held, keys = self.held.get(request["held"]), [request["key"], request.get("older_key", "")]
+        statement = Statement(target, database, keys, words, request.get("is_inside", False))
+        found = None if request["is_live"] or (request["held"] and not held) else recorded.next(statement, held)
+        if found is None and held is not None:
+            if request.get("is_query") and not (held.is_caught_up or recorded.conflict(target, database, words)):
+                return {"aside": True}
+            recorded.release(held)
+        self.held.pop(request["held"], None)
         if found is None or (not found.call and found.after > request["writes"]):
             await self._await_writes(request)
-        if found is None:
-            self._append(self.recorded.drop_reads(held) if held is not None else {})
-            return {"replays": self.recorded.has_any(target)}
-        assert found.rows is not None
-        self.held[id(found)] = found
-        return {"result": found.rows[at][1], "held": id(found)}
+        if found is not None:
+            self.held[id(found)] = found
+            return {"result": found.given[-1][1], "held": id(found), "open": found.id if found.is_open else ""}
+        if held is not None and held.is_open:  # the hook journals it anew, under the same id
+            recorded.use_up(held)
+        elif held is not None:
+            self._append(recorded.drop_reads(held))
+        is_early = bool(request.get("ensures") and recorded.conflict(target, database, request["ensures"]))
+        return {"replays": recorded.has_any(target), "sees_later_writes": is_early}
 
     async def _await_writes(self, request: Json) -> None:
         history, unused, deadline = self._driver.history, -1, 0.0
@@ -178,12 +247,37 @@ class RunTransactions:
     def end(self, request: Json) -> Json:
         """Answers ``end``."""
         held = self.held.pop(request["held"], None)
-        found = held and self.recorded.end(held, request["at"], commits=request["commits"])
+        found = held and self.recorded.end(held, commits=request["commits"])
         if found is None:
             self._append(self.recorded.drop_reads(held) if held is not None else {})
             return {"is": None}
-        self._append({} if found.call else {"used": [found.id]})
-        return {"is": "write" if found.call else "read"}
+        if found.call:
+            recording = self._driver.history.unused.get(found.call)
+            return {"is": "write", "keys": recording and [recording.key, recording.masked_key]}
+        self._append({"used": [found.id]})
+        return {"is": "read"}
+
+    async def run_again(self, request: Json) -> None:
+        """Answers ``stale``. The agent has acted on the old rows, so only a new run can read the present ones."""
+        if not self._driver.facts.policy.sends:
+            await self.hold(request | {"reason": transaction.OTHER_PATH, "cannot_go_on": True})
+        self._append({"stale": request["open"]})
+        await self._journal.committed()
+        self._run.halting = True
+        self._run.lose(STALE_ROWS)
+        await self._run.stop()
+        raise fenced()
+
+    async def note_bypass(self, request: Json) -> None:
+        """Answers ``bypass``, once the journal has it."""
+        target = request["target"]
+        if not (self._config.records(target) and self._driver.facts.policy.sends):
+            return
+        if not request["is_new"] and (reason := self.recorded.half_replayed(target, request["words"])):
+            await self.hold(request | {"reason": reason})
+        with suppress(CallRefused):  # its task has just ended
+            self._append({"bypassed": target})
+            await self._journal.committed()
 
     def note_write(self) -> None:
         """Notes that a new write is about to be sent."""
@@ -272,21 +366,14 @@ class DatabaseSession:
         if operation == "commit":
             return await _Commit(self._config, request, run, self._go).answer(self._recorder, self._hung_up)
         if run is None:
-            if operation != "reads" and (request.get("held") or operation == "hold"):
+            if operation in ("hold", "stale") or (request.get("held") and not request.get("open")):
                 raise CallRefused("fenced", "this run has ended during a transaction that was being replayed")
             return {}
-        match operation:
-            case "checked":
-                return run.check(request["target"], request["database"], request["statuses"])
-            case "next":
-                return await run.next(request)
-            case "end":
-                return run.end(request)
-            case "reads":
-                await run.note_reads(request)
-            case _:
-                await run.hold(request)
-        return {}
+        answerers: dict[str, Callable[[Json], Awaitable[Json | None]]] = {
+            "checked": run.check, "next": run.next, "reads": run.note_reads, "stale": run.run_again,
+            "bypass": run.note_bypass, "hold": run.hold,
+        }  # fmt: skip
+        return run.end(request) if operation == "end" else await answerers[operation](request) or {}
 
     async def _open(self, request: Json) -> Json:
         config, target, token = self._config, request["target"], request["token"]
@@ -305,7 +392,11 @@ class DatabaseSession:
         if not token.endswith("?"):
             await self._recorder.is_over(token)
         run = await RunTransactions.of(config, self._recorder, token)
-        found = {} if run is None else run.open(run.target_for(target), database, is_new=request["is_new"])
+        found = (
+            {}
+            if run is None
+            else await run.open(request | {"target": run.target_for(target), "database": database})
+        )
         return {"database": database, **found}
 
 
@@ -320,9 +411,10 @@ class _Commit:
     """One ``commit`` request. It implements ``messages.Transport``.
 
     The request has ``statements`` and ``values`` (see ``transaction.body_of``), a ``summary``, ``fresh`` as in
-    ``DHP-Fresh``, and ``rows``, ``xid`` and ``tables`` as in ``Transaction``. Its ``mode`` is ``live`` if the
+    ``DHP-Fresh``, and a write's fields of ``Transaction``. Its ``mode`` is ``live`` if the
     statements have run, ``replayed`` if they got recorded rows, and ``direct`` if they run only after ``go``.
-    ``sharers`` has the tokens of all runs that have written in the transaction.
+    ``sharers`` has the tokens of all runs that have written in the transaction. ``replayed_keys`` are from the
+    answer to ``end``, and ``older_values`` are the values as an older hook gave them.
 
     Args:
         go: lets the hook commit, and returns its report, or None if it has hung up.
@@ -338,10 +430,12 @@ class _Commit:
     async def answer(self, recorder: Recorder, closed: asyncio.Event) -> Json:
         """Returns the last answer."""
         asked, run, mode = self._request, self._run, self._request["mode"]
-        members: Json = {"transaction": {name: asked[name] for name in ("database", "xid", "tables")}}
+        fields = ("database", "xid", "tables", "id", "wal", "verbs")
+        members: Json = {"transaction": {name: asked[name] for name in fields if name in asked}}
         members |= transaction.statement_member(asked["summary"])
         if mode == "live" and run is not None:
             members |= await run.rows_member(asked["rows"], asked["target"], asked)
+            run.compare({"at": 0, "rows": asked["rows"] or (), "shown": asked["statements"]})
         identify = partial(transaction.identify, asked, repeatable=self._config.record.rules().repeatable)
         request = Request(
             asked["target"], "POST", "/", "", [(RUN_HEADER, asked["token"])], transaction.body_of(asked),
@@ -366,8 +460,10 @@ class _Commit:
     async def objection(self, journal: CallJournal, recording: Recording, stored: Json) -> str:  # noqa: ARG002
         """See ``Transport.objection``."""
         asked, run = self._request, self._run
-        has_run = asked["mode"] == "live"
-        return "" if run is None else run.recorded.objection(recording, asked["database"], has_run=has_run)
+        if run is None:
+            return ""
+        await run.check_file(asked)  # the run itself may have overwritten it
+        return run.recorded.objection(recording, asked["database"], has_run=asked["mode"] == "live")
 
     def on_sent(self, step: LiveStep, journal: CallJournal, recording: Recording) -> None:
         """See ``Transport.on_sent``."""
@@ -383,7 +479,8 @@ class _Commit:
         report = await self._go()
         if report is None or "unsent" in report:
             raise UpstreamFailed("the transaction's process gave no outcome", sent=report is None)
-        body = write({"outcome": report["outcome"]})
+        reading = {} if self._run is None else await self._run.check_file(self._request)
+        body = write({"outcome": report["outcome"], **reading})
         headers = [("content-type", "application/json"), ("content-length", str(len(body)))]
         yield Response(
             transaction.FAILED_STATUS if report["failed"] else HTTPStatus.OK, headers, single_chunk(body)

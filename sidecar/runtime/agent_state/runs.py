@@ -210,7 +210,7 @@ class Run:
         messages: returns the client's messages that it was sent.
         journal: None for a rehearsal, which writes nothing and sends nothing.
         halt: stops following the run, and fails the task with the given text. An empty text starts a review.
-        lose: drops the run at once, and reads none of its further events.
+        lose: drops the run at once, and reads none of its further events. It may be given a reason.
         has_lost_worker: returns whether a worker has taken its last message, and has ended since.
         on_children: called when ``CallLedger.waits_for`` may have changed.
         on_deploy: called when it is given an answer to other instructions. None if it must not be.
@@ -254,7 +254,7 @@ class Run:
     messages: Callable[[], Sequence[Json]]
     journal: OwnedJournal | None = None
     halt: Callable[[str], None] = lambda _: None
-    lose: Callable[[], None] = lambda: None
+    lose: Callable[..., None] = lambda *_: None
     check_coding_agents: CodingAgentCheck = _has_no_coding_agents
     has_lost_worker: Callable[[], Awaitable[bool]] = _has_no_worker
     on_children: Callable[[], None] = lambda: None

@@ -295,7 +295,7 @@ class RunDriver:
     def _attach(self) -> None:
         self.agent.attach(self._halt, self.feed)
         if (run := self.agent.client.recorded_run) is not None:
-            run.lose = partial(self.feed, on.CliKilled())
+            run.lose = lambda reason="": self.feed(on.CliKilled(reason))
         if run is not None and self._slots.is_limited:
             run.on_children, run.has_slot = self._follow_children, partial(self._slots.granted, run.task)
             run.blocks_child = self._slot.blocks_child

@@ -205,3 +205,12 @@ async def test_a_test_writes_nothing(tasks, server, run, monkeypatch):
     advice = re.search(r"only with (--allow) (\S+)", (await commands.command("test", file, *agent)).out)
     done = await commands.command("test", file, *advice.groups() if advice else (), *agent)
     assert ("1 call, the same result" in done.out, server.items) == (True, ["tea"]), done
+
+
+@pytest.mark.matrix
+async def test_a_rerun_gets_the_order_that_a_library_has_drawn(tasks, server, run):
+    (library := tasks.stage.directory / "lib/node_modules/mix.js").parent.mkdir(parents=True)
+    library.write_text("exports.mix = (text) => [...text].sort(() => Math.random() - 0.5).join('');")
+    seen = run(HEAD, "await order(require('./lib/node_modules/mix.js').mix('abcdefghijklmnop')); await hold();")
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), len(server.items)) == ("None", 1)

@@ -27,8 +27,8 @@ const isLoading = () => allFrames(16).some((each) => /^node:internal\/modules\//
  */
 function begin(above, kind, size = 0) {
   const settle = withDraws((draws, run) => {
-    const { frames, isOwn, maker } = (size <= SECRET_BYTES_MAX && !draws.isBusy('secret') && askerOf(above)) || {};
-    if (!isOwn || (maker && size > ID_BYTES_MAX) || draws.isRepeated(frames)) return undefined;
+    const { frames, isOwn, maker, shapesData } = (size <= SECRET_BYTES_MAX && !draws.isBusy('secret') && askerOf(above)) || {};
+    if (!(isOwn || (maker && shapesData)) || (maker && size > ID_BYTES_MAX) || draws.isRepeated(frames)) return undefined;
     const key = draws.ownKey(frames, `${kind}${size}`);
     const mayBeAnothers = !maker && run.rerun && runs.all().length > 1 && background.isInDoubt();
     const [oldKey, old] = (!mayBeAnothers && draws.earlier(key, !maker)) || [];

@@ -28,7 +28,7 @@ function random(original) {
   if (run.draws?.isBusy('random')) return value;
   const chosen = withDraws((draws) => {
     const asker = askerOf(random);
-    if (!asker?.isOwn) return asker && draws.ofLibrary(asker.frames, 'random', value);
+    if (!(asker?.isOwn || asker?.shapesData)) return asker && draws.ofLibrary(asker.frames, 'random', value);
     if (!draws.isRepeated(asker.frames)) return draws.own(asker.frames, 'random', value);
     draws.stream = generatorOf(draws.own(asker.frames, 'seed', randomBytes(16).toString('hex')));
     return draws.stream();

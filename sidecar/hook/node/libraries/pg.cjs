@@ -155,12 +155,21 @@ class Connection {
     const run = runs.current();
     const token = run && background.tokenOf(run);
     announce(run, this.link.target);
+    const text = String(args[0].text ?? args[0].cursor?.text ?? '');
+    const writes = run && !/^\s*select\b/i.test(text);
     const send = () => {
-      if (run) this.link.noteUnrecorded({ run, token }, 'a cursor or a stream', !/^\s*select\b/i.test(args[0].text ?? args[0].cursor?.text));
+      if (run) this.link.noteUnrecorded({ run, token }, 'a cursor or a stream', writes);
       return runs.using(null, () => original.apply(this.client, args));
     };
-    if (!this.waiting) return send();
-    this.inTurn(() => guarded('a cursor', send));
+    if (!this.waiting && !writes) return send();
+    this.inTurn(async () => {
+      try {
+        if (writes) await this.link.noteBypass({ run, token, text });
+        send();
+      } catch (error) {
+        guarded('a cursor', () => args[0].handleError(error, NO_CONNECTION));
+      }
+    });
     return args[0];
   }
 }

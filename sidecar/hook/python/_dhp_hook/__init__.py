@@ -56,6 +56,7 @@ DATABASES = {
     "a2a.server.tasks.database_push_notification_config_store": "a2a.patch",
     "a2a.server.tasks.database_task_store": "a2a.patch",
     "aiosqlite.core": "aiosqlite.patch",
+    "diskcache.core": "diskcache.patch",
     "psycopg": "psycopg.patch",
     "psycopg2": "psycopg2.patch",
     "sqlite3.dbapi2": "sqlite3.patch",

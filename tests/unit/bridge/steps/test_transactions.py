@@ -9,16 +9,41 @@ from bridge.journal import Kind
 from bridge.steps.history import History
 from bridge.steps.kinds import transaction
 from bridge.steps.kinds.catalog import kind_of
-from bridge.steps.kinds.transaction import NO_ROWS, OTHER_DATABASE, Transactions
+from bridge.steps.kinds.lost_writes import ChangeCounter
+from bridge.steps.kinds.transaction import NO_ROWS, OTHER_DATABASE, Statement, Transactions
 
 TARGET = "sql:db.example:5432/shop"
 
 
-def write(call, *keys, xid="", status=200, database="A", run=1):
+def row(key, origin):
+    """A key that begins with "q" is that of a plain query."""
+    return [key, "" if "same" in key else f"{key} of {origin}", *["query"] * key.startswith("q")]
+
+
+def ask(recorded, key, held=None, words=()):
+    return recorded.next(Statement(TARGET, "A", [key], words, is_inside=True), held)
+
+
+def follow(recorded, *keys):
+    """Returns the transaction that answers all these statements, or None."""
+    held = None
+    for key in keys:
+        if (held := ask(recorded, key, held)) is None:
+            break
+    return held
+
+
+def piece(position, *keys, run=1, **more):
+    read = {"id": "t", "target": TARGET, "database": "A", "rows": [row(each, position) for each in keys]}
+    stored = transaction.stored_read(read | {"is_open": True, "shown": keys} | more)
+    return [(position, {"phase": "reads", "call": 0, "run": run, "rows": [stored]})]
+
+
+def write(call, *keys, xid="", status=200, database="A", run=1, **more):
     intent = {"phase": "intent", "call": call, "run": run, "target": TARGET, "label": "SQL", "key": f"k{call}"}
     intent |= {"effect": "idempotent" if xid else "once", "idempotency_key": f"i{call}"}
-    intent |= {"transaction": {"database": database, "xid": xid, "tables": ["orders"]}}
-    intent |= {"rows": [[each, f"{each} of {call}" if each != "same" else ""] for each in keys]} if keys else {}
+    intent |= {"transaction": {"database": database, "xid": xid, "tables": ["orders"], **more}}
+    intent |= {"rows": [row(each, call) for each in keys]} if keys else {}
     return [(call, intent), *([(call + 1, {"phase": "answer", "call": call, "status": status})] if status else [])]
 
 
@@ -42,8 +67,8 @@ def loaded(*groups, sends=True, begins_at=0):
 def results(recorded, key, database="A"):
     """Takes every read of one statement."""
     found = []
-    while (held := recorded.next(TARGET, database, None, 0, key)) is not None:
-        found.append(recorded.end(held, 1, commits=True).rows[0][1])
+    while (held := recorded.next(Statement(TARGET, database, [key]), None)) is not None:
+        found.append(recorded.end(held, commits=True).rows[0][1])
     return found
 
 
@@ -69,34 +94,35 @@ def test_reads_that_are_used_dropped_own_or_before_the_runs_start_are_not_given(
 
 def test_a_new_write_outdates_the_reads_that_no_connection_holds():
     recorded, _ = loaded(reads(1, "a", "b"))
-    recorded.next(TARGET, "A", None, 0, "a")
+    ask(recorded, "a")
     assert [recorded.drop_reads(), recorded.drop_reads()] == [{"dropped": ["1.1"]}, {}]
 
 
 def test_a_transaction_changes_to_one_that_began_alike_and_gave_the_same_rows():
     recorded, _ = loaded(write(1, "same", "x"), write(3, "same", "y"), write(5, "same", "y", "z"), write(7))
-    held = recorded.next(TARGET, "A", None, 0, "same")
-    assert recorded.next(TARGET, "A", held, 1, "x") is held
-    held = recorded.next(TARGET, "A", held, 1, "y")
-    assert (held.call, recorded.next(TARGET, "A", held, 2, "z")) == (3, None)
-    assert (recorded.end(held, 2, commits=False), recorded.end(held, 2, commits=True)) == (None, held)
+    held = ask(recorded, "same")
+    held = ask(recorded, "y", held)
+    assert (held.call, ask(recorded, "z", held)) == (3, None)
+    assert recorded.end(held, commits=False) is None
+    assert recorded.end(follow(recorded, "same", "y"), commits=True) is held
 
 
 def test_a_later_try_replaces_the_rows_of_a_write_and_a_used_write_has_none():
     recorded, history = loaded(write(1, "a", status=0), write(1, "b"), write(3, "c"))
     history.cancel_retry(history.unused[3])
-    assert [bool(recorded.next(TARGET, "A", None, 0, key)) for key in "abc"] == [False, True, False]
+    assert [bool(ask(recorded, key)) for key in "abc"] == [False, True, False]
 
 
 def test_the_server_settles_a_doubtful_write_and_confirms_the_others():
     doubtful = [write(call, "a", xid=str(call), status=0) for call in (1, 3, 5)]
     done = write(7, "b", xid="7"), write(9, "c", xid="9"), write(11, "d", xid="11", status=422)
     recorded, history = loaded(*doubtful, *done, write(13, "e", xid="13", database="B"))
-    assert recorded.to_check(TARGET, "A") == [("1", True), ("3", True), ("5", True), ("7", False), ("9", False)]
+    asked = [(each.xid, each.is_doubtful) for each in recorded.to_check(TARGET, "A")]
+    assert asked == [("1", True), ("3", True), ("5", True), ("7", False), ("9", False)]
     statuses = {"1": "committed", "3": "aborted", "5": "in progress", "7": "forgotten", "9": "aborted"}
     assert recorded.check(TARGET, statuses) == [(1, True), (3, False)]
     assert history.unused[5].effect is Effect.ONCE
-    assert [bool(recorded.next(TARGET, "A", None, 0, key)) for key in "abcde"] == [0, 1, 0, 1, 0]
+    assert [bool(ask(recorded, key)) for key in "abcde"] == [0, 1, 0, 1, 0]
 
 
 def test_a_write_stands_only_for_one_that_was_given_its_rows_on_the_same_database():
@@ -183,3 +209,82 @@ def test_a_tests_file_stands_for_the_exported_one_at_the_same_relative_path(open
         [(at, intent | {"call": at, "target": f"sql:{each}"}) for at, each in enumerate(files, 1)]
     )
     assert recorded.exported_target(f"sql:{opened}", [root]) == f"sql:{exported}"
+
+
+def test_an_open_transaction_is_given_as_far_as_its_pieces_join():
+    recorded, _ = loaded(piece(1, "q1"), piece(2, "q2", at=1), piece(3, "q4", at=3))
+    assert results(recorded, "q1") == []
+    held = ask(recorded, "q1")
+    assert (held.is_caught_up, ask(recorded, "q2", held).is_caught_up) == (False, True)
+    assert (ask(recorded, "q4", held), recorded.end(held, commits=False), recorded.has_any(TARGET)) == (
+        None,
+        held,
+        False,
+    )
+
+
+@pytest.mark.parametrize(
+    "later", [piece(2, "w", at=1, runs_again=True), reads(2, stale="t"), piece(2, "q1", run=2)]
+)
+def test_an_open_transaction_that_has_written_is_stale_or_is_the_runs_own_is_not_given(later):
+    assert ask(loaded(piece(1, "q1"), later)[0], "q1") is None
+
+
+def test_a_transaction_keeps_the_place_of_its_first_piece():
+    recorded, _ = loaded(piece(1, "q1"), reads(2, "q1"), write(3, "q1", "w", id="t"))
+    assert [ask(recorded, "q1").call, ask(recorded, "q1").id, ask(recorded, "q1")] == [3, "2.0", None]
+    assert not loaded(piece(1, "q1"), piece(3, "q2", at=1), begins_at=2)[0].has_any(TARGET)
+
+
+def test_a_statement_that_runs_again_with_other_rows_is_named():
+    recorded, _ = loaded(piece(1, "same", "w", runs_again=True))
+    again = [{"at": 0, "rows": [row("same", 0), row("w", each)], "shown": ["SELECT", "INSERT"]} for each in (1, 2)]
+    assert ["SQL INSERT" in recorded.other_rows(each) for each in again] == [False, True]
+
+
+@pytest.mark.parametrize(("keys", "matches"), [
+    ("w1 w2", True), ("q1 w1 w2 q3", True), ("qother w1 q2 w2", True),
+    ("w2", False), ("w1 q2", False), ("w1 w1", False),
+])  # fmt: skip
+def test_only_plain_queries_may_be_left_out_or_added(keys, matches):
+    recorded, _ = loaded(piece(1, "qother"), write(3, "q1", "w1", "q2", "w2", "q3"))
+    held = follow(recorded, *keys.split())
+    assert bool(held and recorded.end(held, commits=True)) is matches
+
+
+def test_a_write_is_not_given_after_other_rows_for_its_own_query():
+    assert follow(loaded(piece(1, "q1"), write(3, "q1", "w"))[0], "q1", "w") is None
+
+
+def test_no_query_skips_ahead_to_rows_that_show_an_unused_write():
+    recorded, _ = loaded(write(1, "w"), piece(3, "q1", "q2"))
+    assert [bool(ask(recorded, "q2", words=[each])) for each in ("orders", "users")] == [False, True]
+
+
+def test_a_file_whose_counter_has_gone_back_has_lost_the_write_for_good():
+    (written := write(1, "a"))[1][1]["text"] = '{"counter": [5, 1000]}'
+    (recorded, _), counter, found = loaded(written), ChangeCounter(), []
+    for value in (5, 4):
+        counter.note(value, 2000)
+        found.append(recorded.check_file(TARGET, "A", counter))
+    assert (found, ask(recorded, "a")) == ([{}, {"lost": [1]}], None)
+    assert ask(loaded(written, reads(3, lost=[1]))[0], "a") is None
+
+
+def test_an_unrecorded_write_is_not_repeated_beside_a_replayed_one_on_its_tables():
+    def is_held(words, verbs=(), run=1):
+        recorded, _ = loaded(write(1, "a", verbs=verbs), reads(3, bypassed=TARGET, run=run))
+        return bool(recorded.half_replayed(TARGET, words))
+
+    assert [is_held(["orders"]), is_held([]), is_held(["users"], ["truncate"])] == [True] * 3
+    assert [is_held(["users"]), is_held(["orders"], run=2)] == [False] * 2
+
+
+def test_an_older_recording_matches_with_its_comments_and_a_replayed_one_by_its_keys():
+    def identified(**members):
+        request = {"target": TARGET, "fresh": "", "xid": "", "summary": "", "statements": [], "values": ["a"]}
+        return transaction.identify(request | members, CallContext(), [])
+
+    assert identified(values=["a -- b"]).masked_key in identified(older_values=["a -- b"]).other_keys
+    assert identified(replayed_keys=["k", "m"]).key == "k"
+    assert [loaded(each)[0].has_older(TARGET) for each in (write(1), write(1, verbs=[]))] == [True, False]

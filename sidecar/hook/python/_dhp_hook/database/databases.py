@@ -101,7 +101,10 @@ class Database:
     Attributes:
         identity: tells it from another at the same address.
         replays: earlier runs have left transactions on it.
+        is_older: an older hook has recorded those.
     """
+
+    is_older = False
 
     def __init__(self, target: str, identity: str, *, replays: bool) -> None:
         self.target, self.identity, self.replays = target, identity, replays
@@ -116,6 +119,8 @@ class RunDatabases:
         aliases: by an id that a re-run cannot make again, such as its task's, the one that the rows have for it.
             It is "" where that is not known.
         unstored: timings of this run that the rows lack, because their write was replayed; see ``timings``.
+        open: the parts of open transactions that have rows for the next ``flush``.
+        bypasses: the unrecorded writes that the sidecar has let pass.
     """
 
     def __init__(self, token: str) -> None:
@@ -124,7 +129,9 @@ class RunDatabases:
         self.writes = self._size = 0
         self.aliases: dict[str, str] = {}
         self.unstored: set[str] = set()
-        self._reads: list[tuple[dict[str, Any], list[str]]] = []
+        self.open: dict[Any, None] = {}
+        self.bypasses: set[object] = set()
+        self._reads: list[tuple[int, dict[str, Any]]] = []
 
     @classmethod
     def of(cls, run: runs.Run) -> RunDatabases:
@@ -139,9 +146,9 @@ class RunDatabases:
             result = result.replace(alias, own) if alias else result
         return result
 
-    def note_read(self, read: dict[str, Any], statements: list[str], size: int) -> None:
-        """Keeps a transaction that wrote nothing for the next ``flush``."""
-        self._reads.append((read, statements))
+    def note_read(self, number: int, read: dict[str, Any], size: int) -> None:
+        """Keeps a transaction that wrote nothing for the next ``flush``. They are numbered as they begin."""
+        self._reads.append((number, read))
         self._size += size
 
     def flush(self, *, only_if_full: bool = False) -> None:
@@ -151,11 +158,17 @@ class RunDatabases:
         with self._lock:  # another thread's call must not overtake these reads
             reads, self._size = self._reads[:], 0
             del self._reads[: len(reads)]
+            for part in [*self.open]:
+                self.open.pop(part, None)
+                reads += [(part.number, piece)] if (piece := part.next_piece()) else []
+            pieces = [each for _, each in sorted(reads, key=lambda each: each[0])]
             try:
-                if reads:
+                if pieces:
                     with Channel.take(is_async=False) as channel:
-                        request = {"op": "reads", "token": self._token, "reads": [each for each, _ in reads]}
-                        channel.tell(request | {"statements": [*{each for _, texts in reads for each in texts}]})
+                        request = {"op": "reads", "token": self._token, "reads": pieces}
+                        channel.tell(
+                            request | {"statements": [*{each for piece in pieces for each in piece["shown"]}]}
+                        )
                         finish(channel.answer())
             except RuntimeError:  # they run again, and the sidecar keeps them from seeing the run's own writes
                 pass

@@ -33,6 +33,13 @@ class Driver:
         """Runs the hook's own statement, without an implicit BEGIN, and returns its rows."""
         raise NotImplementedError
 
+    def changes(self) -> int:
+        """Returns how many rows a connection to a file has changed. A server is asked at the commit."""
+        return 0
+
+    async def count_commit(self) -> None:
+        """Makes the commit of a write raise a file's change counter."""
+
     def is_cancelling(self) -> bool:
         """Whether the server has yet to confirm that the last statement is cancelled."""
         return False

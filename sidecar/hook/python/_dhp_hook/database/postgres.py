@@ -4,26 +4,22 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from ..loops import pause
 from .drivers import Driver, own_query
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-CHECKS_MAX, CHECK_PAUSE_S = 100, 0.1
-"""How long a re-run waits for the server to end the transaction of a process that has died."""
 
 _STARTED = "extract(epoch FROM pg_postmaster_start_time())::text"
 _IDENTITY = (
-    "SELECT {}, oid::text, current_user || ' ' || current_setting('search_path'), txid_current_if_assigned() "
+    "SELECT {}, oid::text, current_user || ' ' || current_setting('search_path'), txid_current_if_assigned(), {} "
     "FROM pg_database WHERE datname = current_database()"
 )
-_STATUSES = (
-    "SELECT x::text, CASE WHEN x < txid_snapshot_xmax(txid_current_snapshot()) "  # noqa: S608
-    f"THEN coalesce(txid_status(x), 'forgotten') ELSE 'in progress' END, {_STARTED} "
-    "FROM unnest('{%s}'::bigint[]) x"
+_WAL = (
+    "CASE WHEN NOT pg_is_in_recovery() "
+    "THEN left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) || ' ' || pg_current_wal_insert_lsn() END"
 )
+NO_WAL = "NULL::text"
+
+# When a transaction gets an id. A NOTIFY, or a write to a foreign table, assigns none by itself.
+ALWAYS, IF_ASSIGNED = "txid_current()", "txid_current_if_assigned()"
+IF_CHANGED = f"CASE WHEN EXISTS (SELECT 1 FROM pg_foreign_table) THEN {ALWAYS} ELSE {IF_ASSIGNED} END"  # noqa: S608
 
 
 def target_of(host: str, port: object, name: str) -> str:
@@ -32,45 +28,40 @@ def target_of(host: str, port: object, name: str) -> str:
     return f"sql:{server}:{port}/{name}"
 
 
-async def identity(driver: Driver) -> tuple[str, str]:
+async def identity(driver: Driver) -> tuple[str, str, str]:
     """Returns what tells a new connection's database from another at its address, and its user and schemas.
 
-    Both are "" for a server that cannot name its transactions.
+    Both are "" for a server that cannot name its transactions. The third text is an expression for the end of
+    its log, which some hosted servers do not show.
     """
     for system in ("(SELECT system_identifier::text FROM pg_control_system())", "''"):
-        with suppress(Exception):
-            [(cluster, number, user, _)] = await own_query(driver, _IDENTITY.format(system))
-            return f"{cluster}/{number}", user
-    return "", ""
+        for wal in (_WAL, NO_WAL):
+            with suppress(Exception):
+                [(cluster, number, user, *_)] = await own_query(driver, _IDENTITY.format(system, wal))
+                return f"{cluster}/{number}", user, wal
+    return "", "", NO_WAL
 
 
-async def transaction_id(driver: Driver, *, is_due: bool) -> str:
-    """Returns the open transaction's id and the server's start; "" if it has not written, or has failed."""
-    function = "txid_current" if is_due else "txid_current_if_assigned"
+async def transaction_id(driver: Driver, when: str, wal: str = NO_WAL) -> dict[str, str]:
+    """Returns the open transaction's ``xid`` and ``wal``, or {} if it has not written, or has failed."""
     try:
-        [(xid, started)] = await own_query(
-            driver, f"SELECT CASE WHEN NOT pg_is_in_recovery() THEN {function}()::text END, {_STARTED}"
+        [(xid, started, position)] = await own_query(
+            driver, f"SELECT CASE WHEN NOT pg_is_in_recovery() THEN ({when})::text END, {_STARTED}, {wal}"
         )
     except Exception as error:
         if "25P02" in (getattr(error, "sqlstate", ""), getattr(error, "pgcode", "")):
-            return ""
+            return {}
         raise
-    return f"{xid}@{started}" if xid else ""
+    return {"xid": f"{xid}@{started}", "wal": position or ""} if xid else {}
 
 
-async def statuses(driver: Driver, xids: list[Any]) -> dict[str, str]:
-    """Asks the server about transactions. After its own crash it may have given a doubtful id to another one."""
-    numbers, found = ",".join(str(int(xid.partition("@")[0])) for xid, _ in xids), {}
-    for _ in range(CHECKS_MAX):
-        try:
-            rows = {row[0]: row for row in await own_query(driver, _STATUSES % numbers)}
-        except Exception:
-            return {xid: "unknown" for xid, _ in xids}
-        for xid, is_doubtful in xids:
-            number, _, started = xid.partition("@")
-            is_reusable = is_doubtful and started != rows[number][2] and rows[number][1] != "aborted"
-            found[xid] = "unknown" if is_reusable else rows[number][1]
-        if not any(found[xid] == "in progress" for xid, is_doubtful in xids if is_doubtful):
-            break
-        await pause(CHECK_PAUSE_S, is_async=driver.is_async)
-    return found
+async def value_of(driver: Driver, query: str) -> str:
+    """Returns the one value of a query, or "" if it fails."""
+    with suppress(Exception):
+        return str((await own_query(driver, query))[0][0])
+    return ""
+
+
+async def reads_committed(driver: Driver) -> bool:
+    """Returns whether each statement of the open transaction sees the newest commits."""
+    return await value_of(driver, "SELECT current_setting('transaction_isolation')") == "read committed"

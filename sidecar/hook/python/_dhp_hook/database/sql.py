@@ -48,6 +48,10 @@ _PURE = frozenset(
 )
 """Postgres's words before a bracket that change nothing. After any other, the server is asked."""
 _LOCKS = re.compile(r"set_config|pg_(?:try_)?advisory_(?:lock|unlock)(?:_shared|_all)?")
+_TAKES_LOCK = re.compile(
+    r"\Alock\b|\Abegin (?:immediate|exclusive)|\bfor (?:no key |key )?(?:update|share)\b|advisory_(?:xact_)?lock"
+)
+_ENSURES = re.compile(r"insert (?:or ignore |.*\bon conflict\b.*\bdo nothing\b)")
 _VERBS = {
     "begin": BEGIN, "start": BEGIN, "commit": COMMIT, "end": COMMIT, "rollback": ROLLBACK, "abort": ROLLBACK,
     "savepoint": SAVEPOINT, "release": RELEASE, "show": READ, "lock": READ, "analyze": READ,
@@ -70,6 +74,9 @@ class Statement(NamedTuple):
         settings: the statements in it that change the connection, if it has others too.
         setting: the name of a setting that may decide whose rows later statements see, or "".
         is_local: that setting ends with the transaction.
+        locks: it takes a lock that a query would not.
+        ensures: it inserts only rows that are missing.
+        bare: the text without its comments, or "" if it has none.
     """
 
     kind: str
@@ -80,6 +87,14 @@ class Statement(NamedTuple):
     settings: tuple[str, ...] = ()
     setting: str = ""
     is_local: bool = False
+    locks: bool = False
+    ensures: bool = False
+    bare: str = ""
+
+    @property
+    def is_query(self) -> bool:
+        """Whether a run may add it to a transaction, or leave it out."""
+        return self.kind == READ and not self.locks
 
     @property
     def name(self) -> str:
@@ -104,6 +119,25 @@ def parse(text: str, is_postgres: bool) -> Statement:
 
 
 def _parse(text: str, is_postgres: bool) -> Statement:
+    found = _combined(text, is_postgres)
+    bare = _without_comments(text, is_postgres) if "--" in text or "/*" in text else ""
+    return found._replace(locks=bool(_TAKES_LOCK.search(found.shown.lower())), bare=bare)
+
+
+def _without_comments(text: str, is_postgres: bool) -> str:
+    """Returns ``Statement.bare``. A planner's hint stays, and so do comments whose end is not certain."""
+    pieces, at = [], 0
+    for token in _TOKENS[is_postgres].finditer(text):
+        if token[0].startswith(("--", "/*")) and not token[0].startswith("/*+"):
+            if "/*" in token[0][2:] or "\r" in token[0].rstrip():
+                return ""
+            pieces.append(text[at : token.start()].strip())
+            at = token.end()
+    rest = text[at:].strip()
+    return (" ".join(filter(None, pieces)) + (rest if rest == ";" else f" {rest}")).strip() if at else ""
+
+
+def _combined(text: str, is_postgres: bool) -> Statement:
     pieces = _split(text, is_postgres)
     parts = [_single(shown, is_postgres) for _, shown in pieces]
     if len(parts) <= 1:
@@ -163,7 +197,11 @@ def _single(shown: str, is_postgres: bool) -> Statement:
     is_plain = len(targets) == 1 and targets[0][0].strip(". ") in ("", "temp", "pg_temp")
     found = Statement(kind, shown, words, tuple(name for _, name in targets), targets[0][1] if is_plain else "")
     if kind != SESSION:
-        return found._replace(words=frozenset()) if verb == "pragma" else found
+        return (
+            found._replace(words=frozenset())
+            if verb == "pragma"
+            else found._replace(ensures=bool(_ENSURES.match(text)))
+        )
     if (setting := _SETTING.match(text)) and _NAMES_TENANT.fullmatch(setting[2]):
         return found._replace(setting=setting[2], is_local=bool(setting[1]))
     if "set_config" in words or verb == "attach":

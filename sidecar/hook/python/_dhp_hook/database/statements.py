@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import suppress
 from hashlib import sha256
+from itertools import count
 
 from .. import runs
 from ..drawn import fresh
+from ..patching import Refused
 from . import sql
 from .databases import Channel, Database, report
 from .drivers import ROWS_BYTES_MAX, Driver, Operation
@@ -20,41 +23,78 @@ SHOWN_MAX = 2000
 _TIME = re.compile(r"(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d\.\d{6})")
 _VALUES = json.JSONDecoder(parse_int="#{}".format, parse_float="#{}".format, parse_constant="#{}".format)
 """The sidecar's JSON has no room for every number."""
+_VERBS = frozenset(("alter", "create", "drop", "truncate"))
+_numbers = count()
+
+
+def key_of(text: str) -> str:
+    """Returns the key for an entry's text."""
+    return sha256(text.encode()).hexdigest()[:32]
+
+
+def _value_of(text: str) -> Any:
+    return _VALUES.decode(text) if len(text) <= SHOWN_MAX else key_of(text)
 
 
 class Entry:
-    """One statement of a transaction."""
+    """One statement of a transaction.
 
-    __slots__ = ("ids", "key", "operation", "result", "statement", "text")
+    Attributes:
+        operation: is kept only while the database has not been sent it.
+        text: all that tells it from others.
+        older: the same with its comments, as older hooks had it; "" if it has none.
+    """
+
+    __slots__ = ("ids", "key", "older", "operation", "result", "statement", "text")
 
     def __init__(self, statement: sql.Statement, operation: Operation | None, text: str, ids: list[str]) -> None:
         self.statement, self.operation, self.text, self.ids = statement, operation, text, ids
-        self.key, self.result = sha256(text.encode()).hexdigest()[:32], ""
+        self.key, self.result, self.older = key_of(text), "", ""
+
+    @property
+    def is_query(self) -> bool:
+        """Whether it is a plain query that has succeeded."""
+        return self.statement.is_query and self.result.startswith('{"result"')
 
 
 class Part:
     """What one run has done in a connection's open transaction. Tasks may share a connection.
 
     Attributes:
-        held: the sidecar's number of the recorded transaction that has answered every statement so far, or 0.
+        is_open: the agent has begun the transaction, and has yet to end it.
+        held: the sidecar's number of the recorded transaction that is being replayed, or 0.
+        continues: the id of that transaction if a kill has ended it, until its rows are found to be current.
+        replayed_keys: those of the recorded write that it has turned out to be.
+        is_live: it can no longer turn out to be a recorded transaction.
         is_whole: the results of all statements are kept.
         writes: one of them writes for certain.
         may_write: the server knows whether one has written.
+        only_ensures: its writes insert missing rows, and are not known to have found any.
+        runs_again: its rows depend on writes or locks that a kill would undo.
     """
 
-    __slots__ = ("after", "database", "entries", "held", "is_whole", "may_write", "run", "size", "token", "writes")
-
-    def __init__(self, run: runs.Run, database: Database) -> None:
-        self.run, self.database, self.after, self.token = run, database, run.databases.writes, ""
+    def __init__(self, run: runs.Run, database: Database, *, is_open: bool = False) -> None:
+        self.run, self.database, self.after, self.is_open = run, database, run.databases.writes, is_open
+        self.number, self._id, self.continues = next(_numbers), runs.ORIGINALS[0](8).hex(), ""
         self.entries: list[Entry] = []
-        self.held = self.size = 0
-        self.is_whole, self.writes, self.may_write = True, False, False
+        self.replayed_keys: list[str] | None = None
+        self.held = self.size = self._journalled = 0
+        self.is_whole = self.only_ensures = True
+        self.is_live = self.writes = self.may_write = self.runs_again = False
+        self._is_doubtful = runs.is_in_doubt()
+
+    @property
+    def token(self) -> str:
+        """It belongs to the run that has made its statements, whichever thread or task ends it."""
+        is_doubtful = (
+            self._is_doubtful and not self.held and (runs.current() is not self.run or runs.is_in_doubt())
+        )
+        return self.run.token + "?" * is_doubtful
 
     def request(self, operation: str, **members: Any) -> dict[str, Any]:
         """Returns a request about it."""
-        self.token = self.token or runs.token_of(self.run)
         place = {"token": self.token, "target": self.database.target, "database": self.database.identity}
-        return {"op": operation, **place, "held": self.held, "at": len(self.entries), **members}
+        return {"op": operation, **place, "held": self.held, "open": self.continues, **members}
 
     async def ask(self, driver: Driver, operation: str, **members: Any) -> dict[str, Any]:
         """Returns the sidecar's answer to such a request."""
@@ -72,19 +112,29 @@ class Part:
         if self.is_whole or (self.writes and self.size <= 16 * ROWS_BYTES_MAX) or not self.entries:
             entry.result = entry.result if self.is_whole else ""
             self.entries.append(entry)
+        if self.is_open and not self.held:
+            self._is_doubtful = self._is_doubtful or runs.is_in_doubt()
+            self.is_live |= not entry.is_query
+            self.run.databases.open[self] = None
 
-    def rows(self) -> list[list[str]] | None:
-        """Returns the key and the result of each statement, if all are kept. Its ids follow on further lines."""
+    def go_live(self) -> None:
+        """Ends its replay. If the recorded transaction was open, this one takes its place in the journal."""
+        self.held, self.is_live = 0, True
+        if self.continues:
+            self._id, self._journalled = self.continues, 0
+
+    def _rows(self, entries: list[Entry]) -> list[list[str]]:
+        """Returns the key and the result of each statement. Its ids follow the result on further lines."""
         aliases = self.run.databases.aliases
-        rows = (
+        return [
             [each.key, "\n".join((each.result, *(aliases.get(id_) or id_ for id_ in each.ids)))]
-            for each in self.entries
-        )
-        return [*rows] if self.is_whole else None
+            + ["query"] * each.is_query
+            for each in entries
+        ]
 
-    def commit_request(self, mode: str, xid: str) -> dict[str, Any]:
-        """Returns the request to commit it."""
-        entries = self.entries
+    def commit_request(self, mode: str, identifier: dict[str, str]) -> dict[str, Any]:
+        """Returns the request to commit it. ``identifier`` is from ``postgres.transaction_id``."""
+        entries, self.is_open = self.entries, False
         shown = [each.statement.shown[:SHOWN_MAX] for each in entries]
         first = next((each for each in entries if each.statement.kind != sql.READ), entries[0])
         text = "\n".join(each.text for each in entries)
@@ -92,18 +142,44 @@ class Part:
         times = (f"{day}T{time}".removesuffix(".000000") for day, time in {*_TIME.findall(text)})
         text += "".join(f"\n{each} {each}+00:00" for each in times)
         text += "".join(f"\n{id_}" for each in entries for id_ in each.ids)
+        has_older = any(each.older for each in entries)
         return self.request(
-            "commit", mode=mode, xid=xid, rows=self.rows() if mode == "live" else None, statements=shown,
-            values=[_VALUES.decode(each.text) if len(each.text) <= SHOWN_MAX else each.key for each in entries],
+            "commit", mode=mode, id=self._id, xid="", statements=shown, replayed_keys=self.replayed_keys,
+            rows=self._rows(entries) if mode == "live" and self.is_whole else None,
+            values=[_value_of(each.text) for each in entries],
+            older_values=[_value_of(each.older or each.text) for each in entries if has_older],
             tables=sorted({name for each in entries for name in each.statement.tables}),
+            verbs=sorted({verb for each in entries for verb in _VERBS & each.statement.words}),
             summary=first.statement.shown, fresh=fresh.header(self.run, "", text.encode()),
-        )  # fmt: skip
+        ) | identifier  # fmt: skip
+
+    def _piece(self, start: int) -> dict[str, Any]:
+        entries = self.entries[start:]
+        return {
+            "id": self._id, "target": self.database.target, "database": self.database.identity,
+            "after": self.after, "at": start, "rows": self._rows(entries),
+            "shown": [each.statement.shown[:SHOWN_MAX] for each in entries],
+        }  # fmt: skip
+
+    def next_piece(self) -> dict[str, Any] | None:
+        """Returns the rows of an open transaction that the journal lacks, unless they may be another run's."""
+        if not self.is_open or self.held or (self._is_doubtful and len(runs.known()) > 1):
+            return None
+        piece = self._piece(self._journalled)
+        self._journalled += len(piece["rows"])
+        if not self.is_whole:
+            with suppress(Refused):
+                report(self.run, self.database.target)
+        return piece | {"is_open": True, "runs_again": self.runs_again or not self.is_whole}
 
     def note_read(self, *, commits: bool) -> None:
         """Notes that it has ended without changing anything."""
+        self.is_open = False
+        self.run.databases.open.pop(self, None)
         if not self.is_whole:
             report(self.run, self.database.target)
-        elif not (runs.work.get().starts and runs.is_in_doubt() and len(runs.known()) > 1):
-            read = {"target": self.database.target, "database": self.database.identity, "rows": self.rows()}
-            shown = [each.statement.shown[:SHOWN_MAX] for each in self.entries]
-            self.run.databases.note_read(read | {"commits": commits, "after": self.after}, shown, self.size)
+        elif not (self.token.endswith("?") and len(runs.known()) > 1):
+            piece = self._piece(
+                0 if self.runs_again else self._journalled
+            )  # the journal has only digests of those
+            self.run.databases.note_read(self.number, piece | {"commits": commits}, self.size)

@@ -11,6 +11,7 @@ import json
 import re
 from _thread import RLock
 from contextlib import ExitStack, suppress
+from contextvars import ContextVar
 
 from .. import runs
 from ..loops import finish
@@ -30,7 +31,7 @@ from .drivers import (
     stored,
     stored_failure,
 )
-from .statements import Entry, Part
+from .statements import Entry, Part, key_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
     from typing import Any
 
 PARTS_MAX = 64
+opens_cache = ContextVar("dhp_opens_cache", default=False)
+"""A library is setting its cache up, as it does once in each process. Any run may do that or leave it out."""
 
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _ALWAYS_SENT = frozenset((sql.BEGIN, sql.SAVEPOINT, sql.RELEASE, sql.SESSION))
@@ -45,6 +48,8 @@ _LAST_IDS = frozenset(("last_insert_rowid", "changes", "total_changes", "lastval
 _OTHER_PATH = "a transaction began like a recorded one, and then went on differently"
 _emptied: dict[str, set[str]] = {}
 """By target, the tables that this process has emptied before its first run. They lack the recorded writes."""
+_restored_ms: dict[str, int] = {}
+"""By target, when this process has last overwritten a file with a backup, outside any run."""
 _aliases: dict[str, str] = {}
 """Those of all runs of this process, because a later task may remember an earlier one's id."""
 _PROCESS = runs.ORIGINALS[0](8).hex()
@@ -75,15 +80,17 @@ class Link:
         self._temporary: set[str] = set()
         self._lost: set[str] = set()  # the names of connection state that a replay has not brought back
         self._outermost = ""  # the savepoint that has begun the transaction
+        self._has_locks = False  # the open transaction has written or locked
+        self._wal = postgres.NO_WAL
         self._lock = RLock()
         self._async_lock: Any = None
 
     @classmethod
     async def to_postgres(cls, driver: Driver, host: str, port: object, name: str) -> Link:
         """Returns the link of a new connection."""
-        identity, user = await postgres.identity(driver)
+        identity, user, wal = await postgres.identity(driver)
         link = cls(postgres.target_of(host, port, name), identity)
-        link._settings["connection"] = user
+        link._settings["connection"], link._wal = user, wal
         return link
 
     def __del__(self) -> None:
@@ -124,6 +131,7 @@ class Link:
             await self._add_passed(operation)
         if kind in (sql.COMMIT, sql.ROLLBACK) or (kind == sql.RELEASE and statement.name == self._outermost):
             return await self.end(operation, operation.run, commits=kind != sql.ROLLBACK)
+        self._has_locks |= statement.locks or kind in (sql.WRITE, sql.SCRIPT) or "create" in statement.words
         if statement.setting:
             self._note_setting(statement, operation)
         if statement.makes_temporary:
@@ -131,12 +139,12 @@ class Link:
         if run is None:
             self._note_without_run(statement)
         database = None if run is None or kind in _ALWAYS_SENT else await self._open(run, operation)
-        if run is None or database is None:
+        if run is None or database is None or (opens_cache.get() and not database.is_older):
             return await self._run(operation)
         is_open = is_open or operation.begins
         kind = sql.STREAM if kind == sql.READ and not self.impure.isdisjoint(statement.words) else kind
         if kind in (sql.STREAM, sql.STREAM_IN) or (kind == sql.SCRIPT and is_open and "begin" in statement.words):
-            self.note_unrecorded(statement.shown, writes=kind != sql.STREAM, is_open=is_open)
+            self.note_unrecorded(statement.shown, statement.shown, writes=kind != sql.STREAM, is_open=is_open)
             return await self._run(operation)
         part = self._part(run, database) if is_open else Part(run, database)
         entry = self._aliased_entry(run, statement, operation)
@@ -146,6 +154,7 @@ class Link:
         if is_recorded:
             return await self._replay(part, entry, operation, is_open=is_open)
         await self._check_state(part, entry, operation)
+        await self._check_replayed_rows(part, statement, operation)
         if is_open:
             return await self._live(part, entry, operation)
         return await self._live_alone(part, entry, operation)
@@ -156,16 +165,40 @@ class Link:
         if statement.tables and statement.empties and not runs.has_served():
             _emptied.setdefault(self._target, set()).update(statement.tables)
 
-    def note_unrecorded(self, name: str, *, writes: bool, is_open: bool) -> None:
+    def note_unrecorded(self, name: str, text: str = "", *, writes: bool, is_open: bool) -> None:
         """Notes a use of the connection that cannot be recorded, such as COPY, before it happens.
 
         Its transaction is still a step if it commits, so that a re-run asks for a review and repeats nothing.
+        ``text`` names its tables, if they are known.
         """
         if writes and current_run() is None:
             sockets.before_use(self._target)
         if (run := current_run()) is not None and RunDatabases.of(run).opened.get(self._key, True):
             report(run, self._target)
             self._passed += [(run, sql.Statement(sql.STREAM_IN if writes else sql.STREAM, name))] * is_open
+            self._has_locks |= writes
+            if writes and not is_open:
+                self._note_bypass(run, name, frozenset(re.findall(r"[\w$]+", text.lower())))
+
+    def _note_bypass(self, run: runs.Run, name: str, words: frozenset[str]) -> None:
+        """Asks before a write that commits unrecorded. A re-run must not repeat it beside replayed ones."""
+        if (self._key, words) in run.databases.bypasses or not self._temporary.isdisjoint(words):
+            return
+        part = Part(run, Database(self._target, self._identity, replays=False))
+        try:
+            finish(
+                part.ask(Driver(), "bypass", words=sorted(words), summary=name, is_new=self._maker == run.token)
+            )
+        except RuntimeError:
+            if run.rerun:  # a first run must work without the sidecar
+                raise
+        else:
+            run.databases.bypasses.add((self._key, words))
+
+    def note_restored(self) -> None:
+        """Notes that a backup is about to overwrite the file. That does not set its change counter back."""
+        if runs.current() is None:
+            _restored_ms[self._target] = runs.ORIGINALS[1]() // 1_000_000
 
     def abandon(self) -> None:
         """Notes that the open transaction will end in a way that cannot be recorded."""
@@ -177,7 +210,7 @@ class Link:
         while self._passed:
             run, statement = self._passed.pop(0)
             if (database := await self._open(run, driver)) is not None:
-                if (part := self._part(run, database)).held:
+                if (part := self._part(run, database)).held or part.continues:
                     await self._catch_up(part, driver)
                 part.add(Entry(statement, None, json.dumps(statement.shown), []))
 
@@ -187,6 +220,7 @@ class Link:
 
     def _note_idle(self, statement: sql.Statement) -> None:
         self._outermost = statement.name if statement.kind == sql.SAVEPOINT and not self._is_postgres else ""
+        self._has_locks = False
         self._local_settings.clear()
         self._passed.clear()
         while self._parts:  # they have ended in a way that no patch has seen
@@ -203,16 +237,18 @@ class Link:
         else:
             names = re.findall(r"'([^']*)'", operation.text)[:1] or given[:1] if type(given) is list else ""
             key = f"{name} {names}" if "set_config" in name else name
-            (self._local_settings if is_local else self._settings)[key] = [operation.text, given]
+            (self._local_settings if is_local else self._settings)[key] = [statement.bare or operation.text, given]
 
     def _part(self, run: runs.Run, database: Database) -> Part:
         if (part := self._parts.get(run.token)) is None:
             reads = [
-                name for name, each in self._parts.items() if not (each.writes or each.may_write or each.held)
+                name
+                for name, each in self._parts.items()
+                if each.continues or not (each.writes or each.may_write or each.held)
             ]
             for name in reads[:-PARTS_MAX]:  # a program that only reads may never end its transaction
                 del self._parts[name]
-            part = self._parts[run.token] = Part(run, database)
+            part = self._parts[run.token] = Part(run, database, is_open=True)
         return part
 
     def _aliased_entry(self, run: runs.Run, statement: sql.Statement, operation: Operation) -> Entry:
@@ -226,13 +262,19 @@ class Link:
                 operation.swap(own, run.databases.aliases.setdefault(own, _aliases[own]))
             entry = self._entry(run, statement, operation)
         text = timings.as_recorded(run, entry.text) if statement.kind in (sql.WRITE, sql.MAY_WRITE) else entry.text
-        return entry if text == entry.text else Entry(statement, operation, text, entry.ids)
+        entry = entry if text == entry.text else Entry(statement, operation, text, entry.ids)
+        if statement.bare and run.rerun:
+            entry.older = self._entry(run, statement._replace(bare=""), operation).text
+        return entry
 
     def _entry(self, run: runs.Run, statement: sql.Statement, operation: Operation) -> Entry:
         """The A2A server gives a re-run's task another id, so that id does not count; see ``aliases``."""
         if statement.kind == sql.UNDO:  # drivers number their savepoints by process
-            return Entry(statement._replace(shown=Undo.text), None, '"undo"', [])
-        described = {"text": operation.text, "parameters": described_parameters(operation)}
+            return Entry(statement._replace(shown=Undo.text), operation, '"undo"', [])
+        bare = (
+            statement.bare and sql.parse(operation.text, self._is_postgres).bare
+        )  # its ids may have been swapped
+        described = {"text": bare or operation.text, "parameters": described_parameters(operation)}
         described["settings"] = {**self._settings, **self._local_settings}
         if not statement.words.isdisjoint(_emptied.get(self._target, ())):
             described["emptied_by"] = _PROCESS
@@ -250,12 +292,15 @@ class Link:
         if self._is_postgres and not self._identity:
             report(run, self._target)
             return opened.setdefault(self._key, None)
-        answer = await part.ask(driver, "open", is_new=self._maker == run.token)
+        answer = await part.ask(
+            driver, "open", is_new=self._maker == run.token, restored_ms=_restored_ms.get(self._target)
+        )
         if "passes" in answer:
             return opened.setdefault(self._key, None)
-        database.identity = answer["database"]
-        if answer.get("xids"):
-            answer = await part.ask(driver, "checked", statuses=await postgres.statuses(driver, answer["xids"]))
+        database.identity, database.is_older = answer["database"], answer.get("is_older", False)
+        while "query" in answer:
+            found = await postgres.value_of(driver, answer["query"])
+            answer = await part.ask(driver, "checked", found=found, facts=answer["facts"])
         database.replays = answer.get("replays", False)
         if self._maker:  # the run's later connections are to this file too
             opened[self._target, ""] = database
@@ -266,11 +311,17 @@ class Link:
     async def _live(self, part: Part, entry: Entry, operation: Operation) -> Any:
         """Runs a statement, and adds it to its transaction. One that is interrupted has no result."""
         entry.operation, self._lost = None, self._lost - _LAST_IDS if entry.statement.tables else self._lost
+        statement, changes = entry.statement, operation.changes()
         try:
             value, failure = await attempt(operation.run)
+            if part.is_open and statement.kind == sql.MAY_WRITE and not (failure or self._has_locks):
+                self._has_locks = bool(await postgres.transaction_id(operation, postgres.IF_ASSIGNED))
         except BaseException:
+            part.only_ensures = False
             part.add(entry)
             raise
+        part.only_ensures &= statement.is_query or (statement.ensures and operation.changes() == changes)
+        part.runs_again |= self._has_locks or failure is not None or statement.kind == sql.UNDO
         if failure is None:
             entry.result = outcome_of(operation, value) if part.is_whole else ""
             part.add(entry)
@@ -314,7 +365,7 @@ class Link:
 
     async def _script(self, part: Part, entry: Entry, operation: Operation) -> Any:
         with Channel.take(is_async=operation.is_async) as channel:
-            if "go" not in (answer := await _ask_to_commit(channel, part.commit_request("direct", ""))):
+            if "go" not in (answer := await _ask_to_commit(channel, part.commit_request("direct", {}))):
                 await self._bring_back(part, entry, operation)
                 outcome = json.loads(answer["outcome"] or "{}")
                 failure = failure_in(operation, outcome)
@@ -322,11 +373,18 @@ class Link:
             else:
                 value, failure = await attempt(lambda: self._run(operation))
                 outcome = stored_failure(operation, failure) if failure else outcome_of(operation, value)
+                await self._count_commit(operation)
                 await _report_outcome(channel, outcome, failure)
         part.run.databases.writes += 1
         if failure is not None:
             raise failure
         return value
+
+    async def _count_commit(self, driver: Driver) -> None:
+        """A write to a temporary table or an attached file must not wait for the main file's lock."""
+        if not (self._temporary or self._settings):
+            with runs.inside_store():
+                await driver.count_commit()
 
     async def _check_state(self, part: Part, entry: Entry, operation: Operation) -> None:
         """Asks for a review before a live statement that needs what a replay has not brought back."""
@@ -355,30 +413,51 @@ class Link:
         """Gives an entry its recorded result, if it has one."""
         statement = entry.statement
         answer = await part.ask(
-            operation, "next", key=entry.key, is_live=bool(part.entries) and not part.held,
+            operation, "next", key=entry.key, older_key=entry.older and key_of(entry.older),
             words=[] if statement.tables else sorted(statement.words), writes=part.run.databases.writes,
-            summary=statement.shown,
+            is_live=part.is_live, is_inside=part.is_open, is_query=statement.is_query,
+            ensures=sorted(statement.words) if statement.ensures else [], summary=statement.shown,
         )  # fmt: skip
+        if "aside" in answer:
+            return False
         if "result" in answer:
-            part.held, (entry.result, *ids) = answer["held"], answer["result"].split("\n")
+            part.held, part.continues = answer["held"], answer.get("open", "")
+            entry.result, *ids = answer["result"].split("\n")
             for own, alias in zip(entry.ids, ids):
                 part.run.databases.aliases[own] = _aliases[own] = alias
             return True
         part.database.replays = answer.get("replays", False)
-        if part.held:
+        part.only_ensures &= not answer.get("sees_later_writes")
+        if part.held and part.continues:
+            part.go_live()
+        elif part.held:
             await self._catch_up(part, operation)
         return False
 
+    async def _check_replayed_rows(self, part: Part, statement: sql.Statement, driver: Driver) -> None:
+        """Precedes a live statement. Only a query that sees the newest commits anyway may follow stale rows."""
+        if part.held or not part.continues:
+            return
+        if not (statement.is_query and self._is_postgres and await postgres.reads_committed(driver)):
+            await self._catch_up(part, driver)
+
     async def _catch_up(self, part: Part, driver: Driver) -> None:
         """Goes on live in a transaction that began as a replay, if its reads still give the same rows."""
-        part.held = 0
+        if part.held:
+            part.go_live()
         for entry in part.entries:
-            result, is_query = None, entry.statement.kind == sql.READ and entry.result.startswith('{"result"')
-            if entry.operation is not None and is_query:
+            if entry.operation is None:
+                continue
+            result, is_read = None, entry.statement.kind == sql.READ or part.continues
+            if is_read and entry.result.startswith('{"result"'):
                 with suppress(Exception), runs.inside_store():
                     result = json.dumps({"result": await entry.operation.run_aside()})
             if result != entry.result:
+                if part.continues:
+                    await part.ask(driver, "stale", summary=entry.statement.shown)
                 await self._give_up(part, driver, _OTHER_PATH)
+            entry.operation = None
+        part.continues = ""
 
     async def _give_up(self, part: Part, driver: Driver, reason: str) -> None:
         await part.ask(driver, "hold", reason=reason, summary=part.entries[-1].statement.shown, cannot_go_on=True)
@@ -444,7 +523,7 @@ class Link:
         try:
             await self._add_passed(driver)
             parts, self._parts = [*self._parts.values()], {}
-            writers, xid = await self._writers(driver, parts, commits=commits) if parts else ([], "")
+            writers, xid = await self._writers(driver, parts, commits=commits) if parts else ([], {})
         except Exception:
             self._parts = {}
             if commits:
@@ -461,27 +540,33 @@ class Link:
                 self._parts = {each.run.token: each for each in writers if not each.held}
             raise
 
-    async def _writers(self, driver: Driver, parts: list[Part], *, commits: bool) -> tuple[list[Part], str]:
+    async def _writers(
+        self, driver: Driver, parts: list[Part], *, commits: bool
+    ) -> tuple[list[Part], dict[str, str]]:
         """Notes the parts that have only read. Returns the others, and the server's id of the transaction."""
         live = [each for each in parts if not each.held and commits and (each.writes or each.may_write)]
-        xid = (
-            await postgres.transaction_id(driver, is_due=any(each.writes for each in live))
-            if live and self._is_postgres
-            else ""
-        )
-        writers = [each for each in live if xid or not self._is_postgres]
+        only_ensure, xid = all(each.only_ensures and each.is_whole for each in live), {}
+        if live and self._is_postgres:
+            when = postgres.ALWAYS if any(each.writes for each in live) else postgres.IF_ASSIGNED
+            xid = await postgres.transaction_id(driver, postgres.IF_CHANGED if only_ensure else when, self._wal)
+        writers = live if xid or not (self._is_postgres or only_ensure) else []
+        if writers:
+            await self._count_commit(driver)
         for part in parts:
             if part.held:
-                found = (await part.ask(driver, "end", commits=commits))["is"]
+                answer, part.is_open = await part.ask(driver, "end", commits=commits), False
+                found, part.replayed_keys = answer.get("is"), answer.get("keys")
                 writers += [part] if found == "write" else []
-                if found is None and commits and (part.writes or part.may_write):
+                if found is None and commits and not part.continues and (part.writes or part.may_write):
                     await self._give_up(part, driver, _OTHER_PATH)
             elif part not in writers and part.entries:
                 part.note_read(commits=commits)
                 part.run.databases.flush(only_if_full=True)
         return writers, xid
 
-    async def _commit(self, driver: Driver, act: Callable[[], Awaitable[Any]], parts: list[Part], xid: str) -> Any:
+    async def _commit(
+        self, driver: Driver, act: Callable[[], Awaitable[Any]], parts: list[Part], xid: dict[str, str]
+    ) -> Any:
         """Commits after the intent of each live part is durable, and returns after their outcomes are."""
         failure: BaseException | None = None
         with ExitStack() as stack:
@@ -489,8 +574,8 @@ class Link:
             try:
                 for part in parts:
                     channel = stack.enter_context(Channel.take(is_async=driver.is_async))
-                    request = part.commit_request("replayed" if part.held else "live", "" if part.held else xid)
-                    request["sharers"] = [each.token or each.run.token for each in parts]
+                    request = part.commit_request("replayed" if part.held else "live", {} if part.held else xid)
+                    request["sharers"] = [each.token for each in parts]
                     if "go" in (answer := await _ask_to_commit(channel, request)):
                         going.append(channel)
                     else:

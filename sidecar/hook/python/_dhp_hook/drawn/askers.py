@@ -23,6 +23,8 @@ _ID_MAKERS = (
     "uuid_extensions.", "uuid_utils.",
 )  # fmt: skip
 """So do these, and their entropy becomes an id and not a key."""
+_DEFAULT_CALLERS = ("django.db.models.", "peewee.", "sqlalchemy.sql.schema.", "tortoise.models.")
+"""They call the functions that the agent has given as the defaults of its columns."""
 _LAUNCHERS = frozenset(
     (
         "a2a", "coverage", "daphne", "debugpy", "django", "fastapi", "fastapi_cli", "flask", "google",
@@ -44,6 +46,13 @@ def of(frame: "Any") -> "tuple[Any, str, bool]":
             return frame, origin, is_id
         frame, is_id = frame.f_back, is_id or origin is _ID_MAKER
     return None, PYTHON, is_id
+
+
+def of_value(frame: "Any") -> "tuple[Any, str, bool]":
+    """Like ``of``, for a draw that may not be recognizable in a call. A column's default is the agent's own."""
+    frame, origin, is_id = of(frame)
+    is_default = origin is LIBRARY and f"{frame.f_globals.get('__name__')}.".startswith(_DEFAULT_CALLERS)
+    return frame, AGENT if is_default else origin, is_id
 
 
 def _origin_of(frame: "Any") -> str:

@@ -25,7 +25,10 @@ STREAM_DRAWS = 4096
 HEADER_BYTES_MAX = 6000
 """A longer report is sent by itself."""
 TRIES_MAX = 3
+LIBRARY_SEED = "order"
 IDS_KEPT = 16
+UNSENT_IDS_MAX = 256
+"""How many of the libraries' newest ids a call is searched for."""
 LEFT_CALLS, LEFT_MAX = 8, 48
 """How many of a run's calls are searched for the previous turn's draws, and how many of those are reported."""
 
@@ -39,6 +42,7 @@ class Draws:
         clocks, values: the draws that the sidecar has not confirmed, by key. Every call repeats them, because a
             parallel call may overtake the one that carried them first.
         ids: the keys of the ids among them and of the newest others, by their text.
+        unsent_ids: the keys of the libraries' new ids that no call has had yet, by their text.
         secrets: see ``occurrences.Secret``.
         sources: the libraries' draws behind a reading, a rendering or an id; see ``clocks.handle``.
     """
@@ -49,6 +53,7 @@ class Draws:
         self.clocks: dict[str, Any] = {}
         self.values: dict[str, Any] = {}
         self.ids: dict[str, str] = {}
+        self.unsent_ids: dict[str, str] = {}
         self.secrets: list[Any] = []
         self.sources: dict[object, tuple[Draw, ...]] = {}
         self._earlier: dict[str, Any] | None = None
@@ -87,7 +92,7 @@ class Draws:
 
         A reading has a second part, by its site alone. Any other value must not pass to another caller.
         """
-        if runs.IS_COMMAND:  # a test suite draws much, and sends nothing
+        if runs.IS_COMMAND or kind == LIBRARY_SEED:  # a test suite draws much, and a library's variables may vary
             return self.line_key(frame, kind)
         return " ".join(map(self.counted, lazy.ids.places(frame, kind)[: 1 + is_clock]))
 
@@ -155,12 +160,13 @@ class Draws:
         with self._lock:
             (self.clocks if is_clock else self.values)[key], self._tries = value, 0
 
-    def generator(self, frame: "Any", make: "Callable[[int], Any]") -> "Any":
+    def generator(self, frame: "Any", make: "Callable[[int], Any]", *, is_own: bool = True) -> "Any":
         """Returns the generator for one pseudo-random draw. Its seed is the drawn value."""
         stream = self._streams.setdefault((id(frame.f_code), frame.f_lasti), [-1, None, frame.f_code])
         stream[0] += 1
         if stream[0] < REPEATS_MAX or (stream[0] - REPEATS_MAX) % STREAM_DRAWS == 0:
-            generator = stream[1] = make(int(self.own(frame, "seed", _urandom(16).hex()), 16))
+            seed = self.own(frame, "seed" if is_own else LIBRARY_SEED, _urandom(16).hex())
+            generator = stream[1] = make(int(seed, 16))
             return generator
         return stream[1]
 
@@ -191,6 +197,9 @@ class Draws:
 
         self._may_have_left = True
         self._repeats.clear()
+        for each in [each for each in [*self.unsent_ids][-UNSENT_IDS_MAX:] if each in text]:
+            if key := self.unsent_ids.pop(each, ""):
+                self.note(key, each)
         self._reported = {*self.ids.copy().values()}
         occurrences = lazy.occurrences if self.secrets or (varying and self.sources) else None
         secrets, texts = occurrences.secrets_in(self.secrets, text, headers, body) if occurrences else ({}, [])
@@ -248,7 +257,7 @@ class Draws:
 
 def drawn_id(run: runs.Run, frame: "Any", kind: str, new: str) -> str:
     """Returns the id that a generator gives to the code in a frame."""
-    frame, origin, _ = askers.of(frame)
+    frame, origin, _ = askers.of_value(frame)
     draws = run.draws()
     if draws is None or origin not in (askers.AGENT, askers.LIBRARY):
         return new
@@ -256,6 +265,8 @@ def drawn_id(run: runs.Run, frame: "Any", kind: str, new: str) -> str:
         return str(draws.own_id(frame, kind, new))
     draw = draws.of_library(frame, kind, new)
     run.remember(draws.sources, draw[1], (draw,))
+    if draw[1] == new:
+        run.remember(draws.unsent_ids, new, draw[0])
     return str(draw[1])
 
 
@@ -268,7 +279,7 @@ def drawn_secret(run: runs.Run, frame: "Any", kind: str, draw: "Callable[[Any], 
         kind: the source and the size of the draw.
         draw: is given an earlier run's entropy, or None. Returns the result, and the entropy that it has used.
     """
-    frame, origin, is_id = askers.of(frame)
+    frame, origin, is_id = askers.of_value(frame)
     if origin is not askers.AGENT or (draws := run.draws()) is None or draws.is_repeated(frame):
         return []
     key = draws.own_key(frame, kind)

@@ -224,7 +224,7 @@ def replayed(run: runs.Run, new: str) -> str:
         for text in (new, new.replace("-", "")):
             run.remember(run.texts, text, "")
         return new
-    asker, origin, _ = askers.of(frame)
+    asker, origin, _ = askers.of_value(frame)
     draws: Any = None if origin is askers.HOOK else run.draws()
     is_own = draws is not None and origin is askers.AGENT
     if runs.IS_COMMAND and not run.rerun and frame is not None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import copyreg
 import json
 import math
+import sys
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from enum import Enum
@@ -123,6 +124,8 @@ class _Writer:
             raise Unsupported("it has too many objects")
         if self._state_of and (state := self._state_of(value)) is not None:
             return {TAG: "object", "class": self._name(kind), "of": [], "state": self.write(state)}
+        if (array := array_parts(value)) is not None:
+            return {TAG: "array", "of": self.write(array)}
         # The finalizer of a copy could release what the original still uses.
         if kind is object or (hasattr(kind, "__del__") and not self._describes):
             raise Unsupported(f"a {kind.__name__} is not data")
@@ -135,6 +138,29 @@ class _Writer:
         parts = {"of": [*arguments], "state": state, "items": items and [*items], "pairs": pairs and dict(pairs)}
         members = {name: self.write(each) for name, each in parts.items() if each is not None}
         return {TAG: "object", "class": self._name(kind), **members}
+
+
+def array_parts(value: Any) -> list[Any] | None:
+    """Returns the kind, the type of the items, the shape and the bytes of an array or a NumPy scalar, or None."""
+    kind, numpy = type(value), sys.modules.get("numpy")
+    if kind is memoryview:
+        return ["memoryview", value.format, [*value.shape], value.tobytes()]
+    if (kind.__module__, kind.__name__) == ("array", "array"):
+        return ["array", value.typecode, [], value.tobytes()]
+    is_numpy = numpy and kind.__module__ == "numpy" and (kind is numpy.ndarray or isinstance(value, numpy.generic))
+    if is_numpy and value.dtype.kind in "biufcmM":
+        return [kind.__name__, value.dtype.str, [*value.shape], value.tobytes()]
+    return None
+
+
+def _array(parts: list[Any]) -> Any:
+    kind, items, shape, data = parts
+    if kind == "memoryview":
+        return memoryview(data).cast(items, shape)
+    if kind == "array":
+        return import_module("array").array(items, data)
+    array = import_module("numpy").frombuffer(data, items).reshape(shape).copy()
+    return array if kind == "ndarray" else array[()]
 
 
 def _parts(value: Any) -> tuple[Any, ...]:
@@ -237,4 +263,5 @@ _READERS: dict[str, Any] = {
     "frozenset": frozenset,
     "dict": dict,
     "class": _class,
+    "array": _array,
 }

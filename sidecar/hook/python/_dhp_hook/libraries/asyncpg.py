@@ -161,7 +161,8 @@ async def _unrecorded(original: Function, owner: Any, /, *args: Any, **kwargs: A
         writes = name.startswith("copy") and "_to_" in name
         writes |= hasattr(owner, "_query") and sql.parse(owner._query, True).kind == sql.WRITE
         is_open = _Driver(connection).in_transaction()
-        link.note_unrecorded("COPY" if "copy" in name else "CURSOR", writes=writes, is_open=is_open)
+        table = str(args[0]) if args and "copy" in name else ""
+        link.note_unrecorded("COPY" if "copy" in name else "CURSOR", table, writes=writes, is_open=is_open)
     return await original(owner, *args, **kwargs)
 
 

@@ -88,7 +88,7 @@ class _Operation(_Driver, drivers.Operation):
                 return (
                     given
                     if type(given) in (tuple, list) and not self._is_many and _is_data(given)
-                    else values.described(given)
+                    else values.described(given, _refuse_array)
                 )
             except values.Unsupported:
                 pass
@@ -125,6 +125,12 @@ class _Operation(_Driver, drivers.Operation):
         if hasattr(cursor, "_statusmessage"):
             cursor._statusmessage = tag and tag.encode()
         return None if self._is_many else cursor
+
+
+def _refuse_array(value: Any) -> None:
+    """An array is described by the bytes that the driver sends for it."""
+    if values.array_parts(value) is not None:
+        raise values.Unsupported("it is an array")
 
 
 def _is_data(given: Any) -> bool:
@@ -164,6 +170,10 @@ async def _execute(original: Function, cursor: Any, query: Any, *args: Any, **op
             operation = _Operation(cursor, original, query, args[0], options)
         except Exception:  # noqa: S110 - the driver refuses it too
             pass
+    if cursor._conn._pipeline and drivers.current_run() and (bypassed := vars(cursor._conn).get("_dhp")):
+        statement = sql.parse(_Operation(cursor, original, query, None, options).text, True)
+        writes = statement.kind in (sql.WRITE, sql.SCRIPT)
+        bypassed.note_unrecorded(statement.shown, " ".join(statement.tables), writes=writes, is_open=False)
     if operation is None:
         return await driver.settled(original(cursor, query, *args, **options))
     return await _call(cursor._conn, link, link.execute(operation))
@@ -199,7 +209,9 @@ def _unrecorded(original: Function, cursor: Any, /, *args: Any, **kwargs: Any) -
             not cursor._conn.autocommit or _Driver(cursor._conn).in_transaction(),
         )
         writes = "stdin" in text.lower() or sql.parse(text, True).kind == sql.WRITE
-        link.note_unrecorded("COPY" if original.__name__ == "copy" else "CURSOR", writes=writes, is_open=is_open)
+        link.note_unrecorded(
+            "COPY" if original.__name__ == "copy" else "CURSOR", text, writes=writes, is_open=is_open
+        )
     return original(cursor, *args, **kwargs)
 
 

@@ -118,8 +118,9 @@ def _unrecorded(name: str) -> Function:
         if (link := getattr(self.connection, "_dhp", None)) is not None:
             driver, is_out = _Driver(self.connection), name == "copy_to" or "stdout" in str(args[:1]).lower()
             writes = not (is_out or name == "execute")
+            text = " ".join(each for each in (*args, *kwargs.values()) if type(each) is str and "copy" in name)
             link.note_unrecorded(
-                name.upper(), writes=writes, is_open=driver.is_implicit or driver.in_transaction()
+                name.upper(), text, writes=writes, is_open=driver.is_implicit or driver.in_transaction()
             )
         return getattr(_Cursor, name)(self, *args, **kwargs)
 

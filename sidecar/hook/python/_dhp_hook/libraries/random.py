@@ -20,6 +20,8 @@ _SECRET_METHODS = (
     "_randbelow", "choice", "choices", "getrandbits", "randbytes", "randint", "random", "randrange", "sample",
     "uniform",
 )  # fmt: skip
+_SELECTING = ("choice", "choices", "sample", "shuffle")
+"""These are replayed for libraries too. They order or select data, so no call shows their draws."""
 _work, _getframe = runs.work.get, sys._getframe
 _harmless = Harmless("a random value cannot be replayed")
 
@@ -38,14 +40,12 @@ def patch(module: "Any") -> None:
             for name in names if "_dhp_is_active" in vars(generator) else ():
                 vars(generator).pop(name, None)
             vars(generator).pop("_dhp_is_active", [True])[0] = False
-        elif type(generator) is kind and "_dhp_is_active" not in vars(generator) and is_called_by_agent():
-            is_active = generator._dhp_is_active = [True]
-            vars(generator).update(
-                {each: _stand_in(kind, getattr(generator, each), each, is_active) for each in names}
-            )
-
-    def is_called_by_agent() -> bool:
-        return askers.of(caller())[1] is askers.AGENT
+        elif type(generator) is kind and "_dhp_is_active" not in vars(generator):
+            covered = {askers.AGENT: names, askers.LIBRARY: _SELECTING}.get(askers.of(caller())[1], ())
+            is_active = [True]
+            for name in covered:
+                generator._dhp_is_active = is_active
+                setattr(generator, name, _stand_in(kind, getattr(generator, name), name, is_active))
 
     @wrap(kind, "seed")
     def seed(original: "Function", generator: "Any", /, *args: "Any", **kwargs: "Any") -> None:
@@ -75,9 +75,16 @@ def _stand_in(kind: type, original: "Function", name: str, is_active: "list[bool
         function = original
         if is_active[0] and (run := _work().run) is not None:
             try:
-                frame, origin, _ = askers.of(_getframe().f_back)
-                if origin is askers.AGENT and (draws := run.draws()) is not None:
-                    function = getattr(draws.generator(frame, kind), name)
+                frame, origin, _ = askers.of_value(_getframe().f_back)
+                is_own = origin is askers.AGENT
+                # A choice among characters makes a name or a nonce, which must be new.
+                selects = (
+                    origin is askers.LIBRARY
+                    and name in _SELECTING
+                    and not (args and isinstance(args[0], (str, bytes)))
+                )
+                if (is_own or selects) and (draws := run.draws()) is not None:
+                    function = getattr(draws.generator(frame, kind, is_own=is_own), name)
             except Exception:  # noqa: S110 - the draw is new, which at worst costs a review
                 pass
         try:

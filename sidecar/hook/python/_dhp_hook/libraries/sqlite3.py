@@ -44,6 +44,26 @@ class _Driver(drivers.Driver):
         finally:
             self.connection._dhp_is_own = False
 
+    def changes(self) -> int:
+        with suppress(_native.ProgrammingError):
+            return int(self.connection.total_changes)
+        return 0
+
+    async def count_commit(self) -> None:
+        """With a write-ahead log, only a write to the first page does. So a value there is stored again."""
+        is_script = not self.in_transaction()
+        with suppress(Exception):
+            if (await self.query("PRAGMA main.journal_mode"))[0][0] not in ("wal", b"wal"):
+                return
+            if is_script:
+                await self.query("BEGIN IMMEDIATE")
+            [(version,)] = await self.query("PRAGMA main.user_version")
+            await self.query(f"PRAGMA main.user_version = {version:d}")
+            if is_script:
+                await self.query("COMMIT")
+        if is_script and self.in_transaction():
+            await self.roll_back()
+
 
 class _Result:
     """A statement's outcome, which the cursor gives in place of its own.
@@ -279,6 +299,8 @@ class Connection(_Connection):  # type: ignore[misc, valid-type]
 
     def backup(self, target: Any, **kwargs: Any) -> None:
         _note_unrecorded(target, "BACKUP")
+        if (link := getattr(target, "_dhp", None)) is not None:
+            link.note_restored()
         _Connection.backup(self, target, **kwargs)
 
     if hasattr(_Connection, "blobopen"):

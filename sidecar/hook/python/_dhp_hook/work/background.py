@@ -37,6 +37,8 @@ _FRAMEWORKS = tuple(
     )
 )  # fmt: skip
 """Their threads and tasks serve one run, or take their work from queues that the hook sees."""
+_CLIENTS = ("asyncpg", "psycopg", "sqlalchemy", "sqlmodel", "tortoise")
+"""A task that begins in one of these makes one call for its starter, such as a shielded commit."""
 _WAITING = {"gather", "wait", "wait_for", "as_completed", "to_thread", "map", "sleep"}
 """Functions of the standard library that wait for what they start."""
 _CALLBACKS = {("asyncio.events", "_run"), ("asyncio.tasks", "callback")}
@@ -80,6 +82,7 @@ class Start:
         frames = [each for each in self.frames() if not _is_plumbing(each)]
         # The loops of a library that it merely calls, such as an HTTP client's retries, do not count.
         root = frames and _module(frames[0]).partition(".")[0]
+        root = "" if root in _CLIENTS else root
         own = [each for each in frames if not _is_library(each) or _module(each).partition(".")[0] == root]
         return not frames or any(each.f_lineno in _lines_in_loops(each.f_code) for each in own)
 

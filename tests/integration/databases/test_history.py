@@ -1,0 +1,208 @@
+"""Open transactions, lost writes and cold caches, as one table of programs for both hooks."""
+
+import json
+import re
+import shutil
+from textwrap import dedent
+
+import pytest
+
+from tests.frameworks.environments import node_modules
+from tests.integration.databases.conftest import Database
+from tests.integration.databases.test_node import HEAD, LOCAL
+from tests.integration.local.conftest import Local
+from tests.integration.support.origin import Handler, origin
+from tests.matrix import matrix
+
+PYTHON = """
+    db, PID = connect(autocommit=True), os.getpid()
+    def one(text):
+        cursor = db.execute(text)
+        return (cursor.fetchone() or [None])[0] if cursor.description else None
+    def order(item): return one(f"INSERT INTO orders (item) VALUES ('{item}') RETURNING id")
+    def balance(): return one("SELECT balance FROM accounts WHERE name = 'ann'")
+    def pay(value): post(URL + "/pay", value)
+    def ask(value): post(URL + "/v1/chat/completions", {"messages": [value]})
+    def cold(text): return IS_RESTARTED and one(text)
+    def warm(text): return IS_RESTARTED or one(text)
+"""
+NODE = """
+    let a, b, result; const [PID, str] = [process.pid, String];
+    db.on('error', () => {});
+    const headers = { 'content-type': 'application/json' };
+    const post = async (path, body) =>
+        (await fetch(URL + path, { method: 'POST', headers, body: JSON.stringify(body) })).text();
+    const pay = async (value) => await post('/pay', value);
+    const ask = async (value) => await post('/v1/chat/completions', { messages: [value] });
+    const [cold, warm] = [(text) => IS_RESTARTED && one(text), (text) => IS_RESTARTED || one(text)];
+"""
+SPEND = """one("UPDATE accounts SET balance = " + str(a - 10) + " WHERE name = 'ann'")"""
+COPY = """one("COPY orders (amount) FROM PROGRAM 'seq 2'")"""
+both = pytest.mark.parametrize("hook", ["python", "node"])
+python_in_ci = pytest.mark.parametrize("hook", matrix(["python", "node"], ci=["python"]))
+none_in_ci = pytest.mark.parametrize("hook", matrix(["python", "node"], ci=[]))
+
+
+class Api(Handler):
+    def answer(self):
+        self.respond(b"{}", content_type="application/json")
+
+
+@pytest.fixture
+def api():
+    with origin(Api) as found:
+        found.bodies = lambda: [json.loads(each[3]) for each in found.seen]
+        yield found
+
+
+@pytest.fixture
+async def run(tasks, api, hook):
+    """Starts an agent, and returns a function that sends it a program that is both Python and JavaScript."""
+    if hook == "python":
+        await tasks.start()
+        return lambda database, code: tasks.run(database, f"URL = {api.url!r}", PYTHON, code)
+    directory = tasks.stage.directory
+    (directory / "node_modules").symlink_to(node_modules(LOCAL / "node_drivers"))
+    await Local.start(tasks, ["node", shutil.copy(LOCAL / "agent.cjs", directory)])
+
+    def send(database, code):
+        code = re.sub(r"\b(one|order|balance|pay|ask|cold|warm|hold)\(", r"await \1(", dedent(code))
+        return tasks.send(
+            f"const ADDRESS = {database.address!r}, URL = {api.url!r};", HEAD, NODE, code, "return result"
+        )
+
+    return send
+
+
+async def kill_after(tasks, seen, database, change):
+    await tasks.holding(seen)
+    database.query(change)
+    tasks.kill()
+
+
+@both
+async def test_a_transaction_that_only_reads_and_never_ends_is_replayed(tasks, server, api, run):
+    seen = run(server, """
+        one("BEGIN"); a = balance(); one("SELECT initcap('a')"); ask(a); hold()
+        result = [a, balance()]
+    """)  # fmt: skip
+    await kill_after(tasks, seen, server, "UPDATE accounts SET balance = 7")
+    assert (json.loads(await tasks.result(seen)), len(api.seen)) == ([100, 7], 1)
+
+
+@none_in_ci
+@pytest.mark.parametrize(
+    "first", ["BEGIN ISOLATION LEVEL REPEATABLE READ", "BEGIN'); one('SELECT pg_advisory_xact_lock(1)"]
+)
+async def test_a_snapshot_or_a_lock_never_covers_rows_of_two_ages(tasks, server, run, first):
+    seen = run(server, f"one('{first}'); a = balance(); ask(a); hold(); result = [a, balance()]")
+    await kill_after(tasks, seen, server, "UPDATE accounts SET balance = 7")
+    assert json.loads(await tasks.result(seen)) == [7, 7]
+
+
+@both
+@pytest.mark.parametrize(("now", "paid_calls"), matrix([(50, 2), (100, 1)], ci=[(50, 2)]))
+async def test_a_write_never_follows_stale_rows(tasks, server, api, run, now, paid_calls):
+    seen = run(server, f"one('BEGIN'); a = balance(); ask(a); hold(); {SPEND}; one('COMMIT'); result = a")
+    await kill_after(tasks, seen, server, f"UPDATE accounts SET balance = {now}")
+    assert (await tasks.result(seen), server.rows[1][0], len(api.seen)) == (
+        str(now),
+        ("ann", now - 10),
+        paid_calls,
+    )
+
+
+@none_in_ci
+async def test_a_rolled_back_write_runs_again_and_a_review_names_another_serial_id(tasks, server, api, run):
+    by_amount = run(server, "one('BEGIN'); order('tea'); pay(balance()); hold(); one('COMMIT')")
+    await tasks.holding(by_amount)
+    by_id = run(server, "one('BEGIN'); pay(order('cake')); hold(); one('COMMIT')")
+    await tasks.kill_agent(by_amount, by_id)
+
+    assert await tasks.result(by_amount) == "None"
+    await tasks.review(by_id)
+    assert "another serial id" in " ".join((await tasks.command("review", "show", by_id.task_id)).split())
+    assert (server.items, api.bodies()) == (["tea"], [100, 2])
+
+
+@both
+async def test_a_rerun_may_differ_in_comments_queries_and_inserts_that_change_nothing(tasks, server, run):
+    ensure = "INSERT INTO accounts VALUES ('{}', 0) ON CONFLICT DO NOTHING".format
+    seen = run(server, f"""
+        warm("{ensure("ann")}"); cold("{ensure("bob")}")
+        one("BEGIN"); warm("SELECT 1"); cold("SELECT 2"); a = order("tea")
+        warm("SELECT 3"); cold("SELECT * FROM accounts")
+        b = one("INSERT INTO orders (item) VALUES ('cake') RETURNING id /*traceparent='" + str(PID) + "'*/")
+        warm("SELECT 4"); one("COMMIT"); hold(); result = [a, b]
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (json.loads(await tasks.result(seen)), server.items) == ([1, 2], ["tea", "cake"])
+
+
+@none_in_ci
+@pytest.mark.parametrize("code", [
+    "one('BEGIN'); balance(); cold('SELECT * FROM orders'); order('tea'); one('COMMIT')",
+    "one('BEGIN'); order('tea'); warm('DELETE FROM accounts'); one('COMMIT')",
+    """cold("INSERT INTO orders (item) VALUES ('tea') ON CONFLICT DO NOTHING"); order('tea')""",
+], ids=["sees its write", "leaves a write out", "finds its row"])  # fmt: skip
+async def test_other_differences_need_a_review(tasks, server, run, code):
+    await tasks.kill_agent(seen := run(server, f"{code}; hold()"))
+    assert ((await tasks.review(seen))["reason"], server.items) == ("diverged", ["tea"])
+
+
+@python_in_ci
+async def test_a_copy_does_not_run_again_after_a_replayed_truncate(tasks, server, run):
+    await tasks.kill_agent(seen := run(server, f"one('TRUNCATE orders'); {COPY}; hold()"))
+    effect = await tasks.review(seen)
+    assert ("TRUNCATE orders" in effect["use"], len(server.items)) == (True, 2)
+    server.query("TRUNCATE orders")
+    await tasks.resolve(seen, "--not-done", effect["step"])
+    assert (await tasks.result(seen), len(server.items)) == ("None", 2)
+
+
+@none_in_ci
+async def test_a_copy_that_the_lost_run_has_not_reached_needs_no_review(tasks, server, run):
+    await tasks.kill_agent(seen := run(server, f"one('TRUNCATE orders'); hold(); {COPY}"))
+    assert (await tasks.result(seen), len(server.items)) == ("None", 2)
+
+
+@none_in_ci
+async def test_a_table_that_was_made_again_has_lost_the_write(tasks, server, run):
+    seen = run(server, "order('tea'); hold()")
+    await kill_after(tasks, seen, server, "DROP TABLE orders; CREATE TABLE orders (id serial, item text)")
+    assert ("is missing" in (await tasks.review(seen))["use"], server.items) == (True, [])
+
+
+@none_in_ci
+async def test_a_row_that_a_worker_has_consumed_is_no_lost_write(tasks, server, run):
+    seen = run(server, "result = order('tea'); hold()")
+    await kill_after(tasks, seen, server, "TRUNCATE orders; ALTER TABLE orders ALTER amount TYPE bigint")
+    assert (await tasks.result(seen), server.items) == ("1", [])
+
+
+@pytest.mark.parametrize(
+    ("hook", "then"), matrix([("python", ""), ("node", ""), ("python", "restart")], ci=[("python", "")])
+)
+async def test_a_failover_needs_a_review_only_for_the_commit_that_it_has_lost(tasks, postgres_server, run, then):
+    database = Database(postgres_server.create_database())
+    if not then:  # an ordinary user cannot read the server's history file
+        database.query(
+            f"CREATE USER shop PASSWORD '{postgres_server.password}' IN ROLE pg_write_all_data, pg_read_all_data"
+        )
+        database.address = database.address.replace("//dhp:", "//shop:")
+    await tasks.holding(kept := run(database, "result = order('tea'); hold()"))
+    with postgres_server.standby(synchronous=False) as standby:
+        standby.query(f"ALTER SYSTEM SET port = {postgres_server.port}")
+        standby.stop()
+        await tasks.holding(kept, lost := run(database, "order('cake'); hold()"))
+        postgres_server.stop()
+        standby.start()
+        standby.promote()
+        for _ in range(10):  # these reuse the lost transaction's id
+            database.query("UPDATE accounts SET balance = balance + 1")
+        if then:
+            standby.restart()
+        tasks.kill()
+
+        assert "has lost a commit" in (await tasks.review(lost))["use"]
+        assert (await tasks.result(kept), database.items) == ("1", ["tea"])

@@ -1,0 +1,156 @@
+"""Python's libraries around a database: copies of files, caches, arrays, defaults and shared connections."""
+
+import shutil
+
+import pytest
+
+from tests.integration.databases.conftest import HERE
+from tests.integration.databases.test_kills import ORDER
+from tests.integration.local.conftest import AGENT
+from tests.matrix import matrix
+from tests.overlay import overlay
+
+RESTORES = {
+    "copy": "[os.remove(each) for each in glob.glob(FILE + '-*')]; shutil.copy(SAMPLE, FILE)",
+    "backup": "sqlite3.connect(SAMPLE).backup(sqlite3.connect(FILE))",
+}
+RESTORED = [("copy", "wal"), ("copy", "delete"), ("backup", "wal")]
+
+
+def libraries():
+    return f"sys.path.append({str(overlay(HERE.with_name('tutorials') / 'tutorials.txt'))!r})"
+
+
+@pytest.mark.parametrize(("how", "mode"), matrix(RESTORED, ci=RESTORED[:1]))
+async def test_a_file_that_each_start_overwrites_has_lost_the_write(tasks, file, tmp_path, how, mode):
+    file.query(f"PRAGMA journal_mode = {mode}")
+    names = f"FILE, SAMPLE = {file.address!r}, {str(shutil.copy(file.address, tmp_path / 'sample.db'))!r}"
+    start = f"import glob, os, runpy, shutil, sqlite3; {names}; {RESTORES[how]}; runpy.run_path({str(AGENT[1])!r})"
+    await tasks.start(agent=[AGENT[0], "-c", start])
+    waits = "while IS_RESTARTED and not (DIRECTORY / 'go').exists(): time.sleep(0.01)"
+    seen = tasks.run(file, waits, ORDER, "order('tea'); hold()")
+    await tasks.holding(seen)
+    other = tasks.run(file, "hold()", ORDER, "order('a'), order('b'), (DIRECTORY / 'go').touch()")
+    await tasks.kill_agent(seen, other)
+
+    effect = await tasks.review(seen)
+    assert ("is missing" in effect["use"], await tasks.result(other), file.items) == (True, "None", ["a", "b"])
+    await tasks.resolve(seen, "--not-done", effect["step"])
+    assert (await tasks.result(seen), file.items) == ("None", ["a", "b", "tea"])
+
+
+@pytest.mark.parametrize("mode", matrix(["wal", "delete"], ci=["wal"]))
+async def test_other_clients_of_a_file_cause_no_review(tasks, file, mode):
+    file.query(f"PRAGMA journal_mode = {mode}")
+    file.query("PRAGMA user_version = 7")
+    await tasks.start()
+    await tasks.holding(seen := tasks.run(file, ORDER, "result = order('tea'), order('cake'); hold()"))
+    for each in ("DELETE FROM orders", "PRAGMA wal_checkpoint(RESTART)", "DELETE FROM accounts", "VACUUM"):
+        file.query(each)
+    tasks.kill()
+    assert (await tasks.result(seen), file.items, file.query("PRAGMA user_version")) == ("(1, 2)", [], [(7,)])
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("code", [
+    "with db.cursor().copy('COPY orders (amount) FROM STDIN') as copy: copy.write('1\\n2\\n')",
+    "with db.pipeline(): db.execute('INSERT INTO orders (amount) VALUES (%s), (%s)', [1, 2])",
+    ("import asyncpg; db = await asyncpg.connect(ADDRESS)\n"
+    "await db.copy_records_to_table('orders', records=[[1], [2]], columns=['amount'])"),
+    ("import io, psycopg2; db = psycopg2.connect(ADDRESS); db.autocommit = True\n"
+    "db.cursor().copy_from(io.StringIO('1\\n2\\n'), 'orders', columns=['amount'])"),
+], ids=["psycopg", "pipeline", "asyncpg", "psycopg2"])  # fmt: skip
+async def test_no_driver_repeats_an_unrecorded_write_after_a_replayed_delete(tasks, server, code):
+    await tasks.start()
+    seen = tasks.run(server, "db = connect(autocommit=True); db.execute('DELETE FROM orders')", code, "hold()")
+    await tasks.kill_agent(seen)
+    assert ((await tasks.review(seen))["reason"], len(server.items)) == ("diverged", 2)
+
+
+async def test_a_new_process_opens_its_caches_in_a_restored_turn(tasks, file):
+    await tasks.start()
+    code = f"""if True:
+        {libraries()}
+        import diskcache, sqlite3
+        if not hasattr(sys, "cache"):
+            sys.cache, sys.turns = diskcache.FanoutCache(DIRECTORY / "cache", shards=2), []
+            with sqlite3.connect({file.address!r}) as db:
+                db.execute("INSERT OR IGNORE INTO accounts VALUES ('ann', 0)")
+        sys.turns.append(sys.cache.incr("turns"))
+        result = sys.turns
+    """
+    for context in ("first", "second"):
+        await tasks.result(tasks.stage.send(tasks.sidecar, code, contextId=context))
+    await tasks.kill_agent(seen := tasks.stage.send(tasks.sidecar, f"{code}\nhold()", contextId="second"))
+    assert await tasks.result(seen) == "[2, 3]"
+
+
+async def test_arrays_an_orms_defaults_and_a_librarys_order_are_the_same_again(tasks, file):
+    await tasks.start()
+    seen = tasks.run(file, libraries(), """
+        import array, numpy, secrets, sqlalchemy as sa
+        library = {}
+        source = "import random\\ndef mixed(a): random.shuffle(a); return random.Random().sample(a, 20)"
+        exec(compile(source, "site-packages/a.py", "exec"), library)
+        with connect() as db:
+            for each in (numpy.ones(3, "f4"), array.array("d", [1]), str(library["mixed"]([*range(50)]))):
+                db.execute("INSERT INTO orders (item) VALUES (?)", [each])
+        orders = sa.Table("orders", sa.MetaData(), sa.Column("item", sa.Text, default=secrets.token_hex))
+        with sa.create_engine(f"sqlite:///{ADDRESS}").begin() as db:
+            db.execute(orders.insert())
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), len(file.items)) == ("None", 4)
+
+
+@pytest.mark.matrix
+async def test_another_vector_is_another_write(tasks, file):
+    await tasks.start()
+    seen = tasks.run(file, libraries(), """
+        import numpy
+        vector = numpy.ones(3000)
+        vector[1500] += IS_RESTARTED * 1e-12
+        connect(isolation_level=None).execute("INSERT INTO orders (item) VALUES (?)", [vector])
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert ((await tasks.review(seen))["reason"], len(file.items)) == ("diverged", 1)
+
+
+@pytest.mark.matrix
+async def test_a_later_task_commits_a_connection_whose_reads_were_replayed(tasks, server):
+    await tasks.start()
+    seen = tasks.run(server, ORDER, """
+        sys.order, result = order, balance()
+        connect(autocommit=True).execute("UPDATE accounts SET balance = 1")
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), await tasks.result(tasks.send("result = sys.order('tea')"))) == ("100", "1")
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("kind", ["file", "server"])
+async def test_a_transaction_that_a_shielded_task_commits_belongs_to_its_run(tasks, request, kind):
+    database = request.getfixturevalue(kind)
+    url = (
+        f"sqlite+aiosqlite:///{database.address}"
+        if database.is_file
+        else database.address.replace(":", "+psycopg:", 1)
+    )
+    await tasks.start()
+    started = []
+    for _ in range(2):
+        started.append(tasks.run(database, f"""
+            import sqlalchemy as sa, sqlalchemy.ext.asyncio as aio, sqlalchemy.orm as orm
+            class Order(orm.declarative_base()):
+                __tablename__, id = "orders", sa.Column(sa.Integer, primary_key=True)
+            sessions = aio.async_sessionmaker(aio.create_async_engine({url!r}))
+            async with sessions.begin() as session:
+                session.add(Order())
+            hold()
+        """))  # fmt: skip
+        await tasks.holding(*started)
+    tasks.kill()
+    assert ([await tasks.result(each) for each in started], len(database.items)) == (["None"] * 2, 2)
