@@ -5,7 +5,9 @@ python -m tests.simulation.steps.faults NAME     prints the first task that brea
 
 import sys
 from importlib import import_module
+from pathlib import Path
 
+from sidecar import hook
 from tests.simulation.mutations.mutation import Edit, Mutation
 from tests.simulation.mutations.patch import apply
 from tests.simulation.steps.programs import call, draw, race
@@ -27,6 +29,10 @@ NO_RESOURCES = Edit(
     "return Api.MCP_CALL\n    if _is(_READ_METHODS",
     "return Api.MCP_SESSION\n    if _is(_READ_METHODS",
 )
+TRANSACTIONS = "bridge.steps.kinds.transaction"
+NO_LOG_CHECK = Edit("bridge.steps.kinds.lost_writes", " or not _is_in_log(commit, server) else", " else")
+NO_OPEN_ROWS = Edit(TRANSACTIONS, "if each.runs_again or each.began", "if each.is_open or each.began")
+NO_STALE_CHECK = Edit("_dhp_hook.database.transactions", "if part.held or not part.continues:", "if True:")
 
 TWO_CARDS = [call("n1", "effect", [call("n2")], [call("n3")])]
 TWO_SHOPS = [race("n1", [call("n2")], [call("n3")])]
@@ -45,12 +51,16 @@ FAULTS = {
     "rule 3": ((NO_RULE_3,), "both branches", 3, None),
     "rule 4": ((NO_RULE_4,), "but the result has", 57, None),
     "hidden try": ((NO_HIDDEN_TRY,), "but the result has", 56, None),
+    "lost commit": ((NO_LOG_CHECK,), "which did not happen", 600_000, None),
+    "open rows": ((NO_OPEN_ROWS,), "a needless review", 600_000, None),
+    "stale rows": ((NO_STALE_CHECK,), "on a stale read", 600_000, None),
 }
 """By name: the edits, the words that report the fault, the first seed to try, and the program if it is fixed."""
 
 
 def main(name):
     edits, words, first, program = FAULTS[name]
+    sys.path.append(str(Path(hook.__file__).with_name("python")))
     apply(Mutation(name, words, edits))
     simulate = import_module("tests.simulation.steps.simulate").simulate
     seeds = range(first, first + 600, 6)  # these have one story

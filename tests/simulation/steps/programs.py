@@ -10,7 +10,7 @@ import random
 from collections import Counter
 
 KINDS = ("read", "model", "effect", "effect", "keyed")
-EFFECTS = ("effect", "keyed", "tool", "untagged", "command")
+EFFECTS = ("effect", "keyed", "tool", "untagged", "command", "sql")
 
 
 def generate(seed, extras=(), *, asks=True):
@@ -37,6 +37,9 @@ def generate(seed, extras=(), *, asks=True):
             "draw": {"source": dice.choice(["random", "time"])},
             "sleep": {"ms": dice.choice([30, 300, 2500])},
         }
+        if form == "sql":
+            options[form] = {"writes": dice.choice(["never", "first", "last"]), "shows_id": dice.random() < 0.3}
+            options[form]["ends"] = dice.choice(["COMMIT", "COMMIT", "COMMIT", "ROLLBACK", ""])
         return {"form": form, "name": name, "blocks": inner, **options.get(form, {})}
 
     return block(0, may_ask=asks)
@@ -93,6 +96,21 @@ class Agent:
         await self.call(node | {"kind": node["form"], "tries": 1}, values)
 
     untagged = command = tool
+
+    async def sql(self, node, values):
+        """Runs a block inside a transaction, with the value that it has read. The world needs ``connect``."""
+        name, execute, serial = node["name"], await self.world.connect(node), 0
+        await execute("BEGIN")
+        values = (*values, await execute(f"SELECT value FROM {name}"))
+        if node["writes"] == "first":
+            serial = await execute(f"INSERT INTO {name}", values)
+        await self.run(node["blocks"][0], (*values, serial) if node["shows_id"] else values)
+        if node["writes"] == "last":
+            serial = await execute(f"INSERT INTO {name}", values)
+        if node["ends"]:
+            await execute(node["ends"])
+        tries = [f"{name}#{serial}"] if serial and node["ends"] == "COMMIT" else []
+        self.seen[name] = {"kind": "sql", "values": [*values], "tries": tries}
 
     async def race(self, node, values):
         tries = [asyncio.ensure_future(self._try(node["name"] + each, node["kind"], values)) for each in "ab"]

@@ -1,6 +1,7 @@
 """Kills generated agents at every entry of their journals, and checks the promise of replay.
 
 python -m tests.simulation.steps.simulate --seeds 200
+python -m tests.simulation.steps.simulate --first 600000                   the agents make transactions
 python -m tests.simulation.steps.simulate --first 17 --seeds 1 --trace     prints the journal of a failure
 """
 
@@ -20,6 +21,8 @@ from tests.simulation.steps.world import Kill, World
 
 STORIES = ("agent", "agent", "host", "unrecorded", "agent", "mishaps")
 """By seed: who dies, or what else goes wrong. With "unrecorded", a re-run draws other values."""
+SQL_SEEDS = 600_000
+"""From this seed on, the agents make transactions."""
 
 
 @dataclass
@@ -52,20 +55,26 @@ def is_needless(ending, *, host_died):
 def check(seed, tally, program=None):
     story, dice = STORIES[seed % len(STORIES)], random.Random(seed)
     extras = {0: ("tool",), 2: ("command", "command")}.get(seed % 4, ())
+    if seed >= SQL_SEEDS:
+        story, extras = "host" if story == "host" else "agent", ("sql",) * 6
     program = program or generate(seed, ("tool", "tool", "untagged") if story == "mishaps" else extras)
 
     def play(*kills):
         mishaps = 0.1 if story == "mishaps" and kills else 0
-        ending = World(seed, program, kills, records_draws=story != "unrecorded", mishaps=mishaps).play()
+        world = World(seed, program, kills, records_draws=story != "unrecorded", mishaps=mishaps)
+        ending, database = world.play(), world.database
         tally.tasks[story] += 1
         if ending.review is not None:
             tally.reviews[story, ending.review["reason"]] += 1
             needless = story in ("agent", "host") and is_needless(ending, host_died=story == "host")
-            problem = f"a needless review: {ending.review}" if needless else ""
+            problem = f"a needless review: {ending.review}" if needless and not database.has_interfered else ""
         else:
             counts = story == "agent" and not any(each["kind"] == "tool" for each in ending.result.values())
-            problem = broken_promise(ending.result, ending.receipts, counts_paid_calls=counts)
-        if problem := mixed_paths(program, ending.receipts) or problem:
+            problem = broken_promise(
+                ending.result, ending.receipts, counts_paid_calls=counts and not database.has_interfered
+            )
+            problem = problem or database.loss
+        if problem := mixed_paths(program, ending.receipts) or database.stale_write or problem:
             tally.failures.append((f"seed {seed} ({story}), {kills}: {problem}", ending))
         return ending
 

@@ -6,13 +6,17 @@ import sys
 import pytest
 
 from tests.simulation.steps.faults import FAULTS
-from tests.simulation.steps.simulate import simulate
+from tests.simulation.steps.simulate import SQL_SEEDS, simulate
 
 
 def test_a_kill_at_any_entry_ends_in_a_possible_run_or_a_review_and_every_row_is_reached():
     tally = simulate([*range(12), 17, 23, 29, 35])
     assert [text for text, _ in tally.failures] == []
     assert tally.unreached == []
+
+
+def test_no_lost_commit_is_replayed_and_no_write_follows_a_stale_read():
+    assert [text for text, _ in simulate(range(SQL_SEEDS, SQL_SEEDS + 4)).failures] == []
 
 
 @pytest.mark.parametrize("name", [name for name, fault in FAULTS.items() if fault[3]])

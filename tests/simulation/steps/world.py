@@ -29,12 +29,14 @@ from sidecar.proxy.recorder import JournalRecorder
 from sidecar.recording.driver import StepDrivers
 from sidecar.runtime.agent_state.runs import Run, Turn
 from tests.simulation.steps.programs import Agent, Targets
+from tests.simulation.steps.transactions import Hook, Server
 
 TASK = "t"
 TIMEOUT_S = 12
 """The agent's limit for a call. A "slow" target takes longer."""
 TIMED = ("sidecar.proxy.exchange", "sidecar.proxy.unknown_origin", "sidecar.recording.driver",
-         "sidecar.recording.journal", "sidecar.runtime.agent_state.runs")  # fmt: skip
+         "sidecar.recording.journal", "sidecar.runtime.agent_state.runs",
+         "sidecar.proxy.kinds.transactions")  # fmt: skip
 JSON = ("content-type", "application/json")
 
 
@@ -131,6 +133,7 @@ class World:
         self.targets = Targets(seed, (*Targets.FATES, "slow"))
         self._mishaps, self.dice = mishaps, random.Random(f"{seed}/{kills}")
         self.answers, self.sessions, self.work = {}, set(), set()
+        self.database = Server(self.targets.receipts, random.Random(f"sql/{seed}/{kills}"))
         self._loop = Loop()
 
     def play(self):
@@ -138,6 +141,7 @@ class World:
         with ExitStack() as stack:
             for module in TIMED:
                 stack.enter_context(mock.patch(f"{module}.time", clock))
+            stack.enter_context(Hook.installed())
             return stack.enter_context(asyncio.Runner(loop_factory=lambda: self._loop)).run(self._play())
 
     def wall_ms(self):
@@ -177,6 +181,7 @@ class World:
         attribution = SimpleNamespace(
             origin_of=self.origin_of, at_work=lambda *_: nullcontext(), note_refusal=lambda _: None,
             old_session=lambda *_: "", runs_of=lambda _: [self.run], with_token=self.with_token,
+            is_over=lambda _: asyncio.sleep(0),
             note_late_use=lambda _: asyncio.sleep(0), note_refused_effect=lambda *_: asyncio.sleep(0),
         )  # fmt: skip
         self.steps = StepDrivers(env, self.journal, self)
@@ -195,7 +200,10 @@ class World:
     def attach(self):
         """Begins a turn. As in the sidecar, each loads the history again."""
         run = self.run = Run(TASK, self.journal.handoff.attempts, "token", list, self.journal, self._halt)
-        run.turn = self.process.turn
+        run.turn, run.lose = self.process.turn, self._lose
+
+    def _lose(self, _reason):
+        self.process.die()
 
     def _halt(self, _failure):
         self.run.detached.set()
@@ -228,6 +236,7 @@ class World:
             await self.run.hold_calls()
         self.run.detached.set()
         await asyncio.sleep(1)
+        self.database.after_kill()
         self.journal.lost = asyncio.Event()
         if self.mishap():
             self.sessions.clear()
@@ -243,6 +252,8 @@ class Process:
             {"process": f".{world.journal.handoff.attempts}", "values": {}, "clocks": {}},
             {},
         )
+        self._hook = Hook(world, config())
+        self.connect = self._hook.connect
         world.sessions.add(self._session)
         self.task = asyncio.ensure_future(self._run())
 
@@ -259,16 +270,22 @@ class Process:
 
     def die(self):
         self._is_dead = True
+        self._hook.die()
         self.task.cancel()
         for each in self._open:
             each.set()
+
+    async def report(self):
+        """Sends the reads and the draws that an output or a commit may depend on."""
+        await self._hook.flush()
+        await self._world.recorder.exchange_values("token", self._report)
 
     def turn(self):
         return Turn(len(self._asked) if self._world.answers.keys() - self._asked else None)
 
     async def _end_turn(self, *, is_question):
         world = self._world
-        await world.recorder.exchange_values("token", self._report)
+        await self.report()
         if not await world.steps.may_end_turn(world.run, is_question=is_question):
             raise asyncio.CancelledError
 
@@ -287,7 +304,7 @@ class Process:
 
     async def say(self, _name):
         world = self._world
-        await world.recorder.exchange_values("token", self._report)
+        await self.report()
         if world.run.steps is not None:
             world.run.steps.note_output()
         world.journal.append(Kind.EVENT, b"{}")
@@ -305,6 +322,7 @@ class Process:
         return new
 
     async def call(self, name, kind, values):
+        await self._hook.flush()
         if kind == "command":
             await self._world.recorder.exchange_values("token", self._report)
             return await Command(self, self._world, name, values).run()
