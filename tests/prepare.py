@@ -45,6 +45,7 @@ GROUPS = {
         "Codex": AGENTS["codex"].install,
         "SDK before 1.0": old_sdk.packages,
         "database drivers": partial(overlay, INTEGRATION / "databases" / "drivers.txt"),
+        "tutorials": partial(overlay, INTEGRATION / "tutorials" / "tutorials.txt"),
         "Node drivers": partial(environments.node_modules, INTEGRATION / "local" / "node_drivers"),
         "event loops": partial(overlay, INTEGRATION / "databases" / "loops.txt"),
         "gunicorn": partial(overlay, INTEGRATION / "workers" / "gunicorn.txt"),

@@ -36,13 +36,18 @@ def go() -> Path:
     return _environment("go-nocgo", "1") / "bin" / "go"
 
 
-def _environment(package: str, version: str) -> Path:
+def pgvector() -> Path:
+    """Returns the programs of a Postgres server that has pgvector. Skips the test if it cannot be installed."""
+    return _environment("postgresql", "18", "pgvector") / "bin"
+
+
+def _environment(package: str, version: str, *more: str) -> Path:
     def create(target: Path) -> None:
         if not shutil.which("micromamba"):
             pytest.skip(f"installing {package} {version} needs micromamba")
         install(
-            "micromamba", "create", "-q", "-y", "-p", target, "--override-channels", "-c", "conda-forge", wanted
+            "micromamba", "create", "-q", "-y", "-p", target, "--override-channels", "-c", "conda-forge", *wanted
         )
 
-    wanted = f"{package}={version}"
-    return cached(f"{package}{version}", wanted.encode(), create)
+    wanted = [f"{package}={version}", *more]
+    return cached(f"{package}{version}", " ".join(wanted).encode(), create)
