@@ -4,3 +4,4 @@ declare module '@prisma/*';
 declare module 'express';
 declare module 'nodemailer';
 declare module 'pg';
+declare module '*/generated/client.mts';

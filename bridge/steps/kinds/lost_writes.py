@@ -36,23 +36,27 @@ _HISTORY: Final = f"""SELECT json_build_object(
 
 
 class ChangeCounter:
-    """One SQLite file's change counter. Other tasks' writes raise it again, so its lows are kept."""
+    """One SQLite file's change counter. Other tasks' writes raise it again, so its lows are kept.
+
+    Attributes:
+        lows: values and their times. The list is replaced whenever the counter goes back.
+    """
 
     def __init__(self) -> None:
         self._last: int | None = None
-        self._lows: list[tuple[int, int]] = []
+        self.lows: list[tuple[int, int]] = []
 
     def note(self, value: int, began_ms: int) -> None:
         """Takes a reading that began at a wall-clock time."""
         if self._last is None or value < self._last:
-            kept = [(low, at_ms) for low, at_ms in self._lows[-_LOWS_MAX:] if low < value or at_ms > began_ms]
-            self._lows = [*kept, (value, began_ms)]
+            kept = [(low, at_ms) for low, at_ms in self.lows[-_LOWS_MAX:] if low < value or at_ms > began_ms]
+            self.lows = [*kept, (value, began_ms)]
         self._last = value
 
     def has_been_below(self, value: int, since_ms: int) -> bool:
         """Returns whether the file has gone back behind a reading that ended at a wall-clock time."""
         is_below = self._last is not None and self._last < value
-        return is_below or any(low < value and at_ms > since_ms for low, at_ms in self._lows)
+        return is_below or any(low < value and at_ms > since_ms for low, at_ms in self.lows)
 
 
 class Commit(NamedTuple):

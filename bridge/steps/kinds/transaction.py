@@ -291,6 +291,7 @@ class Transactions:
         self._targets: set[str] = set()
         self._rolled_back: list[Transaction] = []  # the open ones that run again
         self._earlier: dict[Transaction, Recording] = {}  # the writes of earlier runs, used or not
+        self._checked_lows: dict[str, object] = {}
         self._bypassed: dict[str, int] = {}  # by target, where an earlier run began an unrecorded write
 
     # --- loading ----------------------------------------------------------------------------------------------
@@ -400,6 +401,9 @@ class Transactions:
 
     def check_file(self, target: str, database: str, counter: ChangeCounter) -> Json:
         """Finds the writes that a file has lost. Returns the members of the entry that says so, if any."""
+        if self._checked_lows.get(database) is counter.lows:
+            return {}
+        self._checked_lows[database] = counter.lows
         lost = [
             each
             for each, _ in self._expected(target, database)

@@ -143,6 +143,8 @@ function isCalledByLoader(above) {
 }
 
 const imports = [];
+/** By file: the source that Node has been given in its place. */
+const edited = new Map();
 const COVERS = 'dhp-sidecar.covers';
 
 /**
@@ -163,7 +165,8 @@ function onImport(path, cover, edit, alsoRequired = false) {
       if (index < 0 || !isCalledByLoader(readSource)) return content;
       const expression = `(globalThis.process?.[Symbol.for('${COVERS}')]?.(${index}) ?? ((same) => same))`;
       const asRead = isRequired ? String : Buffer.from;
-      return then(content, (source) => guarded(`${args[0]}`, () => asRead(imports[index].edit(`${source}`, expression))) ?? source);
+      const change = (source) => asRead(edited.set(file, imports[index].edit(`${source}`, expression)).get(file));
+      return then(content, (source) => guarded(file, () => change(source)) ?? source);
     };
   wrap(fs, 'readFileSync', read((content, change) => change(content)));
   wrap(fs.promises, 'readFile', read((content, change) => content.then(change)));
@@ -173,4 +176,4 @@ function onImport(path, cover, edit, alsoRequired = false) {
 const hiddenIn = (object, name) =>
   object[Object.getOwnPropertySymbols(object).find((each) => each.description === name)];
 
-module.exports = { guarded, adapt, need, unsupported, replace, wrap, allFrames, stack, settles, onLoad, onImport, hiddenIn };
+module.exports = { guarded, adapt, need, unsupported, replace, wrap, allFrames, stack, settles, onLoad, onImport, edited, hiddenIn };

@@ -8,7 +8,7 @@
 const { createHash } = require('node:crypto');
 const { existsSync, readFileSync } = require('node:fs');
 const path = require('node:path');
-const { guarded } = require('./patching.cjs');
+const { edited, guarded } = require('./patching.cjs');
 const sources = require('./sources.cjs');
 
 const [SITES_MAX, SCRIPTS_MAX] = [4096, 16];
@@ -41,7 +41,7 @@ function cached(table, size, key, make) {
 /** Returns the text that V8 runs. The file has another if it was edited since, or if a loader has compiled it. */
 function sourceOf(file, hash) {
   try {
-    const text = readFileSync(file, 'utf8');
+    const text = edited.get(file) ?? readFileSync(file, 'utf8');
     if (sha256(text) === hash) return text;
   } catch {
     // the debugger has it

@@ -68,4 +68,4 @@ async def test_prisma(stage, postgres_url):
     offline = os.environ | {"PRISMA_SCHEMA_ENGINE_BINARY": "/bin/true", "CHECKPOINT_DISABLE": "1"}
     subprocess.run(["node_modules/.bin/prisma", "generate", "--no-hints"], cwd=project, env=offline, check=True)
     query(postgres_url, PRISMA_TABLES)
-    assert await sweep(stage, shop(["node", project / "with_prisma.mjs"], postgres_url)) == []
+    assert await sweep(stage, shop([runtimes.node(24), project / "with_prisma.mjs"], postgres_url)) == []

@@ -4,8 +4,9 @@ import { AgentCard, Task, TaskArtifactUpdateEvent, TaskStatusUpdateEvent } from 
 import { AgentEvent, DefaultRequestHandler, InMemoryTaskStore } from '@a2a-js/sdk/server';
 import { UserBuilder, agentCardHandler, jsonRpcHandler } from '@a2a-js/sdk/server/express';
 import { PrismaPg } from '@prisma/adapter-pg';
-import { PrismaClient } from '@prisma/client';
 import express from 'express';
+
+import { PrismaClient } from './generated/client.mts';
 
 const port = process.argv.at(-1);
 const prisma = new PrismaClient({ adapter: new PrismaPg({ connectionString: process.env.DATABASE_URL }) });

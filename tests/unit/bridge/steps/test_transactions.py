@@ -264,10 +264,10 @@ def test_no_query_skips_ahead_to_rows_that_show_an_unused_write():
 def test_a_file_whose_counter_has_gone_back_has_lost_the_write_for_good():
     (written := write(1, "a"))[1][1]["text"] = '{"counter": [5, 1000]}'
     (recorded, _), counter, found = loaded(written), ChangeCounter(), []
-    for value in (5, 4):
+    for value in (5, 6, 4):
         counter.note(value, 2000)
         found.append(recorded.check_file(TARGET, "A", counter))
-    assert (found, ask(recorded, "a")) == ([{}, {"lost": [1]}], None)
+    assert (found, ask(recorded, "a")) == ([{}, {}, {"lost": [1]}], None)
     assert ask(loaded(written, reads(3, lost=[1]))[0], "a") is None
 
 

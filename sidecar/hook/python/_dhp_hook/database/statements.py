@@ -56,6 +56,11 @@ class Entry:
         """Whether it is a plain query that has succeeded."""
         return self.statement.is_query and self.result.startswith('{"result"')
 
+    @property
+    def has_written(self) -> bool:
+        """Whether it is a write that is not known to have failed."""
+        return self.statement.kind == sql.WRITE and not self.result.startswith('{"raised"')
+
 
 class Part:
     """What one run has done in a connection's open transaction. Tasks may share a connection.

@@ -373,7 +373,8 @@ class Link:
             else:
                 value, failure = await attempt(lambda: self._run(operation))
                 outcome = stored_failure(operation, failure) if failure else outcome_of(operation, value)
-                await self._count_commit(operation)
+                if failure is None:
+                    await self._count_commit(operation)
                 await _report_outcome(channel, outcome, failure)
         part.run.databases.writes += 1
         if failure is not None:
@@ -522,7 +523,7 @@ class Link:
         """Ends the open transaction. ``act`` is the driver's own way, which is always taken."""
         try:
             await self._add_passed(driver)
-            parts, self._parts = [*self._parts.values()], {}
+            parts, self._parts, self._has_locks = [*self._parts.values()], {}, False
             writers, xid = await self._writers(driver, parts, commits=commits) if parts else ([], {})
         except Exception:
             self._parts = {}
@@ -538,6 +539,7 @@ class Link:
         except Exception:
             if not self._is_postgres and driver.in_transaction():  # it was busy, and may be tried again
                 self._parts = {each.run.token: each for each in writers if not each.held}
+                self._has_locks = True
             raise
 
     async def _writers(
@@ -550,7 +552,7 @@ class Link:
             when = postgres.ALWAYS if any(each.writes for each in live) else postgres.IF_ASSIGNED
             xid = await postgres.transaction_id(driver, postgres.IF_CHANGED if only_ensure else when, self._wal)
         writers = live if xid or not (self._is_postgres or only_ensure) else []
-        if writers:
+        if any(entry.has_written for each in writers for entry in each.entries):  # so it has the file's lock
             await self._count_commit(driver)
         for part in parts:
             if part.held:
