@@ -26,7 +26,8 @@ class Moved(Exception):
 
 def file_of(module: str) -> Path:
     """Where a module of this repository is."""
-    return ROOT.joinpath(*module.split(".")).with_suffix(".py")
+    root = ROOT / "sidecar/hook/python" if module.startswith("_dhp_hook.") else ROOT
+    return root.joinpath(*module.split(".")).with_suffix(".py")
 
 
 def changed(edits: Sequence[Edit]) -> dict[str, str]:

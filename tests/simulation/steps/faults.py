@@ -5,9 +5,7 @@ python -m tests.simulation.steps.faults NAME     prints the first task that brea
 
 import sys
 from importlib import import_module
-from pathlib import Path
 
-from sidecar import hook
 from tests.simulation.mutations.mutation import Edit, Mutation
 from tests.simulation.mutations.patch import apply
 from tests.simulation.steps.programs import call, draw, race
@@ -60,7 +58,6 @@ FAULTS = {
 
 def main(name):
     edits, words, first, program = FAULTS[name]
-    sys.path.append(str(Path(hook.__file__).with_name("python")))
     apply(Mutation(name, words, edits))
     simulate = import_module("tests.simulation.steps.simulate").simulate
     seeds = range(first, first + 600, 6)  # these have one story

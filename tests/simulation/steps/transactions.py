@@ -5,6 +5,7 @@ import json
 import re
 import sys
 from collections import Counter
+from contextlib import contextmanager
 from contextvars import ContextVar
 from itertools import count
 from pathlib import Path
@@ -14,7 +15,7 @@ from sidecar import hook
 from sidecar.proxy.kinds.transactions import DatabaseSession, take_reads
 
 with mock.patch.object(sys, "path", [*sys.path, str(Path(hook.__file__).with_name("python"))]):
-    from _dhp_hook import runs
+    from _dhp_hook import proxy, runs
     from _dhp_hook.database import databases, drivers, transactions
 
 _current = ContextVar("hook")
@@ -171,8 +172,13 @@ class Hook:
         _current.set(self)
 
     @staticmethod
+    @contextmanager
     def installed():
-        return mock.patch.object(databases.Channel, "take", Channel)
+        with (
+            mock.patch.object(databases.Channel, "take", Channel),
+            mock.patch.object(proxy, "IS_PRIVATE", new=True),
+        ):
+            yield
 
     async def connect(self, node):
         connection = Connection(self.world.database, node)
