@@ -7,10 +7,12 @@ agent's I/O counters must account for that. ``docs/internals/gate.md`` lists wha
 from __future__ import annotations
 
 import os
+import re
 import stat
 import time
 from collections.abc import Collection, Iterator
 from contextlib import suppress
+from enum import IntEnum
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -26,6 +28,14 @@ from sidecar.hook import STAND_IN
 FOUND_MAX = 256
 _LIST_EVERY_S = 2.0
 _TAIL_BYTES = 512
+_LIBRARY = re.compile(rb" (/.*\.(?:so|node))$", re.MULTILINE)
+"""The system's own libraries end in a version."""
+_WRITES_NO_FILES = re.compile(
+    rb"/lib-dynload/|/attach\.so$|__mypyc|-packages/(_?brotli|_cffi_backend|aiohttp|asyncpg|charset_normalizer"
+    rb"|cryptography|frozenlist|google|google_crc32c|greenlet|grpc|httptools|jiter|markupsafe|msgspec|multidict"
+    rb"|orjson|ormsgpack|propcache|psutil|psycopg\w*|pydantic_core|regex|rpds|sqlalchemy|tiktoken|uuid_utils"
+    rb"|uvloop|watchfiles|websockets|wrapt|xxhash|yaml|yarl|zstandard)[/.]"
+)
 
 
 class Scope(NamedTuple):
@@ -42,19 +52,27 @@ class Scope(NamedTuple):
     skipped: tuple[str, ...]
 
 
+class Evidence(IntEnum):
+    """How well the system shows that the agent, and no other program, has changed a file."""
+
+    NONE = 0
+    COUNTERS = 1  # the agent has written enough bytes
+    LIBRARY = 2  # and it has a native library that may write files
+    CERTAIN = 3  # it has the file open, or has written just that many bytes
+
+
 class Write(NamedTuple):
     """A file that has changed.
 
     Attributes:
         stays_open: the agent had it open at the last look too, so no hook need have seen this write.
-        is_counted: it is open in the agent, or the agent's counters account for the change.
     """
 
     path: str
     appends: bool
     is_text: bool
     stays_open: bool
-    is_counted: bool
+    evidence: Evidence
 
 
 class Findings(NamedTuple):
@@ -111,6 +129,8 @@ class Footprint:
         self._listed_at, self._directory = 0.0, ""
         self._counters: dict[int, _Counters] = {}
         self._open: dict[str, _OpenFile] = {}
+        self._has_library: dict[int, bool] = {}
+        self._foreign: dict[str, str] = {}
         self._outputs: set[str] = set()
         self._own: set[str] = set()  # the closed files that the agent is known to write
 
@@ -129,7 +149,7 @@ class Footprint:
             if has_changed or file.is_mapped:
                 growth[path] = max(0, now.size - before.size) if before else 0
                 if path not in self._outputs and (now.size or (before and before.size)):
-                    writes.append(Write(path, file.appends, _is_text(path), path in was_open, is_counted=True))
+                    writes.append(Write(path, file.appends, _is_text(path), path in was_open, Evidence.CERTAIN))
         if searches:
             writes += self._closed_files(counted, growth)
         else:
@@ -151,7 +171,9 @@ class Footprint:
                     self._directories.add(self._directory, server.cmdline()[1:], server.environ())
                     found.update([server] if tree.keeper else [server, *server.children(recursive=True)])
         serving, parents, steps = dict(servers), dict[int, int](), set[int]()
-        for process in found | tree.members() if found else ():
+        if not found:  # the agent has died, and its last writes may still be unread
+            return
+        for process in found | tree.members():
             with suppress(psutil.Error):
                 if process.pid not in serving and _is_step(process):
                     steps.add(process.pid)
@@ -159,6 +181,15 @@ class Footprint:
         while more := {pid for pid, parent in parents.items() if parent in steps} - steps - serving.keys():
             steps |= more
         self._pids = [*parents.keys() - steps]
+        self._note_libraries()
+
+    def _note_libraries(self) -> None:
+        """A dead process keeps its last answer."""
+        self._has_library = {pid: self._has_library.get(pid, False) for pid in self._pids}
+        for pid in (pid for pid, has_one in self._has_library.items() if not has_one):
+            with suppress(OSError):
+                libraries = {*_LIBRARY.findall(_maps(pid))}
+                self._has_library[pid] = not all(map(_WRITES_NO_FILES.search, libraries))
 
     def _read_counters(self) -> dict[int, _Counters]:
         """A parent inherits the counters of a dead child, so the keeper's show a killed agent's last writes."""
@@ -191,22 +222,44 @@ class Footprint:
         used = _used_between(counted, self._counters)
         changed = self._directories.changes(has_written=used.written > 0, has_dirtied=used.dirtied > 0)
         changed = {path: each for path, each in changed.items() if not (path in open_growth or path in self._open)}
+        changed = {path: changed[path] for path in self._not_held_by_others(changed)}
         if not changed or not any(map(_has_native_code, dict(self._servers).keys() & counted or self._pids)):
             return []
+        self._note_libraries()
         used = _used_between(counted, self._read_counters())  # a write may have come during the search
         output = sum(size for path, size in open_growth.items() if path in self._outputs)
         spare = used.written - (sum(open_growth.values()) - output)  # the sidecar may share the output's file
-        held, writes = _held_by_others({*self._pids}), list[Write]()
-        changed = {path: each for path, each in changed.items() if path not in held}
+        writes = list[Write]()
+        likely = Evidence.LIBRARY if any(self._has_library.values()) else Evidence.COUNTERS
         total = sum(each.growth for each in changed.values())
         for path, change in [*changed.items()][:FOUND_MAX]:
             # A write to a page that is still dirty, or is in memory, dirties none.
             is_exact = not {change.growth, change.size, total}.isdisjoint({spare, spare - output} - {0})
             is_likely = used.dirtied > 0 or change.is_in_memory or path in self._own
-            is_counted = is_exact or (is_likely and spare >= change.growth)
-            self._own.update([path] * (is_counted and len(self._own) < FOUND_MAX))
-            writes.append(Write(path, False, _is_text(path), stays_open=False, is_counted=is_counted))
+            evidence = (
+                Evidence.CERTAIN if is_exact else likely if is_likely and spare >= change.growth else Evidence.NONE
+            )
+            if (
+                evidence
+                and len(changed) == 1
+                and not (open_growth.keys() - self._outputs)
+                and len(self._own) < FOUND_MAX
+            ):
+                self._own.add(path)
+            writes.append(Write(path, False, _is_text(path), stays_open=False, evidence=evidence))
         return writes
+
+    def _not_held_by_others(self, paths: Collection[str]) -> list[str]:
+        """Leaves out the files that another program has open for writing, such as its log or the journal."""
+        if not all(_leads_to(self._foreign.get(path, ""), path) for path in paths):
+            self._foreign = _held_by_others({*self._pids})
+        return [path for path in paths if path not in self._foreign]
+
+
+def _leads_to(link: str, path: str) -> bool:
+    with suppress(OSError):
+        return os.readlink(link) == path
+    return False
 
 
 def _is_step(process: psutil.Process) -> bool:
@@ -270,14 +323,14 @@ def _has_native_code(pid: int) -> bool:
         return True
 
 
-def _held_by_others(agent: Collection[int]) -> set[str]:
-    """Returns the files that other programs have open for writing."""
-    found = set()
+def _held_by_others(agent: Collection[int]) -> dict[str, str]:
+    """Returns the files that other programs have open for writing, each with a link to it."""
+    found = {}
     for pid in (each for each in psutil.pids() if each not in agent):
         for link, target in _descriptors(pid):
             with suppress(OSError):
                 if target.startswith("/") and _is_writable(link):
-                    found.add(target)
+                    found[target] = link
     return found
 
 

@@ -22,7 +22,7 @@ from bridge.calls.identity.keys import Call
 from bridge.step_kinds import StepKind, database_of
 from sidecar.agent_side import footprint
 from sidecar.agent_side.client import KeeperLost
-from sidecar.agent_side.footprint import Findings, Scope, Write
+from sidecar.agent_side.footprint import Evidence, Findings, Scope, Write
 from sidecar.agent_side.sockets import own_ports
 from sidecar.proxy.messages import Request, Response, Send
 from sidecar.runtime.agent_state.runs import HALT_S, Run
@@ -71,7 +71,7 @@ class SystemCheck:
         self._looking = asyncio.Lock()
         self._next: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._has_failed = False
+        self._has_failed = self._has_other_writes = False
 
     def is_server(self, pid: int) -> bool:
         """Returns whether a process has received a run's message."""
@@ -203,26 +203,35 @@ class SystemCheck:
         return Findings([], [], "", 0.0)
 
     def _unexplained(self, found: Findings) -> Iterator[Use]:
-        yield from filter(None, map(self._use_of, found.writes))
+        uses = [(each, self._use_of(each)) for each in found.writes if not each.path.startswith(self._store)]
+        needed = self._needed_evidence(has_other_writes=any(use is None and each.evidence for each, use in uses))
+        for write, use in uses:
+            if use is not None:
+                yield use if write.evidence >= needed else use.having(Fact.UNCOUNTED)
         for address in found.addresses:
             reports = [self._reports[each] for each in _keys(address) if each in self._reports]
             is_unix = address.startswith(("/", "@"))  # only the hook can tell when such a socket is used
             if not (self.is_claimed(address) or any(is_unix or self._is_current(each) for each in reports)):
                 yield Use(Verb.USED, address, (Fact.SEEN, Fact.NO_RUN))
 
+    def _needed_evidence(self, *, has_other_writes: bool) -> Evidence:
+        """Explained writes raise the agent's counters too, also those just before the last look."""
+        had_other_writes, self._has_other_writes = self._has_other_writes, has_other_writes
+        if not (has_other_writes or had_other_writes):
+            return Evidence.COUNTERS
+        has_other_writer = self._running.total() or any(each.is_muted for each in self._runs)
+        return Evidence.CERTAIN if has_other_writer else Evidence.LIBRARY
+
     def _use_of(self, write: Write) -> Use | None:
         path = write.path
-        is_journal = path.startswith(self._store)
-        if is_journal or path in self._claims or _SQLITE_SUFFIX.sub("", path) in self._claims:
+        if path in self._claims or _SQLITE_SUFFIX.sub("", path) in self._claims:
             return None
         if (report := self._report_of(path)) is not None:
             if write.stays_open:
                 return report.use._replace(target=path) if self._tokens() - report.tokens else None
             if self._is_current(report) or Fact.TEMPORARY in report.use.facts:
                 return None
-        if not write.stays_open and any(each.is_muted for each in self._runs):
-            write = write._replace(is_counted=False)
-        facts = (Fact.SEEN, Fact.NO_RUN, *[Fact.TEXT] * write.is_text, *[Fact.UNCOUNTED] * (not write.is_counted))
+        facts = (Fact.SEEN, Fact.NO_RUN, *[Fact.TEXT] * write.is_text)
         return Use(Verb.APPENDED if write.appends else Verb.WROTE, path, facts)
 
     def _report_of(self, path: str) -> _Report | None:
