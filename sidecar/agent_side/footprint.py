@@ -34,7 +34,7 @@ _WRITES_NO_FILES = re.compile(
     rb"/lib-dynload/|/attach\.so$|__mypyc|-packages/(_?brotli|_cffi_backend|aiohttp|asyncpg|charset_normalizer"
     rb"|cryptography|frozenlist|google|google_crc32c|greenlet|grpc|httptools|jiter|markupsafe|msgspec|multidict"
     rb"|orjson|ormsgpack|propcache|psutil|psycopg\w*|pydantic_core|regex|rpds|sqlalchemy|tiktoken|uuid_utils"
-    rb"|uvloop|watchfiles|websockets|wrapt|xxhash|yaml|yarl|zstandard)[/.]"
+    rb"|uvloop|watchfiles|websockets|wrapt|xxhash|yaml|yarl|zstandard|backports)[/.]"
 )
 
 
