@@ -49,6 +49,22 @@ def test_collecting_an_abandoned_request_does_not_change_the_run(python, proxy):
     assert proxy.runs() == {"later": "b2"}
 
 
+def test_a_connection_that_a_shielded_task_returns_to_its_pool_does_not_change_the_run(python, proxy):
+    """SQLAlchemy's asynchronous sessions close in this way."""
+    use = """
+        try: connection = pool.get_nowait()
+        except asyncio.QueueEmpty: connection = object()
+        async def close(): pool.put_nowait(connection)
+        await asyncio.shield(asyncio.create_task(close()))
+        post("RUN")
+    """
+    python(None, "import asyncio; pool = asyncio.Queue()")
+    for run in ("a1", "b2"):
+        python(run, use.replace("RUN", run))
+
+    assert proxy.runs() == {"a1": "a1", "b2": "b2"}
+
+
 WORKERS = {
     "queue": """
         import queue, threading

@@ -277,5 +277,7 @@ def _call_within(start: Start | None, schedule: Function, *args: Any, **kwargs: 
             kwargs["context"].run(lambda: runs.enter(runs.current(), starts_with(start)))
         except RuntimeError:  # other code is running in that context
             pass
+    visited = runs.work.get().visited
     with runs.using(runs.current(), starts_with(start)):
+        runs.work.get().visited = visited  # a shielded task may return its starter's connection to the pool
         return schedule(*args, **kwargs)
