@@ -54,9 +54,9 @@ def test_a_connection_that_a_shielded_task_returns_to_its_pool_does_not_change_t
     use = """
         try: connection = pool.get_nowait()
         except asyncio.QueueEmpty: connection = object()
+        post("RUN")
         async def close(): pool.put_nowait(connection)
         await asyncio.shield(asyncio.create_task(close()))
-        post("RUN")
     """
     python(None, "import asyncio; pool = asyncio.Queue()")
     for run in ("a1", "b2"):
