@@ -214,3 +214,15 @@ async def test_a_rerun_gets_the_order_that_a_library_has_drawn(tasks, server, ru
     seen = run(HEAD, "await order(require('./lib/node_modules/mix.js').mix('abcdefghijklmnop')); await hold();")
     await tasks.kill_agent(seen)
     assert (await tasks.result(seen), len(server.items)) == ("None", 1)
+
+
+@pytest.mark.matrix
+async def test_a_cursors_write_does_not_run_again_after_a_replayed_truncate(tasks, server, run):
+    seen = run(HEAD, """
+        await db.query('TRUNCATE orders');
+        await db.query(new (require('pg-cursor'))('INSERT INTO orders (amount) VALUES (1) RETURNING id')).read(9);
+        await balance();
+        await hold();
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert ("TRUNCATE" in (await tasks.review(seen))["use"], len(server.items)) == (True, 1)
