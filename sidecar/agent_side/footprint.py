@@ -65,7 +65,7 @@ class Write(NamedTuple):
     """A file that has changed.
 
     Attributes:
-        stays_open: the agent had it open at the last look too, so no hook need have seen this write.
+        stays_open: the agent has had it open since the last look, so no hook need have seen this write.
     """
 
     path: str
@@ -149,7 +149,8 @@ class Footprint:
             if has_changed or file.is_mapped:
                 growth[path] = max(0, now.size - before.size) if before else 0
                 if path not in self._outputs and (now.size or (before and before.size)):
-                    writes.append(Write(path, file.appends, _is_text(path), path in was_open, Evidence.CERTAIN))
+                    stays_open = path in was_open and path in self._open
+                    writes.append(Write(path, file.appends, _is_text(path), stays_open, Evidence.CERTAIN))
         if searches:
             writes += self._closed_files(counted, growth)
         else:

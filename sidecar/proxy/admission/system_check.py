@@ -227,10 +227,12 @@ class SystemCheck:
         if path in self._claims or _SQLITE_SUFFIX.sub("", path) in self._claims:
             return None
         if (report := self._report_of(path)) is not None:
-            if write.stays_open:
-                return report.use._replace(target=path) if self._tokens() - report.tokens else None
-            if self._is_current(report) or Fact.TEMPORARY in report.use.facts:
+            # Tasks may share a file that one has opened to append to it, or has left open.
+            is_shared = write.stays_open and (write.appends or not report.tokens & self._tokens())
+            if self._tokens() <= report.tokens or (self._is_current(report) and not is_shared):
                 return None
+            if Fact.STEP not in report.use.facts and Fact.LOCK not in report.use.facts:
+                return report.use._replace(target=path)
         facts = (Fact.SEEN, Fact.NO_RUN, *[Fact.TEXT] * write.is_text)
         return Use(Verb.APPENDED if write.appends else Verb.WROTE, path, facts)
 
