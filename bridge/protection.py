@@ -149,9 +149,20 @@ class Protection(NamedTuple):
         """One line for each use. They hold the agent's text, unescaped."""
         return [
             *(f"not recorded: {_named(each)} ({self._remedy(each)})" for each in self.uses),
-            *(f"{cause}: {cost}" for cause, cost in self.costs),
+            *self.warnings,
             *(f"not recorded: {_named(each)} (declared repeatable)" for each in self.harmless),
             *[f"{NOT_ATTACHED} ({HOW_TO_ATTACH})"] * self.was_unattached,
+        ]
+
+    @property
+    def warnings(self) -> list[str]:
+        """One line for each of the ``costs``, with its first cause. A program may keep many files for itself."""
+        causes: dict[str, list[str]] = {}
+        for cause, cost in self.costs:
+            causes.setdefault(cost, []).append(cause)
+        return [
+            f"{first}, and {len(others)} more: {cost}" if others else f"{first}: {cost}"
+            for cost, (first, *others) in causes.items()
         ]
 
     @property

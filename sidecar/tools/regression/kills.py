@@ -385,8 +385,9 @@ class _KillTest:
         if control.results:
             yield "Without a kill, the result is not the recorded one. After a kill, either counts as the same."
         verdicts = [Protection.of(each.handoff, home()) for each in self.cases]
-        for cause, cost in dict.fromkeys(each for verdict in verdicts for each in verdict.costs):
-            yield f"The verdict warns that {cause}: {cost}."
+        yield from dict.fromkeys(
+            f"The verdict warns: {each}." for verdict in verdicts for each in verdict.warnings
+        )
         if any(each.verdict == NOT_OBSERVED for each in verdicts):
             yield _UNOBSERVED
         if control.is_shared:

@@ -192,3 +192,8 @@ def test_a_missing_system_check_is_shown_and_changes_no_verdict():
 
 def test_an_entry_without_facts_is_judged_by_its_name():
     assert [is_effect("started", name, HOME) for name in ("claude", "git")] == [False, True]
+
+
+def test_many_causes_of_one_cost_take_one_line():
+    costs = [("a", "forgets"), ("b", "pays"), ("c", "forgets")]
+    assert Protection("protected_except", [], [], costs=costs).lines == ["a, and 1 more: forgets", "b: pays"]
