@@ -88,7 +88,8 @@ def _tables(path: Path) -> dict[str, Counter[str]]:
     with tempfile.TemporaryDirectory() as directory:
         for suffix in ("", "-wal", "-journal"):
             with suppress(FileNotFoundError):
-                shutil.copyfile(f"{path}{suffix}", f"{directory}/db{suffix}")
+                if (file := Path(f"{path}{suffix}")).is_file():  # an overlay marks a removed one with a device
+                    shutil.copyfile(file, f"{directory}/db{suffix}")
         with closing(sqlite3.connect(f"{directory}/db")) as database:
             database.row_factory = lambda _, row: tuple(map(_readable, row))
             database.text_factory = lambda data: data.decode(errors="backslashreplace")

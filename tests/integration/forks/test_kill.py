@@ -271,12 +271,13 @@ async def test_without_overlays_a_write_elsewhere_is_denied_and_named(project, t
         namespace.{missing} = lambda: False
         cli.main()
     """
-    command = [sys.executable, "-c", script, "test", "--kill", export, "--", *AGENT]
-    done = await asyncio.to_thread(
-        subprocess.run, command, cwd=project.directory, env=project.env, capture_output=True, text=True
-    )
+    command = [sys.executable, "-c", script, "test", "--kill", "--kills=1", export, "--", *AGENT]
+    run = partial(subprocess.run, command, cwd=project.directory, env=project.env, capture_output=True, text=True)
+    done = await asyncio.to_thread(run)
     assert re.search(f"fix: +the test has denied a write.*{tmp_path}/state", done.stdout), done
     assert contents(tmp_path) == {}
+    project.edit(brief=1)
+    assert (done := await asyncio.to_thread(run)).returncode == 0, done
 
 
 async def test_an_ordinary_user_gets_copies_of_all_files_and_no_unix_socket(overlays):
