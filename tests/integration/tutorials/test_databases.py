@@ -43,7 +43,7 @@ async def test_sqlalchemy(stage, postgres_url, shares):
 
 @pytest.mark.matrix
 async def test_a_payment_for_an_uncommitted_serial_id_needs_a_review_that_says_so(stage, postgres_url):
-    reviews = await sweep(stage, python_shop("sqlalchemy", postgres_url))
+    reviews = await sweep(stage, python_shop("sqlalchemy", postgres_url), [0.1, 0.2, 0.25, 0.4, 0.75])
     assert {"another serial id" in str(each) for each in reviews} == {True}
 
 
