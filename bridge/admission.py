@@ -37,6 +37,7 @@ class Fact(StrEnum):
     SCRATCH = auto()  # likewise, in another directory
     OUTPUT = auto()  # the run removes a temporary file that it had told a command to create
     LOCK = auto()  # an empty *.lock file is opened without truncation, or removed afterwards
+    ENSURED = auto()  # a directory is created by a call that would also succeed if it were there
     STORE = auto()  # the code is inside a session store or a driver that an adapter protects
     LIBRARY = auto()  # the nearest caller outside the standard library is an installed package
     NO_RUN = auto()  # the code works for no known run
@@ -57,7 +58,9 @@ class Fact(StrEnum):
     OLD_ENTRY = auto()  # a release before the gate has journalled the use, without facts
 
 
-HOOK_FACTS: Final = frozenset({Fact.TEMPORARY, Fact.SCRATCH, Fact.OUTPUT, Fact.LOCK, Fact.STORE, Fact.LIBRARY})
+HOOK_FACTS: Final = frozenset(
+    {Fact.TEMPORARY, Fact.SCRATCH, Fact.OUTPUT, Fact.LOCK, Fact.ENSURED, Fact.STORE, Fact.LIBRARY}
+)
 
 
 class Use(NamedTuple):
@@ -136,6 +139,8 @@ _LOGGERS: Final = frozenset({"loguru", "structlog", "winston", "pino", "log4js",
 _LOG_NAME: Final = re.compile(r".*/(?:(?!\d+\.)[^/]+\.log(?:[.-][\d._-]+)?|LOG|logs?/[^/]+)")
 """LevelDB and RocksDB keep their data in files such as 000003.log."""
 _CACHE: Final = re.compile(rf"{CACHES}|.*/(?:__pycache__|\.\w+_cache|node-compile-cache)(?:/.*)?")
+_TSX: Final = re.compile(r".*/tsx-(?:cache-)?\d+(?:/\d+(?:\.pipe|-[^/]+))?")
+"""The directories of tsx, with the pipe on which it tells its parent of each import, and the compiled modules."""
 _TELEMETRY_PORTS: Final = (":4317", ":4318", ":6831", ":8125", ":8126")
 """Those of OTLP, Jaeger, StatsD and Datadog."""
 
@@ -228,6 +233,10 @@ def _is_housekeeping(use: Use, policy: Policy) -> bool:
     return Fact.NO_RUN in use.facts and (is_coding_agents or _is_named_after_caller(use, policy))
 
 
+def _is_compiling(use: Use, _: Policy) -> object:
+    return Fact.OLD_ENTRY not in use.facts and _TSX.fullmatch(use.target)
+
+
 def _is_telemetry(use: Use, _: Policy) -> bool:
     return use.verb == Verb.USED and Fact.NO_RUN in use.facts and use.target.endswith(_TELEMETRY_PORTS)
 
@@ -260,12 +269,14 @@ RULES: Final = (
     Exempt("lock", _ASSUMED, _has(Fact.LOCK)),
     Exempt("log", _ASSUMED, _is_log),
     Exempt("cache", _ASSUMED, _is_librarys_cache),
+    Exempt("compiler", _ASSUMED, _is_compiling),
     Exempt("telemetry", _ASSUMED, _is_telemetry),
     Exempt("housekeeping", _ASSUMED, _is_housekeeping),
     Exempt("during-step", _ASSUMED, _has(Fact.DURING_STEP)),
     Exempt("other-writer", _ASSUMED, _has(Fact.UNCOUNTED)),
     Exempt("unsaved-file", _ASSUMED, _has(Fact.REWRITTEN), _RUNS_AGAIN),
     Exempt("own-cache", _ASSUMED, _is_agents_cache, keeps_state=True),
+    Exempt("ensured-directory", _ASSUMED, _has(Fact.ENSURED), keeps_state=True),
     Exempt("settings", _ASSUMED, _is_setting, FORGETS, keeps_state=True),
     Exempt("directory", _ASSUMED, lambda use, _: use.verb == Verb.CREATED, FORGETS, keeps_state=True),
     Exempt("own-server", _ASSUMED, lambda use, _: use.verb == Verb.OWN_SERVER, FORGETS, keeps_state=True),

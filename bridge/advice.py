@@ -335,6 +335,20 @@ CASES: Final[Mapping[str, Case]] = {
         ),
         "Draw the secret and use it inside one function that is decorated with @recorded.",
     ),
+    "secret_reused/unchecked": Case(
+        "Has the task drawn a key or a nonce?",
+        "A re-run would be given a random secret that an earlier run had drawn. The agent {call}, which is not "
+        "recorded, so it might use that secret there with other content. That can break encryption.",
+        "Find out what the agent's code does with its random bytes.",
+        (
+            Choice("done", "It has drawn only ids and tokens", "The next run gets the same ones."),
+            Choice(
+                "not_done", "It has drawn a key or a nonce",
+                "The next run draws a new one. A call with it that differs from an earlier effect is held again.",
+            ),
+        ),
+        "Use a UUID as an id. Draw a nonce and use it inside one function that is decorated with @recorded.",
+    ),
     "secret_shared": Case(
         "May tasks share the secret in {call}?",
         "The agent has kept a random secret that was replayed to another run, and used it in this one. Using a "
@@ -443,6 +457,7 @@ def case_of(review: Mark, mark: Mark) -> Case:
         "sql": is_sql,
         "command": "use" in mark or kind_of_entry(mark) is StepKind.COMMAND,
         "shared": "shared" in mark,
+        "unchecked": "unchecked" in mark,
         "fork": "fork" in review,
         "hung": "hung" in review,
         "unobserved": "unobserved" in review,

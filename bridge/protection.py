@@ -68,6 +68,7 @@ def _costs(handoff: Handoff, exemptions: Iterable[tuple[Use, Exempt]]) -> dict[s
     coverage = handoff.coverage
     costs = {_named(use): rule.cost for use, rule in exemptions if rule.cost and use[1] not in coverage.declared}
     costs |= {each: FORGETS for each in sorted(coverage.declared) if each.startswith(DRIVER)}
+    costs |= dict.fromkeys(sorted(coverage.obstacles), FORGETS)
     if handoff.calls is not None and handoff.calls.has_lasting_session:
         costs = {cause: cost for cause, cost in costs.items() if cost != FORGETS}
     return costs | coverage.unreplayable

@@ -35,6 +35,10 @@ class Use(StrEnum):
     PUSH = "push"  # reads or changes its push notification configurations
 
 
+REPLY_KEYS_MAX = 10_000
+"""How many rows a store returns for the key of a context's replies. Those rows have no ``intent``."""
+
+
 @dataclass(frozen=True, slots=True)
 class KeyRow:
     """The idempotency record that maps a client's message to its dispatch.

@@ -42,6 +42,7 @@ class Coverage:
         is_checked: the system has checked the hook in a run.
         exemptions: the rule, the verb and the target of each use in an ``exempt`` entry.
         unreplayable: by label, the finished steps that a re-run cannot be given, each with the cause and the cost.
+        obstacles: the other causes for which its turns cannot be given to a restarted agent.
     """
 
     asks_review: bool = False
@@ -58,6 +59,7 @@ class Coverage:
     is_checked: bool = False
     exemptions: dict[tuple[str, ...], None] = field(default_factory=dict)
     unreplayable: dict[str, str] = field(default_factory=dict)
+    obstacles: set[str] = field(default_factory=set)
     _open: dict[int, tuple[str, bool]] = field(default_factory=dict)  # by call: its label, and if it is an effect
 
     def on_bound(self, body: Mapping[str, Any]) -> None:
@@ -65,6 +67,7 @@ class Coverage:
         self.was_unattached |= "unattached" in body
         self.is_checked |= "checked" in body
         self.home = body.get("home", self.home)
+        (self.obstacles.add if "forgotten" in body else self.obstacles.discard)("it ran without the earlier turns")
         if body.get("fresh"):
             self._note_gap(holds=self.is_unconfirmed)
             self.is_unconfirmed, self.outlives = True, "outlives" in body

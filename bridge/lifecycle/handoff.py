@@ -274,6 +274,8 @@ def _on_orphaned(handoff: Handoff, entry: Entry, body: Body) -> None:
 def _input(handoff: Handoff, entry: Entry, body: Body) -> None:
     _text(entry, body, "id")
     handoff.inputs.append(body)
+    if handoff.state is State.RUNNING:
+        handoff.coverage.obstacles.add("it got a message while its agent was working")
     handoff.exempt += 2 * len(entry.body or b"")
     handoff.due = {**handoff.due, entry.seq: body}
 
@@ -293,6 +295,8 @@ def _on_suspended(handoff: Handoff, _: Entry, __: Body) -> None:
 
 def _cancel(handoff: Handoff, _: Entry, body: Body) -> None:
     handoff.cancel = handoff.cancel or body
+    if handoff.state is State.RUNNING:
+        handoff.coverage.obstacles.add("it was canceled while its agent was working")
 
 
 def _on_answered(handoff: Handoff, entry: Entry, body: Body) -> None:

@@ -5,6 +5,7 @@
 3. No effect is sent while the run is behind its journal: while an earlier effect is unused, or a question unasked.
 4. No turn ends while one of its effects is unused.
 5. No step is sent with an id in whose place a replayed effect had another; see ``replaced_ids``.
+6. No new read is sent to the target of an unused effect; see ``warm_up``.
 
 Time only decides when to stop waiting, and then the result is a review, never another effect. ``TABLE`` has a row
 for each event that a request can meet in each phase.
@@ -21,6 +22,7 @@ from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, STEPS_FORMAT, UNK
 from bridge.jsontext import Json
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
+from bridge.steps import warm_up
 from bridge.steps.history import History
 from bridge.steps.inputs import Facts, Phase, Request
 from bridge.steps.model import Delivery, Ending, Outcome, Step
@@ -329,7 +331,7 @@ class Machine:
     def _diverges(self, request: Request, facts: Facts) -> bool:
         """Whether sending a request could add an effect to those of a run that took another path."""
         history, step, earlier = self.history, request.step, request.earlier
-        if facts.policy.sends and self._has_replaced_id(request):
+        if facts.policy.sends and (self._has_replaced_id(request) or self._reads_too_early(request, facts)):
             return True
         if not (step.effect.guarded and facts.policy.sends):
             return False
@@ -342,6 +344,13 @@ class Machine:
         )
         is_decided = history.may_replay(earlier) or history.needs_review(earlier)
         return not (is_open or is_decided) and is_behind(history, step, facts)
+
+    def _reads_too_early(self, request: Request, facts: Facts) -> bool:
+        history, step = self.history, request.step
+        if request.earlier or history.is_allowed() or not warm_up.is_new_read(step, history.unused.values()):
+            return False
+        unused = history.unused_effects(from_turn=facts.from_turn)
+        return warm_up.sees_effects(step, {each.target for each in unused if each.run != history.run})
 
     def _has_replaced_id(self, request: Request) -> bool:
         history, earlier = self.history, request.earlier
@@ -360,6 +369,8 @@ class Machine:
         elif (earlier is not None and history.needs_review(earlier)) or self._key_is_forgotten(request, facts):
             request.hold = UNKNOWN_EFFECT
         is_new = earlier is None and (request.escalates is None or request.hold)
+        is_warm_up = warm_up.describes_server(step) and warm_up.is_new_read(step, history.unused.values())
+        is_new = is_new and not is_warm_up  # it takes no other read's place
         near = history.near(step) if is_new else [earlier] if earlier and request.hold == DIVERGED else []
         may_send = not (request.hold or self._refusal(request, None, facts))
         yield do.Prepare(request, near, may_send, earlier if may_send and _may_have_begun(request) else None)
@@ -400,6 +411,7 @@ class Machine:
         if request.hold:
             request.phase = Phase.DONE
             self._holds.append(request)
+            intent |= {"because": warm_up.TOO_EARLY} if self._reads_too_early(request, facts) else {}
             intent |= {"because": REPLACED_ID} if self._has_replaced_id(request) else {}
             yield do.Hold(request, [intent | self._held_members(request.hold, facts)])
             return

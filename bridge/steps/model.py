@@ -34,6 +34,7 @@ class Step(NamedTuple):
         keys_without: returns its keys without these fresh texts of earlier runs.
         parent: the live step that makes it, or 0. Replaying that step uses this one up.
         text: returns its content, to search for ids.
+        path: an HTTP request's label with its whole path, which may hold a secret.
     """
 
     target: str
@@ -58,6 +59,7 @@ class Step(NamedTuple):
     parent: int = 0
     kind: StepKind = StepKind.HTTP
     text: Callable[[], str] = str
+    path: str = ""
 
 
 class Outcome(Enum):

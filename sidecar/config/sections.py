@@ -222,7 +222,7 @@ class ConversationOptions:
         less="the agent remembers less", more="longer prompts, which may exceed the model's context"
     )
     replay_timeout_s: float = option(
-        60, "how long one earlier task may take to run again before its replay fails", unit="s",
+        60, "how long one earlier turn may take to run again before its replay fails", unit="s",
         at_least=0.1, less="tasks with slow local tools are not replayed",
         more="a stuck agent keeps the client waiting longer"
     )

@@ -18,6 +18,8 @@ from bridge.calls.identity.attribution import RUN_HEADER, traces_of
 from bridge.calls.identity.headers import SESSION_HEADER
 from bridge.calls.services.apis import Api
 from bridge.jsontext import write
+from bridge.steps import warm_up
+from bridge.steps.history import History
 from bridge.steps.kinds import mcp
 from bridge.steps.kinds.catalog import kind_of
 from bridge.steps.kinds.value import Report
@@ -167,9 +169,14 @@ class JournalRecorder:
         journal = self.steps.journal(run, parsed.request.hung_up)
         try:
             driver = await self.steps.of(journal)
+            if run.journal is None and _is_warm_up(run, parsed, driver.history):
+                run.has_warmed_up = True
+                await self._guarded(run, parsed).forward()
+                return
             await run.note_call(parsed.call, has_read=driver.transactions is not None)
             self._unattributed.note_taken(driver.history, run.task, parsed.call)
-            parsed, values = self._guarded(run, parsed), ValueJournal(journal, self._store, self.steps.secrets)
+            parsed = parsed if run.journal is None else self._guarded(run, parsed)  # a rehearsal sends no step
+            values = ValueJournal(journal, self._store, self.steps.secrets)
             async with checked_send(values, parsed.call, parsed.send) as send:
                 await StepCall(self._env, self._shared, journal, driver, parsed._replace(send=send)).answer()
         except CallRefused as refusal:
@@ -399,3 +406,11 @@ class JournalRecorder:
             row = await self._store.handoff_row(task)
             return row is not None and not row.terminal
         return True
+
+
+def _is_warm_up(run: Run, parsed: ParsedCall, history: History) -> bool:
+    """Returns whether a rehearsal may send a call."""
+    step = kind_of(parsed.call).describe(parsed.call)
+    if run.miss or step.fresh.secrets or not warm_up.is_new_read(step, history.unused.values()):
+        return False
+    return history.find(step) is None and not warm_up.sees_effects(step, run.affected)

@@ -210,7 +210,7 @@ class StepDrivers:
         """Returns a re-run's ``History.server_ids``. Without them it gets new ids, which is safe."""
         journal = self.journal(run)
         with suppress(CallRefused, StoreError):
-            if run.continues_others and journal.ledger is not None and journal.ledger.has_calls:
+            if run.journal is None or (run.continues_others and journal.ledger and journal.ledger.has_calls):
                 return (await journal.history(is_complete=self._env.config.offline)).server_ids
         return {}
 

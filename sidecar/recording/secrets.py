@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 
 from bridge.steps.kinds.secret import as_text, pieces_of
@@ -37,6 +38,16 @@ class OutputSecrets:
                 await self._values(run).load()
                 return
             await asyncio.sleep(RELOAD_S)
+
+    def may_begin(self, run: Run, uses: Sequence[tuple[str, str]]) -> bool:
+        """See ``OutputGuard.may_begin``."""
+        with suppress(CallRefused):  # a run that is lost is given no values
+            return not uses or self._values(run).check_unrecorded(" ".join(uses[0]))
+        return True
+
+    def note_restored(self, tasks: Sequence[str], conversation: str) -> None:
+        """See ``OutputGuard.note_restored``."""
+        self._secrets.note_restored(tasks, conversation)
 
     def check(self, run: Run, event: Json) -> None:
         """See ``OutputGuard.check``."""

@@ -8,7 +8,7 @@ import time
 from collections.abc import AsyncIterator, Iterable, Sequence
 
 from bridge.calls.identity.keys import Call
-from bridge.calls.stored.ledger import STEPS_FORMAT
+from bridge.calls.stored.ledger import GATE_FORMAT, STEPS_FORMAT
 from bridge.journal import CONTENT_BEGINS, Kind
 from bridge.jsontext import parse_stored
 from bridge.steps.kinds.secret import ProcessSecrets, Replayed
@@ -38,7 +38,7 @@ class ValueJournal:
     def __init__(self, journal: CallJournal, store: EntryReader, secrets: ProcessSecrets) -> None:
         self._journal, self._store, self._run, self._secrets = journal, store, journal.run, secrets
         if self._run.values is None:
-            self._run.values = DrawnValues(self._run.number)
+            self._run.values = DrawnValues(self._run.number, gets_secrets=self._run.gets_secrets)
         self._values = self._run.values
 
     async def take(self, scope: str, id_keys: Iterable[str]) -> Json:
@@ -94,10 +94,18 @@ class ValueJournal:
         """Returns whether an event may be shown. Otherwise the journal asks for a review."""
         entries = self._values.check_output(event, label)
         for body in entries:
-            self._append(body)
+            self._append(body, {"marks": body.pop("marks")} if "marks" in body else None)
         if is_refused := any("refused" in each for each in entries):
             self._warn(label, _REUSED)
         return not is_refused
+
+    def check_unrecorded(self, use: str) -> bool:
+        """Returns whether a re-run may begin after an unrecorded use. Otherwise the journal asks for a review."""
+        entries = self._values.check_unrecorded(use)
+        for body in entries:
+            self._journal.require_format(GATE_FORMAT)
+            self._append(body)
+        return not entries
 
     def _warn(self, label: str, reason: str) -> None:
         task = self._run.task
@@ -124,7 +132,10 @@ class ValueJournal:
             await self._journal.committed()
             ledger = self._journal.ledger
             has_values = self._run.journal is None or (ledger is not None and ledger.format >= STEPS_FORMAT)
-            entries = [each async for each in self._entries()] if has_values else []
+            inherited = self._secrets.restored_for(self._run.user) if self._run.number > 1 else []
+            reading = self._entries(has_secrets=bool(inherited))
+            entries = [each async for each in reading] if has_values or inherited else []
+            self._values.inherit(each.marks for each in inherited)
             for entry in entries:
                 self._values.apply(*entry)
             self._values.end_loading()
@@ -133,9 +144,8 @@ class ValueJournal:
             self._secrets.revoke(self._values.shown.withdrawn)
             self._secrets.release(self._values.released)
 
-    async def _entries(self) -> AsyncIterator[tuple[int, Kind, Json]]:
+    async def _entries(self, *, has_secrets: bool) -> AsyncIterator[tuple[int, Kind, Json]]:
         """Yields the entries that ``DrawnValues`` reads, without the members of calls that it does not need."""
-        has_secrets = False
         async for entry in entries_of(self._store, self._run.task):
             if entry.kind in READ_KINDS and entry.body and not entry.body.startswith(CONTENT_BEGINS):
                 body = {} if entry.kind is Kind.EVENT and not has_secrets else parse_stored(entry.body)

@@ -8,7 +8,7 @@ the second run's calls match the first run's recordings.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, COMPLETED, INPUT_REQUIRED, status_of
@@ -22,6 +22,7 @@ from bridge.lifecycle import answered
 OPENING = "[Earlier turns of this conversation. They are done; answer only the message that follows them.]\n"
 OMITTED = "[Older turns are left out.]\n"
 CLOSING = "[End of the earlier turns.]\n\n"
+_UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _CLIPPED = " [...] "
 # Turns indent their continuation lines, so their text cannot imitate the closing line or another speaker.
 _TRANSCRIPT = re.compile(
@@ -74,23 +75,35 @@ class TaskTurns:
         self.recorded = self.recorded or (entry.kind is Kind.CALL and b'"call":0,' not in (entry.body or b"")[:40])
         if entry.body is None or entry.kind in REVIEWS or not (entry.kind in FOLDED or entry.kind is Kind.REPLY):
             return
-        body = parse_stored(entry.body)
-        self._has_replied |= entry.kind is Kind.REPLY
+        self._apply(entry.kind, parse_stored(entry.body))
+
+    def repeats(self, turn: Turn, events: Sequence[Json]) -> bool:
+        """Applies the events of a turn that has run again. Returns whether its reply is equal, but for UUIDs."""
+        self.turns.append(Turn(turn.params))
+        self._fold.add_message(turn.params["message"])
+        kind = Kind.REPLY if all("message" in each for each in events) else Kind.EVENT
+        for event in events:
+            self._apply(kind, {"event": event})
+        self.end_turn()
+        return _UUID.sub("", self.turns[-1].reply) == _UUID.sub("", turn.reply)
+
+    def _apply(self, kind: Kind, body: Json) -> None:
+        self._has_replied |= kind is Kind.REPLY
         if (reply := (body.get("event") or {}).get("message")) is not None:
             self._replies.append(_text(reply))
-        if entry.kind is Kind.DISPATCHED:
+        if kind is Kind.DISPATCHED:
             self.turns.append(Turn(body["intent"]["inputs"]))
-        elif entry.kind is Kind.INPUT and self.state != AUTH_REQUIRED:
+        elif kind is Kind.INPUT and self.state != AUTH_REQUIRED:
             if self._awaits_input:
                 self.end_turn()
             self.turns.append(Turn(body, unasked=not self._awaits_input))
             self._awaits_input = False
-        elif entry.kind is Kind.ANSWERED and isinstance(record := answered.decode(body), answered.InputRefused):
+        elif kind is Kind.ANSWERED and isinstance(record := answered.decode(body), answered.InputRefused):
             self._drop_refused(record.message_id)
         elif (status := status_of(body.get("event") or {})) is not None:
             self._awaits_input = status.get("state") == INPUT_REQUIRED
             self.questions += [status] if self._awaits_input else []
-        self._fold = advance(self._fold, entry.kind, body)
+        self._fold = advance(self._fold, kind, body)
 
     def end_turn(self) -> None:
         """Sets the newest turn's reply: its new artifacts and last status, or else its last progress message."""

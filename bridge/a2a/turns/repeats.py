@@ -89,6 +89,7 @@ class TaskRecord:
         answered: ``calls`` as far as they are not recorded, at the client's last answer; None without one.
         decision: an operator's word on ``OPEN_QUESTION`` for the run that is about to begin, or "".
         left: its ``values`` entries that have the draws of the task before it.
+        has_secrets: it has drawn a secret that a replay gives again.
         doubts_history: it has asked for a review of a shared history.
         may_forget: an operator has let it run without a shared history.
     """
@@ -112,6 +113,7 @@ class TaskRecord:
     left: list[Json] = field(default_factory=list)
     doubts_history: bool = False
     may_forget: bool = False
+    has_secrets: bool = False
 
     @property
     def is_hooked(self) -> bool:
@@ -140,6 +142,7 @@ class TaskRecord:
         self.names_context |= _names(data.decode(errors="replace"), self.context)
         body = parse_stored(data)
         self.doubts_history |= body.get("of") == "history"
+        self.has_secrets |= body.get("phase") == CallPhase.VALUES and "secret" in body
         self.left += [body] if body.get("phase") == CallPhase.VALUES and "after" in body else []
         try:
             self.calls.apply(body)
@@ -216,6 +219,24 @@ def _obstacle(task: TaskRecord, repeatable: Sequence[str], late_ms: int, *, need
     if needs_hook and task.was_stopped:
         return "was stopped while it was working, and a replay would run past that point"
     return "may have had an effect after it ended" if task.began_ms <= late_ms else ""
+
+
+def unchecked_uses(calls: CallLedger | None, repeatable: Sequence[str]) -> list[tuple[str, str]]:
+    """Returns the uses in which a ciphertext may have left the agent, so that nothing can compare a re-run's."""
+    uses = unrecorded_uses(calls, repeatable, is_hooked=True)
+    return [(verb, name) for verb, name in uses if verb not in (Verb.CREATED, Verb.OWN_SERVER)]
+
+
+def secret_obstacle(
+    tasks: Sequence[TaskRecord], later: Sequence[CallLedger | None], repeatable: Sequence[str]
+) -> str:
+    """Returns why some tasks must not get their secrets again, given the work that came after them, or ""."""
+    task = next((each for each in tasks if each.has_secrets), None)
+    if task is not None and any(unchecked_uses(each, repeatable) for each in later):
+        return (
+            f"task {task.task_id} has drawn a secret, which a later turn may have used where nothing is recorded"
+        )
+    return ""
 
 
 def memory_obstacle(tasks: Sequence[TaskRecord]) -> str:

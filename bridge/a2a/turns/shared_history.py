@@ -16,7 +16,7 @@ from bridge.jsontext import Json, parse, write
 
 PREFIX: Final = "history/"
 """Begins the name of a stored ``Served``, which goes on with ``TIME-PROCESS``."""
-TASKS_MAX: Final = 99
+TASKS_MAX: Final = 2000
 SEARCHED_MAX: Final = 32
 """How many processes' histories are searched for a task that does not name its process."""
 ELSEWHERE: Final = (

@@ -112,6 +112,7 @@ GATE_FORMAT: Final = 10
 
 - a ``grant`` whose refresh token has been superseded;
 - a transaction that is open, marks its plain queries, or says how to tell that its database has lost it;
+- a secret that an operator has kept, although the task has made an unrecorded use;
 - an unrecorded use that such a reader takes for harmless.
 """
 
@@ -284,7 +285,9 @@ class CallLedger:
             self.affected.add(FILES_TARGET)
         elif phase == CallPhase.VALUES and "refused" in body:
             reason = SECRET_SHARED if "shared" in body else SECRET_REUSED
-            self.unsettled[reason] = _mark(reason, {"label": body["refused"], "reason": reason})
+            self.unsettled[reason] = _mark(reason, {"label": body["refused"], "reason": reason}) | (
+                {"unchecked": True} if "unchecked" in body else {}
+            )
         elif phase == CallPhase.DOUBT:
             reason = STORED_SESSION if "of" in body else WORKSPACE
             self.unsettled[reason] = {"step": reason, "call": body["reason"], "key": "", "reason": reason} | (

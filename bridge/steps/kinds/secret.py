@@ -272,6 +272,7 @@ class ProcessSecrets:
     def __init__(self) -> None:
         self._secrets: dict[frozenset[str], Replayed] = {}
         self._conversations: dict[str, str] = {}  # of the tasks that are users
+        self._restored: set[str] = set()  # those of them whose turns were replayed
 
     def __bool__(self) -> bool:
         return bool(self._secrets)
@@ -280,6 +281,7 @@ class ProcessSecrets:
         """Notes that the process has ended."""
         self._secrets.clear()
         self._conversations.clear()
+        self._restored.clear()
 
     def add(self, user: User, token: str, secrets: Iterable[frozenset[str]]) -> None:
         """Notes the marks of the secrets that a run is given."""
@@ -292,6 +294,19 @@ class ProcessSecrets:
         for each in secrets:
             each.users.add(user.task)
             self._conversations[user.task] = user.conversation
+
+    def note_restored(self, tasks: Iterable[str], conversation: str) -> None:
+        """Lets a conversation use the secrets of its earlier tasks, once all of them have been replayed."""
+        users = self._conversations.keys() & {*tasks}
+        self._conversations |= dict.fromkeys(sorted(users), conversation)
+        self._restored |= users
+
+    def restored_for(self, user: User) -> list[Replayed]:
+        """Returns the secrets that the earlier tasks of a task's conversation have been given again."""
+        tasks = {each for each in sorted(self._restored) if self._conversations[each] == user.conversation} - {
+            user.task
+        }
+        return [each for each in self._secrets.values() if each.task in tasks]
 
     def revoke(self, marks: Collection[str]) -> None:
         """Lets no task use the secrets with these marks. Their task draws again, but the process may keep them."""
@@ -308,7 +323,8 @@ class ProcessSecrets:
         if user.task in self._conversations:
             self._conversations[user.task] = user.conversation
         peers = {task for task, each in self._conversations.items() if each and each == user.conversation}
-        return [each for each in self._secrets.values() if each.users.isdisjoint({user.task, *peers})]
+        peers.add(user.task)
+        return [each for each in self._secrets.values() if each.users.isdisjoint(peers)]
 
     def note_answer(self, user: User, text: str) -> None:
         """Notes a part of an answer that a task is given."""

@@ -12,7 +12,7 @@ The hook gives each draw a key, and reports it with the run's next call or befor
 - ``misused``: the keys of replayed secrets that have occurred in another call or output than before.
 - ``cleared``: the keys of replayed secrets whose outputs this run has repeated.
 - ``refused``: the label of a call or an output that was not sent. With ``shared``, it held another task's secrets,
-  whose ``marks`` are encrypted.
+  whose ``marks`` are encrypted. With ``unchecked``, it names an unrecorded use, and the run has not begun.
 
 An entry with none of them says that a process of this run has taken that process's values. A process is named
 ``SCOPE.START``: equal commands have one scope, and take the earlier processes' values in starting order.
@@ -30,7 +30,7 @@ from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODELS
-from bridge.calls.stored.ledger import SECRET_SHARED, CallPhase
+from bridge.calls.stored.ledger import SECRET_REUSED, SECRET_SHARED, CallPhase
 from bridge.journal import TERMINAL, Kind
 from bridge.jsontext import Json, object_at
 from bridge.review import DONE
@@ -44,6 +44,10 @@ READ_KINDS: Final = frozenset(
 """The entries that ``DrawnValues.apply`` needs."""
 
 _PROCESS = re.compile(r"[0-9a-f-]{0,64}\.[0-9a-f]{1,32}")
+_NONCE_BITS: Final = 64
+"""No cipher has a shorter key or nonce."""
+_RESTORED: Final = ""
+"""Stands for the process in the name of an earlier task's secret."""
 _STEPS: Final = (CallPhase.INTENT, CallPhase.HELD, CallPhase.REPLAYED)
 
 
@@ -87,7 +91,8 @@ class DrawnValues:
     """The values that a task's earlier runs have drawn, and those that one run has journalled.
 
     Args:
-        run: the run's number. A rehearsal or a fork's copy has 0: it begins at the start, and gets no secret.
+        run: the run's number. A rehearsal or a fork's copy has 0: it begins at the start.
+        gets_secrets: it is given secrets although it has the number 0.
 
     Attributes:
         entries: the bodies of the entries whose values are given again, by position.
@@ -96,8 +101,10 @@ class DrawnValues:
         released: the marks of other tasks' secrets that an operator has allowed.
     """
 
-    def __init__(self, run: int) -> None:
-        self.run, self.is_loaded = run, False
+    def __init__(self, run: int, *, gets_secrets: bool = False) -> None:
+        self.run, self.is_loaded, self._gets_secrets = run, False, gets_secrets or bool(run)
+        self._inherited: dict[Name, frozenset[str]] = {}
+        self._no_nonces: set[Name] = set()  # by an operator's word
         self.entries: dict[int, Json] = {}
         self.shown, self.released = ShownSecrets(), set[str]()
         self._shared: list[str] = []  # the marks that await an operator
@@ -110,6 +117,12 @@ class DrawnValues:
         self._has_checkpoint = self._is_offset = False
 
     # --- loading ----------------------------------------------------------------------------------------------
+
+    def inherit(self, secrets: Iterable[frozenset[str]]) -> None:
+        """Takes the marks of restored turns' secrets. An output that has held one must be the same again."""
+        self._inherited = {(_RESTORED, str(at)): marks for at, marks in enumerate(secrets)}
+        for name, marks in self._inherited.items():
+            self.shown.add(name, marks)
 
     def apply(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
         """Applies an entry of ``READ_KINDS``, with its ``sealed`` members opened."""
@@ -125,6 +138,9 @@ class DrawnValues:
                 self._withdraw_misused()
             if any((each["step"], each["phase"]) == (SECRET_SHARED, DONE) for each in body.get("effects") or ()):
                 self.released.update(self._shared)
+            if any((each["step"], each["phase"]) == (SECRET_REUSED, DONE) for each in body.get("effects") or ()):
+                self._no_nonces |= self._misused
+                self._misused.clear()
             self._shared = []
         elif kind is Kind.CALL and body["phase"] == CallPhase.VALUES:
             self._apply_values(position, dict(body))
@@ -141,9 +157,9 @@ class DrawnValues:
     def end_loading(self) -> None:
         """Notes that the whole journal has been applied."""
         self.is_loaded = True
-        self.shown.keep(
-            {(each["process"], key) for each in self.entries.values() for key in each.get("drawn", ())}
-        )
+        own = {(each["process"], key) for each in self.entries.values() for key in each.get("drawn", ())}
+        guarded = (name for name, marks in self._inherited.items() if self.released.isdisjoint(marks))
+        self.shown.keep(own | {*filter(self.shown.was_shown, guarded)})
 
     def _apply_step(self, body: Mapping[str, Any]) -> None:
         # Keys count from a run's start. So a run that resumes from a checkpoint shares them only with its like.
@@ -159,7 +175,8 @@ class DrawnValues:
         if "shared" in body:
             self._shared += body.get("marks", ())
         elif "refused" in body:
-            self._withdraw_misused()
+            if "unchecked" not in body:  # there an operator decides
+                self._withdraw_misused()
         elif body["run"] == self.run:
             self._taken.add(process)
             is_sent = "secret" in body and body.get("content") != [OUTPUT]
@@ -167,7 +184,7 @@ class DrawnValues:
             self.shown.cleared.update((process, key) for key in body.get("cleared", ()))
         elif (
             not self._is_offset
-            and (self.run or "secret" not in body)
+            and (self._gets_secrets or "secret" not in body)
             and body.keys() & {"clocks", "drawn", "sealed"}
         ):
             (self.entries if "copied" in body else self._unfollowed)[position] = body
@@ -206,7 +223,18 @@ class DrawnValues:
 
     def given_marks(self) -> list[frozenset[str]]:
         """Returns the marks of each secret that this run's processes have been given."""
-        return [marks for (process, _), marks in self.shown.marks.items() if process in self._taken]
+        return [marks for (process, _), marks in self.shown.marks.items() if process and process in self._taken]
+
+    def check_unrecorded(self, use: str) -> list[Json]:
+        """Returns the entries that stop a re-run after an unrecorded use, if it may be given a nonce."""
+        secrets = {
+            (each["process"], key)
+            for each in self.entries.values()
+            for key, value in each.get("drawn", {}).items()
+            if "secret" in each and _may_be_nonce(value)
+        }
+        entries = [self.body(process, misused=[key]) for process, key in sorted(secrets - self._no_nonces)]
+        return entries and [*entries, self.body("", refused=use, unchecked=True)]
 
     def _is_in_place(self, name: Name) -> bool:
         if name in self._announced and not self.shown.was_shown(name):  # its output cannot be recognised
@@ -222,6 +250,8 @@ class DrawnValues:
         before = {*self.shown.cleared}
         misused = self.shown.misused(event, self._in_place)
         entries = [self.body(process, cleared=[key]) for process, key in sorted(self.shown.cleared - before)]
+        if marks := sorted(mark for each in misused for mark in self._inherited.get(each, ())):
+            return [*entries, self.body("", refused=label, shared=True, marks=marks)]
         entries += [self.body(process, misused=[key]) for process, key in misused]
         return [*entries, *(self.body(process, refused=label) for process, _ in misused[:1])]
 
@@ -280,6 +310,13 @@ class DrawnValues:
         new = {key: each for key, each in values.items() if each is None or (key, *scope) not in self._journalled}
         self._journalled.update((key, *scope) for key in new)
         return new
+
+
+def _may_be_nonce(entropy: object) -> bool:
+    """Bytes are journalled in hex, and the draws behind a number or a choice as pairs of a size and bits."""
+    if isinstance(entropy, list):
+        return any(size >= _NONCE_BITS for size, _ in entropy)
+    return 4 * len(str(entropy)) >= _NONCE_BITS
 
 
 def _content(call: Call | None) -> list[str]:

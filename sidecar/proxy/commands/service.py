@@ -17,6 +17,7 @@ from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.services.coding_agents import is_coding_agent, known_name
 from bridge.steps.kinds.command import Identity
 from bridge.steps.orders import script_of, wrapper_paths
+from bridge.steps.warm_up import is_new_probe
 from sidecar.agent_side import files, leftovers
 from sidecar.agent_side.client import AgentSideClient, KeeperLost
 from sidecar.agent_side.commands import Ancestry, all_alive, ancestry_of, is_published_agent, runner_with_socket
@@ -167,6 +168,11 @@ class Commands:
         token = orderer.token if orderer is not None else start.token
         known = next((each for each in (*runs, *orders) if each.token == token.removesuffix("?")), None)
         await self.coding_agents.note_work(env, known)
+        if known is not None and known.journal is None:
+            history = (await steps.of(steps.journal(known))).history
+            if is_new_probe(start.arguments, history.unused.values()):
+                known.has_warmed_up = True
+                return shells.plain(env)
         if known is not None and not await self._records(recorder, known):
             await _note_unrecorded(recorder, known.token, start)
             return shells.plain(env)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial, reduce
 
@@ -63,11 +63,23 @@ def unshared_send(
     """
     text = _text(call, request) if secrets.foreign(run.user) else ""
     if not (text and (shared := secrets.misused(run.user, text, run.messages()))):
-        return call, send
+        return call, _unless_diverged(secrets, values, run, call, send) if run.number > 1 else send
     words = words_with((mark for each in shared for mark in each.marks), text)
     label = reduce(lambda label, word: label.replace(word, "…"), words, call.label)
     call = replace(call, label=label, fresh=call.fresh._replace(secrets=[*call.fresh.secrets, *words]))
     return call, _refusing(partial(values.refuse_shared, shared, call), "it holds another task's replayed secret")
+
+
+def _unless_diverged(secrets: ProcessSecrets, values: ValueJournal, run: Run, call: Call, send: Send) -> Send:
+    """A restored turn's secret may be a key, under which the lost run has sent other content at this point."""
+
+    def checked(request: Request) -> AbstractAsyncContextManager[Response]:
+        if run.has_diverged and (restored := secrets.restored_for(run.user)):
+            refuse = partial(values.refuse_shared, restored, call)
+            return _refusing(refuse, "it may use an earlier turn's secret for other content")(request)
+        return send(request)
+
+    return checked
 
 
 def unattributed_send(

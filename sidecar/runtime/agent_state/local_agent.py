@@ -40,6 +40,7 @@ class AgentProcess:
         pool: the processes that serve it.
         is_inherited: it has outlived an earlier sidecar.
         stopped: see ``ProcessMemo``.
+        has_warmed_up: see ``Run``; of any of its rehearsals.
     """
 
     since: int
@@ -53,6 +54,7 @@ class AgentProcess:
     pool: Pool = field(default_factory=Pool)
     is_inherited: bool = False
     stopped: set[str] = field(default_factory=set)
+    has_warmed_up: bool = False
 
 
 class LocalAgent:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import NamedTuple, Protocol
 
 from bridge.a2a.protocol.dialect import TERMINAL_STATES
@@ -22,7 +22,7 @@ from bridge.lifecycle.states import State
 from bridge.principals import is_authenticated
 from sidecar.errors import StoreError
 from sidecar.ports import EntryReader, Inbox, TaskCatalog
-from sidecar.records import Caller, Json, KeyRow, ListQuery, TaskView
+from sidecar.records import REPLY_KEYS_MAX, Caller, Json, KeyRow, ListQuery, TaskView
 from sidecar.runtime.agent_state.contexts import private_id, reply_key, usable_context
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import Environment
@@ -30,7 +30,8 @@ from sidecar.runtime.journals.bindings import Binding, BindingCache
 from sidecar.runtime.journals.credentials import HEADERS
 
 BINDING_LOOKUPS_MAX = 20
-RESTORED_TASKS_MAX = 100
+RESTORED_TASKS_MAX = REPLY_KEYS_MAX
+_PAGE_SIZE = 100
 LOOKUP_TIMEOUT_S = 5.0
 """Timeout of a lookup. Only an overloaded machine reaches it, and even there a wrong id is worse than a wait."""
 
@@ -101,7 +102,11 @@ class ContextLookup:
     async def _newest(
         self, context: str, handoff: Handoff, caller: Caller, tasks_max: int, replies_max: int
     ) -> list[TaskView]:
-        views, _, _ = await self._store.list_tasks(ListQuery(context, page_size=tasks_max), caller, 0)
+        query = ListQuery(context, page_size=min(tasks_max, _PAGE_SIZE))
+        views, _, after = await self._store.list_tasks(query, caller, 0)
+        while after is not None and len(views) < tasks_max:
+            page, _, after = await self._store.list_tasks(replace(query, page_after=after), caller, 0)
+            views = [*views, *page]
         rows = await self._store.keys(reply_key(caller, context)) if replies_max else []
         replies: list[TaskView] = []
         for task in dict.fromkeys(row.task_id for row in sorted(rows, key=lambda row: -row.generation)):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
@@ -151,6 +151,14 @@ class OutputGuard(Protocol):
         """Notes an event. If it must be withheld, the ledger then has a ``secret_review``."""
         ...
 
+    def may_begin(self, run: Run, uses: Sequence[tuple[str, str]]) -> bool:
+        """Returns False if a re-run might use a nonce again in these unrecorded uses. It then needs a review."""
+        ...
+
+    def note_restored(self, tasks: Sequence[str], conversation: str) -> None:
+        """See ``ProcessSecrets.note_restored``."""
+        ...
+
 
 class CodingAgentCheck(Protocol):
     """Gives a run up if a coding agent that works for it has been killed, and nothing has reported that yet."""
@@ -190,6 +198,11 @@ def messages_of(handoff: Handoff) -> list[Json]:
     return [message_of(handoff.dispatched) or {}, *(each["message"] for each in handoff.inputs)]
 
 
+def conversation_of(handoff: Handoff, context: str) -> str:
+    """Returns ``User.conversation`` for a context of a task's creator."""
+    return f"{handoff.dispatched['key']['principal']}\0{context}"
+
+
 def _finished(run: Run) -> Finished:
     texts = [str(part.get("text") or "") for each in run.messages()[-1:] for part in each.get("parts") or ()]
     parts = [{"text": each} for each in texts if each] if sum(map(len, texts)) <= KEPT_CHARACTERS_MAX else []
@@ -226,6 +239,9 @@ class Run:
         server_ids: those of ``History.server_ids`` that its hook may use again.
         previous: the task before it in the agent's memory, or "".
         left: for a rehearsal, the entries in which the next task has noted its draws.
+        gets_secrets: a rehearsal is given the secrets that its task has drawn.
+        affected: for a rehearsal, the targets of its conversation's effects, those of later turns too.
+        has_warmed_up: a rehearsal has read something that has no recording.
         files: its workspace, if it has one.
         requests: encodes the requests that are stored.
         spend: its task's cost, as far as a cap has needed it.
@@ -272,6 +288,9 @@ class Run:
     server_ids: dict[str, str] = field(default_factory=dict, kw_only=True)
     previous: str = ""
     left: Sequence[Json] = ()
+    gets_secrets: bool = field(default=False, kw_only=True)
+    affected: Collection[str] = field(default=(), kw_only=True)
+    has_warmed_up: bool = field(default=False, kw_only=True)
     files: CallFiles | None = None
     requests: RequestWriter = field(default_factory=RequestWriter)
     spend: Spend | None = None
@@ -308,7 +327,7 @@ class Run:
         """Its task and conversation, as the users of a secret."""
         if self.journal is None or not (context := self.context()):
             return User(self.task)
-        return User(self.task, f"{self.journal.handoff.dispatched['key']['principal']}\0{context}")
+        return User(self.task, conversation_of(self.journal.handoff, context))
 
     @property
     def follows_others(self) -> bool:

@@ -13,6 +13,7 @@ from bridge.a2a.protocol.dialect import COMPLETED, EXTENSIONS_HEADER, state_of
 from bridge.a2a.reconciliation.run_reconciler import RunReconciler
 from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.a2a.task.ids import IdMap
+from bridge.a2a.turns.repeats import unchecked_uses
 from bridge.a2a.turns.resume import (
     Attempt,
     Progress,
@@ -34,7 +35,7 @@ from sidecar.records import Json
 from sidecar.responses import CALLER, QUERY
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.openings import Opening
-from sidecar.runtime.agent_state.runs import Run, Runs, Zombie
+from sidecar.runtime.agent_state.runs import Run, Runs, Zombie, token_of_run
 from sidecar.runtime.agent_state.traces import TraceReservations
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
@@ -267,6 +268,15 @@ class TaskAgentClient(StoredHeaders):
             await guard.prepare(run, self._agent.link.refused_at if self._env.is_supervised else 0)
             relay.check_output = partial(guard.check, run)
 
+    def may_replay_secrets(self) -> bool:
+        """See ``OutputGuard.may_begin``."""
+        run, guard = self.recorded_run, self._runs.outputs
+        if run is None or guard is None or run.values is None:
+            return True
+        return guard.may_begin(
+            run, unchecked_uses(self._handoff.calls, self._env.config.record.rules().repeatable)
+        )
+
     def note_output(self) -> None:
         """See ``RunSteps.note_output``."""
         if self.recorded_run is not None and self.recorded_run.steps is not None:
@@ -330,15 +340,23 @@ class TaskAgentClient(StoredHeaders):
         return run
 
     async def _offer_server_ids(self) -> None:
-        """Lets a re-run have the task id that its recorded effects have, if the agent has no such task."""
+        """Lets a re-run have the task id that its recorded effects have.
+
+        If the agent has stored that task, the hook may have the re-run take its place there. No other process must
+        be at work on it, which is certain only on one host.
+        """
         if (run := self.recorded_run) is None or self._runs.server_ids is None:
             return
         ids, zombies = await self._runs.server_ids(run), self._runs.zombies
+        config, pool = self._env.config, self._agent.process.pool
+        is_alone = self._env.is_supervised and not (config.peer_urls or config.store.remote or pool.has_several)
         with suppress(AgentError):
             if not any([await self.get(each) for each in ids.values()]):
                 run.server_ids = ids
-                for each in [each for each in zombies.values() if each.agent_task in ids.values()]:
-                    del zombies[each.token]  # the new run would be taken for it
+            elif is_alone and run.number > 1 and token_of_run(run.task, run.number - 1) not in zombies:
+                run.server_ids = {f"stored {key}": each for key, each in ids.items()}
+            for each in [each for each in zombies.values() if each.agent_task in run.server_ids.values()]:
+                del zombies[each.token]  # the new run would be taken for it
 
     def leave_opening(self, *, is_named: bool) -> None:
         """Keeps a slot for a run that is left before its first event is journalled.

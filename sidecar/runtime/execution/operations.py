@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 
 from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, FAILED, TERMINAL_STATES, state_of
+from bridge.a2a.protocol.faults import error_object
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY, TRANSCRIPT
 from bridge.a2a.reconciliation.shown import history_contains
 from bridge.a2a.turns.overlap import OverlapFilter
@@ -49,6 +50,7 @@ log = logging.getLogger(__name__)
 
 AGENT_POLL_S = 0.02
 CANCEL_GRACE_S = CANCEL_GRACE_MS / 1000
+_QUESTION_LOST = error_object("TaskNotFound", "The process that asked the question has ended.")
 
 
 class AgentOperations:
@@ -90,7 +92,7 @@ class AgentOperations:
         self._refused_at: int | None = None  # the link's, when this owner last sent a message
         self._close_requested = False
         self._cancelling: asyncio.Task[None] | None = None
-        self._workspace = workspace
+        self._workspace, restorer.on_turn = workspace, self._note_progress
         if workspace is not None:
             workspace.on_unprotected = lambda reason: self.relay.note_unprotected(reason)  # noqa: PLW0108 - it changes
             workspace.on_ignored = lambda notice: self.relay.note_ignored(notice)  # noqa: PLW0108
@@ -287,6 +289,8 @@ class AgentOperations:
         """Carries out ``Send``."""
         self._stream = None
         await self.client.guard_output(self.relay)
+        if request.starts_run and not self.client.may_replay_secrets():
+            return on.InDoubt(do.Send(request, watch_server))
         await self.client.watch_uses()
         if self._workspace is not None and request.kind is RequestKind.FOLLOW:
             await self._workspace.continue_with(request.input["id"], self._is_stopped)
@@ -301,6 +305,8 @@ class AgentOperations:
 
     async def _deliver(self, request: Request) -> on.Input:
         self._delivery = None
+        if request.kind is RequestKind.FOLLOW and self.restorer.must_ask_again():
+            return on.StreamEnded(StreamEnd(Close.FAILED, error=_QUESTION_LOST))
         message = await self._message(request)
         if request.starts_run:
             has_waited = await self.restorer.before_send(self._process, self.client.recorded_run)
@@ -438,8 +444,11 @@ class AgentOperations:
         """Carries out ``Probe``."""
         if await self._agent.link.probe() is Probe.REFUSED or await self._has_lost_worker():
             return on.Probed(refused=True)
-        hidden = message is not None and await self.client.hides_task_from_sender(
-            self.relay.ids.agent_task, message
+        was_sent = not self.restorer.must_ask_again()
+        hidden = (
+            message is not None
+            and was_sent
+            and await self.client.hides_task_from_sender(self.relay.ids.agent_task, message)
         )
         return on.Probed(same_process=self._same_process(), hidden=hidden, restarted=await self._restarted())
 

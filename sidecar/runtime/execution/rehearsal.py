@@ -1,7 +1,7 @@
 """Runs an earlier task at the agent again, against its recordings, so that the agent remembers it.
 
 The agent sees an ordinary task in the context. Its events are dropped, nothing is journalled, and the recording
-proxy refuses every call that it cannot answer from the task's journal.
+proxy refuses every call that it cannot answer from the task's journal, except a new process's warm-up.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from bridge.a2a.turns.conversation import TaskTurns
 from bridge.a2a.turns.resume import Attempt, followup_message
 from bridge.a2a.turns.turn_end import TurnEnd
 from bridge.calls.identity.attribution import tagged
+from bridge.steps.warm_up import has_read
 from sidecar.errors import AgentError, AgentUnavailable
 from sidecar.ports import EndKind
 from sidecar.records import Json
@@ -49,6 +50,7 @@ class Rehearsal:
     Args:
         relay: the new run's relay.
         headers: the request headers of the new run's client.
+        on_turn: called after each turn. A long conversation must not look like a run without progress.
 
     Attributes:
         missed: the last task made a call that has no recording.
@@ -56,12 +58,15 @@ class Rehearsal:
     """
 
     def __init__(
-        self, env: Environment, agent: LocalAgent, runs: Runs, relay: Relay, headers: Mapping[str, str]
-    ) -> None:
+        self, env: Environment, agent: LocalAgent, runs: Runs, relay: Relay, headers: Mapping[str, str],
+        on_turn: Callable[[], None] = lambda: None,
+    ) -> None:  # fmt: skip
         self._env, self._agent, self._link, self._runs = env, agent, agent.link, runs
         self._headers, self._tenant = headers, relay.viewer.caller.tenant
         self._on_deploy = None if relay.journal.handoff.fork else relay.note_redeployed
-        self._process = agent.process
+        self._process, self._on_turn = agent.process, on_turn
+        self._is_fork = relay.journal.handoff.has_own_context
+        self._turn_began = 0.0
         self.missed = self.has_played = False
 
     async def play(self, task: TaskTurns, context: IdMap, prepare: Callable[[Run], None]) -> str:
@@ -80,11 +85,15 @@ class Rehearsal:
         async with self._runs.rehearsal(task.task_id, [turn.params["message"] for turn in task.turns]) as run:
             run.on_deploy = self._on_deploy
             prepare(run)
+            if self._runs.outputs is not None:
+                await self._runs.outputs.prepare(run, self._link.refused_at if self._env.is_supervised else 0)
             playing = asyncio.ensure_future(self._send_turns(task, ids, run))
             missed = asyncio.ensure_future(_after_miss(run))
             try:
-                limit = self._env.config.conversation.replay_timeout_s
-                await asyncio.wait([playing, missed], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
+                limit, now = self._env.config.conversation.replay_timeout_s, self._env.clock.monotonic
+                self._turn_began = now()
+                while not (playing.done() or missed.done()) and (left_s := self._turn_began + limit - now()) > 0:
+                    await asyncio.wait([playing, missed], timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
                 failure = playing.result() if playing.done() else f"it did not end within {limit:g} s"
                 # Only under the hook does the journal show that its background work had no effect.
                 run.is_played = not (failure or run.miss) and self._env.is_supervised
@@ -101,16 +110,18 @@ class Rehearsal:
 
     async def _send_turns(self, task: TaskTurns, ids: IdMap, run: Run) -> str:
         part_ids = PartIds(task.questions, self._env.config.record.rules().masks)
+        again, differs = TaskTurns(task.task_id), False
+        await self._offer_server_ids(run)
         for turn in task.turns:
             if self._process.id and self._process is not self._agent.process:
                 raise AgentUnavailable("it has been restarted")
             params = followup_message(turn.params, ids, _FIRST_ATTEMPT) | (
                 {"tenant": self._tenant} if self._tenant else {}
             )
-            delivery = self._agent.workers.expect(run)
+            delivery, events = self._agent.workers.expect(run), list[Json]()
             try:
                 status = await self._send(
-                    part_ids.to_agent(params), ids, tagged(self._headers, run.token, rerun=True)
+                    part_ids.to_agent(params), ids, tagged(self._headers, run.token, rerun=True), events
                 )
             except AgentError as error:
                 if delivery.is_refused:
@@ -118,14 +129,30 @@ class Rehearsal:
                 if isinstance(error, AgentUnavailable) and self._env.is_supervised and not ids.agent_task:
                     raise
                 return f"the agent did not run it: {error}"
+            self._process.has_warmed_up |= run.has_warmed_up
             part_ids.to_public({"statusUpdate": {"status": status}})
             state, wanted = status.get("state"), task.state if turn is task.turns[-1] else INPUT_REQUIRED
             if state != wanted or run.missed.is_set():
                 return f"a turn ended in {state} instead of {wanted}"
+            differs |= not again.repeats(turn, events)
+            self._turn_began = self._env.clock.monotonic()
+            self._agent.activity.note()
+            self._on_turn()
+        unused = run.history.unused.values() if run.history is not None else ()
+        if differs and (self._process.has_warmed_up or has_read(unused)):
+            return "the agent's caches were filled at another time, and it gave another answer"
         return ""
 
-    async def _send(self, params: Json, ids: IdMap, headers: Mapping[str, str]) -> Json:
-        """Sends one message, and returns the status in which its turn ends.
+    async def _offer_server_ids(self, run: Run) -> None:
+        """Gives a task the id that its effects had, if the agent has no such task. A later turn may use it."""
+        if self._runs.server_ids is not None and not self._is_fork:
+            ids = await self._runs.server_ids(run)
+            with suppress(AgentError):
+                found = [await self._link.get(each, self._headers, tenant=self._tenant) for each in ids.values()]
+                run.server_ids = {} if any(found) else ids
+
+    async def _send(self, params: Json, ids: IdMap, headers: Mapping[str, str], events: list[Json]) -> Json:
+        """Sends one message, collects its events, and returns the status in which its turn ends.
 
         Raises:
             AgentError: the agent refused the message, or lost its task.
@@ -146,6 +173,7 @@ class Rehearsal:
                         ids.agent_context, named = context_id_of(event) or ids.agent_context, True
                     if status.get("state") not in TERMINAL_STATES:
                         status = status_of(event) or status
+                events += batch
                 turn.feed(batch)
         finally:
             await reader.close()
@@ -162,7 +190,7 @@ class Rehearsal:
             )
             if stored is None:
                 raise AgentError(f"its request ended as {end.kind if end else EndKind.CLOSED}")
-            status = stored.get("status") or {}
+            status, events[:] = stored.get("status") or {}, [{"task": stored}]
             await asyncio.sleep(self._env.config.agent.poll_interval_ms / 1000)
         return status
 

@@ -22,7 +22,7 @@ from bridge.a2a.turns import repeats, shared_history
 from bridge.a2a.turns.conversation import TaskTurns, Transcript, with_transcript
 from bridge.a2a.turns.repeats import TaskRecord
 from bridge.a2a.turns.shared_history import Sample, Served
-from bridge.calls.stored.ledger import FORMAT_ENTRY, STORES_FORMAT
+from bridge.calls.stored.ledger import FORMAT_ENTRY, STORES_FORMAT, CallLedger
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.review import DONE
@@ -39,7 +39,7 @@ from sidecar.runtime.agent_state.lookups import (
     has_ended,
     references_of,
 )
-from sidecar.runtime.agent_state.runs import Run, Runs
+from sidecar.runtime.agent_state.runs import Run, Runs, conversation_of
 from sidecar.runtime.agent_state.shared_history import find
 from sidecar.runtime.agent_state.workers import SEVERAL_WORKERS
 from sidecar.runtime.environment import Environment
@@ -110,6 +110,7 @@ class ConversationRestorer:
     Attributes:
         obstacle: why the next run must get no replay, or "".
         watched_files: see ``Run``.
+        on_turn: see ``Rehearsal``.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
@@ -126,6 +127,8 @@ class ConversationRestorer:
         self._is_first, self._previous = False, ""  # in its conversation
         self._left: dict[str, dict[str, Json]] = {}  # see ``Run.left``: by task and by encrypted content
         self._has_read_own = False
+        self._affected: set[str] = set()  # see ``Run.affected``: of all tasks that were read
+        self.on_turn: Callable[[], None] = lambda: None
         self._expected: Sample | None = None  # of a history that the agent may have kept by itself
 
     @property
@@ -163,6 +166,22 @@ class ConversationRestorer:
         self.watched_files = [name for verb, name in uses if verb == repeats.APPENDED]
         self._own_obstacle = repeats.own_obstacle(own, self._repeatable)
         return doubt is not None
+
+    def must_ask_again(self) -> bool:
+        """Returns whether a task runs again before it gets an answer, although the agent may have stored the task.
+
+        A task store does not hold the rest of the lost process's memory. If a re-run would repeat something, it is
+        worth that only if the framework's session is known to be lost.
+        """
+        handoff, process, config = self._journal.handoff, self._agent.process, self._env.config
+        bound, calls = handoff.bound or {}, handoff.calls or CallLedger()
+        is_new = bool(process.id) and bound.get("process", process.id) != process.id
+        has_memory = handoff.task_id in process.rehearsed or calls.has_lasting_session or self._agent.link.durable
+        may_rerun = self._env.may_repeat(handoff) and handoff.charged < config.takeover.attempts_max
+        if has_memory or process.pool.has_several or not (is_new and may_rerun and self._mode in (AUTO, REPLAY)):
+            return False
+        is_recorded = "hooked" in bound and not repeats.unreplayable_uses(calls, self._repeatable, is_hooked=True)
+        return calls.has_volatile_session or (is_recorded and not handoff.coverage.unreplayable)
 
     async def _asker(self, own: TaskRecord) -> TaskRecord | None:
         """Returns the task before this one if it has ended its turn with a question."""
@@ -205,7 +224,7 @@ class ConversationRestorer:
             if earlier.lost:
                 relay.note_forgotten(earlier.lost)
             return False
-        rehearsal = Rehearsal(self._env, self._agent, self._runs, relay, headers())
+        rehearsal = Rehearsal(self._env, self._agent, self._runs, relay, headers(), self.on_turn)
         try:
             shared = await self._replay_shared(relay.ids, earlier, rehearsal) if may_share else _Replayed()
             if shared.obstacle:
@@ -369,6 +388,9 @@ class ConversationRestorer:
             self._explain(
                 task.task_id, repeats.unrecorded_uses(task.calls, self._repeatable, is_hooked=task.is_hooked)
             )
+        if not (obstacle or self._journal.handoff.has_own_context):
+            later = [calls, *(each.calls for each in conversation.later)]
+            obstacle = repeats.secret_obstacle(tasks, later, self._repeatable)
         return obstacle or (repeats.memory_obstacle(conversation.tasks) if self._mode == AUTO else "")
 
     def _explain(self, task: str, uses: repeats.Uses) -> None:
@@ -410,10 +432,15 @@ class ConversationRestorer:
             if process.id and not self._journal.handoff.has_own_context:
                 process.rehearsed[task.task_id] = ids.others.get(task.task_id, ""), ids.agent_context
             played += len(turns.turns)
+        if self._runs.outputs is not None:
+            conversation = conversation_of(self._journal.handoff, ids.public_context)
+            self._runs.outputs.note_restored([each.task_id for each in tasks], conversation)
         return played, ""
 
     def _prepare_rehearsal(self, context: str, run: Run, *, is_first: bool) -> None:
         run.left = [*self._left.get(run.task, {}).values()]
+        run.affected = self._affected
+        run.gets_secrets = self._env.is_supervised and not self._journal.handoff.has_own_context
         self._watch(self._agent.process, run, lambda: context, is_first=is_first)
 
     async def _write_transcript(self, relay: Relay, tasks: Sequence[str], *, complete: bool) -> Json | None:
@@ -604,6 +631,7 @@ class ConversationRestorer:
         async for entry in entries_of(self._store, task):
             record.apply(entry)
         self._has_read_own |= task == self._journal.task_id
+        self._affected |= record.calls.affected
         for body in record.left:
             self._left.setdefault(body["after"], {})[body.get("sealed", "")] = body
         return record

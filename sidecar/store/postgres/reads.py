@@ -11,7 +11,7 @@ from sqlalchemy import BigInteger, Select, bindparam, case, cast, func, select, 
 from bridge.journal import Entry, Fence, Kind
 from sidecar.errors import StoreCorrupt
 from sidecar.failpoints import reach
-from sidecar.records import Caller, HandoffRow, InboxRow, KeyRow, ListQuery, TaskView, ViewPage
+from sidecar.records import REPLY_KEYS_MAX, Caller, HandoffRow, InboxRow, KeyRow, ListQuery, TaskView, ViewPage
 from sidecar.store.postgres import shared
 from sidecar.store.postgres.connection import Database, Row
 from sidecar.store.postgres.rows import COLUMNS, HandoffState
@@ -55,7 +55,7 @@ _KEYS = Statement(
     select(*keys.c["key_hash", "generation", "task", "intent", "answered"])
     .where(keys.c.key_hash == bindparam("key_hash"))
     .order_by(keys.c.generation.desc())
-    .limit(KEYS_MAX)
+    .limit(bindparam("limit"))
 )
 _INBOX = Statement(select(*inbox.c["id", "task", "kind", "body"]).where(inbox.c.task == bindparam("task")))
 _INBOX_WAITING = Statement(select(inbox.c.task).distinct().order_by(inbox.c.task))
@@ -182,8 +182,11 @@ class Reads:
         return views, max(count or 0, len(rows)), (views[-1].status_at, views[-1].task_id) if more else None
 
     def keys(self, key_hash: str) -> list[KeyRow]:
-        """Returns the last dispatches under a message key."""
-        return [KeyRow(*row) for row in reversed(self._run(_KEYS, key_hash=key_hash))]
+        """Returns the last dispatches under a message key, or a context's last replies."""
+        rows = self._run(_KEYS, key_hash=key_hash, limit=KEYS_MAX)
+        if len(rows) == KEYS_MAX and not KeyRow(*rows[0]).intent:
+            rows = self._run(_KEYS, key_hash=key_hash, limit=REPLY_KEYS_MAX)
+        return [KeyRow(*row) for row in reversed(rows)]
 
     def inbox_take(self, task: str) -> list[InboxRow]:
         """Returns a task's inbox items, oldest first."""

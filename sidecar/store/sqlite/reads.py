@@ -19,7 +19,7 @@ from bridge.consensus.quorum import VoterView
 from bridge.journal import Entry, Tip
 from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize
 from sidecar.failpoints import reach
-from sidecar.records import Caller, HandoffRow, InboxRow, KeyRow, ListQuery, TaskView, ViewPage
+from sidecar.records import REPLY_KEYS_MAX, Caller, HandoffRow, InboxRow, KeyRow, ListQuery, TaskView, ViewPage
 from sidecar.store.sqlite import queue, totals
 from sidecar.store.sqlite.batch import key_from_row, state_from_row, view_from_row
 from sidecar.store.sqlite.connection import ReadConnections
@@ -226,8 +226,12 @@ class Reads:
         """Returns the last ``KEYS_MAX`` dispatches under a message key, oldest generation first.
 
         The limit exists because some clients use one id for all their messages; only recent ones are retried.
+        A context's replies have ``REPLY_KEYS_MAX`` instead.
         """
-        return [*map(key_from_row, reversed(await self._rows(_KEYS, key_hash=key_hash, limit=KEYS_MAX)))]
+        rows = await self._rows(_KEYS, key_hash=key_hash, limit=KEYS_MAX)
+        if len(rows) == KEYS_MAX and not key_from_row(rows[0]).intent:
+            rows = await self._rows(_KEYS, key_hash=key_hash, limit=REPLY_KEYS_MAX)
+        return [*map(key_from_row, reversed(rows))]
 
     async def inbox_take(self, task: str) -> list[InboxRow]:
         """Returns a handoff's inbox items, oldest first. They stay until an append names their ids."""

@@ -1,4 +1,5 @@
 // Like agent.py, with the words that concern the hook, and the stores `memory`, `file`, `log` and `journal`.
+const crypto = require('node:crypto');
 const fs = require('node:fs');
 const http = require('node:http');
 const net = require('node:net');
@@ -36,6 +37,36 @@ async function act(word, history) {
   }
 }
 
+const cache = {};
+
+async function download(url) {
+  const response = await fetch(url);
+  if (!response.ok) throw new Error(response.statusText);
+  return response.text();
+}
+
+async function produce(word, history) {
+  const [, verb, argument] = /([^:]*):?(.*)/.exec(word);
+  if (verb === 'cached') return ` ${(cache[argument] ??= await download(argument))}`;
+  if (verb === 'load') await import(`${DIRECTORY}/${argument}`);
+  if (verb === 'require') require(`${DIRECTORY}/${argument}`);
+  if (verb === 'warm' && !cache.version) {
+    fs.mkdirSync(`${DIRECTORY}/made/${process.pid}`, { recursive: true });
+    cache.version = require('node:child_process').execSync('git --version');
+  }
+  if (verb === 'token') {
+    history[history.length - 1] += `=${crypto.randomBytes(16).toString('hex')}`;
+    await (await fetch(argument, { method: 'POST', body: history.at(-1) })).text();
+  }
+  if (verb === 'seal') {
+    const nonce = crypto.randomBytes(12);
+    const sealed = crypto.createCipheriv('aes-128-gcm', Buffer.alloc(16), nonce).update(`${process.pid}`, 'utf8', 'hex');
+    fs.appendFileSync(`${DIRECTORY}/sealed`, `${nonce.toString('hex')} ${sealed}\n`);
+    await (await fetch(`${argument}?nonce=${nonce.toString('hex')}`)).text();
+  }
+  return '';
+}
+
 const server = http.createServer(async (request, response) => {
   const url = `http://127.0.0.1:${server.address().port}/rpc`;
   response.setHeader('Content-Type', 'application/json');
@@ -68,7 +99,10 @@ const server = http.createServer(async (request, response) => {
       setAsking(contextId, true);
       state = 'INPUT_REQUIRED';
     }
-    for (const word of words) await act(word, histories[contextId]);
+    for (const word of words) {
+      await act(word, histories[contextId]);
+      text += await produce(word, histories[contextId]);
+    }
   } catch (error) {
     [text, state] = [error.message, 'FAILED'];
   }

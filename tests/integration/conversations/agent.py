@@ -1,4 +1,4 @@
-"""An A2A agent that keeps its conversations in memory: ``agent.py DIRECTORY [STORE]``. It uses only the stdlib.
+"""An A2A agent that keeps its conversations in memory: ``agent.py DIRECTORY [STORE]``. It needs no framework.
 
 A task's answer lists its conversation's messages, and then the answers of the tasks that it refers to. A message's
 words steer it. ``shared`` uses one history for all contexts, and ``stamped`` has a library add the time and an id.
@@ -8,6 +8,7 @@ That question is kept in STORE, which is ``memory``, ``file``, ``log``, ``journa
 
 import json
 import os
+import secrets
 import socket
 import sqlite3
 import subprocess
@@ -17,6 +18,7 @@ import time
 import urllib.request
 from collections import defaultdict
 from contextlib import closing
+from functools import cache
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -106,6 +108,48 @@ def act(word, context, history):
         time.sleep(600)
 
 
+@cache
+def download(url):
+    return urllib.request.urlopen(url).read().decode()
+
+
+def read_cache(url):
+    return download(url)
+
+
+@cache
+def warm_up():
+    (DIRECTORY / "made" / str(os.getpid())).mkdir(parents=True, exist_ok=True)
+    subprocess.run(["git", "--version"], capture_output=True, check=True)
+
+
+def produce(word, history):
+    """Carries out the words that draw or cache something. Returns what they add to the answer."""
+    verb, _, argument = word.partition(":")
+    if verb == "cached":
+        return f" {download(argument)}"
+    if verb == "recorded":
+        from sidecar.worker import recorded
+
+        return f" {recorded(repeatable=True)(read_cache)(argument)}"
+    if verb == "warm":
+        warm_up()
+    elif verb == "token":
+        history[-1] += f"={secrets.token_hex(16)}"
+        urllib.request.urlopen(argument, history[-1].encode()).read()
+    elif verb == "row":
+        history[-1] += f"={secrets.token_hex(16)}"
+        act("insert", history[-1], history)
+    elif verb == "seal":
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+        nonce = os.urandom(12)
+        sealed = f"{nonce.hex()} {AESGCM(bytes(16)).encrypt(nonce, b'%d' % os.getpid(), None).hex()}"
+        tell(STORE, f"mail {sealed}") if STORE.isdigit() else append("sealed", sealed)
+        urllib.request.urlopen(f"{argument}?nonce={nonce.hex()}").read()
+    return ""
+
+
 def work(message):
     text, context = message["parts"][0]["text"].splitlines()[-1], message.get("contextId") or os.urandom(8).hex()
     note("message", text=text, context=context)
@@ -131,6 +175,7 @@ def work(message):
     try:
         for word in words:
             act(word, context, history)
+            said += produce(word, history)
     except OSError as error:
         said, state = str(error), "FAILED"
     answer = {"messageId": f"m{time.monotonic_ns()}", "role": "ROLE_AGENT", "parts": [{"text": said}]}

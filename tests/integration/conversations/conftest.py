@@ -1,12 +1,14 @@
 """A sidecar that has started an agent with a memory, and the servers that the agent uses."""
 
 import asyncio
+import json
 import os
 import shutil
 import signal
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
 from bridge.a2a.protocol.extension import FORGOTTEN, RESTORED
@@ -42,6 +44,22 @@ class Talk(Local):
         if agent == "node" and not shutil.which("node"):
             pytest.skip("Node.js is not installed")
         await self.start(AGENTS[agent], *options, arguments=[self.port if store == "server" else store])
+
+    async def control(self, *texts, agent="python"):
+        """Returns the last answer of an agent that has no sidecar, and is not killed."""
+        (directory := self.stage.directory / "control").mkdir()
+        with psutil.Popen([*AGENTS[agent], directory]) as process:
+            try:
+                [listener] = await wait_for(
+                    lambda: [each for each in process.net_connections() if each.status == "LISTEN"], SLOW_S
+                )
+                for text in texts:
+                    call = {"id": 1, "params": message(text, contextId="c")}
+                    events = await self.stage.web.post(f"http://127.0.0.1:{listener.laddr.port}/rpc", json=call)
+            finally:
+                process.kill()
+        self.calls.clear()
+        return said(json.loads(events.text.rpartition("data:")[2])["result"]["statusUpdate"])
 
     async def say(self, text, context="c", **ids):
         """Returns the task or the message that answers a message."""

@@ -177,3 +177,16 @@ async def test_a_task_whose_agent_dies_after_completing_it_runs_again_only_if_th
         await talk.sidecar.noted("start", 2)
         assert ((await talk.in_review(seen.task_id))["reason"], talk.heard()) == ("unread_result", [])
     assert (len(talk.calls), talk.mails) == (1, bool(effect))
+
+
+@pytest.mark.parametrize(
+    ("agent", "word", "turns"), matrix([("python", "reply", 60), ("node", "", 150), ("python", "reply", 1000)])
+)
+async def test_a_long_conversation_is_restored_whole(talk, agent, word, turns):
+    await talk.begin(agent=agent)
+    for number in range(turns):
+        await talk.say(f"{number} {word}")
+    await talk.kill()
+    seen = talk.stage.send(talk.sidecar, str(turns), contextId="c")
+    await talk.result(seen)
+    assert seen.said == [" ".join(map(str, range(turns + 1)))]

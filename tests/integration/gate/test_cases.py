@@ -13,6 +13,7 @@ AT_START = {
         kept = {name: open(name, "ab", 0) for name in ("orders.csv", "app.log")}
         def write(path, mode="w"):
             with open(path, mode) as file: file.write("x")
+        def ensure(path): os.makedirs(path, exist_ok=True)
         def touch(path, mode): open(path, mode).close()
         def write_kept(name): kept[name].write(b"x\\n")
         def temporary(parent=None): return tempfile.mkdtemp(dir=parent)
@@ -25,6 +26,7 @@ AT_START = {
         const [{ HOME }, { save }, { mkdirSync: mkdir, openSync }] = [process.env, require('acme'), require('fs')];
         const kept = { 'orders.csv': openSync('orders.csv', 'a'), 'app.log': openSync('app.log', 'a') };
         const write = (path, flag) => fs.writeFileSync(path, 'x', { flag });
+        const ensure = (path) => mkdir(path, { recursive: true });
         const touch = (path, flag) => fs.closeSync(openSync(path, flag));
         const write_kept = (name) => fs.writeSync(kept[name], 'x\\n');
         const temporary = (parent) => fs.mkdtempSync(`${parent ?? require('os').tmpdir()}/made`);
@@ -56,6 +58,7 @@ CASES = {
     "save(HOME + '/.notes/a')": (EXCEPT, {"settings"}),
     "write(HOME + '/.notes/b')": NOT_RECORDED,
     "mkdir('reports')": (EXCEPT, {"directory"}),
+    "ensure('out/today')": (PROTECTED, {"ensured-directory"}),
     "connect(PORT)": NOT_RECORDED,
     "start('sh', '-c', 'echo >> once')": (PROTECTED, {"command-file"}),
     "start('sh', '-c', 'echo >> twice'); start('sh', '-c', 'echo >> twice')": (

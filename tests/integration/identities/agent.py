@@ -1,12 +1,14 @@
 """An agent of the A2A SDK whose message lists its steps: ``agent.py DIRECTORY SHOP PORT [stored]``.
 
 ``agent.mjs`` is the same in Node. With ``stored``, its tasks outlive its process.
+``own`` is a store that the hook does not know.
 """
 
 import asyncio
 import sqlite3
 import sys
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import httpx
@@ -16,13 +18,14 @@ from a2a.server.agent_execution import AgentExecutor
 from a2a.server.request_handlers import DefaultRequestHandler
 from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes
 from a2a.server.tasks import DatabaseTaskStore, InMemoryTaskStore, TaskUpdater
-from a2a.types import AgentCard, Part
+from a2a.types import AgentCard, ListTasksRequest, Part
 from sqlalchemy.ext.asyncio import create_async_engine
 from starlette.applications import Starlette
 
 DIRECTORY, SHOP, PORT = Path(sys.argv[1]), sys.argv[2], int(sys.argv[3])
 web = httpx.AsyncClient(base_url=SHOP, timeout=300)
 tokens = {"refresh_token": "refresh/secret+0"}
+carts = {}
 POST = "import sys, urllib.request as web; web.urlopen(sys.argv[1], b'{}')"
 
 
@@ -55,7 +58,8 @@ class Shopper(AgentExecutor):
         updater = TaskUpdater(event_queue, context.task_id, context.context_id)
         names, result = context.get_user_input().split(), ""
         for name in names:
-            result = await step(name, context.context_id if "context" in names else context.task_id)
+            first = carts.setdefault(context.context_id, context.task_id) if "first" in names else context.task_id
+            result = await step(name, context.context_id if "context" in names else first)
             if name == "wait":
                 await updater.add_artifact([Part(text="waited ")], "note")
                 while not (DIRECTORY / "go").exists():
@@ -67,6 +71,11 @@ class Shopper(AgentExecutor):
         await TaskUpdater(event_queue, context.task_id, context.context_id).cancel()
 
 
+async def find(store, task_id, context):
+    found = await store.list(ListTasksRequest(include_artifacts=True), context)
+    return next((each for each in found.tasks if each.id == task_id), None)
+
+
 interface = {"url": f"http://127.0.0.1:{PORT}/rpc", "protocol_binding": "JSONRPC", "protocol_version": "1.0"}
 card = AgentCard(
     name="shopper", description="Shops.", version="1", supported_interfaces=[interface],
@@ -75,6 +84,8 @@ card = AgentCard(
 store = InMemoryTaskStore()
 if "stored" in sys.argv:
     store = DatabaseTaskStore(create_async_engine(f"sqlite+aiosqlite:///{DIRECTORY}/tasks.db"))
+if "own" in sys.argv:
+    store.get = partial(find, store)
 handler = DefaultRequestHandler(agent_executor=Shopper(), task_store=store, agent_card=card)
 routes = [*create_jsonrpc_routes(handler, "/rpc"), *create_agent_card_routes(card)]
 uvicorn.run(Starlette(routes=routes), port=PORT, log_level="warning")

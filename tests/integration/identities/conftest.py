@@ -118,5 +118,8 @@ async def shop(stage):
     shop = Shop(stage)
     async with RawAgent(shop.serve) as server:
         shop.url = server.url
-        yield shop
+        with (shop.directory / "shop.db").open(
+            "r+b"
+        ):  # or the system check takes the shop's writes for the agent's
+            yield shop
         shop.may_answer.set()

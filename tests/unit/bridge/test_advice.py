@@ -38,6 +38,7 @@ REVIEWS = {
     "unrecorded": {"reason": "unrecorded", "use": "used a:1", "places": ["a:1"]},
     "unrecorded/unobserved": {"reason": "unrecorded", "use": "", "places": [], "unobserved": True},
     "stored_session/shared": review("stored_session", shared=True),
+    "secret_reused/unchecked": review("secret_reused", "wrote /a", unchecked=True),
     "no_progress/hung": transitions.HUNG_AGAIN,
     "approval": {"reason": "approval", "asked": {"a": 1}, "effects": [{"step": "approval 1: it's {x}"}]},
     **{each: {"reason": each} for each in ("not_recorded_here", "unread_result", "unproven_end", "no_progress")},

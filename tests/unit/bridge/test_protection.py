@@ -197,3 +197,17 @@ def test_an_entry_without_facts_is_judged_by_its_name():
 def test_many_causes_of_one_cost_take_one_line():
     costs = [("a", "forgets"), ("b", "pays"), ("c", "forgets")]
     assert Protection("protected_except", [], [], costs=costs).lines == ["a, and 1 more: forgets", "b: pays"]
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [(Kind.INPUT, {"id": "m"}), (Kind.CANCEL, {}), (Kind.BOUND, NAMED[1] | {"hooked": True, "forgotten": {}})],
+)
+def test_a_task_whose_turns_cannot_be_replayed_is_not_called_protected(entry):
+    assert [cost for _, cost in Protection.of(fold(KNOWN, entry), HOME).costs] == [FORGETS]
+
+
+def test_a_cancel_at_a_question_costs_nothing():
+    assert not Protection.of(
+        fold(KNOWN, (Kind.SUSPENDED, {"state": "TASK_STATE_INPUT_REQUIRED"}), (Kind.CANCEL, {})), HOME
+    ).costs

@@ -126,6 +126,7 @@ function inspect(run, name, args) {
     scratch: root,
     library: callers.length,
     lock: isLock(file, name, args[1]),
+    ensured: name === 'mkdir' && args[1]?.recursive,
     output: run && ['unlink', 'rm'].includes(name) && outputs.get(run)?.has(file),
   });
   const held = facts.filter(([, holds]) => holds).map(([fact]) => fact);

@@ -164,3 +164,12 @@ def test_the_notice_is_in_the_task_and_says_why_replay_fell_back():
     assert (
         describe_restored({"mode": "replay", "turns": 1}) == "conversation restored by replay (earlier turns: 1)"
     )
+
+
+def test_a_replayed_turn_has_the_reply_in_its_events():
+    params, said = {"message": {"role": "ROLE_USER"}}, {"role": "ROLE_AGENT", "parts": [{"text": "7"}]}
+    for event in (
+        {"message": said},
+        {"statusUpdate": {"status": {"state": "TASK_STATE_COMPLETED", "message": said}}},
+    ):
+        assert [TaskTurns("t").repeats(Turn(params, reply=each), [event]) for each in "78"] == [True, False]

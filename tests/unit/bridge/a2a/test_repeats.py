@@ -3,6 +3,7 @@
 import pytest
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, INPUT_REQUIRED
+from bridge.a2a.turns import repeats
 from bridge.a2a.turns.repeats import (
     APPENDED,
     UNRECORDED,
@@ -154,3 +155,11 @@ def test_an_operators_word_holds_for_one_run():
 def test_a_tasks_own_earlier_turns_are_an_obstacle_only_by_their_own_effects():
     assert UNRECORDED in own_obstacle(record(HOOKED, REDIS, ASKS, ANSWER), ())
     assert not own_obstacle(record(HOOKED, ASKS, ANSWER, REDIS), ())
+
+
+@pytest.mark.parametrize(
+    ("verb", "declared", "stops"), [("wrote", [], True), ("wrote", ["/a"], False), ("created", [], False)]
+)
+def test_a_secret_is_not_restored_before_a_later_unrecorded_use(verb, declared, stops):
+    tasks, later = [repeats.TaskRecord("t", has_secrets=True)], CallLedger(outside={(verb, "/a"): True})
+    assert bool(repeats.secret_obstacle(tasks, [None, later], declared)) is stops

@@ -9,6 +9,7 @@ from bridge.calls.identity.keys import CallRules, describe, outline
 from bridge.calls.stored.ledger import STEPS_FORMAT, CallLedger
 from bridge.calls.stored.requests import RequestWriter
 from bridge.journal import Kind
+from bridge.steps.kinds.secret import ProcessSecrets, User
 from bridge.steps.kinds.value import DrawnValues, Report
 from tests.unit.bridge.forks.test_copies import Task, numbered
 from tests.unit.bridge.forks.test_retries import retried
@@ -256,3 +257,31 @@ def test_a_reading_may_differ_only_in_the_metadata_of_a_message_to_an_agent():
         return call(body, varying=["12:00:01", "12:00:02"], exact=True).masked_key
 
     assert key("12:00:01", "12:00:01") == key("12:00:01", "12:00:02") != key("12:00:02", "12:00:02")
+
+
+@pytest.mark.parametrize(("phase", "kept"), [("done", {"bytes", "bits", "code"}), ("not_done", {"code"})])
+def test_after_an_unrecorded_use_an_operator_says_whether_a_long_secret_is_given_again(phase, kept):
+    task = Journal()
+    task.drew(call(), secrets={"bytes": "ab" * 12, "bits": [[96, "1"]], "code": "ab" * 4})
+    task.made(call())
+    for body in task.rerun().check_unrecorded("wrote /a"):
+        task.add(**body)
+    task.add(Kind.RESOLVED, effects=[{"step": "secret_reused", "phase": phase}])
+    assert (task.rerun().check_unrecorded("wrote /a"), given(task.values).keys()) == ([], kept)
+
+
+def test_a_restored_secret_belongs_to_its_conversation_and_is_shown_only_as_before():
+    def shows(text):
+        return {"message": {"role": "ROLE_AGENT", "parts": [{"text": f"0123456789ab {text}"}]}}
+
+    secrets, later, values = ProcessSecrets(), User("later", "c"), DrawnValues(2)
+    secrets.add(User("earlier"), "token", [frozenset({"0123456789ab"})])
+    assert secrets.foreign(later)
+    secrets.note_restored(["earlier"], "c")
+    assert (len(secrets.foreign(later)), len(secrets.foreign(User("other", "d")))) == (0, 1)
+
+    values.inherit(each.marks for each in secrets.restored_for(later))
+    values.apply(1, Kind.EVENT, {"event": shows("one")})
+    values.end_loading()
+    assert values.check_output(shows("two"), "output")[-1]["shared"]
+    assert "refused" not in values.check_output(shows("one"), "output")[-1]

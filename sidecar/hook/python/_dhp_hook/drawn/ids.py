@@ -31,6 +31,11 @@ _INLINED = ("<listcomp>", "<setcomp>", "<dictcomp>")
 """From Python 3.12, these have no frame of their own."""
 _UNSTABLE = r"[0-9a-fA-F]{8}(-?[0-9a-fA-F]{4}){3}-?[0-9a-fA-F]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d[\d:.]*|\d{10}[\d.]*"
 
+stored_tasks: dict[str, None] = {}
+"""The ids of the tasks that the A2A SDK has lately found in its database."""
+replaced_tasks: set[str] = set()
+"""Those that a re-run has been given, and has not saved yet."""
+
 
 def digest(value: object) -> str:
     """Returns a short digest of a value's ``repr``."""
@@ -203,7 +208,7 @@ def _keys(run: runs.Run, frame: Any, directory: str) -> list[str]:
 
 
 def _server_id(run: runs.Run, frame: Any, new: str) -> str:
-    """Returns the id for an A2A server. The sidecar offers an earlier run's only if the agent has no such task.
+    """Returns the id for an A2A server. The sidecar offers an earlier run's, as ``stored`` if the agent has it.
 
     That says nothing about the ids of LangGraph's server, whose runs and threads are stored apart from its tasks.
     """
@@ -211,7 +216,12 @@ def _server_id(run: runs.Run, frame: Any, new: str) -> str:
     if (key := f"a2a:{digest(places)}") in run.server_ids:
         return new
     old = (run.recorded or {}).get(key, new)
+    stored = {each for name, each in (run.recorded or {}).items() if name.startswith("stored a2a:")}
+    if not stored.isdisjoint(stored_tasks.copy()):  # the store is one in which the hook can hide the old task
+        old = (run.recorded or {}).get(f"stored {key}", old)
     is_in_use = any(old in each.texts for each in runs.known())
+    if old in stored_tasks and not is_in_use:
+        replaced_tasks.add(old)
     return run.server_ids.setdefault(key, new if is_in_use else old)
 
 

@@ -1,11 +1,12 @@
-"""Leaves the A2A SDK's own tables alone. A re-run is a new task there, so nothing in them is repeated."""
+"""Leaves the A2A SDK's own tables alone. A re-run is a new task there, or overwrites the lost run's."""
 
 from __future__ import annotations
 
 import inspect
 
-from .. import runs
+from .. import lazy, runs
 from ..patching import wrap
+from ..uses.reports import remember
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -19,6 +20,21 @@ async def _inside_store(original: Function, /, *args: Any, **kwargs: Any) -> Any
         return await original(*args, **kwargs)
 
 
+async def _get(original: Function, /, *args: Any, **kwargs: Any) -> Any:
+    """Hides a lost run's task from the re-run that has its id, which must begin as the first run did."""
+    task = await original(*args, **kwargs)
+    if task is None or task.id in lazy.ids.replaced_tasks:
+        return None
+    remember(lazy.ids.stored_tasks, task.id, None)
+    return task
+
+
+async def _save(original: Function, store: Any, /, task: Any, *args: Any, **kwargs: Any) -> Any:
+    result = await original(store, task, *args, **kwargs)
+    lazy.ids.replaced_tasks.discard(task.id)
+    return result
+
+
 def patch(module: Any) -> None:
     """Covers the module of a database store."""
     for store in [*vars(module).values()]:
@@ -26,3 +42,6 @@ def patch(module: Any) -> None:
             for name, method in [*vars(store).items()]:
                 if inspect.iscoroutinefunction(method):
                     wrap(store, name)(_inside_store)
+    if hasattr(module, "DatabaseTaskStore"):
+        wrap(module.DatabaseTaskStore, "get")(_get)
+        wrap(module.DatabaseTaskStore, "save")(_save)

@@ -9,7 +9,7 @@ import os
 import sys
 
 from .. import lazy, runs, variables
-from ..patching import Refused, log_once
+from ..patching import Refused, caller, locals_of, log_once
 from . import reports
 
 TYPE_CHECKING = False
@@ -86,11 +86,22 @@ def _note_change(answers: reports.Answers, event: str, path: str, flags: int) ->
     facts = {
         "library": is_library,
         "lock": _is_lock(event, path, flags),
+        "ensured": event == "os.mkdir" and _may_exist(),
         "output": event == "os.remove" and run is not None and _outputs.get(path) == run.token,
     }
     appends = flags & (os.O_APPEND | os.O_RDWR | os.O_TRUNC) == os.O_APPEND
     action = "appended" if appends else "created" if event == "os.mkdir" else "wrote"
     reports.report(action, path, [name for name, holds in facts.items() if holds], callers)
+
+
+def _may_exist() -> bool:
+    """Whether ``os.makedirs`` or ``Path.mkdir`` was called with ``exist_ok``."""
+    frame = caller()
+    return (
+        frame is not None
+        and frame.f_code.co_name in ("makedirs", "mkdir")
+        and locals_of(frame).get("exist_ok") is True
+    )
 
 
 def _is_lock(event: str, path: str, flags: int) -> bool:

@@ -1,0 +1,63 @@
+"""A restored turn gets its secrets again, and no replayed nonce meets other content."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from tests.integration.conversations.conftest import notices, said
+from tests.matrix import matrix
+
+
+async def test_a_token_in_a_row_is_restored(talk, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "orders.db", isolation_level=None)) as database:
+        database.execute("CREATE TABLE orders (token)")
+        await talk.begin()
+        await talk.say("one row")
+        await talk.kill()
+        answer = await talk.say(f"two {talk.url}/v1/chat/completions")
+        [(token,)] = database.execute("SELECT * FROM orders")
+        assert (said(answer), notices(answer)[1]) == (f"{token} two", None)
+
+
+@pytest.mark.parametrize("agent", matrix(["node", "python"]))
+@pytest.mark.parametrize("more", ["", "write:a"])
+async def test_a_killed_turn_keeps_earlier_tokens_unless_it_may_have_used_them_unseen(talk, agent, more):
+    await talk.begin(agent=agent)
+    await talk.say(f"one token:{talk.url}/orders")
+    seen = talk.stage.send(talk.sidecar, f"two {talk.url}/v1/chat/completions {more} hold", contextId="c")
+    await talk.kill_agent(seen)
+    await talk.result(seen)
+    _, forgotten = notices(await talk.stage.rpc(talk.sidecar, "GetTask", {"id": seen.task_id}))
+    if more:
+        assert (seen.said, "has drawn a secret" in forgotten["obstacle"]) == (["two"], True)
+    else:
+        assert (seen.said, len(talk.calls), forgotten) == ([f"{talk.calls[0].body.decode()} two"], 2, None)
+
+
+@pytest.mark.matrix
+async def test_a_rerun_that_differs_sends_nothing_with_an_earlier_turns_secret(talk):
+    await talk.begin()
+    await talk.say(f"one token:{talk.url}/orders")
+    seen = talk.stage.send(talk.sidecar, f"two clock:{talk.url}/v1/chat/completions hold", contextId="c")
+    await talk.kill_agent(seen)
+    assert ((await talk.review(seen))["reason"], len(talk.calls)) == ("secret_shared", 2)
+    await talk.resolve(seen, "--done", "secret_shared")
+    await talk.result(seen)
+
+
+@pytest.mark.parametrize(
+    ("agent", "store", "choice"),
+    matrix([("python", "memory", "--not-done"), ("node", "memory", "--not-done"), ("python", "server", "--done")]),
+)
+async def test_a_nonce_is_not_replayed_if_its_ciphertext_may_be_unrecorded(talk, tmp_path, agent, store, choice):
+    await talk.begin(agent=agent, store=store)
+    await talk.kill_agent(seen := talk.stage.send(talk.sidecar, f"one seal:{talk.url}/index hold", contextId="c"))
+    assert ((await talk.review(seen))["reason"], len(talk.noted("message"))) == ("secret_reused", 1)
+    await talk.resolve(seen, choice, "secret_reused")
+    await talk.result(seen)
+    if choice == "--done":
+        assert (talk.mails, len(talk.calls)) == (2, 1)
+    else:
+        first, second = (tmp_path / "sealed").read_text().split()[::2]
+        assert first != second
