@@ -94,7 +94,8 @@ def identify(request: Mapping[str, Any], context: CallContext, repeatable: Colle
     call = keys.describe(target, "POST", "/", headers, body_of(request), rules=CallRules(), context=context)
     # The server says whether a transaction with an id has committed, so no review is due before a re-run.
     effect = Effect.IDEMPOTENT if request["xid"] else Effect.ONCE
-    effect = Effect.REPEATABLE if is_declared(target, repeatable) else effect
+    is_cache = "/.dspy_cache/" in target  # it stores each answer of a model under the digest of its request
+    effect = Effect.REPEATABLE if is_cache or is_declared(target, repeatable) else effect
     if older := request.get("older_values"):
         as_before = identify({**request, "values": older, "older_values": None}, context, repeatable)
         call = replace(call, other_keys=(*call.other_keys, as_before.masked_key))

@@ -18,11 +18,14 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import count
+from pathlib import Path
 from urllib.parse import urlsplit
 from zlib import crc32
 
 from bridge.lifecycle.handoff import Handoff
+from examples.serving import RPC_PATH
 from sidecar.testing.processes import Process, free_port, wait_for
+from sidecar.testing.stage import message
 from tests.integration.launch.conftest import Launched
 from tests.integration.support.origin import Handler, origin
 
@@ -41,6 +44,7 @@ class Tutorial:
         rows: returns all rows that matter, without generated ids. Each must name its customer.
         orders: returns a description of each order, by the id that a payment has for it.
         reply: returns the model's text, given the request and a word that depends on all of it.
+        certificates: with these, the model and the shop speak TLS.
     """
 
     command: list
@@ -49,6 +53,7 @@ class Tutorial:
     rows: Callable = list
     orders: Callable = dict
     reply: Callable = lambda _request, word: word
+    certificates: Path | None = None
 
 
 @dataclass
@@ -78,6 +83,10 @@ class Api(Handler):
             message = {"role": "assistant", "content": sweep.tutorial.reply(request, f"word{number}")}
             found |= {"id": "c", "object": "chat.completion", "created": 1}
             found["choices"] = [{"index": 0, "message": message, "finish_reason": "stop"}]
+        elif self.path.endswith("/responses"):
+            content = [{"type": "output_text", "text": sweep.tutorial.reply(request, f"word{number}")}]
+            found |= {"id": "r", "object": "response", "status": "completed"}
+            found["output"] = [{"type": "message", "role": "assistant", "content": content}]
         else:
             found = {"receipt": f"paid {request['amount']}"}
         self.respond(json.dumps(found).encode(), content_type="application/json")
@@ -129,13 +138,16 @@ class Sweep:
         else:
             before = ["env", *(f"{name}={value}" for name, value in self.env.items())]
             self.front = Launched(stage.directory, "sidecar", command, ["--store", stage.store_url], before)
+        self.front.rpc_path = RPC_PATH
         stage.processes.append(self.front)
         stage.ready_s = SLOW_S
         await stage.ready()
 
     async def _turn(self, customer, item, reviews):
         """Returns a task's answer, or None if it needs a review."""
-        seen = self.stage.send(self.front, f"{customer} {item}", contextId=customer)
+        seen = self.stage.stream(
+            self.front, "SendStreamingMessage", message(f"{customer} {item}", contextId=customer)
+        )
 
         async def has_ended():
             handoff = seen.task_id and Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id))
@@ -176,9 +188,9 @@ class Sweep:
 @asynccontextmanager
 async def _served(stage, tutorial):
     async with AsyncExitStack() as stack:
-        api = stack.enter_context(origin(Api))
+        api = stack.enter_context(origin(Api, tutorial.certificates))
         found = api.sweep = Sweep(stage, tutorial, api)
-        found.env = tutorial.env | {"API_URL": api.url}
+        found.env = tutorial.env | {"API_URL": api.url, "OPENAI_BASE_URL": f"{api.url}/v1"}
         if tutorial.database:
             relay = await asyncio.start_server(found.relay, "127.0.0.1", port := free_port())
             stack.callback(relay.close)

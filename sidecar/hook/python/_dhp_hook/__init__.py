@@ -12,6 +12,8 @@ CALLS = {
     "aiohttp.connector": "aiohttp.patch_connector",
     "aiohttp.http_writer": "aiohttp.patch_writer",
     "curl_cffi.curl": "curl_cffi.patch",
+    "dspy._vendor.lm15.transports._async": "lm15.patch",
+    "dspy._vendor.lm15.transports._sync": "lm15.patch",
     "google.genai.client": "google_genai.patch",
     "http.client": "http_client.patch",
     "httpcore": "httpcore.patch",
@@ -59,6 +61,8 @@ DATABASES = {
     "diskcache.core": "diskcache.patch",
     "psycopg": "psycopg.patch",
     "psycopg2": "psycopg2.patch",
+    "qdrant_client.local.async_qdrant_local": "qdrant.patch",
+    "qdrant_client.local.qdrant_local": "qdrant.patch",
     "sqlite3.dbapi2": "sqlite3.patch",
 }
 """For the agent's own processes. Without a keeper they record nothing, and only report the writes."""
