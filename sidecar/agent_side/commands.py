@@ -51,8 +51,11 @@ def _walk(pid: int) -> Ancestry:
         found.append(pid)
     if not found and pid == os.getpid():  # the keeper has started or adopted it
         found.append(pid)
-    parent = psutil.Process(found[0]) if found else None
-    return Ancestry(found, parent is not None and is_published_agent(parent.cmdline(), parent.cwd(), parent.exe()))
+    if not found:
+        return Ancestry(found, is_of_coding_agent=False)
+    parent = psutil.Process(found[0])
+    paths = parent.as_dict(["cwd", "exe"], ad_value="")  # the system may hide those of another user
+    return Ancestry(found, is_published_agent(parent.cmdline(), paths["cwd"], paths["exe"]))
 
 
 def is_published_agent(arguments: Sequence[str], directory: str, executable: str) -> bool:

@@ -50,7 +50,7 @@ def test_the_end_of_an_ancestor_does_not_hide_the_others(stand_in, monkeypatch, 
 
     assert next(calls) > lookups
     assert found.pids
-    assert found.parent
+    assert not found.is_of_coding_agent
 
 
 def test_a_command_has_no_ancestry_if_its_ancestors_are_hidden(stand_in, monkeypatch):
@@ -62,4 +62,4 @@ def test_a_command_has_no_ancestry_if_its_ancestors_are_hidden(stand_in, monkeyp
 
 
 def test_an_id_from_a_sandbox_has_no_ancestors(stand_in):
-    assert ancestry_of(stand_in.pid, "another mark") == ([], [])
+    assert ancestry_of(stand_in.pid, "another mark") == ([], False)
