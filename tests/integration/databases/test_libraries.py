@@ -154,3 +154,62 @@ async def test_a_transaction_that_a_shielded_task_commits_belongs_to_its_run(tas
         await tasks.holding(*started)
     tasks.kill()
     assert ([await tasks.result(each) for each in started], len(database.items)) == (["None"] * 2, 2)
+
+
+@pytest.mark.parametrize("mode", matrix(["wal", "delete"], ci=["wal"]))
+async def test_writes_at_the_start_do_not_hide_an_overwritten_file(tasks, file, tmp_path, mode):
+    file.query(f"PRAGMA journal_mode = {mode}")
+    start = f"""if True:
+        import glob, os, runpy, shutil, sqlite3, sys
+        FILE, SAMPLE = {file.address!r}, {str(shutil.copy(file.address, tmp_path / "sample.db"))!r}
+        {RESTORES["copy"]}
+        sys.db = sqlite3.connect(FILE, check_same_thread=False, isolation_level=None)
+        sys.db.execute("CREATE TABLE IF NOT EXISTS notes (text)")
+        sys.db.execute("UPDATE accounts SET balance = 5")
+        runpy.run_path({str(AGENT[1])!r})
+    """
+    await tasks.start(agent=[AGENT[0], "-c", start])
+    order = "sys.db.execute('INSERT INTO orders (amount) VALUES (1)'); hold()"
+    await tasks.holding(first := tasks.run(file, order))
+    await tasks.kill_agent(first, second := tasks.run(file, order))
+    for seen in (first, second):
+        with pytest.raises(AssertionError, match="is missing"):
+            await tasks.result(seen)
+
+
+async def test_a_statement_that_changes_nothing_writes_nothing(tasks, file):
+    file.query("PRAGMA journal_mode = wal")
+    await tasks.start()
+    seen = tasks.run(file, """
+        db = connect(isolation_level=None)
+        db.execute("DELETE FROM orders WHERE id = 7")
+        db.execute("DROP TABLE IF EXISTS missing")
+        db.executescript("DELETE FROM orders WHERE id = 7; DROP TABLE IF EXISTS missing")
+        result = os.path.getsize(ADDRESS + "-wal")
+    """)  # fmt: skip
+    assert await tasks.result(seen) == "0"
+
+
+async def test_a_commit_fails_if_the_hooks_own_write_has_rolled_it_back(tasks, file):
+    file.query("PRAGMA journal_mode = wal")
+    await tasks.start()
+    seen = tasks.run(file, """
+        db, values = connect(), [None]
+        db.execute("INSERT INTO orders (item) VALUES ('tea')")
+        db.set_authorizer(lambda _, name, value, *rest: values.append(name == "user_version" and value) or 0)
+        db.set_progress_handler(lambda: bool(values[-1]), 1)
+        try: result = db.commit()
+        except driver.OperationalError as error: result = str(error)
+    """)  # fmt: skip
+    assert (await tasks.result(seen), file.items) in [("None", ["tea"]), ("interrupted", [])]
+
+
+async def test_an_insert_that_may_be_ignored_and_returns_its_row_is_a_write(tasks, file):
+    await tasks.start()
+    seen = tasks.run(file, """
+        with connect() as db:
+            result = db.execute("INSERT OR IGNORE INTO orders (item) VALUES ('tea') RETURNING id").fetchall()
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), (await tasks.handoff(seen)).calls.sent) == ("[(1,)]", 1)

@@ -56,11 +56,6 @@ class Entry:
         """Whether it is a plain query that has succeeded."""
         return self.statement.is_query and self.result.startswith('{"result"')
 
-    @property
-    def has_written(self) -> bool:
-        """Whether it is a write that is not known to have failed."""
-        return self.statement.kind == sql.WRITE and not self.result.startswith('{"raised"')
-
 
 class Part:
     """What one run has done in a connection's open transaction. Tasks may share a connection.
@@ -74,7 +69,8 @@ class Part:
         is_whole: the results of all statements are kept.
         writes: one of them writes for certain.
         may_write: the server knows whether one has written.
-        only_ensures: its writes insert missing rows, and are not known to have found any.
+        only_ensures: its writes only insert rows that are missing.
+        has_changed: it has changed rows of a file, so it has that file's lock.
         runs_again: its rows depend on writes or locks that a kill would undo.
     """
 
@@ -85,7 +81,7 @@ class Part:
         self.replayed_keys: list[str] | None = None
         self.held = self.size = self._journalled = 0
         self.is_whole = self.only_ensures = True
-        self.is_live = self.writes = self.may_write = self.runs_again = False
+        self.is_live = self.writes = self.may_write = self.has_changed = self.runs_again = False
         self._is_doubtful = runs.is_in_doubt()
 
     @property

@@ -320,10 +320,11 @@ class Link:
             part.only_ensures = False
             part.add(entry)
             raise
-        part.only_ensures &= statement.is_query or (statement.ensures and operation.changes() == changes)
+        part.only_ensures &= statement.is_query or statement.ensures
         part.runs_again |= self._has_locks or failure is not None or statement.kind == sql.UNDO
+        entry.result = outcome_of(operation, value) if part.is_whole and failure is None else ""
+        part.has_changed |= operation.changes() != changes  # with RETURNING, only once its rows have been read
         if failure is None:
-            entry.result = outcome_of(operation, value) if part.is_whole else ""
             part.add(entry)
             seen = part.run.databases.as_seen(entry.result)
             return value if seen == entry.result else operation.restore(json.loads(seen)["result"])
@@ -371,9 +372,10 @@ class Link:
                 failure = failure_in(operation, outcome)
                 value = None if failure else operation.restore(outcome.get("result"))
             else:
+                changes = operation.changes()
                 value, failure = await attempt(lambda: self._run(operation))
                 outcome = stored_failure(operation, failure) if failure else outcome_of(operation, value)
-                if failure is None:
+                if failure is None and operation.changes() != changes:
                     await self._count_commit(operation)
                 await _report_outcome(channel, outcome, failure)
         part.run.databases.writes += 1
@@ -547,12 +549,12 @@ class Link:
     ) -> tuple[list[Part], dict[str, str]]:
         """Notes the parts that have only read. Returns the others, and the server's id of the transaction."""
         live = [each for each in parts if not each.held and commits and (each.writes or each.may_write)]
-        only_ensure, xid = all(each.only_ensures and each.is_whole for each in live), {}
+        only_ensure, xid = all(each.only_ensures and each.is_whole and not each.has_changed for each in live), {}
         if live and self._is_postgres:
             when = postgres.ALWAYS if any(each.writes for each in live) else postgres.IF_ASSIGNED
             xid = await postgres.transaction_id(driver, postgres.IF_CHANGED if only_ensure else when, self._wal)
         writers = live if xid or not (self._is_postgres or only_ensure) else []
-        if any(entry.has_written for each in writers for entry in each.entries):  # so it has the file's lock
+        if any(each.has_changed for each in writers):  # a change of the schema counts by itself
             await self._count_commit(driver)
         for part in parts:
             if part.held:

@@ -50,9 +50,9 @@ class _Driver(drivers.Driver):
         return 0
 
     async def count_commit(self) -> None:
-        """With a write-ahead log, only a write to the first page does. So a value there is stored again."""
+        """In WAL mode only a write to the first page raises the counter, so a value there is stored again."""
         is_script = not self.in_transaction()
-        with suppress(Exception):
+        try:
             if (await self.query("PRAGMA main.journal_mode"))[0][0] not in ("wal", b"wal"):
                 return
             if is_script:
@@ -61,6 +61,9 @@ class _Driver(drivers.Driver):
             await self.query(f"PRAGMA main.user_version = {version:d}")
             if is_script:
                 await self.query("COMMIT")
+        except Exception:
+            if not (is_script or self.in_transaction()):  # the error has rolled the agent's writes back
+                raise
         if is_script and self.in_transaction():
             await self.roll_back()
 
@@ -219,6 +222,12 @@ def _execute(cursor: Any, method: Function, text: Any, *given: Any) -> Any:
     cursor._dhp, link = None, getattr(cursor.connection, "_dhp", None)
     if link is None or type(text) is not str or len(given) > 1:
         return method(cursor, text, *given)
+    if not cursor.connection._dhp_has_served and runs.current() is not None:
+        # In WAL mode a connection raises the change counter only once for each time that it reads the first page.
+        # So its cache is emptied, or a task's write would leave the same value as a write at the agent's start.
+        cursor.connection._dhp_has_served = True
+        with suppress(Exception):
+            link.blocking(_Driver(cursor.connection).query("PRAGMA shrink_memory"))
     return link.blocking(link.execute(_Operation(cursor, method, text, *given)))
 
 
@@ -244,7 +253,7 @@ class Connection(_Connection):  # type: ignore[misc, valid-type]
     """Has a ``Link`` if its database is a file."""
 
     _dhp: Any = None
-    _dhp_is_own = False
+    _dhp_is_own = _dhp_has_served = False
     isolation_level = _setting("isolation_level", None)
     if hasattr(_Connection, "autocommit"):
         autocommit = _setting("autocommit", True)
