@@ -48,13 +48,9 @@ class Refreshes:
     def __init__(
         self, env: Environment, store: KeyValue, sealer: Sealer, attribution: Attribution, steps: StepDrivers
     ) -> None:
-        self._env, self._store, self._sealer, self._attribution, self._steps = (
-            env,
-            store,
-            sealer,
-            attribution,
-            steps,
-        )
+        self._env, self._store, self._sealer = env, store, sealer
+        self._attribution, self._steps = attribution, steps
+        self._unsaved: dict[str, Grant] = {}  # by name, the states that the store has failed to take
         self._process, self._locks = secrets.token_hex(8), WeakValueDictionary[str, asyncio.Lock]()
 
     async def answer(self, parsed: ParsedCall) -> None:
@@ -70,8 +66,9 @@ class Refreshes:
         runs, digest = self._attribution.runs_of(parsed.token), digest_of(parsed.request.url, token)
         try:
             copies = [each for run in runs for each in await self._copies_in(run)]
-            named = (each["grant"]["name"] for each in copies if digest in each["tokens"])
-            name = await self._store.get_value(f"oauth-token/{digest}") or next(named, digest)
+            named = [each["grant"]["name"] for each in copies if digest in each["tokens"]]
+            named += [each.name for each in self._unsaved.values() if each.newest == digest]
+            name = await self._store.get_value(f"oauth-token/{digest}") or next(iter(named), digest)
             async with self._locks.setdefault(name, asyncio.Lock()):
                 response = await self._refresh(await self._load(name, copies), runs, token, parsed)
         except StoreError:
@@ -138,12 +135,14 @@ class Refreshes:
         elif issued.has_access:
             after = after._replace(is_reusable=not grant.sealed)
         if after != grant:
-            with suppress(StoreError):  # the agent must get its new token; the refresh stays open
+            try:
                 await self._save(after, runs, digest)
+            except StoreError:  # the agent must get its new token; for other sidecars, the refresh stays open
+                self._unsaved[grant.name] = after._replace(at_ms=grant.at_ms + 1)
         return replace(response, body=single_chunk(content))
 
     async def _ask_operator(self, grant: Grant, runs: Sequence[Run], call: Call) -> None:
-        """Returns if a token that may be spent is to be sent. Without a task, there is no review to ask in."""
+        """Asks for a review of a token that may be spent. Returns only if it may be sent, or no task is active."""
         if (run := next((each for each in runs if each.journal is not None), None)) is None:
             log.warning("%s is sent outside any task, with a refresh token that may be spent", call.label)
             return
@@ -171,7 +170,8 @@ class Refreshes:
         return [body async for _, body in journal.calls(CallPhase.GRANT)]
 
     async def _load(self, name: str, copies: Sequence[Json]) -> Grant:
-        known = [Grant(name, name), *(Grant(**each["grant"]) for each in copies if each["grant"]["name"] == name)]
+        known = [self._unsaved.get(name, Grant(name, name))]
+        known += [Grant(**each["grant"]) for each in copies if each["grant"]["name"] == name]
         while True:
             if stored := await self._store.get_value(f"oauth-grant/{name}"):
                 known.append(Grant(**parse_stored(stored.encode())))
@@ -186,6 +186,7 @@ class Refreshes:
         tokens = sorted({presented, grant.newest} - {"", grant.name})
         await asyncio.gather(*(self._store.put_value(f"oauth-token/{each}", grant.name) for each in tokens))
         await self._store.put_value(f"oauth-grant/{grant.name}", write(grant._asdict()).decode())
+        self._unsaved.pop(grant.name, None)
         entry = {"phase": CallPhase.GRANT, "call": 0, "grant": grant._asdict(), "tokens": tokens}
         written = []
         for journal in map(self._steps.journal, self._attribution.runs_of("")):

@@ -65,3 +65,23 @@ async def test_a_refresh_whose_answer_is_lost_needs_a_review(shop, answer):
     await shop.order("review", "resolve", seen.task_id, answer, effect["step"])
     expected = (State.FAILED, []) if answer == "--done" else (State.COMPLETED, [0])
     assert ((await shop.rests(seen)).state, shop.presented) == expected
+
+
+@pytest.mark.parametrize("refused", ["oauth-grant/%", pytest.param("oauth-%", marks=pytest.mark.matrix)])
+async def test_a_successor_that_the_store_has_refused_still_counts(shop, refused):
+    await shop.start("node")
+    await shop.completes(shop.send("refresh"))
+    shop.may_answer.clear()
+    seen = shop.send("refresh wait refresh")
+    await wait_for(lambda: shop.presented == [0, 1])
+    with closing(sqlite3.connect(shop.stage.store_url.removeprefix("sqlite:///"))) as store:
+        fails = "BEGIN SELECT abs(-9223372036854775807 - 1); END"
+        store.execute(f"CREATE TRIGGER outage BEFORE INSERT ON meta WHEN new.name LIKE '{refused}' {fails}")
+        shop.may_answer.set()
+        await wait_for(lambda: seen.texts)
+        store.execute("DROP TRIGGER outage")
+    (shop.directory / "go").touch()
+    await shop.rests(seen)
+    assert shop.presented == [0, 1, 2]
+    await shop.kill_agent()
+    await shop.completes(shop.send("refresh"))
