@@ -88,7 +88,7 @@ class Gate:
     # --- Reports. ------------------------------------------------------------------------------------------------
 
     async def note_local(self, token: str, report: Mapping[str, str], *, is_in_step: bool) -> Json:
-        """Takes a hook's report, other than of an address. A replay does not run what ``is_in_step``."""
+        """Takes a hook's report, other than of an address. ``is_in_step``: a replay skips the reporting code."""
         action, name = next(iter(report.items()), ("", ""))
         if action == "claimed":
             self.system.note_claim(name)
@@ -139,7 +139,7 @@ class Gate:
         return {}
 
     async def _as_declared(self, address: str) -> str:
-        """Returns the declared ``NAME:PORT`` that leads to an address, or else that. A socket knows no name."""
+        """Returns the declared ``NAME:PORT`` that resolves to an address, or else the address itself."""
         host, _, port = address.rpartition(":")
         for each in () if is_declared(address, self._repeatable) else self._repeatable:
             if (name := re.fullmatch(rf"([\w.-]+):{re.escape(port)}", each)) and port.isdecimal():
@@ -187,7 +187,7 @@ class Gate:
         return _MORE
 
     async def _note_saved(self, token: str, run: Run | None, root: str) -> Json:
-        """After some files, the hook leaves the workspace out, and with it the paths that no snapshot has."""
+        """Notes a workspace's file. After ``FILES_MAX``, the hook reports none there, not even excluded ones."""
         reply = await self.note(token, Use(Verb.WROTE, root, [Fact.SAVED])) | _MORE
         if run is not None:
             run.files_reported += 1
@@ -301,6 +301,8 @@ class Gate:
         return (use.verb, use.target) in rules or [*rules.values()].count(rule) < FILES_MAX
 
     async def _write_outside(self, use: Use, rule: str, may_store: bool, journal: CallJournal) -> None:
+        if not rule and use.verb in FILE_VERBS and not self._has_room(journal.run, use, rule):
+            use, may_store = Use(Verb.WROTE, FURTHER_FILES), True
         if not rule and not is_effect(use.verb, use.target, self._side.home or home()):
             journal.require_format(GATE_FORMAT)
         if not rule or self._has_room(journal.run, use, rule):

@@ -140,3 +140,11 @@ async def test_a_program_with_only_a_coding_agents_name_is_unrecorded(gated):
 
     assert (await gated.protection(seen)).uses[0] == ("started", "qwen")
     assert UNRECORDED in (await gated.stage.task(gated.sidecar, seen.task_id))["metadata"]
+
+
+async def test_the_files_of_code_without_a_run_do_not_fill_the_journal(gated):
+    await gated.start(gated.agent(at_start=AT_START["python"]))
+    await gated.result(seen := gated.send("for number in range(100): without_run(write, f'row{number}')"))
+
+    uses = (await gated.protection(seen)).uses
+    assert (len(uses), ("wrote", "further files") in uses) == (33, True)
