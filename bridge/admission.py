@@ -40,6 +40,7 @@ class Fact(StrEnum):
     ENSURED = auto()  # a directory is created by a call that would also succeed if it were there
     STORE = auto()  # the code is inside a session store or a driver that an adapter protects
     LIBRARY = auto()  # the nearest caller outside the standard library is an installed package
+    CACHE_SETUP = auto()  # a library stores its cache's settings, as it does once in each process
     NO_RUN = auto()  # the code works for no known run
     STEP = auto()  # the use is a step, or happens inside one
     SAVED = auto()  # the workspace's snapshots have the file
@@ -59,7 +60,16 @@ class Fact(StrEnum):
 
 
 HOOK_FACTS: Final = frozenset(
-    {Fact.TEMPORARY, Fact.SCRATCH, Fact.OUTPUT, Fact.LOCK, Fact.ENSURED, Fact.STORE, Fact.LIBRARY}
+    {
+        Fact.TEMPORARY,
+        Fact.SCRATCH,
+        Fact.OUTPUT,
+        Fact.LOCK,
+        Fact.ENSURED,
+        Fact.STORE,
+        Fact.LIBRARY,
+        Fact.CACHE_SETUP,
+    }
 )
 
 
@@ -269,6 +279,7 @@ RULES: Final = (
     Exempt("lock", _ASSUMED, _has(Fact.LOCK)),
     Exempt("log", _ASSUMED, _is_log),
     Exempt("cache", _ASSUMED, _is_librarys_cache),
+    Exempt("cache-setup", _ASSUMED, _has(Fact.CACHE_SETUP)),
     Exempt("compiler", _ASSUMED, _is_compiling),
     Exempt("telemetry", _ASSUMED, _is_telemetry),
     Exempt("housekeeping", _ASSUMED, _is_housekeeping),

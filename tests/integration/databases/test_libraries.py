@@ -79,10 +79,11 @@ async def test_a_new_process_opens_its_caches_in_a_restored_turn(tasks, file):
         sys.turns.append(sys.cache.incr("turns"))
         result = sys.turns
     """
-    for context in ("first", "second"):
-        await tasks.result(tasks.stage.send(tasks.sidecar, code, contextId=context))
+    await tasks.result(first := tasks.stage.send(tasks.sidecar, code, contextId="first"))
+    await tasks.result(tasks.stage.send(tasks.sidecar, code, contextId="second"))
     await tasks.kill_agent(seen := tasks.stage.send(tasks.sidecar, f"{code}\nhold()", contextId="second"))
     assert await tasks.result(seen) == "[2, 3]"
+    assert "cache-setup" in {rule for rule, *_ in (await tasks.handoff(first)).coverage.exemptions}
 
 
 async def test_arrays_an_orms_defaults_and_a_librarys_order_are_the_same_again(tasks, file):
@@ -201,7 +202,7 @@ async def test_a_commit_fails_if_the_hooks_own_write_has_rolled_it_back(tasks, f
         try: result = db.commit()
         except driver.OperationalError as error: result = str(error)
     """)  # fmt: skip
-    assert (await tasks.result(seen), file.items) in [("None", ["tea"]), ("interrupted", [])]
+    assert (await tasks.result(seen), file.items) in [("None", ["tea"]), ("'interrupted'", [])]
 
 
 async def test_an_insert_that_may_be_ignored_and_returns_its_row_is_a_write(tasks, file):

@@ -139,7 +139,10 @@ class Link:
         if run is None:
             self._note_without_run(statement)
         database = None if run is None or kind in _ALWAYS_SENT else await self._open(run, operation)
-        if run is None or database is None or (opens_cache.get() and not database.is_older):
+        if database is not None and opens_cache.get() and not database.is_older:
+            reports.report("address", self._target, ["cache_setup"])
+            database = None
+        if run is None or database is None:
             return await self._run(operation)
         is_open = is_open or operation.begins
         kind = sql.STREAM if kind == sql.READ and not self.impure.isdisjoint(statement.words) else kind
