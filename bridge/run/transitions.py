@@ -769,9 +769,7 @@ def resolve(run: Run, command: on.Resolve, _: Facts) -> Step:
 
 def released(run: Run, _: on.Committed, __: Facts) -> Step:
     """Gives up the journal. No owner will reattach after a handover or a killed CLI, so that run is canceled."""
-    is_unwanted = isinstance(run.exit, ToOrphan) and (
-        run.exit.planned or run.exit.reason in (CLI_KILLED, STALE_ROWS)
-    )
+    is_unwanted = isinstance(run.exit, ToOrphan) and (run.exit.planned or run.exit.reason == CLI_KILLED)
     cancel = [do.CancelRun()] if is_unwanted and run.request is not None else []
     return Run(RunPhase.RELEASED), [do.Abandon(), *cancel]
 

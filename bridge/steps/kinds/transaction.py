@@ -41,6 +41,7 @@ FAILED_STATUS: Final = 422
 OTHER_DATABASE: Final = "an earlier run's write is missing: the database was replaced, or has lost a commit"
 NO_ROWS: Final = "an earlier run has committed the same transaction, but its rows could not be recorded"
 OTHER_PATH: Final = "a transaction began like a recorded one, and then went on differently"
+STALE_MEMORY: Final = "its replayed rows have changed; if the agent may remember them, restart the agent first"
 OWN_WRITES: Final = "a new query would see what an earlier run wrote to {} further on in the task"
 OTHER_ROWS: Final = (
     "the database has rolled an open transaction back, and {} now gives other rows, such as another serial id"

@@ -11,7 +11,7 @@ JSON. A request has an ``op``, the run's ``token``, the database's ``target`` an
 | ``reads`` | their ``statements``; ``reads``, each with fields of ``Transaction`` | |
 | ``next`` | see ``RunTransactions.next`` | ``result``, ``held`` and ``open``; ``aside``; or ``replays`` |
 | ``end`` | ``held``, ``commits`` | ``is``: ``read``, ``write`` or null; a write's ``keys`` |
-| ``stale`` | the ``open`` transaction whose rows have changed, ``summary`` | a refusal: the task runs again |
+| ``stale`` | the ``open`` transaction whose rows have changed, ``summary`` | a refusal; see ``run_again`` |
 | ``bypass`` | ``words``, ``summary`` and ``is_new`` of a write that cannot be recorded | |
 | ``hold`` | ``reason``, ``summary`` | nothing, if an operator has allowed it |
 | ``parse`` | a ``text`` for Postgres, without a run or a target | the hook's ``sql.Statement``, for Node |
@@ -258,11 +258,13 @@ class RunTransactions:
         return {"is": "read"}
 
     async def run_again(self, request: Json) -> None:
-        """Answers ``stale``. The agent has acted on the old rows, so only a new run can read the present ones."""
+        """Answers ``stale``. The agent may remember the old rows, so the task runs again in a new process."""
         if not self._driver.facts.policy.sends:
             await self.hold(request | {"reason": transaction.OTHER_PATH, "cannot_go_on": True})
         self._append({"stale": request["open"]})
         await self._journal.committed()
+        if not (self._run.is_wanted and self._run.restart_agent()):
+            await self.hold(request | {"reason": transaction.STALE_MEMORY, "cannot_go_on": True})
         self._run.halting = True
         self._run.lose(STALE_ROWS)
         await self._run.stop()

@@ -224,6 +224,7 @@ class Run:
         journal: None for a rehearsal, which writes nothing and sends nothing.
         halt: stops following the run, and fails the task with the given text. An empty text starts a review.
         lose: drops the run at once, and reads none of its further events. It may be given a reason.
+        restart_agent: restarts the agent unless its process has served another run. Returns whether it does.
         has_lost_worker: returns whether a worker has taken its last message, and has ended since.
         on_children: called when ``CallLedger.waits_for`` may have changed.
         on_deploy: called when it is given an answer to other instructions. None if it must not be.
@@ -273,6 +274,7 @@ class Run:
     lose: Callable[..., None] = lambda *_: None
     check_coding_agents: CodingAgentCheck = _has_no_coding_agents
     has_lost_worker: Callable[[], Awaitable[bool]] = _has_no_worker
+    restart_agent: Callable[[], bool] = field(default=lambda: False, kw_only=True)
     on_children: Callable[[], None] = lambda: None
     on_deploy: Callable[[], None] | None = None
     on_prompt: Callable[[object, bool], Awaitable[None]] | None = None

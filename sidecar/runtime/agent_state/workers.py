@@ -125,7 +125,17 @@ class WorkerWatch:
         """Notes that a run's next message is about to be sent."""
         delivery = self._deliveries[run.token] = Delivery(self._pool(), run.detached, run.journal is None)
         run.has_lost_worker = partial(self._has_lost_worker, delivery)
+        run.restart_agent = partial(self._restart_if_alone, delivery)
         return delivery
+
+    def _restart_if_alone(self, delivery: Delivery) -> bool:
+        served = [
+            each for each in self._deliveries.values() if each.pool is self._pool() and not each.is_rehearsal
+        ]
+        if self.supervisor is None or served != [delivery]:
+            return False
+        self.supervisor.restart()
+        return True
 
     async def admit(self, token: str, pid: int) -> Admission:
         """Decides whether a process may work on the message that it has received for a run."""

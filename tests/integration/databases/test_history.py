@@ -112,6 +112,27 @@ async def test_a_write_never_follows_stale_rows(tasks, server, api, run, now, pa
     )
 
 
+@pytest.mark.parametrize("hook", ["python"])
+@pytest.mark.parametrize("is_alone", [True, False])
+async def test_stale_rows_do_not_stay_in_the_agents_memory(tasks, server, run, is_alone):
+    others = [] if is_alone else [run(server, "hold(); (DIRECTORY / 'go').touch()")]
+    seen = run(server, f"""
+        one('BEGIN'); a = vars(sys).setdefault('balance', balance()); ask(a); hold()
+        while not ({is_alone} or (DIRECTORY / 'go').exists()): time.sleep(0.01)
+        {SPEND}; one('COMMIT'); result = a
+    """)  # fmt: skip
+    await tasks.holding(seen, *others)
+    await kill_after(tasks, seen, server, "UPDATE accounts SET balance = 50")
+    if not is_alone:
+        with pytest.raises(AssertionError, match="restart the agent"):
+            await tasks.result(seen)
+        assert (await tasks.result(*others), len(tasks.noted("start"))) == ("None", 2)
+        tasks.kill()
+        await tasks.sidecar.noted("start", 3)
+        await tasks.resolve(seen, "--not-done", (await tasks.review(seen))["step"])
+    assert (await tasks.result(seen), server.rows[1][0]) == ("50", ("ann", 40))
+
+
 @none_in_ci
 async def test_a_rolled_back_write_runs_again_and_a_review_names_another_serial_id(tasks, server, api, run):
     by_amount = run(server, "one('BEGIN'); order('tea'); pay(balance()); hold(); one('COMMIT')")

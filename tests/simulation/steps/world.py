@@ -200,7 +200,7 @@ class World:
     def attach(self):
         """Begins a turn. As in the sidecar, each loads the history again."""
         run = self.run = Run(TASK, self.journal.handoff.attempts, "token", list, self.journal, self._halt)
-        run.turn, run.lose = self.process.turn, self._lose
+        run.turn, run.lose, run.restart_agent = self.process.turn, self._lose, lambda: True
 
     def _lose(self, _reason):
         self.process.die()
