@@ -152,7 +152,7 @@ _CACHE: Final = re.compile(rf"{CACHES}|.*/(?:__pycache__|\.\w+_cache|node-compil
 _TSX: Final = re.compile(r".*/tsx-(?:cache-)?\d+(?:/\d+(?:\.pipe|-[^/]+))?")
 """The directories of tsx, with the pipe on which it tells its parent of each import, and the compiled modules."""
 _TELEMETRY_PORTS: Final = (":4317", ":4318", ":6831", ":8125", ":8126")
-"""Those of OTLP, Jaeger, StatsD and Datadog."""
+"""The default ports of OTLP, Jaeger, StatsD and Datadog."""
 
 
 def is_declared(name: str, repeatable: Sequence[str]) -> bool:
@@ -311,10 +311,10 @@ def as_journalled(verb: str, target: str, rule: str | None, home: str) -> Admitt
     """Returns the answer for a use in a journal. An unknown rule, from a later release, exempts nothing.
 
     Args:
-        verb: the use's.
-        target: the use's.
+        verb: what the agent did; see ``Verb``.
+        target: see ``Use``.
         rule: the name in its entry; "" if it is unrecorded, and None if the entry is older than the gate.
-        home: the agent's.
+        home: the agent's home directory.
     """
     if rule is None:
         return admit(Use(verb, target, [Fact.OLD_ENTRY]), Policy(home=home))

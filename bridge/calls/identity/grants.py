@@ -17,7 +17,7 @@ from bridge.jsontext import Json, object_at, write
 _REFRESH: Final = ("refresh_token", "refreshToken")
 _ACCESS: Final = ("access_token", "accessToken")
 _LIFETIME_S: Final = 600
-"""That of an access token whose answer states none."""
+"""The assumed lifetime of an access token whose answer states none."""
 
 
 class Grant(NamedTuple):

@@ -81,7 +81,7 @@ class RunDatabases {
   writes = 0;
   /** Its ids for which a replayed write has left an earlier run's in the database. */
   replacedIds = new Set();
-  /** The parts of open transactions that have rows for the next `flush`. */
+  /** The shares of open transactions that have rows for the next `flush`. */
   open = new Set();
   #reads = [];
   #size = 0;
@@ -97,7 +97,7 @@ class RunDatabases {
 
   /** Has the reads journalled, before anything that may depend on them. It blocks, but not for a commit. */
   flush() {
-    const numbered = [...this.#reads.splice(0), ...[...this.open].map((part) => [part.number, part.nextPiece()])];
+    const numbered = [...this.#reads.splice(0), ...[...this.open].map((share) => [share.number, share.nextPiece()])];
     const reads = numbered.sort(([one], [other]) => one - other).map(([, read]) => read).filter(Boolean);
     this.open.clear();
     this.#size = 0;
@@ -120,8 +120,8 @@ const millisecondsOf = ([time, , zone]) => Date.parse(`${time.slice(0, 10)}T${ti
 /** Returns one statement of a transaction. `text` has all that tells it from others, and `older` its comments too. */
 const entryOf = (statement, text, ids = [], operation = undefined) => ({ statement, text, ids, operation, result: '', key: keyOf(text), older: '' });
 
-/** What one run has done in a connection's open transaction. Python's `Part` describes the members. */
-class Part {
+/** What one run has done in a connection's open transaction. Python's `Share` describes the members. */
+class Share {
   entries = [];
   number = (partsBegun += 1);
   #id = `${PROCESS}.${this.number}`;
@@ -212,4 +212,4 @@ class Part {
   }
 }
 
-module.exports = { PROCESS, ROWS_BYTES_MAX, Channel, Part, parse, report, announce, databasesOf, entryOf, keyOf };
+module.exports = { PROCESS, ROWS_BYTES_MAX, Channel, Share, parse, report, announce, databasesOf, entryOf, keyOf };

@@ -7,7 +7,7 @@
 // has the agent's `text` and `values`, its `run` and `token`, and `send()`, which returns the live outcome.
 'use strict';
 
-const { Channel, PROCESS, Part, ROWS_BYTES_MAX, announce, databasesOf, entryOf, keyOf, parse, report } = require('./databases.cjs');
+const { Channel, PROCESS, Share, ROWS_BYTES_MAX, announce, databasesOf, entryOf, keyOf, parse, report } = require('./databases.cjs');
 const frames = require('./frames.cjs');
 const runs = require('./runs.cjs');
 
@@ -34,8 +34,8 @@ const ignore = () => {};
  * returns an outcome, and `query(text)`, which returns rows or throws.
  */
 class Link {
-  #parts = new Map();
-  /** Statements that are not recorded, and not yet in their parts. */
+  #shares = new Map();
+  /** Statements that are not recorded, and not yet in their shares. */
   #passed = [];
   #settings = {};
   #localSettings = {};
@@ -56,7 +56,7 @@ class Link {
   /** Whether a statement that no run has asked for must be seen all the same. */
   concerns(text) {
     const empties = !runs.hasServed() && /\b(drop|truncate|delete)\b/i.test(text);
-    return empties || this.#parts.size + this.#passed.length > 0 || /(^|;|\*\/)\s*((re)?set|discard)\b|set_config|\btemp/i.test(text);
+    return empties || this.#shares.size + this.#passed.length > 0 || /(^|;|\*\/)\s*((re)?set|discard)\b|set_config|\btemp/i.test(text);
   }
 
   /** Runs or replays a statement, and returns its outcome. */
@@ -78,17 +78,17 @@ class Link {
       await this.noteBypass(operation);
       return operation.send();
     }
-    const part = isOpen ? this.#part(operation, database) : new Part(run, operation.token, database);
+    const share = isOpen ? this.#share(operation, database) : new Share(run, operation.token, database);
     const entry = this.#entry(statement, operation);
     if (statement.bare && run.rerun) entry.older = this.#entry({ ...statement, bare: '' }, operation).text;
-    if ((database.replays || part.held) && (await this.#find(part, entry))) return this.#replay(part, entry, isOpen);
-    await this.#checkState(part, entry);
-    if (part.continues && !part.held) {
+    if ((database.replays || share.held) && (await this.#find(share, entry))) return this.#replay(share, entry, isOpen);
+    await this.#checkState(share, entry);
+    if (share.continues && !share.held) {
       // Where a query sees the newest commits anyway, it may follow rows of any age.
       const isolation = statement.is_query && (await this.#valueOf('SHOW transaction_isolation'));
-      if (isolation !== 'read committed') await this.#catchUp(part);
+      if (isolation !== 'read committed') await this.#catchUp(share);
     }
-    return isOpen ? this.#live(part, entry) : this.#liveAlone(part, entry);
+    return isOpen ? this.#live(share, entry) : this.#liveAlone(share, entry);
   }
 
   /**
@@ -106,7 +106,7 @@ class Link {
     try {
       const { kind, words, shown } = await parse(text);
       if (kind === 'stream' || kind === 'read' || hasAny(words, [...this.#temporary])) return;
-      await new Part(run, token, { target: this.target, identity: '' }).ask('bypass', { words, summary: shown, is_new: false });
+      await new Share(run, token, { target: this.target, identity: '' }).ask('bypass', { words, summary: shown, is_new: false });
     } catch (error) {
       if (run.rerun) throw error; // a first run must work without the sidecar
     }
@@ -115,17 +115,17 @@ class Link {
   async #addPassed() {
     for (const [operation, statement] of this.#passed.splice(0)) {
       const database = await this.#open(operation);
-      const part = database && this.#part(operation, database);
-      if (part?.held || part?.continues) await this.#catchUp(part);
-      part?.add(entryOf(statement, JSON.stringify(statement.shown)));
+      const share = database && this.#share(operation, database);
+      if (share?.held || share?.continues) await this.#catchUp(share);
+      share?.add(entryOf(statement, JSON.stringify(statement.shown)));
     }
   }
 
   async #noteIdle() {
     [this.#localSettings, this.#passed, this.#hasLocks] = [{}, [], false];
     // These have ended in a way that was not seen.
-    for (const part of this.#parts.values()) if (part.writes || part.mayWrite) report(part.run, this.target);
-    this.#parts.clear();
+    for (const share of this.#shares.values()) if (share.writes || share.mayWrite) report(share.run, this.target);
+    this.#shares.clear();
     for (const [system, wal] of [[SYSTEM, WAL], [SYSTEM, 'NULL'], ["''", WAL], ["''", 'NULL']]) {
       if (this.#identity !== undefined) return;
       const [[cluster, number, user] = []] = await this.driver.query(
@@ -145,8 +145,8 @@ class Link {
     else (isLocal || (isCall && values?.at(-1) === 'true') ? this.#localSettings : this.#settings)[key] = [bare || text, values];
   }
 
-  #part({ run, token }, database) {
-    return this.#parts.get(run) ?? this.#parts.set(run, new Part(run, token, database, true)).get(run);
+  #share({ run, token }, database) {
+    return this.#shares.get(run) ?? this.#shares.set(run, new Share(run, token, database, true)).get(run);
   }
 
   /** The A2A server gives a re-run's task another id, so that id does not count. */
@@ -165,9 +165,9 @@ class Link {
     if (!this.#identity) return announce(run, this.target);
     if (opened.has(key)) return opened.get(key);
     const database = { target: this.target, identity: this.#identity };
-    const part = new Part(run, token, database);
-    let answer = await part.ask('open', { is_new: false });
-    while (answer.query) answer = await part.ask('checked', { found: await this.#valueOf(answer.query), facts: answer.facts });
+    const share = new Share(run, token, database);
+    let answer = await share.ask('open', { is_new: false });
+    while (answer.query) answer = await share.ask('checked', { found: await this.#valueOf(answer.query), facts: answer.facts });
     if (!opened.has(key)) opened.set(key, answer.passes ? null : Object.assign(database, { replays: answer.replays }));
     return opened.get(key);
   }
@@ -179,29 +179,29 @@ class Link {
 
   // --- live statements ---------------------------------------------------------------------------------------------
 
-  async #live(part, entry) {
+  async #live(share, entry) {
     const outcome = await entry.operation.send();
     const { kind, is_query: isQuery, ensures } = entry.statement;
     entry.operation = undefined;
-    if (part.isOpen && kind === 'may write' && !outcome.raised) this.#hasLocks ||= Boolean(await this.#transactionId(IF_ASSIGNED));
-    part.onlyEnsures &&= isQuery || ensures;
-    part.runsAgain ||= this.#hasLocks || Boolean(outcome.raised) || kind === 'rollback to';
+    if (share.isOpen && kind === 'may write' && !outcome.raised) this.#hasLocks ||= Boolean(await this.#transactionId(IF_ASSIGNED));
+    share.onlyEnsures &&= isQuery || ensures;
+    share.runsAgain ||= this.#hasLocks || Boolean(outcome.raised) || kind === 'rollback to';
     if (entry.statement.tables.length) for (const each of LAST_IDS) this.#lost.delete(each);
-    entry.result = part.isWhole ? stored(outcome) : '';
-    part.add(entry);
+    entry.result = share.isWhole ? stored(outcome) : '';
+    share.add(entry);
     return outcome;
   }
 
   /** Runs a statement that commits by itself. A write gets a transaction, so its rows precede its commit. */
-  async #liveAlone(part, entry) {
+  async #liveAlone(share, entry) {
     const { kind } = entry.statement;
-    if (kind === 'script') return this.#script(part, entry);
-    if (kind !== 'write' && kind !== 'may write') return this.#live(part, entry).finally(() => part.noteRead(true));
+    if (kind === 'script') return this.#script(share, entry);
+    if (kind !== 'write' && kind !== 'may write') return this.#live(share, entry).finally(() => share.noteRead(true));
     await this.driver.query('BEGIN');
-    this.#parts.set(part.run, part);
-    const outcome = await this.#live(part, entry);
+    this.#shares.set(share.run, share);
+    const outcome = await this.#live(share, entry);
     if (outcome.is_cut) { // the agent has stopped waiting, so the ROLLBACK is only queued
-      this.#parts.clear();
+      this.#shares.clear();
       this.driver.send('ROLLBACK');
       return outcome;
     }
@@ -213,84 +213,84 @@ class Link {
     }
   }
 
-  async #script(part, entry) {
-    part.add(entry);
+  async #script(share, entry) {
+    share.add(entry);
     const channel = await Channel.take();
-    const answer = await channel.ask(part.commitRequest('direct'));
+    const answer = await channel.ask(share.commitRequest('direct'));
     const outcome = answer.go ? await entry.operation.send() : JSON.parse(answer.outcome || '{}');
     if (answer.go) await reportOutcome(channel, outcome);
     channel.release();
-    if (!answer.go) await this.#bringBack(part, entry);
-    databasesOf(part.run).writes += 1;
+    if (!answer.go) await this.#bringBack(share, entry);
+    databasesOf(share.run).writes += 1;
     return outcome;
   }
 
   /** Asks for a review before a live statement that needs what a replay has not brought back. */
-  async #checkState(part, { statement, ids }) {
+  async #checkState(share, { statement, ids }) {
     if (statement.makes_temporary) for (const each of statement.tables) this.#lost.delete(each);
     const lost = statement.words.find((each) => this.#lost.has(each));
-    const isReplaced = ids.some((each) => databasesOf(part.run).replacedIds.has(each) && !part.run.given.has(each));
+    const isReplaced = ids.some((each) => databasesOf(share.run).replacedIds.has(each) && !share.run.given.has(each));
     const reason = lost ? `a statement needs ${lost}, which ended with the connection of an earlier run`
       : isReplaced && "a statement has the agent's id of this task, and the rows have that of an earlier run";
-    if (reason) await part.ask('hold', { reason, summary: statement.shown });
+    if (reason) await share.ask('hold', { reason, summary: statement.shown });
   }
 
   // --- replayed statements -----------------------------------------------------------------------------------------
 
   /** Gives an entry its recorded outcome, if it has one. */
-  async #find(part, entry) {
+  async #find(share, entry) {
     const { tables, words, shown, is_query: isQuery, ensures } = entry.statement;
-    const answer = await part.ask('next', {
+    const answer = await share.ask('next', {
       key: entry.key, older_key: entry.older && keyOf(entry.older), summary: shown,
-      words: tables.length ? [] : words, writes: databasesOf(part.run).writes,
-      is_live: part.isLive, is_inside: part.isOpen, is_query: isQuery, ensures: ensures ? words : [],
+      words: tables.length ? [] : words, writes: databasesOf(share.run).writes,
+      is_live: share.isLive, is_inside: share.isOpen, is_query: isQuery, ensures: ensures ? words : [],
     });
     if (answer.aside) return false;
     if ('result' in answer) {
-      [part.held, part.continues, entry.result] = [answer.held, answer.open, answer.result];
+      [share.held, share.continues, entry.result] = [answer.held, answer.open, answer.result];
       return true;
     }
-    part.database.replays = answer.replays;
-    part.onlyEnsures &&= !answer.sees_later_writes;
-    if (part.held && part.continues) part.goLive();
-    else if (part.held) await this.#catchUp(part);
+    share.database.replays = answer.replays;
+    share.onlyEnsures &&= !answer.sees_later_writes;
+    if (share.held && share.continues) share.goLive();
+    else if (share.held) await this.#catchUp(share);
     return false;
   }
 
   /** Goes on live in a transaction that began as a replay, if its reads still give the same rows. */
-  async #catchUp(part) {
-    if (part.held) part.goLive();
-    for (const { operation, statement, result } of part.entries.filter((each) => each.operation)) {
-      const isRead = (statement.kind === 'read' || part.continues) && result.startsWith('{"result"');
+  async #catchUp(share) {
+    if (share.held) share.goLive();
+    for (const { operation, statement, result } of share.entries.filter((each) => each.operation)) {
+      const isRead = (statement.kind === 'read' || share.continues) && result.startsWith('{"result"');
       if (isRead && stored(await operation.send()) === result) continue;
-      if (part.continues) await part.ask('stale', { summary: statement.shown });
-      await giveUp(part, OTHER_PATH);
+      if (share.continues) await share.ask('stale', { summary: statement.shown });
+      await giveUp(share, OTHER_PATH);
     }
-    part.continues = '';
+    share.continues = '';
   }
 
-  async #replay(part, entry, isOpen) {
+  async #replay(share, entry, isOpen) {
     const { kind } = entry.statement;
     let outcome = JSON.parse(entry.result);
-    part.add(entry);
+    share.add(entry);
     if (kind === 'rollback to' || kind === 'try lock') {
       outcome = await entry.operation.send();
       const isOther = kind === 'try lock' && stored(outcome) !== entry.result;
-      if (isOther) await giveUp(part, 'a lock that an earlier run tried has another owner now');
-    } else if (!outcome.raised) await this.#bringBack(part, entry);
+      if (isOther) await giveUp(share, 'a lock that an earlier run tried has another owner now');
+    } else if (!outcome.raised) await this.#bringBack(share, entry);
     else if (isOpen) await this.driver.send('SELECT 1/0'); // the server must refuse what follows, as it did
     if (isOpen) return outcome;
-    this.#parts.set(part.run, part);
+    this.#shares.set(share.run, share);
     const committed = await this.#end(async () => ({}), true);
     return committed.raised ? committed : outcome;
   }
 
   /** Does to the connection what a replayed statement did, or notes what it lacks. */
-  async #bringBack(part, { statement, ids, operation }) {
+  async #bringBack(share, { statement, ids, operation }) {
     const { kind, words, tables, local } = statement;
     for (const text of statement.settings) await this.driver.query(text);
     for (const each of kind === 'read' ? [] : LAST_IDS) this.#lost.add(each);
-    for (const each of kind === 'read' ? [] : ids) databasesOf(part.run).replacedIds.add(each);
+    for (const each of kind === 'read' ? [] : ids) databasesOf(share.run).replacedIds.add(each);
     const temporary = tables.filter((each) => this.#temporary.has(each));
     const listing = 'SELECT lower(relname) FROM pg_class WHERE relnamespace = pg_my_temp_schema()';
     if (!temporary.length || !(statement.makes_temporary || hasAny((await this.driver.query(listing)).flat(), temporary))) return;
@@ -306,32 +306,32 @@ class Link {
     const channels = [];
     try {
       await this.#addPassed();
-      const parts = [...this.#parts.values()];
-      this.#parts.clear();
-      const [writers, xid] = await this.#writers(parts, commits);
+      const shares = [...this.#shares.values()];
+      this.#shares.clear();
+      const [writers, xid] = await this.#writers(shares, commits);
       return await this.#commit(act, writers, xid, channels);
     } catch (error) {
       for (const each of channels) each.frames.send('', { unsent: true }), each.frames.close();
-      this.#parts.clear();
+      this.#shares.clear();
       if (this.driver.isOpen) await this.driver.send('ROLLBACK');
       throw error;
     }
   }
 
-  /** Notes the parts that have only read. Returns the others, and the server's id of the transaction. */
-  async #writers(parts, commits) {
-    const live = parts.filter((each) => !each.held && commits && (each.writes || each.mayWrite));
+  /** Notes the shares that have only read. Returns the others, and the server's id of the transaction. */
+  async #writers(shares, commits) {
+    const live = shares.filter((each) => !each.held && commits && (each.writes || each.mayWrite));
     const when = live.some((each) => each.writes) ? ALWAYS : IF_ASSIGNED;
     const onlyEnsure = live.every((each) => each.onlyEnsures && each.isWhole);
     const xid = live.length ? await this.#transactionId(onlyEnsure ? IF_CHANGED : when) : undefined;
     const writers = xid ? live : [];
-    for (const part of parts) {
-      if (part.held) {
-        const { is, keys } = await part.ask('end', { commits });
-        [part.replayedKeys, part.isOpen] = [keys, false];
-        if (is === 'write') writers.push(part);
-        if (!is && commits && !part.continues && (part.writes || part.mayWrite)) await giveUp(part, OTHER_PATH);
-      } else if (!writers.includes(part) && part.entries.length) part.noteRead(commits);
+    for (const share of shares) {
+      if (share.held) {
+        const { is, keys } = await share.ask('end', { commits });
+        [share.replayedKeys, share.isOpen] = [keys, false];
+        if (is === 'write') writers.push(share);
+        if (!is && commits && !share.continues && (share.writes || share.mayWrite)) await giveUp(share, OTHER_PATH);
+      } else if (!writers.includes(share) && share.entries.length) share.noteRead(commits);
     }
     return [writers, xid];
   }
@@ -343,34 +343,34 @@ class Link {
     return xid ? { xid: `${xid}@${started}`, wal: wal ?? '' } : undefined;
   }
 
-  /** Commits after the intent of each live part is durable, and returns after their outcomes are. */
-  async #commit(act, parts, xid, going) {
+  /** Commits after the intent of each live share is durable, and returns after their outcomes are. */
+  async #commit(act, shares, xid, going) {
     let [isDone, failure] = [false, undefined];
-    for (const part of parts) {
+    for (const share of shares) {
       const channel = await Channel.take();
-      const request = part.held ? part.commitRequest('replayed') : part.commitRequest('live', xid);
-      const answer = await channel.ask({ ...request, sharers: parts.map((each) => each.token) });
+      const request = share.held ? share.commitRequest('replayed') : share.commitRequest('live', xid);
+      const answer = await channel.ask({ ...request, sharers: shares.map((each) => each.token) });
       if (answer.go) going.push(channel);
       else {
         channel.release();
-        isDone ||= !part.held;
+        isDone ||= !share.held;
         failure ??= JSON.parse(answer.outcome || '{}').raised;
       }
     }
     if (going.length && (isDone || failure)) {
-      throw frames.refused({ code: 'diverged', message: 'tasks share this transaction, and a part is already committed' });
+      throw frames.refused({ code: 'diverged', message: 'tasks share this transaction, and one has already committed' });
     }
     // This undoes the live statements, and leaves the agent an empty transaction to end.
     if ((isDone || failure) && this.driver.isOpen) await this.driver.query('ROLLBACK; BEGIN');
     const outcome = await act();
     for (const channel of going.splice(0)) await reportOutcome(channel, outcome.raised ? outcome : {}).then(() => channel.release());
-    for (const part of parts) databasesOf(part.run).writes += 1;
+    for (const share of shares) databasesOf(share.run).writes += 1;
     return failure ? { raised: failure } : outcome;
   }
 }
 
-async function giveUp(part, reason) {
-  await part.ask('hold', { reason, summary: part.entries.at(-1).statement.shown, cannot_go_on: true });
+async function giveUp(share, reason) {
+  await share.ask('hold', { reason, summary: share.entries.at(-1).statement.shown, cannot_go_on: true });
   throw frames.refused({ code: 'diverged', message: reason });
 }
 

@@ -65,7 +65,7 @@ class SystemCheck:
         self._servers = BoundedDict[tuple[int, str], None](SERVERS_MAX)
         self._reports = BoundedDict[str, _Report](REPORTS_MAX)
         self._claims = BoundedDict[str, None](REPORTS_MAX)
-        self._habits = BoundedDict[Use, None](SERVERS_MAX)  # the unexplained uses of earlier looks
+        self._earlier_uses = BoundedDict[Use, None](SERVERS_MAX)  # unexplained, and invisible after a kill
         self._runs: set[Run] = set()
         self._running = Counter[StepKind]()
         self._looking = asyncio.Lock()
@@ -148,10 +148,10 @@ class SystemCheck:
             if is_in_function or self._running[StepKind.FUNCTION]:
                 uses = [each.having(Fact.DURING_STEP) for each in uses]
             elif runs:
-                self._habits |= dict.fromkeys(each for each in uses if self._is_lost_in_a_kill(each))
-            if not found.directory:  # the agent has died, and may have done so again since the last look
-                uses += self._habits
-                self._habits.clear()
+                self._earlier_uses |= dict.fromkeys(each for each in uses if self._is_lost_in_a_kill(each))
+            if not found.directory:  # the agent has died, and may have repeated those uses since the last look
+                uses += self._earlier_uses
+                self._earlier_uses.clear()
                 self._runs -= {*runs}
             self.directory = found.directory or self.directory
             if uses:

@@ -30,7 +30,7 @@ NO_RESOURCES = Edit(
 TRANSACTIONS = "bridge.steps.kinds.transaction"
 NO_LOG_CHECK = Edit("bridge.steps.kinds.lost_writes", " or not _is_in_log(commit, server) else", " else")
 NO_OPEN_ROWS = Edit(TRANSACTIONS, "if each.runs_again or each.began", "if each.is_open or each.began")
-NO_STALE_CHECK = Edit("_dhp_hook.database.transactions", "if part.held or not part.continues:", "if True:")
+NO_STALE_CHECK = Edit("_dhp_hook.database.transactions", "if share.held or not share.continues:", "if True:")
 
 TWO_CARDS = [call("n1", "effect", [call("n2")], [call("n3")])]
 TWO_SHOPS = [race("n1", [call("n2")], [call("n3")])]

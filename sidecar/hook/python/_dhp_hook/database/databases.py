@@ -119,7 +119,7 @@ class RunDatabases:
         aliases: by an id that a re-run cannot make again, such as its task's, the one that the rows have for it.
             It is "" where that is not known.
         unstored: timings of this run that the rows lack, because their write was replayed; see ``timings``.
-        open: the parts of open transactions that have rows for the next ``flush``.
+        open: the shares of open transactions that have rows for the next ``flush``.
         bypasses: the unrecorded writes that the sidecar has let pass.
     """
 
@@ -158,9 +158,9 @@ class RunDatabases:
         with self._lock:  # another thread's call must not overtake these reads
             reads, self._size = self._reads[:], 0
             del self._reads[: len(reads)]
-            for part in [*self.open]:
-                self.open.pop(part, None)
-                reads += [(part.number, piece)] if (piece := part.next_piece()) else []
+            for share in [*self.open]:
+                self.open.pop(share, None)
+                reads += [(share.number, piece)] if (piece := share.next_piece()) else []
             pieces = [each for _, each in sorted(reads, key=lambda each: each[0])]
             try:
                 if pieces:

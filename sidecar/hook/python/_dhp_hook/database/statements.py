@@ -57,8 +57,8 @@ class Entry:
         return self.statement.is_query and self.result.startswith('{"result"')
 
 
-class Part:
-    """What one run has done in a connection's open transaction. Tasks may share a connection.
+class Share:
+    """One run's share of a connection's open transaction, in which several tasks may make statements.
 
     Attributes:
         is_open: the agent has begun the transaction, and has yet to end it.

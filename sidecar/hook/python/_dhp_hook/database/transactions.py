@@ -31,14 +31,14 @@ from .drivers import (
     stored,
     stored_failure,
 )
-from .statements import Entry, Part, key_of
+from .statements import Entry, Share, key_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from typing import Any
 
-PARTS_MAX = 64
+SHARES_MAX = 64
 opens_cache = ContextVar("dhp_opens_cache", default=False)
 """A library is setting its cache up, as it does once in each process. Any run may do that or leave it out."""
 
@@ -73,8 +73,8 @@ class Link:
         self._maker = opened_by.token if opened_by else ""
         self._key = target, identity or (runs.ORIGINALS[0](8).hex() if opened_by else "")
         self.impure: set[str] = set()
-        self._parts: dict[str, Part] = {}
-        self._passed: list[tuple[runs.Run, sql.Statement]] = []  # not recorded, and not yet in their parts
+        self._shares: dict[str, Share] = {}
+        self._passed: list[tuple[runs.Run, sql.Statement]] = []  # not recorded, and not yet in their shares
         self._settings: dict[str, Any] = {}
         self._local_settings: dict[str, Any] = {}
         self._temporary: set[str] = set()
@@ -94,9 +94,9 @@ class Link:
         return link
 
     def __del__(self) -> None:
-        for part in self._parts.values():  # the connection was dropped, and so rolled back
-            if part.is_whole and not part.held:
-                part.note_read(commits=False)
+        for share in self._shares.values():  # the connection was dropped, and so rolled back
+            if share.is_whole and not share.held:
+                share.note_read(commits=False)
 
     def blocking(self, coroutine: Any) -> Any:
         """Runs one of this object's coroutines for a blocking driver."""
@@ -139,28 +139,31 @@ class Link:
         if run is None:
             self._note_without_run(statement)
         database = None if run is None or kind in _ALWAYS_SENT else await self._open(run, operation)
-        if database is not None and opens_cache.get() and not database.is_older:
-            reports.report("address", self._target, ["cache_setup"])
-            database = None
-        if run is None or database is None:
+        if run is None or database is None or self._is_exempt_setup(database):
             return await self._run(operation)
         is_open = is_open or operation.begins
         kind = sql.STREAM if kind == sql.READ and not self.impure.isdisjoint(statement.words) else kind
         if kind in (sql.STREAM, sql.STREAM_IN) or (kind == sql.SCRIPT and is_open and "begin" in statement.words):
             self.note_unrecorded(statement.shown, statement.shown, writes=kind != sql.STREAM, is_open=is_open)
             return await self._run(operation)
-        part = self._part(run, database) if is_open else Part(run, database)
+        share = self._share(run, database) if is_open else Share(run, database)
         entry = self._aliased_entry(run, statement, operation)
-        is_recorded = (database.replays or part.held) and await self._find(part, entry, operation)
+        is_recorded = (database.replays or share.held) and await self._find(share, entry, operation)
         for own in entry.ids:
             operation.swap(own, run.databases.aliases.get(own) or own)
         if is_recorded:
-            return await self._replay(part, entry, operation, is_open=is_open)
-        await self._check_state(part, entry, operation)
-        await self._check_replayed_rows(part, statement, operation)
+            return await self._replay(share, entry, operation, is_open=is_open)
+        await self._check_state(share, entry, operation)
+        await self._check_replayed_rows(share, statement, operation)
         if is_open:
-            return await self._live(part, entry, operation)
-        return await self._live_alone(part, entry, operation)
+            return await self._live(share, entry, operation)
+        return await self._live_alone(share, entry, operation)
+
+    def _is_exempt_setup(self, database: Database) -> bool:
+        """Returns whether a library is opening its cache, and reports that to the gate."""
+        if is_setup := opens_cache.get() and not database.is_older:
+            reports.report("address", self._target, ["cache_setup"])
+        return is_setup
 
     def _note_without_run(self, statement: sql.Statement) -> None:
         if statement.kind in (sql.WRITE, sql.MAY_WRITE, sql.SCRIPT, sql.STREAM_IN):
@@ -187,10 +190,10 @@ class Link:
         """Asks before a write that commits unrecorded. A re-run must not repeat it beside replayed ones."""
         if (self._key, words) in run.databases.bypasses or not self._temporary.isdisjoint(words):
             return
-        part = Part(run, Database(self._target, self._identity, replays=False))
+        share = Share(run, Database(self._target, self._identity, replays=False))
         try:
             finish(
-                part.ask(Driver(), "bypass", words=sorted(words), summary=name, is_new=self._maker == run.token)
+                share.ask(Driver(), "bypass", words=sorted(words), summary=name, is_new=self._maker == run.token)
             )
         except RuntimeError:
             if run.rerun:  # a first run must work without the sidecar
@@ -205,17 +208,17 @@ class Link:
 
     def abandon(self) -> None:
         """Notes that the open transaction will end in a way that cannot be recorded."""
-        parts, self._parts = self._parts, {}
-        for run in {each.run for each in parts.values()}.union(filter(None, [current_run()])):
+        shares, self._shares = self._shares, {}
+        for run in {each.run for each in shares.values()}.union(filter(None, [current_run()])):
             report(run, self._target)
 
     async def _add_passed(self, driver: Driver) -> None:
         while self._passed:
             run, statement = self._passed.pop(0)
             if (database := await self._open(run, driver)) is not None:
-                if (part := self._part(run, database)).held or part.continues:
-                    await self._catch_up(part, driver)
-                part.add(Entry(statement, None, json.dumps(statement.shown), []))
+                if (share := self._share(run, database)).held or share.continues:
+                    await self._catch_up(share, driver)
+                share.add(Entry(statement, None, json.dumps(statement.shown), []))
 
     async def _run(self, operation: Operation) -> Any:
         with runs.inside_store():
@@ -226,9 +229,9 @@ class Link:
         self._has_locks = False
         self._local_settings.clear()
         self._passed.clear()
-        while self._parts:  # they have ended in a way that no patch has seen
-            if (part := self._parts.popitem()[1]).writes or part.may_write:
-                report(part.run, self._target)
+        while self._shares:  # they have ended in a way that no patch has seen
+            if (share := self._shares.popitem()[1]).writes or share.may_write:
+                report(share.run, self._target)
 
     def _note_setting(self, statement: sql.Statement, operation: Operation) -> None:
         name, given = statement.setting, described_parameters(operation)
@@ -242,17 +245,17 @@ class Link:
             key = f"{name} {names}" if "set_config" in name else name
             (self._local_settings if is_local else self._settings)[key] = [statement.bare or operation.text, given]
 
-    def _part(self, run: runs.Run, database: Database) -> Part:
-        if (part := self._parts.get(run.token)) is None:
+    def _share(self, run: runs.Run, database: Database) -> Share:
+        if (share := self._shares.get(run.token)) is None:
             reads = [
                 name
-                for name, each in self._parts.items()
+                for name, each in self._shares.items()
                 if each.continues or not (each.writes or each.may_write or each.held)
             ]
-            for name in reads[:-PARTS_MAX]:  # a program that only reads may never end its transaction
-                del self._parts[name]
-            part = self._parts[run.token] = Part(run, database, is_open=True)
-        return part
+            for name in reads[:-SHARES_MAX]:  # a program that only reads may never end its transaction
+                del self._shares[name]
+            share = self._shares[run.token] = Share(run, database, is_open=True)
+        return share
 
     def _aliased_entry(self, run: runs.Run, statement: sql.Statement, operation: Operation) -> Entry:
         """Like ``_entry``, after the ids of other tasks are swapped for those that the rows have.
@@ -291,11 +294,11 @@ class Link:
         opened = RunDatabases.of(run).opened
         if self._key in opened:
             return opened[self._key]
-        part = Part(run, database := Database(self._target, self._identity, replays=False))
+        share = Share(run, database := Database(self._target, self._identity, replays=False))
         if self._is_postgres and not self._identity:
             report(run, self._target)
             return opened.setdefault(self._key, None)
-        answer = await part.ask(
+        answer = await share.ask(
             driver, "open", is_new=self._maker == run.token, restored_ms=_restored_ms.get(self._target)
         )
         if "passes" in answer:
@@ -303,7 +306,7 @@ class Link:
         database.identity, database.is_older = answer["database"], answer.get("is_older", False)
         while "query" in answer:
             found = await postgres.value_of(driver, answer["query"])
-            answer = await part.ask(driver, "checked", found=found, facts=answer["facts"])
+            answer = await share.ask(driver, "checked", found=found, facts=answer["facts"])
         database.replays = answer.get("replays", False)
         if self._maker:  # the run's later connections are to this file too
             opened[self._target, ""] = database
@@ -311,66 +314,66 @@ class Link:
 
     # --- live statements --------------------------------------------------------------------------------------
 
-    async def _live(self, part: Part, entry: Entry, operation: Operation) -> Any:
+    async def _live(self, share: Share, entry: Entry, operation: Operation) -> Any:
         """Runs a statement, and adds it to its transaction. One that is interrupted has no result."""
         entry.operation, self._lost = None, self._lost - _LAST_IDS if entry.statement.tables else self._lost
         statement, changes = entry.statement, operation.changes()
         try:
             value, failure = await attempt(operation.run)
-            if part.is_open and statement.kind == sql.MAY_WRITE and not (failure or self._has_locks):
+            if share.is_open and statement.kind == sql.MAY_WRITE and not (failure or self._has_locks):
                 self._has_locks = bool(await postgres.transaction_id(operation, postgres.IF_ASSIGNED))
         except BaseException:
-            part.only_ensures = False
-            part.add(entry)
+            share.only_ensures = False
+            share.add(entry)
             raise
-        part.only_ensures &= statement.is_query or statement.ensures
-        part.runs_again |= self._has_locks or failure is not None or statement.kind == sql.UNDO
-        entry.result = outcome_of(operation, value) if part.is_whole and failure is None else ""
-        part.has_changed |= operation.changes() != changes  # with RETURNING, only once its rows have been read
+        share.only_ensures &= statement.is_query or statement.ensures
+        share.runs_again |= self._has_locks or failure is not None or statement.kind == sql.UNDO
+        entry.result = outcome_of(operation, value) if share.is_whole and failure is None else ""
+        share.has_changed |= operation.changes() != changes  # with RETURNING, only once its rows have been read
         if failure is None:
-            part.add(entry)
-            seen = part.run.databases.as_seen(entry.result)
+            share.add(entry)
+            seen = share.run.databases.as_seen(entry.result)
             return value if seen == entry.result else operation.restore(json.loads(seen)["result"])
         entry.result = stored(
             lambda: {"raised": operation.written(failure), "ends": not operation.in_transaction()}
         )
-        part.add(entry)
-        if not operation.in_transaction() and self._parts.pop(part.run.token, None) is not None:
-            part.note_read(commits=False)  # the error has rolled it back
+        share.add(entry)
+        if not operation.in_transaction() and self._shares.pop(share.run.token, None) is not None:
+            share.note_read(commits=False)  # the error has rolled it back
         raise failure
 
-    async def _live_alone(self, part: Part, entry: Entry, operation: Operation) -> Any:
+    async def _live_alone(self, share: Share, entry: Entry, operation: Operation) -> Any:
         """Runs a statement that commits by itself. A write gets a transaction, so its rows precede its commit."""
         kind = entry.statement.kind
         if kind == sql.SCRIPT:
-            part.add(entry)
-            return await self._script(part, entry, operation)
+            share.add(entry)
+            return await self._script(share, entry, operation)
         if kind not in (sql.WRITE, sql.MAY_WRITE):
             try:
-                return await self._live(part, entry, operation)
+                return await self._live(share, entry, operation)
             finally:
-                part.note_read(commits=True)
-                part.run.databases.flush(only_if_full=True)
-        self._parts[part.run.token] = part
+                share.note_read(commits=True)
+                share.run.databases.flush(only_if_full=True)
+        self._shares[share.run.token] = share
         try:
             await own_query(operation, "BEGIN")
-            value, failure = await attempt(lambda: self._live(part, entry, operation))
+            value, failure = await attempt(lambda: self._live(share, entry, operation))
             if operation.is_cancelling() or (failure is not None and operation.is_atomic):
-                part.note_read(commits=True)
+                share.note_read(commits=True)
             elif operation.in_transaction():
                 await self.end(operation, lambda: operation.query("COMMIT"), commits=True)
         finally:
-            self._parts.clear()
+            self._shares.clear()
             if operation.in_transaction() or operation.is_cancelling():
                 await operation.roll_back()
         if failure is not None:
             raise failure
         return value
 
-    async def _script(self, part: Part, entry: Entry, operation: Operation) -> Any:
+    async def _script(self, share: Share, entry: Entry, operation: Operation) -> Any:
         with Channel.take(is_async=operation.is_async) as channel:
-            if "go" not in (answer := await _ask_to_commit(channel, part.commit_request("direct", {}))):
-                await self._bring_back(part, entry, operation)
+            if "go" not in (answer := await _ask_to_commit(channel, share.commit_request("direct", {}))):
+                await self._bring_back(share, entry, operation)
                 outcome = json.loads(answer["outcome"] or "{}")
                 failure = failure_in(operation, outcome)
                 value = None if failure else operation.restore(outcome.get("result"))
@@ -381,7 +384,7 @@ class Link:
                 if failure is None and operation.changes() != changes:
                     await self._count_commit(operation)
                 await _report_outcome(channel, outcome, failure)
-        part.run.databases.writes += 1
+        share.run.databases.writes += 1
         if failure is not None:
             raise failure
         return value
@@ -392,17 +395,17 @@ class Link:
             with runs.inside_store():
                 await driver.count_commit()
 
-    async def _check_state(self, part: Part, entry: Entry, operation: Operation) -> None:
+    async def _check_state(self, share: Share, entry: Entry, operation: Operation) -> None:
         """Asks for a review before a live statement that needs what a replay has not brought back."""
-        unstored = part.run.databases.unstored
+        unstored = share.run.databases.unstored
         if not (self._lost or entry.ids or unstored):
             return
-        statement, aliases = entry.statement, part.run.databases.aliases
+        statement, aliases = entry.statement, share.run.databases.aliases
         self._lost.difference_update(statement.tables if statement.makes_temporary else ())
         if lost := sorted(self._lost & statement.words):
             reason = f"a statement needs {lost[0]}, which ended with the connection of an earlier run"
         elif aliases and any(
-            aliases.get(each, each) != each for each in self._entry(part.run, statement, operation).ids
+            aliases.get(each, each) != each for each in self._entry(share.run, statement, operation).ids
         ):
             reason = "a statement has this run's id of the task, and would miss the rows with an earlier run's"
         elif unstored and unstored & timings.in_condition(operation.text, operation.parameters()):
@@ -411,76 +414,78 @@ class Link:
             reason = "a statement may refer to a row by a time of this run, but the row has an earlier run's"
         else:
             return
-        await part.ask(operation, "hold", reason=reason, summary=statement.shown)
+        await share.ask(operation, "hold", reason=reason, summary=statement.shown)
 
     # --- replayed statements ----------------------------------------------------------------------------------
 
-    async def _find(self, part: Part, entry: Entry, operation: Operation) -> bool:
+    async def _find(self, share: Share, entry: Entry, operation: Operation) -> bool:
         """Gives an entry its recorded result, if it has one."""
         statement = entry.statement
-        answer = await part.ask(
+        answer = await share.ask(
             operation, "next", key=entry.key, older_key=entry.older and key_of(entry.older),
-            words=[] if statement.tables else sorted(statement.words), writes=part.run.databases.writes,
-            is_live=part.is_live, is_inside=part.is_open, is_query=statement.is_query,
+            words=[] if statement.tables else sorted(statement.words), writes=share.run.databases.writes,
+            is_live=share.is_live, is_inside=share.is_open, is_query=statement.is_query,
             ensures=sorted(statement.words) if statement.ensures else [], summary=statement.shown,
         )  # fmt: skip
         if "aside" in answer:
             return False
         if "result" in answer:
-            part.held, part.continues = answer["held"], answer.get("open", "")
+            share.held, share.continues = answer["held"], answer.get("open", "")
             entry.result, *ids = answer["result"].split("\n")
             for own, alias in zip(entry.ids, ids):
-                part.run.databases.aliases[own] = _aliases[own] = alias
+                share.run.databases.aliases[own] = _aliases[own] = alias
             return True
-        part.database.replays = answer.get("replays", False)
-        part.only_ensures &= not answer.get("sees_later_writes")
-        if part.held and part.continues:
-            part.go_live()
-        elif part.held:
-            await self._catch_up(part, operation)
+        share.database.replays = answer.get("replays", False)
+        share.only_ensures &= not answer.get("sees_later_writes")
+        if share.held and share.continues:
+            share.go_live()
+        elif share.held:
+            await self._catch_up(share, operation)
         return False
 
-    async def _check_replayed_rows(self, part: Part, statement: sql.Statement, driver: Driver) -> None:
+    async def _check_replayed_rows(self, share: Share, statement: sql.Statement, driver: Driver) -> None:
         """Precedes a live statement. Only a query that sees the newest commits anyway may follow stale rows."""
-        if part.held or not part.continues:
+        if share.held or not share.continues:
             return
         if not (statement.is_query and self._is_postgres and await postgres.reads_committed(driver)):
-            await self._catch_up(part, driver)
+            await self._catch_up(share, driver)
 
-    async def _catch_up(self, part: Part, driver: Driver) -> None:
+    async def _catch_up(self, share: Share, driver: Driver) -> None:
         """Goes on live in a transaction that began as a replay, if its reads still give the same rows."""
-        if part.held:
-            part.go_live()
-        for entry in part.entries:
+        if share.held:
+            share.go_live()
+        for entry in share.entries:
             if entry.operation is None:
                 continue
-            result, is_read = None, entry.statement.kind == sql.READ or part.continues
+            result, is_read = None, entry.statement.kind == sql.READ or share.continues
             if is_read and entry.result.startswith('{"result"'):
                 with suppress(Exception), runs.inside_store():
                     result = json.dumps({"result": await entry.operation.run_aside()})
             if result != entry.result:
-                if part.continues:
-                    await part.ask(driver, "stale", summary=entry.statement.shown)
-                await self._give_up(part, driver, _OTHER_PATH)
+                if share.continues:
+                    await share.ask(driver, "stale", summary=entry.statement.shown)
+                await self._give_up(share, driver, _OTHER_PATH)
             entry.operation = None
-        part.continues = ""
+        share.continues = ""
 
-    async def _give_up(self, part: Part, driver: Driver, reason: str) -> None:
-        await part.ask(driver, "hold", reason=reason, summary=part.entries[-1].statement.shown, cannot_go_on=True)
+    async def _give_up(self, share: Share, driver: Driver, reason: str) -> None:
+        await share.ask(
+            driver, "hold", reason=reason, summary=share.entries[-1].statement.shown, cannot_go_on=True
+        )
         raise refusal(reason, "diverged")
 
-    async def _replay(self, part: Part, entry: Entry, operation: Operation, *, is_open: bool) -> Any:
-        outcome, kind = json.loads(part.run.databases.as_seen(entry.result)), entry.statement.kind
-        part.add(entry)
+    async def _replay(self, share: Share, entry: Entry, operation: Operation, *, is_open: bool) -> Any:
+        outcome, kind = json.loads(share.run.databases.as_seen(entry.result)), entry.statement.kind
+        share.add(entry)
         if kind in (sql.UNDO, sql.TRY_LOCK):
             value, failure = await attempt(lambda: self._run(operation))
             if kind == sql.TRY_LOCK and outcome_of(operation, value) != entry.result:
-                await self._give_up(part, operation, "a lock that an earlier run tried has another owner now")
+                await self._give_up(share, operation, "a lock that an earlier run tried has another owner now")
         else:
             with runs.inside_store():
                 await operation.begin()
             failure = failure_in(operation, outcome)
-            await self._bring_back(part, entry, operation) if failure is None else None
+            await self._bring_back(share, entry, operation) if failure is None else None
             value = None if failure else operation.restore(outcome["result"])
         if failure is not None and outcome.get("ends") and is_open:
             await self.end(operation, lambda: operation.query("ROLLBACK"), commits=False)
@@ -488,14 +493,14 @@ class Link:
             with suppress(Exception):
                 await own_query(operation, "SELECT 1/0")  # the server must refuse what follows, as it did
         elif not is_open:
-            self._parts[part.run.token] = part
+            self._shares[share.run.token] = share
             was_rolled_back = outcome.get("ends") and kind in (sql.WRITE, sql.MAY_WRITE)
             await self.end(operation, _nothing, commits=not was_rolled_back)
         if failure is not None:
             raise failure
         return value
 
-    async def _bring_back(self, part: Part, entry: Entry, operation: Operation) -> None:
+    async def _bring_back(self, share: Share, entry: Entry, operation: Operation) -> None:
         """Does to the connection what a replayed statement did, or notes what it lacks."""
         statement = entry.statement
         for text in statement.settings:
@@ -503,7 +508,7 @@ class Link:
         if statement.kind != sql.READ:
             self._lost |= _LAST_IDS
             for each in entry.ids:
-                part.run.databases.aliases.setdefault(each, "")
+                share.run.databases.aliases.setdefault(each, "")
         temporary = self._temporary.intersection(statement.tables)
         if not temporary or not (statement.makes_temporary or await self._has_temporary(operation, temporary)):
             return
@@ -528,10 +533,10 @@ class Link:
         """Ends the open transaction. ``act`` is the driver's own way, which is always taken."""
         try:
             await self._add_passed(driver)
-            parts, self._parts, self._has_locks = [*self._parts.values()], {}, False
-            writers, xid = await self._writers(driver, parts, commits=commits) if parts else ([], {})
+            shares, self._shares, self._has_locks = [*self._shares.values()], {}, False
+            writers, xid = await self._writers(driver, shares, commits=commits) if shares else ([], {})
         except Exception:
-            self._parts = {}
+            self._shares = {}
             if commits:
                 await self._discard(driver)
             await attempt(act)
@@ -543,15 +548,15 @@ class Link:
             return await self._commit(driver, act, writers, xid)
         except Exception:
             if not self._is_postgres and driver.in_transaction():  # it was busy, and may be tried again
-                self._parts = {each.run.token: each for each in writers if not each.held}
+                self._shares = {each.run.token: each for each in writers if not each.held}
                 self._has_locks = True
             raise
 
     async def _writers(
-        self, driver: Driver, parts: list[Part], *, commits: bool
-    ) -> tuple[list[Part], dict[str, str]]:
-        """Notes the parts that have only read. Returns the others, and the server's id of the transaction."""
-        live = [each for each in parts if not each.held and commits and (each.writes or each.may_write)]
+        self, driver: Driver, shares: list[Share], *, commits: bool
+    ) -> tuple[list[Share], dict[str, str]]:
+        """Notes the shares that have only read. Returns the others, and the server's id of the transaction."""
+        live = [each for each in shares if not each.held and commits and (each.writes or each.may_write)]
         only_ensure, xid = all(each.only_ensures and each.is_whole and not each.has_changed for each in live), {}
         if live and self._is_postgres:
             when = postgres.ALWAYS if any(each.writes for each in live) else postgres.IF_ASSIGNED
@@ -559,38 +564,38 @@ class Link:
         writers = live if xid or not (self._is_postgres or only_ensure) else []
         if any(each.has_changed for each in writers):  # a change of the schema counts by itself
             await self._count_commit(driver)
-        for part in parts:
-            if part.held:
-                answer, part.is_open = await part.ask(driver, "end", commits=commits), False
-                found, part.replayed_keys = answer.get("is"), answer.get("keys")
-                writers += [part] if found == "write" else []
-                if found is None and commits and not part.continues and (part.writes or part.may_write):
-                    await self._give_up(part, driver, _OTHER_PATH)
-            elif part not in writers and part.entries:
-                part.note_read(commits=commits)
-                part.run.databases.flush(only_if_full=True)
+        for share in shares:
+            if share.held:
+                answer, share.is_open = await share.ask(driver, "end", commits=commits), False
+                found, share.replayed_keys = answer.get("is"), answer.get("keys")
+                writers += [share] if found == "write" else []
+                if found is None and commits and not share.continues and (share.writes or share.may_write):
+                    await self._give_up(share, driver, _OTHER_PATH)
+            elif share not in writers and share.entries:
+                share.note_read(commits=commits)
+                share.run.databases.flush(only_if_full=True)
         return writers, xid
 
     async def _commit(
-        self, driver: Driver, act: Callable[[], Awaitable[Any]], parts: list[Part], xid: dict[str, str]
+        self, driver: Driver, act: Callable[[], Awaitable[Any]], shares: list[Share], xid: dict[str, str]
     ) -> Any:
-        """Commits after the intent of each live part is durable, and returns after their outcomes are."""
+        """Commits after the intent of each live share is durable, and returns after their outcomes are."""
         failure: BaseException | None = None
         with ExitStack() as stack:
             going, is_done = [], False
             try:
-                for part in parts:
+                for share in shares:
                     channel = stack.enter_context(Channel.take(is_async=driver.is_async))
-                    request = part.commit_request("replayed" if part.held else "live", {} if part.held else xid)
-                    request["sharers"] = [each.token for each in parts]
+                    request = share.commit_request("replayed" if share.held else "live", {} if share.held else xid)
+                    request["sharers"] = [each.token for each in shares]
                     if "go" in (answer := await _ask_to_commit(channel, request)):
                         going.append(channel)
                     else:
-                        is_done |= not part.held
+                        is_done |= not share.held
                         outcome = json.loads(answer["outcome"] or "{}")
                         failure = failure or failure_in(driver, outcome)
                 if going and (is_done or failure):
-                    raise refusal("tasks share this transaction, and a part is already committed", "diverged")
+                    raise refusal("tasks share this transaction, and one has already committed", "diverged")
             except BaseException as error:
                 for channel in going:
                     channel.tell({"unsent": True})
@@ -605,8 +610,8 @@ class Link:
                 await _report_outcome(
                     channel, stored_failure(driver, own_failure) if own_failure else "{}", own_failure
                 )
-        for part in parts:
-            part.run.databases.writes += 1
+        for share in shares:
+            share.run.databases.writes += 1
         if failure or own_failure:
             raise failure or own_failure  # type: ignore[misc]
         return value
