@@ -22,6 +22,9 @@ from typing import NamedTuple
 import httpx
 import psutil
 
+from bridge.lifecycle.handoff import Handoff
+from bridge.protection import Protection
+from bridge.step_kinds import database_of
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH, free_port
 from tests.frameworks.catalog import NO_TELEMETRY
@@ -37,14 +40,20 @@ class Served:
 
     Attributes:
         url: where clients reach the agent.
+        agent_port, home, temporary, log_file: the agent's.
     """
 
     def __init__(self, command, directory, *, sidecar, env=None, options=(), cwd=None, store=None, card=""):
         for name in ("home", "tmp"):
             (directory / name).mkdir(parents=True, exist_ok=True)
-        port, self._log, self._store = free_port(), directory / "log", store or f"sqlite:///{directory}/journal.db"
+        port, self.log_file, self._store = (
+            free_port(),
+            directory / "log",
+            store or f"sqlite:///{directory}/journal.db",
+        )
         own = {"PATH": os.environ["PATH"], "HOME": directory / "home", "TMPDIR": directory / "tmp"}
         env = {**NO_TELEMETRY, **own, "LANG": "C.UTF-8", **(env or {})}
+        self.agent_port, self.home, self.temporary = port, own["HOME"], own["TMPDIR"]
         self.url = f"http://127.0.0.1:{port}"
         self._probe = self.url + (card or CARD_PATH)
         if sidecar:
@@ -80,7 +89,7 @@ class Served:
 
     def start(self):
         """Starts the command, also again after it was killed."""
-        with self._log.open("a") as log:
+        with self.log_file.open("a") as log:
             self.process = subprocess.Popen(
                 self._command, env=self._env, cwd=self._cwd, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
@@ -104,7 +113,7 @@ class Served:
 
     def log(self):
         """Returns the output of the agent and its sidecar."""
-        return self._log.read_text(errors="replace")
+        return self.log_file.read_text(errors="replace")
 
     def stream(self, path, method, params, headers=None):
         """Makes a streaming JSON-RPC call, and returns the results of its events."""
@@ -115,13 +124,29 @@ class Served:
         assert all("result" in each for each in events), events[-1]
         return [each["result"] for each in events]
 
-    def calls(self, task_id):
-        """Returns the labels of the requests in a task's journal, such as ``POST 127.0.0.1:8000/pay``."""
+    def handoff(self, task_id):
+        """Returns a task's folded journal."""
+        with open_journals(self._store) as reader:
+            return Handoff.fold(task_id, reader.entries(task_id))
+
+    def protection(self, task_id):
+        """Returns a task's verdict as ``show --json`` has it."""
+        return Protection.of(self.handoff(task_id), str(self.home)).as_json()
+
+    def _intents(self, task_id):
         with open_journals(self._store) as reader:
             bodies = [
                 json.loads(entry.body) for entry in reader.entries(task_id) if b'"phase"' in (entry.body or b"")
             ]
-        labels = [each["label"] for each in bodies if each.get("phase") == "intent"]
+        return [each for each in bodies if each.get("phase") == "intent"]
+
+    def databases(self, task_id):
+        """Returns those in which a task has recorded transactions."""
+        return {database_of(each["target"]) for each in self._intents(task_id)} - {""}
+
+    def calls(self, task_id):
+        """Returns the labels of the requests in a task's journal, such as ``POST 127.0.0.1:8000/pay``."""
+        labels = [each["label"] for each in self._intents(task_id)]
         return [each for each in labels if not each.startswith(("CONNECT ", "RUN "))]  # these are no requests
 
 

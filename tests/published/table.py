@@ -13,8 +13,9 @@ from tests.published import isolation
 
 PAGE, RESULTS = ROOT / "docs" / "reference" / "tried.md", ROOT / "tests" / "published" / "results.json"
 PLACE = re.compile(r"(<!-- agents: [^\n]* -->\n).*?(<!-- /agents -->)", re.DOTALL)
-COLUMNS = "agent,version,language,kills,paid again,effects repeated,reviews,wrong results,`test --kill`,faults"
-HEAD = f"| {COLUMNS.replace(',', ' | ')} |\n{'|---' * 10}|\n"
+COLUMNS = "agent,version,language,kills,paid again,effects repeated,reviews,wrong results"
+COLUMNS += ",flagged as forgotten,verdict,`test --kill`,faults"
+HEAD = f"| {COLUMNS.replace(',', ' | ')} |\n{'|---' * 12}|\n"
 COUNTS = ("kills", "paid_again", "effects_repeated", "reviews", "wrong_results")
 KILLS, TESTED = 3, 2
 CODING = {
@@ -33,7 +34,7 @@ CODING = {
 def measure(name):
     """Returns one agent's result."""
     if name not in CODING:
-        return isolation.output_of("tests.published.agents", name, "--json")
+        return isolation.output_of("tests.published.agents", name, "--json", "--test", TESTED)
     package, language, pins = CODING[name]
     version = re.search(rf'{package}(?:==|": ")([\w.]+)', (RESULTS.parent / "pins" / pins).read_text())[1]
     options = ("--json", "--clean", "--test", TESTED, "--kills", KILLS, "--seed", 54)
@@ -47,14 +48,24 @@ def measure(name):
         "effects_repeated": sum(max(0, each[n] - 1) for each in killed for n in ("commits", "issues", "pushes")),
         "reviews": sum(each["state"].startswith("review") for each in killed),
         "wrong_results": sum(any(f.startswith(("the ", "it ")) for f in each["faults"]) for each in killed),
+        "forgotten": None, "verdict": clean["verdict"],
         "test_kill": clean["test_kill"], "faults": [*dict.fromkeys(faults)],
     }  # fmt: skip
 
 
+def is_too_hopeful(result):
+    """Returns whether a real kill has cost something of which neither the verdict nor ``test --kill`` warns."""
+    has_cost = any(result[each] for each in (*COUNTS[1:], "forgotten"))
+    return has_cost and result["verdict"] == "protected" and not result["test_kill"]
+
+
 def line(result):
-    verdict = {0: "passes", 1: "fails", 2: "refuses"}[result["test_kill"]]
+    forgotten = "one turn" if result["forgotten"] is None else result["forgotten"]
+    verdict = result["verdict"].replace("_except", " in part").replace("_", " ")
+    tested = {0: "passes", 1: "fails", 2: "refuses"}[result["test_kill"]]
     faults = "; ".join(" ".join(each.split()) for each in result["faults"]).replace("|", r"\|")
-    cells = (result["name"], result["version"], result["language"], *map(result.get, COUNTS), verdict, faults)
+    cells = (result["name"], result["version"], result["language"], *map(result.get, COUNTS), forgotten)
+    cells += (verdict, tested, faults)
     return f"| {' | '.join(map(str, cells))} |\n".replace("  |", " |")
 
 

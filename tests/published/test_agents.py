@@ -4,6 +4,7 @@ import pytest
 
 from tests.published import agents, isolation
 from tests.published.agents.catalog import AGENTS
+from tests.published.table import is_too_hopeful
 
 
 @pytest.mark.matrix
@@ -15,6 +16,17 @@ def test_a_kill_at_any_step_costs_nothing_and_test_kill_agrees(tmp_path, name):
     assert row["faults"] == [*AGENTS[name].faults]
     assert row["kills"] >= 5
     assert bool(row["test_kill"]) == bool(row["faults"])
+    assert not is_too_hopeful(row)
+    assert row["faults"] or (row["verdict"], row["forgotten"]) == ("protected", 0)
+
+
+@pytest.mark.matrix
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("name", [name for name, each in AGENTS.items() if not each.faults])
+def test_asking_about_unrecorded_uses_costs_no_review_and_no_conversation(tmp_path, name):
+    AGENTS[name].install(name)
+    row = isolation.output_of(agents.__name__, name, "--json", "--review", "--keep", tmp_path)
+    assert (row["faults"], row["forgotten"], row["kills"]) == ([], 0, 1)
 
 
 @pytest.mark.matrix

@@ -6,6 +6,7 @@ from tests.matrix import matrix
 from tests.published import coding_agents, isolation
 from tests.published.coding_agents import resumed
 from tests.published.coding_agents.catalog import AGENTS
+from tests.published.coding_agents.kills import INNER_PROCESS
 
 WITH_CLI = [name for name, each in AGENTS.items() if each.cli]
 
@@ -16,12 +17,20 @@ def faults(directory, name, *options):
     assert rows
     if name == "qwen" and {fault for each in rows for fault in each["faults"]} == {"a commit is displaced"}:
         pytest.xfail("a re-run writes Qwen Code's git note again, and the spare one stays in refs/dhp-sidecar")
+    if name == "qwen" and [each["faults"] for each in rows] == [[INNER_PROCESS]]:
+        pytest.xfail(INNER_PROCESS)
     return [each for each in rows if each["faults"]]
 
 
 @pytest.mark.parametrize("name", matrix(AGENTS, ci=["claude"]))
 def test_a_kill_after_the_push_costs_nothing(tmp_path, name):
     assert faults(tmp_path, name, "--at", "model:status") == []
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("name", AGENTS)
+def test_nor_does_it_if_the_sidecar_asks_about_unrecorded_uses(tmp_path, name):
+    assert faults(tmp_path, name, "--at", "model:status", "--review") == []
 
 
 @pytest.mark.matrix

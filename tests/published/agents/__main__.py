@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.published import isolation
 from tests.published.agents.catalog import AGENTS
-from tests.published.agents.kills import examine
+from tests.published.agents.kills import examine, watch
 
 
 def main():
@@ -25,6 +25,9 @@ def main():
     parser.add_argument(
         "--advised", action="store_true", help="give the sidecar the options that its test advises"
     )
+    parser.add_argument("--review", action="store_true", help="give the sidecar --unrecorded review")
+    parser.add_argument("--strace", action="store_true", help="check the journals of a clean run with strace")
+    parser.add_argument("--test", type=int, default=20, metavar="N", help="test --kill at most N times")
     given = parser.parse_args()
     AGENTS[given.agent].install(given.agent)
     isolation.enter()
@@ -32,7 +35,11 @@ def main():
     progress.reconfigure(line_buffering=True)
     with nullcontext(given.keep) if given.keep else tempfile.TemporaryDirectory() as parent:
         options = AGENTS[given.agent].advised if given.advised else ()
-        row = examine(given.agent, Path(parent).resolve(), lambda text: progress.write(f"{text}\n"), options)
+        directory, say = Path(parent).resolve(), lambda text: progress.write(f"{text}\n")
+        if given.strace:
+            row = watch(given.agent, directory)
+        else:
+            row = examine(given.agent, directory, say, options, asks_review=given.review, tested=given.test)
     sys.stdout.write(json.dumps(row) + "\n")
     return int(not given.json and bool(row["faults"]))
 

@@ -11,7 +11,7 @@ from tests.frameworks.environments import node_modules, python_of
 from tests.published.pythons import PINS
 
 PROGRAMS = Path(__file__).parent / "programs"
-REFUSED = "its native SQLite driver is not recorded; it passes once that is declared repeatable and allowed"
+NATIVE = "its native SQLite driver is not recorded, and a kill leaves spare rows; it passes once that is declared"
 LIBSQL = "the driver @libsql"
 UNRECORDED = "its history file is not protected without `--workspace`; with that it passes"
 SESSION_FILES = (
@@ -38,7 +38,6 @@ class Agent(NamedTuple):
         python: the version that it needs, if the tests' own is too old.
         faults: those that are known.
         advised: the sidecar's options that ``test --kill`` advises, and that remove those faults.
-        allowed: the further options that the test then needs.
     """
 
     program: str
@@ -47,7 +46,6 @@ class Agent(NamedTuple):
     python: str = ""
     faults: tuple[str, ...] = ()
     advised: tuple[str, ...] = ()
-    allowed: tuple[str, ...] = ()
 
     @property
     def language(self):
@@ -90,9 +88,8 @@ AGENTS = {
         "mastra_agent.mjs",
         "@mastra/core",
         card="/api/.well-known/clerk/agent-card.json",
-        faults=(REFUSED,),
-        advised=("--record-repeatable", LIBSQL),
-        allowed=("--allow", LIBSQL),
+        faults=(NATIVE,),
+        advised=("--record-repeatable", f"{LIBSQL},*/mastra.db*"),
     ),
     "praisonai": Agent("praisonai_agent.py", "praisonaiagents", card="/.well-known/agent.json"),
     "smolagents": Agent("smolagents_agent.py", "smolagents"),

@@ -12,12 +12,13 @@ import psutil
 
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH
-from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, REFUSED, SESSION_FILES, UNRECORDED
+from tests.published.agents.catalog import AGENTS, NATIVE, NO_TELEMETRY, SESSION_FILES, UNRECORDED
 from tests.published.agents.client import Client
 from tests.published.agents.world import Conversation, Till
 from tests.published.coding_agents.models import Model
 from tests.published.harness import Served
 from tests.published.servers import Server
+from tests.published.syscalls import Trace
 
 BETWEEN = "between the turns"
 DEADLINE_S = 120
@@ -31,13 +32,13 @@ class Outcome(NamedTuple):
         steps: see ``Conversation``.
         turns: each turn's last state, and the names of the tokens that the client was sent.
         stored: the same for ``GetTask``, with repeats. Empty without the sidecar.
-        task: the id of the last turn's task.
+        tasks: the id of each turn's task.
     """
 
     steps: list
     turns: list
     stored: list
-    task: str
+    tasks: list
 
 
 class Rig:
@@ -71,20 +72,21 @@ class Rig:
         conversation = Conversation(lambda number: number == kill_at and self._kill())
         self._model.reply, self._shop.pay = conversation.reply, conversation.pay
         client, context = Client(self.served.ready(), self._card), str(uuid.uuid4())
-        turns, stored, task = [], [], ""
+        turns, stored, tasks = [], [], []
         for prompt in conversation.prompts:
             if turns and kill_at == BETWEEN:
                 self._kill()
             sending = _in_background(client.send, prompt, context)
             if stop := self._wait_for(sending, context):
-                return Outcome(conversation.steps, [*turns, (stop, [])], stored, task)
+                return Outcome(conversation.steps, [*turns, (stop, [])], stored, tasks)
             turn = sending.result()
             state = f"error {turn.text[:300]}" if turn.state == "error" else turn.state
             turns.append((state, sorted({*conversation.names_in(turn.text)})))
             task, context = turn.task, turn.context or context
+            tasks.append(task or self._journal_of(prompt))
             if self._store and task:
                 stored.append(conversation.names_in(client.get(task).text))
-        return Outcome(conversation.steps, turns, stored, task or self._journal_of(conversation.prompts[-1]))
+        return Outcome(conversation.steps, turns, stored, tasks)
 
     def _journal_of(self, prompt):
         """Returns the id under which a turn is journalled. A client does not learn it from a Message."""
@@ -141,20 +143,42 @@ def costs(outcome, alone, clean):
     return dict(zip(COSTS, map(int, amounts), strict=True))
 
 
-def examine(name, directory, say, options=()):
-    """Returns an agent's row of the manual's table. ``options`` are the sidecar's, and those of its test."""
+def watch(name, directory):
+    """Returns the verdicts of a new process's first conversation, and as faults what only strace has seen."""
+    with Server(Model) as model, Server(Till) as shop:
+        rig = Rig(name, directory / "inside", model, shop, sidecar=True)
+        with rig.served:
+            with Trace(rig.served, directory / "trace") as trace:
+                outcome = rig.converse()
+            assert "answer 2" in outcome.turns[-1][1], outcome
+            return {
+                "verdicts": [*map(rig.served.protection, outcome.tasks)],
+                "faults": trace.unexplained(outcome.tasks),
+            }
+
+
+def examine(name, directory, say, options=(), *, asks_review=False, tested=20):
+    """Returns an agent's row of the manual's table. ``options`` are the sidecar's, and those of its test.
+
+    With ``asks_review`` it runs under ``--unrecorded review``, and gets only one kill, in its last step: that
+    needs both a replay of the first turn and a re-run. Otherwise ``test --kill`` tries up to ``tested`` kills.
+    """
     row = {"name": name, "version": AGENTS[name].version(name), "language": AGENTS[name].language, "kills": 0}
-    row |= {**dict.fromkeys(COSTS, 0), "test_kill": None, "faults": []}
+    row |= {**dict.fromkeys(COSTS, 0), "forgotten": 0, "verdict": None, "test_kill": None, "faults": []}
+    review = ["--unrecorded", "review"] * asks_review
     with Server(Model) as model, Server(Till) as shop:
         rig = Rig(name, directory / "alone", model, shop, sidecar=False)
         with rig.served:
             say(f"alone: {(alone := rig.converse())}")
         assert "answer 2" in alone.turns[-1][1], f"it fails alone: {alone}\n{rig.served.log()[-3000:]}"
-        rig = Rig(name, directory / "inside", model, shop, sidecar=True, options=options)
+        rig = Rig(name, directory / "inside", model, shop, sidecar=True, options=[*options, *review])
         with rig.served:
             rig.converse()  # a process that is killed has usually served others
             clean = rig.converse()
-            for point in (None, *range(1, len(alone.steps) + 1), BETWEEN):
+            verdicts = [rig.served.protection(each)["verdict"] for each in clean.tasks]
+            row["verdict"] = next((each for each in verdicts if each != "protected"), "protected")
+            points = [len(alone.steps)] if asks_review else [*range(1, len(alone.steps) + 1), BETWEEN]
+            for point in (None, *points):
                 before, outcome = rig.kills, rig.converse(point) if point else clean
                 where = (
                     f"step {point} ({alone.steps[point - 1][0]})" if isinstance(point, int) else point or "no kill"
@@ -162,24 +186,27 @@ def examine(name, directory, say, options=()):
                 found = {cost: amount for cost, amount in costs(outcome, alone, clean).items() if amount}
                 say(f"{where}: {f'{found} {outcome}' if found else 'ok'}")
                 row |= {cost: row[cost] + amount for cost, amount in found.items()}
+                row["forgotten"] += any("forgotten" in rig.served.handoff(each).bound for each in outcome.tasks)
                 row["kills"] += rig.kills > before
                 row["faults"] += [f"{where}: {cost.replace('_', ' ')}" for cost in found]
                 row["faults"] += [f"{where}: nothing was killed"] * bool(point and rig.kills == before)
                 if found and not point:
                     return row
+        if asks_review:
+            return row
         model.reply = shop.pay = lambda *_: row["faults"].append("test --kill has reached the world")
-        tested = rig.served.test_kills(clean.task, *options, *AGENTS[name].allowed * bool(options))
-    say(tested.stdout + tested.stderr)
-    return row | {"test_kill": tested.returncode, "faults": with_verdict(row, tested.stdout + tested.stderr)}
+        done = rig.served.test_kills(clean.tasks[-1], "--kills", tested, *options)
+    say(done.stdout + done.stderr)
+    return row | {"test_kill": done.returncode, "faults": with_verdict(row, done.stdout + done.stderr)}
 
 
 def with_verdict(row, output):
     """Returns a row's faults, given the output of ``test --kill``, which also kills during SQL steps."""
-    faults, kills = row["faults"], re.findall(r"^call-\d+ \((\w+) (.*)", output, re.MULTILINE)
-    costly = {kind for kind, rest in kills if rest.split()[-4:] != ["0", "0", "0", "same"]}
-    if "can neither replay nor contain" in output:
-        return [*faults, REFUSED]
-    if not kills or bool(costly) != any(row[cost] for cost in COSTS):
+    faults, kills = row["faults"], re.findall(r"^(?:call-\d|the pause).*", output, re.MULTILINE)
+    is_costly = any(each.split()[-4:] != ["0", "0", "0", "same"] for each in kills)
+    if kills and "cause: the agent used the driver" in output:
+        return [*faults, NATIVE]
+    if not kills or is_costly != any(row[cost] for cost in COSTS):
         return [*faults, "test --kill disagrees with the real kills"]
     if row["reviews"] and "keeps one history" in output:
         return [*(each for each in faults if not each.endswith("reviews")), SESSION_FILES]

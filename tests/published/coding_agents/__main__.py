@@ -41,6 +41,8 @@ def parse():
     parser.add_argument("--kill", choices=VICTIMS, default="agent")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="work in this new directory, and keep it")
     parser.add_argument("--json", action="store_true", help="print the rows at the end, as JSON")
+    parser.add_argument("--review", action="store_true", help="give the sidecar --unrecorded review")
+    parser.add_argument("--strace", action="store_true", help="check the journals of a clean run with strace")
     given = parser.parse_args()
     if given.kill == "cli" and not AGENTS[given.agent].cli:
         parser.error(f"{given.agent} has no CLI child")
@@ -57,9 +59,17 @@ def main():
     points = [*given.at, *(Point.draw(random) for _ in range(given.kills))]
     with nullcontext(given.keep) if given.keep else tempfile.TemporaryDirectory() as parent:
         (directory := Path(parent).resolve()).mkdir(parents=True, exist_ok=True)
-        with Rig(agent, command, directory, victim=given.kill, conversations=given.conversations) as rig:
+        with Rig(
+            agent,
+            command,
+            directory,
+            victim=given.kill,
+            conversations=given.conversations,
+            asks_review=given.review,
+        ) as rig:
             for point in [None] * (given.clean or not points) + points:
-                for row in rig.trial(point, 0 if point else given.test):
+                is_watched = given.strace and not point
+                for row in rig.watch() if is_watched else rig.trial(point, 0 if point else given.test):
                     if not given.json:
                         shown = {**row, "seconds": f"{row['seconds']:.1f}", "faults": "; ".join(row["faults"])}
                         sys.stdout.write(

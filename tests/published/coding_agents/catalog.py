@@ -69,17 +69,18 @@ def executor(kind, *arguments, pins="coding_agents"):
 
 
 def gemini_bundle():
-    """Returns Gemini CLI's server without its usage statistics, which have no switch."""
-    modules = node_modules(PINS / "gemini")
+    """Returns Gemini CLI's server without its usage statistics, which have no switch, at its usual path."""
+    modules, script = node_modules(PINS / "gemini"), "@google/gemini-cli-a2a-server/dist/a2a-server.mjs"
+    copy = Path("copy", "node_modules", script)
 
     def build(target):
-        source = Path(modules, "@google/gemini-cli-a2a-server/dist/a2a-server.mjs").read_bytes()
+        source = Path(modules, script).read_bytes()
         assert source.count(STATISTICS) == 1
-        target.mkdir()
-        (target / "a2a-server.mjs").write_bytes(source.replace(STATISTICS, b"usageStatisticsEnabled ?? false"))
+        (target / copy).parent.mkdir(parents=True)
+        (target / copy).write_bytes(source.replace(STATISTICS, b"usageStatisticsEnabled ?? false"))
         (target / "node_modules").symlink_to(modules.resolve())
 
-    return cached("quiet_gemini", modules.parent.name.encode(), build) / "a2a-server.mjs"
+    return cached("gemini_server", modules.parent.name.encode(), build) / copy
 
 
 _FILE = {"file_path": "{path}"}

@@ -19,10 +19,12 @@ from tests.published.coding_agents.models import Model
 from tests.published.coding_agents.task import NAME, PAUSE, STEPS, Job, empty
 from tests.published.harness import Served
 from tests.published.servers import Server, Shop
+from tests.published.syscalls import Trace
 
 VICTIMS = ("agent", "cli", "all", "host")
 """The agent's process; only its CLI child; the sidecar too; or these and every file of their host."""
 SLOW_STEPS = ("test", "commit", "issue", "push")
+INNER_PROCESS = "its task fails if only the inner process of its CLI is killed"
 DEADLINE_S = 90
 _RESTING = {*FINAL, "review", "suspended"}
 _POLL_S = 0.03
@@ -67,7 +69,8 @@ class Tracker(Shop):
 class Rig:
     """An agent under a sidecar, with a model and a tracker. It serves one trial after another."""
 
-    def __init__(self, agent, command, directory, *, victim, conversations):
+    def __init__(self, agent, command, directory, *, victim, conversations, asks_review=False):
+        self._options = ["--unrecorded", "review"] * asks_review
         self._agent, self._command, self._directory = agent, command, directory
         self._victim, self._conversations = victim, conversations
         self._workspace = str(directory / "work" / ("{context}" if conversations > 1 else "repository"))
@@ -99,7 +102,7 @@ class Rig:
         if self._conversations == 1:
             empty(self._directory / "work" / "repository")
         env = {**self._agent.prepare(self._directory, self._model.url), "WORKSPACE": self._workspace}
-        options = ["--workspace", self._workspace, "--secret-key-file", self._directory / "key"]
+        options = ["--workspace", self._workspace, "--secret-key-file", self._directory / "key", *self._options]
         return Served(
             self._command, self._directory, sidecar=True, env=env, options=options, store=self._store,
             cwd=self._directory / "tmp",
@@ -132,6 +135,13 @@ class Rig:
         (self._directory / f"requests-{jobs[0].name}.json").write_text(json.dumps(self._model.seen))
         return [{**each, "point": str(point or "clean"), "seconds": time.monotonic() - began} for each in rows]
 
+    def watch(self):
+        """Like ``trial`` without a kill. What only strace has seen is a fault."""
+        with Trace(self._served, self._directory / "trace") as trace:
+            rows = self.trial()
+        rows[0]["faults"] += trace.unexplained([each["task"] for each in rows], str(self._directory / "work"))
+        return [each | {"protection": self._served.protection(each["task"])} for each in rows]
+
     def _tested(self, job, task, count):
         """Returns the exit status of ``test --kill``, and the faults. It must reach neither model nor tracker."""
         answer = self._call("GetTask", "tasks/get", {"id": task})
@@ -139,6 +149,8 @@ class Rig:
         done = self._served.test_kills(task, "--kills", count, "--secret-key-file", self._directory / "key")
         (self._directory / "tested").write_text(done.stdout + done.stderr)
         faults = [f"test --kill exits with {done.returncode}:\n{done.stdout}{done.stderr}"] * bool(done.returncode)
+        if "cause: the task does not run again if only" in done.stdout and ": 1 cost something" in done.stdout:
+            faults = [INNER_PROCESS]
         has_changed = before != (len(job.paid), job.counts(), job.faults(answer))
         return done.returncode, faults + ["test --kill has changed the world"] * has_changed
 
@@ -259,6 +271,7 @@ class Rig:
             "task": task,
             "state": state,
             "runs": runs,
+            "verdict": self._served.protection(task)["verdict"],
             "paid": len(job.paid),
             **job.counts(),
             "faults": faults,
