@@ -172,7 +172,7 @@ class KillTrial(Trial):
         if self.point is None:
             self.uses += uses_of(fork, comparison.repeatable)
         if notice := (fork.bound or {}).get("forgotten"):
-            self.forgotten = re.sub(r"^task \S+", "an earlier task", notice.get("obstacle") or notice["reason"])
+            self.forgotten = re.sub(r"^task [\w-]+", "an earlier task", notice.get("obstacle") or notice["reason"])
         if fork.review is not None:
             self.cost.note_review(Fault(fork.review.get("detail") or fork.review["reason"], _avoidance(fork)))
         elif skipped := comparison.forget_skipped(has_checkpoint=bool(fork.cut) or is_same_run):
