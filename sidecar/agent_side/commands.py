@@ -54,8 +54,11 @@ def _walk(pid: int) -> Ancestry:
     if not found:
         return Ancestry(found, is_of_coding_agent=False)
     parent = psutil.Process(found[0])
-    paths = parent.as_dict(["cwd", "exe"], ad_value="")  # the system may hide those of another user
-    return Ancestry(found, is_published_agent(parent.cmdline(), paths["cwd"], paths["exe"]))
+    arguments = parent.cmdline()
+    try:
+        return Ancestry(found, is_published_agent(arguments, parent.cwd(), parent.exe()))
+    except psutil.AccessDenied:  # it has another user
+        return Ancestry(found, is_published(program_of(arguments)))
 
 
 def is_published_agent(arguments: Sequence[str], directory: str, executable: str) -> bool:
