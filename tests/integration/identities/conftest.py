@@ -118,8 +118,5 @@ async def shop(stage):
     shop = Shop(stage)
     async with RawAgent(shop.serve) as server:
         shop.url = server.url
-        with (shop.directory / "shop.db").open(
-            "r+b"
-        ):  # or the system check takes the shop's writes for the agent's
-            yield shop
+        yield shop
         shop.may_answer.set()
