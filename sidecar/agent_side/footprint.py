@@ -27,7 +27,7 @@ from sidecar.hook import STAND_IN
 
 FOUND_MAX = 256
 _LIST_EVERY_S = 2.0
-_TAIL_BYTES = 512
+_TAIL_BYTES = _BLOCK_BYTES = 512
 _LIBRARY = re.compile(rb" (/.*\.(?:so|node))$", re.MULTILINE)
 """The system's own libraries end in a version."""
 _WRITES_NO_FILES = re.compile(
@@ -232,10 +232,11 @@ class Footprint:
         spare = used.written - (sum(open_growth.values()) - output)  # the sidecar may share the output's file
         writes = list[Write]()
         likely = Evidence.LIBRARY if any(self._has_library.values()) else Evidence.COUNTERS
+        telling = {each for each in (spare, spare - output) if each % _BLOCK_BYTES}  # any database writes blocks
         total = sum(each.growth for each in changed.values())
         for path, change in [*changed.items()][:FOUND_MAX]:
             # A write to a page that is still dirty, or is in memory, dirties none.
-            is_exact = not {change.growth, change.size, total}.isdisjoint({spare, spare - output} - {0})
+            is_exact = not {change.growth, change.size, total}.isdisjoint(telling)
             is_likely = used.dirtied > 0 or change.is_in_memory or path in self._own
             evidence = (
                 Evidence.CERTAIN if is_exact else likely if is_likely and spare >= change.growth else Evidence.NONE

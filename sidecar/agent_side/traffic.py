@@ -58,6 +58,7 @@ class Traffic:
                 else:
                     self._ignored.add(inode)
         before, self._sent = self._sent, {}
+        self._listeners = {port: inode for port, inode in self._listeners.items() if inode in sockets}
         for inode, each in [row for family in families for row in self._connections(family, sockets)]:
             is_own = each.peer_port in self._ports or self._listeners.get(each.peer_port) in sockets
             if each.port in self._listeners or each.peer_port == DNS_PORT or (each.is_local and is_own):

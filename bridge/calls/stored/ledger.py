@@ -221,16 +221,16 @@ class CallLedger:
     children: dict[str, Json] = field(default_factory=dict)
     child_targets: set[str] = field(default_factory=set)
     format: int = 1
-    has_gate_format: bool = False
     local_change: str = ""
     has_written: bool = False
     unrecorded: set[str] = field(default_factory=set)
     outside: dict[tuple[str, str], bool] = field(default_factory=dict)
-    rules: dict[tuple[str, str], str | None] = field(default_factory=dict)
     has_lasting_session: bool = False
     has_volatile_session: bool = False
     has_calls: bool = False
     is_copying: bool = False
+    has_gate_format: bool = False
+    rules: dict[tuple[str, str], str | None] = field(default_factory=dict)
     grants: set[str] = field(default_factory=set, kw_only=True)
     _is_fork: bool = False
     _drift: tuple[int, str] = (0, "")  # the newest run, and its first miss in words

@@ -10,7 +10,7 @@ const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 
 /** @typedef {{ token: string, isInherited: boolean, watched: string[] }} Run */
-/** @typedef {{ error?: Error, any?: true, idle?: true, more?: true, within?: string }} Answer */
+/** @typedef {{ error?: Error, any?: true, idle?: true, within?: string }} Answer */
 /**
  * The gate's answers for one run, or for the code without a run since the last message.
  * @typedef {object} Answers
@@ -78,7 +78,7 @@ function report(run, action, target, facts = [], packages = []) {
   if (answers.known.size >= REMEMBERED_MAX) answers.known.clear();
   if (answer || action === 'address') answers.known.add(answer?.any ? general : exact); // or each write would try again
   if (answer?.idle) withoutRun = undefined;
-  else if (answer && isFile && (answer.within || !answer.more)) answers.covered.push(`${answer.within ?? ''}/`);
+  else if (isFile && answer?.within !== undefined) answers.covered.push(`${answer.within}/`);
   return undefined;
 }
 

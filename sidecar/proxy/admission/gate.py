@@ -6,7 +6,8 @@ waits for the answer. It may add its ``facts`` and ``callers``, and a file's ``r
 - ``refused``: the operation fails.
 - ``rule``: the exemption.
 - ``any``: the answer holds for any target with the same facts and callers.
-- ``more``: the hook goes on to report the run's files, except those ``within`` a directory.
+- ``within``: the run's files in this directory need no report; with "", none does.
+- ``more``: a hook of 0.4.0 goes on to report the run's files.
 - ``idle``: no run is at work, so code without a run reports nothing until the next message.
 
 A request that goes round the proxy, such as a WebSocket's handshake, is first named to ``GET /.dhp/direct?url=``,
@@ -63,6 +64,7 @@ LOOKUP_S = 2.0
 
 _VERBS = {"wrote": Verb.WROTE, "appended": Verb.APPENDED, "created": Verb.CREATED, "started": Verb.STARTED}
 _MORE: Json = {"more": True}
+_ENOUGH: Json = {"within": ""}
 _Write = Callable[[CallJournal], Awaitable[None]]
 
 
@@ -176,10 +178,10 @@ class Gate:
         if run is not None and (not isinstance(answer, Exempt) or answer.keeps_state):
             await self._warn_of_files(run, "wrote" if is_file else "started", use.target)
         if answer is Admitted.STEP:
-            return {"any": True}
+            return _ENOUGH if is_file else {"any": True}
         if is_file and answer is Admitted.UNRECORDED and run is not None and not self._has_room(run, use, ""):
             run.is_muted = is_reported or run.is_muted
-            return await self.note(token, Use(Verb.WROTE, FURTHER_FILES), may_store=True)
+            return await self.note(token, Use(Verb.WROTE, FURTHER_FILES), may_store=True) or _ENOUGH
         if reply := await self.note(token, use, may_store=use.verb == Verb.WROTE):
             return reply
         if isinstance(answer, Exempt):

@@ -199,7 +199,8 @@ class SystemCheck:
         except Exception:
             if not self._has_failed:
                 log.warning("the agent's files and sockets cannot be checked", exc_info=True)
-            self._has_failed, self.directory = True, ""
+            self._has_failed = True
+            return Findings([], [], self.directory, 0.0)
         return Findings([], [], "", 0.0)
 
     def _unexplained(self, found: Findings) -> Iterator[Use]:

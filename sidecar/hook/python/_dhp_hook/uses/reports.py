@@ -85,8 +85,8 @@ def report(action: str, target: str, facts: Sequence[str] = (), callers: Sequenc
             _without_run.remove(answers)
         except ValueError:  # a message has come meanwhile
             pass
-    elif action in FILE_ACTIONS and ("within" in answer or "more" not in answer):
-        answers.covered += (answer.get("within", "") + os.sep,)
+    elif action in FILE_ACTIONS and "within" in answer:
+        answers.covered += (answer["within"] + os.sep,)
     return answer
 
 
