@@ -25,7 +25,7 @@ class Grant(NamedTuple):
 
     Attributes:
         name: the first of its tokens that was seen.
-        newest: the token that no refresh has superseded, or "" if the server has rejected that.
+        newest: the token that no refresh has superseded.
         at_ms: when this state was stored. Of two copies, the later one holds.
         task, sender: the task of its last refresh, and the sidecar process and run that made it or got its answer.
         is_open: that refresh was sent, and its outcome is not known.
@@ -49,13 +49,11 @@ class Issued(NamedTuple):
     Attributes:
         token: the refresh token in it, or "".
         has_access: it has an access token.
-        is_rejected: it says that the grant is no longer valid.
         usable_ms: for how long it may be replayed: half of its access token's life.
     """
 
     token: str
     has_access: bool
-    is_rejected: bool
     usable_ms: int
 
     @classmethod
@@ -64,10 +62,8 @@ class Issued(NamedTuple):
         outer = object_at(parsed_body(content, "x-www-form-urlencoded"))
         found = next((each for each in map(object_at, (outer, *outer.values())) if _text(each, _REFRESH)), outer)
         seconds = re.match(r"[0-9]{1,9}", str(found.get("expires_in", found.get("expiresIn"))))
-        return cls(
-            _text(found, _REFRESH), bool(_text(found, _ACCESS)), outer.get("error") == "invalid_grant",
-            500 * int(seconds[0] if seconds else _LIFETIME_S),
-        )  # fmt: skip
+        usable_ms = 500 * int(seconds[0] if seconds else _LIFETIME_S)
+        return cls(_text(found, _REFRESH), bool(_text(found, _ACCESS)), usable_ms)
 
 
 def digest_of(url: str, token: str) -> str:

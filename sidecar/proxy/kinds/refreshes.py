@@ -81,7 +81,7 @@ class Refreshes:
         call, request = parsed.call, parsed.request
         digest, last = digest_of(request.url, token), Json()
         task, run_token = (runs[0].task, runs[0].token) if len(runs) == 1 else ("", "")
-        sender, is_spent = f"{self._process}/{run_token}", grant.newest not in ("", digest)
+        sender, is_spent = f"{self._process}/{run_token}", grant.newest != digest
         with suppress(SecretUnreadable):
             last = self._sealer.unseal(grant.sealed) if is_spent else {}
         if (grant.is_open and grant.sender != sender) or (is_spent and not last):
@@ -130,8 +130,6 @@ class Refreshes:
             secret: Json = {"token": issued.token, "asked": asked, "headers": [*map(list, response.headers)]}
             secret |= {"until_ms": self._env.clock.wall_ms() + issued.usable_ms, **content_members(content)}
             after = after._replace(newest=newest, is_reusable=False, sealed=self._sealer.seal(secret))
-        elif issued.is_rejected:
-            after = after._replace(newest="", sealed="")
         elif issued.has_access:
             after = after._replace(is_reusable=not grant.sealed)
         if after != grant:
@@ -183,7 +181,7 @@ class Refreshes:
 
     async def _save(self, grant: Grant, runs: Sequence[Run], presented: str) -> Grant:
         grant = grant._replace(at_ms=max(grant.at_ms + 1, self._env.clock.wall_ms()))
-        tokens = sorted({presented, grant.newest} - {"", grant.name})
+        tokens = sorted({presented, grant.newest} - {grant.name})
         await asyncio.gather(*(self._store.put_value(f"oauth-token/{each}", grant.name) for each in tokens))
         await self._store.put_value(f"oauth-grant/{grant.name}", write(grant._asdict()).decode())
         self._unsaved.pop(grant.name, None)

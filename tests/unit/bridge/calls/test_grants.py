@@ -27,10 +27,10 @@ def test_only_the_token_is_replaced(content_type, data):
 @pytest.mark.parametrize(
     ("content", "issued"),
     [
-        (b"access_token=a&refresh_token=r&expires_in=2", ("r", True, False, 1000)),
-        (b'{"data": {"accessToken": "a", "refreshToken": "r"}}', ("r", True, False, 300_000)),
-        (b'{"error": "invalid_grant"}', ("", False, True, 300_000)),
-        (b"<html>\xff", ("", False, False, 300_000)),
+        (b"access_token=a&refresh_token=r&expires_in=2", ("r", True, 1000)),
+        (b'{"data": {"accessToken": "a", "refreshToken": "r"}}', ("r", True, 300_000)),
+        (b'{"error": "invalid_grant"}', ("", False, 300_000)),
+        (b"<html>\xff", ("", False, 300_000)),
     ],
 )
 def test_an_answer_is_read(content, issued):
