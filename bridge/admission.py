@@ -44,6 +44,7 @@ class Fact(StrEnum):
     NO_RUN = auto()  # the code works for no known run
     STEP = auto()  # the use is a step, or happens inside one
     SAVED = auto()  # the workspace's snapshots have the file
+    LEFT_OPEN = auto()  # the agent keeps such a file open after its turn, so no restore can undo a replay's write
     PUBLISHED = auto()  # the program is a known coding agent by its package, and not just by its name
     UNORDERED = auto()  # such an agent starts the program, and its model has not ordered that
     SEEN = auto()  # only the system shows the use
@@ -146,7 +147,9 @@ _NEEDS_REVIEW: Final = "its background process ends with the agent, so a re-run 
 _IMPORTS: Final = ("importlib._bootstrap_external.", "_frozen_importlib_external.")
 _PROBES: Final = ("platform.", "ctypes.util.", "uuid.")
 _LOGGERS: Final = frozenset({"loguru", "structlog", "winston", "pino", "log4js", "bunyan"})
-_LOG_NAME: Final = re.compile(r".*/(?:(?!\d+\.)[^/]+\.log(?:[.-][\d._-]+)?|LOG|logs?/[^/]+)")
+_LOG_NAME: Final = re.compile(
+    r".*/(?:(?!\d+\.)[^/]+\.log(?:[.-][\d._-]+)?|LOG|logs?/[^/]+(?<!\.csv)(?<!\.tsv)(?<!\.db))"
+)
 """LevelDB and RocksDB keep their data in files such as 000003.log."""
 _CACHE: Final = re.compile(rf"{CACHES}|.*/(?:__pycache__|\.\w+_cache|node-compile-cache)(?:/.*)?")
 _TSX: Final = re.compile(r".*/tsx-(?:cache-)?\d+(?:/\d+(?:\.pipe|-[^/]+))?")
@@ -169,6 +172,11 @@ def settings_directory(path: str, home: str) -> str:
     depth = {".cache": 1, ".config": 1, ".local": 2}.get(top, 0)
     is_inside = path.startswith(start) and top.startswith(".") and len(rest) > depth
     return start + "/".join([top, *rest[:depth]]) if is_inside else ""
+
+
+def has_log_name(path: str) -> bool:
+    """Returns whether a file is named like a log."""
+    return bool(_LOG_NAME.fullmatch(f"/{path}"))
 
 
 def _has(*facts: Fact) -> Callable[[Use, Policy], bool]:
@@ -200,7 +208,7 @@ def _is_log(use: Use, policy: Policy) -> object:
     if use.verb == Verb.CREATED:
         return path.endswith(("/log", "/logs"))
     is_appended_by_library = use.verb == Verb.APPENDED and Fact.LIBRARY in use.facts
-    return (is_appended_by_library or Fact.TEXT in use.facts) and _LOG_NAME.fullmatch(path)
+    return (is_appended_by_library or Fact.TEXT in use.facts) and has_log_name(path)
 
 
 def _is_in_cache(use: Use, policy: Policy) -> object:
@@ -269,6 +277,7 @@ RULES: Final = (
     Exempt("system-probe", _PROVED, lambda use, _: _is_called_by(use, *_PROBES), ignores_target=True),
     Exempt("store", _PROVED, _has(Fact.STORE)),
     Exempt("workspace", _PROVED, _has(Fact.SAVED)),
+    Exempt("left-open", _PROVED, _has(Fact.LEFT_OPEN), FORGETS, keeps_state=True),
     Exempt("lost-run", _PROVED, _has(Fact.NO_EFFECT), _SENT_AGAIN),
     Exempt("background-process", _PROVED, _has(Fact.LEFT_RUNNING), _NEEDS_REVIEW),
     Exempt("protocol", _ASSUMED, _has(Fact.PROTOCOL)),

@@ -29,6 +29,7 @@ HOW_TO_ATTACH: Final = (
     "give its container the volume /dhp, LD_PRELOAD=/dhp/attach.so and its own PID namespace, or start it with "
     "dhp-sidecar exec --attach DIRECTORY; a static program, such as a Go binary, ignores LD_PRELOAD"
 )
+_ALSO_FORGETS: Final = "a restarted agent also forgets this conversation, unless it stores that itself"
 _NAMED_MAX: Final = 20
 _HEADLINES: Final = {
     PROTECTED: "protected",
@@ -151,6 +152,7 @@ class Protection(NamedTuple):
         return [
             *(f"not recorded: {_named(each)} ({self._remedy(each)})" for each in self.uses),
             *self.warnings,
+            *[_ALSO_FORGETS] * bool(self.uses and self.verdict == PROTECTED_EXCEPT),
             *(f"not recorded: {_named(each)} (declared repeatable)" for each in self.harmless),
             *[f"{NOT_ATTACHED} ({HOW_TO_ATTACH})"] * self.was_unattached,
         ]

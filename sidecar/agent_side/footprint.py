@@ -81,12 +81,14 @@ class Findings(NamedTuple):
     Attributes:
         directory: the agent's working directory; "" if the system shows none of its servers.
         cpu_s: the time that the look has taken.
+        open_files: those that the agent has open for writing.
     """
 
     writes: list[Write]
     addresses: list[str]
     directory: str
     cpu_s: float
+    open_files: tuple[str, ...] = ()
 
 
 class _Counters(NamedTuple):
@@ -156,9 +158,10 @@ class Footprint:
         else:
             self._directories.skip()
         addresses = [address for address, pid in self._traffic.used(sockets) if _has_native_code(pid)]
-        writes = [each._replace(path=each.path.encode(errors="replace").decode()) for each in writes]
+        writes = [each._replace(path=_printable(each.path)) for each in writes]
         is_visible = any(pid in self._counters for pid, _ in servers)
-        return Findings(writes, addresses, self._directory * is_visible, time.thread_time() - began)
+        cpu_s, open_files = time.thread_time() - began, tuple(map(_printable, self._open))
+        return Findings(writes, addresses, self._directory * is_visible, cpu_s, open_files)
 
     def _list_processes(self, servers: Collection[tuple[int, str]]) -> None:
         """Finds the agent's processes, apart from commands, coding agents and MCP servers, which are steps."""
@@ -256,6 +259,10 @@ class Footprint:
         if not all(_leads_to(self._foreign.get(path, ""), path) for path in paths):
             self._foreign = _held_by_others({*self._pids})
         return [path for path in paths if path not in self._foreign]
+
+
+def _printable(path: str) -> str:
+    return path.encode(errors="replace").decode()
 
 
 def _leads_to(link: str, path: str) -> bool:

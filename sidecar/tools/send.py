@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import TextIO
 
 from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED, WORKING
-from bridge.a2a.protocol.extension import REVIEW
+from bridge.a2a.protocol.extension import FORGOTTEN, REVIEW
 from bridge.jsontext import object_at, write
 from bridge.lifecycle.states import State
 from sidecar.agent import AgentSettings, HttpAgentLink
@@ -54,7 +54,7 @@ class Printer:
         self._out, self._err = out, err
         self._texts: dict[str, str] = {}
         self._current = self._last_note = ""
-        self._line_open = self.in_review = False
+        self._line_open = self._has_warned = self.in_review = False
         self.task = self.state = ""
         self.event_at = time.monotonic()
 
@@ -74,6 +74,9 @@ class Printer:
                 self._artifact(artifact, append=False)
             self._status(task.get("status") or {})
             self.in_review = object_at(task, "metadata", REVIEW).get("waiting") is True
+            if FORGOTTEN in object_at(task, "metadata") and not self._has_warned:
+                self._has_warned = True
+                self.note("dhp-sidecar: the agent may have forgotten the earlier turns of this conversation")
 
     def note(self, text: str) -> None:
         """Prints a line that is not part of the answer."""

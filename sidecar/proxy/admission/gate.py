@@ -35,6 +35,7 @@ from bridge.admission import (
     Use,
     Verb,
     admit,
+    has_log_name,
     is_declared,
 )
 from bridge.calls.identity.keys import COMMANDS
@@ -271,6 +272,10 @@ class Gate:
     async def settle(self, run: Run) -> None:
         """See ``UseCheck.settle``."""
         await self.system.look()
+        for path in () if run.halting else sorted(run.left_open):
+            root = await self._workspace_of(run, path, path)
+            if root and not has_log_name(name := path.removeprefix(f"{root}/")):
+                await self.note(run.token, Use(Verb.WROTE, name, [Fact.LEFT_OPEN]))
         self._write_exemptions(run)
 
     def _active(self, token: str) -> Run | None:

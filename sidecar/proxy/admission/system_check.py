@@ -144,6 +144,8 @@ class SystemCheck:
             self._next = None
             runs = [each for each in self._runs if each.is_wanted]
             is_in_function, found = self._running[StepKind.FUNCTION], await self._findings()
+            for run in runs:
+                run.left_open = run.left_open.union(each.path for each in found.writes) & {*found.open_files}
             uses = [*self._unexplained(found)]
             if is_in_function or self._running[StepKind.FUNCTION]:
                 uses = [each.having(Fact.DURING_STEP) for each in uses]

@@ -253,6 +253,7 @@ class Run:
         unrecorded: the addresses of its connections that are journalled as not recorded.
         unmetered: those of them that lead to a model.
         files_reported: how many files of the workspace its hook has reported.
+        left_open: the files that have changed during its turn, and that the agent still has open.
         is_muted: its hook has reported so many unrecorded files that it reports no more.
         exemptions: the rule, the verb and the target of those that are not journalled yet.
         watched_files: the files that an earlier run has appended to, if reading one could bring a question back.
@@ -304,6 +305,7 @@ class Run:
     unrecorded: set[str] = field(default_factory=set)
     unmetered: set[str] = field(default_factory=set)
     files_reported: int = 0
+    left_open: set[str] = field(default_factory=set)
     is_muted: bool = False
     exemptions: dict[tuple[str, ...], None] = field(default_factory=dict)
     watched_files: Sequence[str] = ()

@@ -128,7 +128,7 @@ class Restorer:
 
     async def restore(
         self, source: History, position: int, last_user: History | None, turn: str | None = None,
-        state: str = "running",
+        state: str = "running", *, spared: Collection[str] = (),
     ) -> None:  # fmt: skip
         """Replaces the files with a snapshot's, once nothing writes to them any more.
 
@@ -138,9 +138,11 @@ class Restorer:
             last_user: see ``check``.
             turn: the turn whose outer repositories are set back too.
             state: the marker's afterwards.
+            spared: the paths that stay as they are.
         """
         files, target = self._files, self.target(source, position)
         opened = source.agent_files if files.was_restored else ()  # the agent has opened them as they must be
+        opened = [*opened, *spared]
         await self.check(last_user, target)  # at once, although the wait may end in another review
         await self.await_writers({*differing(await files.scan(), target)}.difference(opened))
         current = await files.scan()

@@ -11,6 +11,7 @@ from functools import partial
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES, state_of
 from bridge.a2a.task.journal_fold import message_of
+from bridge.admission import has_log_name
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.states import State
 from bridge.review import DONE
@@ -165,7 +166,9 @@ class TaskWorkspace:
                 history = self._journal.history
             if was_rehearsed or not files.was_restored or position != files.marker.position:
                 last_user = None if was_rehearsed else await self._last_user(files)
-                await self._restorer(files).restore(history, position, last_user, starts[-1].begins)
+                held = await files.run(files.inspector.open_for_writing) if was_rehearsed else {}
+                logs = [*filter(has_log_name, held)]  # a restart would close them, and lose the conversation
+                await self._restorer(files).restore(history, position, last_user, starts[-1].begins, spared=logs)
             files.was_restored, current = False, await files.scan()
             files.commit(position, history.tree(position), {}, restored=turn, **await files.checkouts(current))
             await files.mark(state="running")

@@ -332,6 +332,7 @@ class _KillTest:
             difference = [*filter(None, map(first_other_request, trial.asked, control.asked))][:1]
         if trial.forgotten:
             self.notes.add(f"After a kill, the sidecar does not restore the conversation: {trial.forgotten}.")
+            cost.is_same = cost.is_same and not cost.paid  # the recorded answer was to the whole conversation
         if difference and not cost.reviews:
             cost.is_same, lines = False, "\n".join(difference[: command.LOG_LINES])
             cost.faults.append(Fault(f"after a kill, {lines}", KEEP_TURNS if trial.forgotten else _UNLIKE))

@@ -90,3 +90,20 @@ async def test_an_agent_that_runs_apart_is_checked_too(gated, shape):
         NOT_RECORDED if shape == "exec" else CLEAN
     )
     assert [await gated.judged(each) for each in WRITES.values()] == [NOT_RECORDED] * 2
+
+
+@pytest.mark.parametrize(("name", "is_forgotten"), [("rows.bin", True), ("app.log", False)])
+@pytest.mark.parametrize("is_idle", matrix([False, True]))
+async def test_a_replay_writes_to_no_open_file_of_a_workspace_but_a_log(gated, name, is_forgotten, is_idle):
+    await gated.start(gated.agent(at_start=KEPT.replace("store.bin", name)), "--workspace", gated.files)
+    await gated.result(first := gated.stage.send(gated.sidecar, WRITES["open"], contextId="c"))
+    if is_idle:
+        await gated.restart_agent()
+    seen = gated.stage.send(gated.sidecar, f"{WRITES['open']}; hold()", contextId="c")
+    if not is_idle:
+        await gated.kill_agent(seen)
+    await gated.result(seen)
+
+    notices = (await gated.stage.task(gated.sidecar, seen.task_id)).get("metadata", {})
+    assert (FORGOTTEN in notices, bool((await gated.protection(first)).costs)) == (is_forgotten, is_forgotten)
+    assert (gated.files / name).read_text() == "row" * (2 if is_forgotten else 3)

@@ -20,6 +20,7 @@ OWN, LIBRARY, SEEN = POLICY.directory, [Fact.LIBRARY], [Fact.SEEN, Fact.NO_RUN]
         (Use(Verb.WROTE, "/db/wal.log", SEEN), "UNRECORDED"),
         (Use(Verb.WROTE, "/db/LOG", SEEN).having(Fact.TEXT), "log"),
         (Use(Verb.APPENDED, "/a.txt", callers=["logging._open"]), "log"),
+        (Use(Verb.APPENDED, "/b/logs/orders.csv", SEEN).having(Fact.TEXT), "UNRECORDED"),
         (Use(Verb.CREATED, "/b/logs"), "log"),
         (Use(Verb.WROTE, "/srv/a/.gemini/a", LIBRARY, ["@google/gemini-cli"]), "settings"),
         (Use(Verb.APPENDED, "/srv/a/.gemini/a", LIBRARY, ["@google/gemini-cli"]), "UNRECORDED"),

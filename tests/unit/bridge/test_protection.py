@@ -132,7 +132,7 @@ def test_the_first_owners_choice_binds_later_ones_and_changes_no_other_format():
 def test_each_use_is_named_with_its_remedy():
     found = Protection.of(fold(KNOWN, REDIS, used("b:1", repeatable=True), outside("wrote", "/a b")), HOME)
     assert [each["name"] for each in found.as_json()["uses"]] == ["cache:6379", "/a b"]
-    redis, file, harmless = found.lines
+    redis, file, _, harmless = found.lines
     assert ("@recorded" in redis, "--record-repeatable '/a b'" in file, "declared" in harmless) == (True,) * 3
     assert "no proof" in Protection.of(fold(FRESH, SEEN), HOME).headline
     assert in_words([("used", str(each)) for each in range(22)]).endswith("used 19, and 2 more")
