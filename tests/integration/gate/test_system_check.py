@@ -1,6 +1,7 @@
 """The system shows the writes and connections of native code, which no hook sees."""
 
 import os
+import socket
 import sys
 
 import pytest
@@ -107,3 +108,10 @@ async def test_a_replay_writes_to_no_open_file_of_a_workspace_but_a_log(gated, n
     notices = (await gated.stage.task(gated.sidecar, seen.task_id)).get("metadata", {})
     assert (FORGOTTEN in notices, bool((await gated.protection(first)).costs)) == (is_forgotten, is_forgotten)
     assert (gated.files / name).read_text() == "row" * (2 if is_forgotten else 3)
+
+
+async def test_the_handshake_of_a_recorded_driver_is_not_charged(gated):
+    await gated.start(gated.agent(at_start="import contextlib, psycopg"))
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        connect = f"psycopg.connect('postgresql://127.0.0.1:{silent.getsockname()[1]}/a', connect_timeout=2)"
+        assert await gated.judged(f"with contextlib.suppress(psycopg.OperationalError): {connect}") == CLEAN

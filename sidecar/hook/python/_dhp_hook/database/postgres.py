@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 
+from ..uses import reports
 from .drivers import Driver, own_query
 
 _STARTED = "extract(epoch FROM pg_postmaster_start_time())::text"
@@ -20,6 +22,12 @@ NO_WAL = "NULL::text"
 # When a transaction gets an id. A NOTIFY, or a write to a foreign table, assigns none by itself.
 ALWAYS, IF_ASSIGNED = "txid_current()", "txid_current_if_assigned()"
 IF_CHANGED = f"CASE WHEN EXISTS (SELECT 1 FROM pg_foreign_table) THEN {ALWAYS} ELSE {IF_ASSIGNED} END"  # noqa: S608
+
+
+def claim_ports(ports: object) -> None:
+    """Claims the servers of libpq's ``port`` before it connects, since the system check may see the handshake."""
+    for port in str(ports or os.environ.get("PGPORT", "")).split(","):
+        reports.claim(target_of("localhost", port or 5432, ""))
 
 
 def target_of(host: str, port: object, name: str) -> str:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from importlib import import_module
 
 from .. import runs
-from ..database import drivers, sql, transactions
+from ..database import drivers, postgres, sql, transactions
 from ..encoding import values
 from ..interfaces import require
 from ..loops import finish
@@ -222,6 +223,9 @@ def _two_phases(original: Function, connection: Any, /, *args: Any, **kwargs: An
 
 
 async def _connect(original: Function, kind: Any, /, *args: Any, **kwargs: Any) -> Any:
+    with suppress(Exception):  # psycopg raises its own error for these arguments
+        given = import_module("psycopg.conninfo").conninfo_to_dict(args[0] if args else kwargs.get("conninfo", ""))
+        postgres.claim_ports(kwargs.get("port") or given.get("port"))
     connection = original(kind, *args, **kwargs)
     connection = await connection if hasattr(kind, "__aenter__") else connection
     info = connection.info

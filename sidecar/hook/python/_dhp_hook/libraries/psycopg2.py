@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from types import SimpleNamespace
 
-from ..database import databases, drivers, transactions
+from ..database import databases, drivers, postgres, transactions
 from ..encoding import values
 from ..interfaces import require
 from ..loops import finish
@@ -236,6 +237,8 @@ class connection(_Connection):  # type: ignore[misc, valid-type]  # noqa: N801
     tpc_prepare, tpc_commit, lobject = map(_abandoning, ("tpc_prepare", "tpc_commit", "lobject"))
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
+        with suppress(Exception):  # psycopg2 raises its own error for these arguments
+            postgres.claim_ports(_native.parse_dsn(args[0] if args else kwargs["dsn"]).get("port"))
         _Connection.__init__(self, *args, **kwargs)
         if self.async_:
             self._dhp = None
