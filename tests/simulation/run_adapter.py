@@ -134,15 +134,8 @@ class RunAdapter:
         waited, earlier = self.facts.state is State.SUSPENDED, next(iter(self.facts.due), None)
         request = Request(RequestKind.FOLLOW, body, position=len(self.hand.log) + 1)
         self.relay.shown.apply(Kind.INPUT, body)
-        drafts = [Draft(Kind.INPUT, write(body))]
-        if waited:
-            deliver = partial(self.deliver, on.Answer(request, earlier))
-            if earlier is not None and self.car.world.strikes("late_rival", 0.7):
-                # It shares a commit with the first answer's binding, whose waiter wakes up first.
-                deliver = partial(self._later, 0, self._when_confirmed, deliver)
-            return self.hand.write(drafts, deliver)
-        position = self.hand.write(drafts)
-        self.deliver(on.Message(request))
+        position = self.hand.write([Draft(Kind.INPUT, write(body))])
+        self.deliver(on.Answer(request, earlier) if waited else on.Message(request))
         return position
 
     def tick(self) -> None:

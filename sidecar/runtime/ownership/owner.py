@@ -245,13 +245,12 @@ class Owner:
         request = Request(
             RequestKind.REATTACH if already_delivered else RequestKind.FOLLOW, body, headers, position
         )
-        if not was_suspended and not already_delivered:
-            self._driver.feed(on.Message(request))  # at once, so that a refusal precedes the end of the turn
-        if not await self.journal.written(position):
-            return None
+        # The machine must learn of entries in the journal's order. It sends nothing before their commit.
         if was_suspended:
             self._driver.feed(on.Answer(request, earlier))
-        return position
+        elif not already_delivered:
+            self._driver.feed(on.Message(request))
+        return position if await self.journal.written(position) else None
 
     async def _may_suspend(self) -> bool:
         """Returns whether an interim question may end the turn. If not, asks for a review of unused effects."""

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -268,4 +271,27 @@ async def test_events_after_an_agents_question_are_recorded(stage: Stage, asks: 
         await second.ended()
         assert second.completed
         assert await stage.metric(a, "owner_failures") == 0
+        await stage.verify()
+
+
+@pytest.mark.matrix
+async def test_an_answer_whose_commit_is_overtaken_by_the_streams_end_is_delivered(stage: Stage) -> None:
+    question = status(INPUT_REQUIRED, "which?")
+    waits = task(INPUT_REQUIRED, status=question["statusUpdate"]["status"])
+    play = Play(
+        SendStreamingMessage=in_turn(stream(waits, question, pause_s=0.5), stream(status(COMPLETED))),
+        GetTask=answer(waits["task"]),
+    )
+    play.completes_at(2)
+    async with RawAgent(play) as agent:
+        a = stage.sidecar(agent.url)
+        await stage.ready()
+        first = stage.send(a, "one")
+        await first.ended()
+        with closing(sqlite3.connect(stage.store, isolation_level=None)) as store:
+            store.execute("BEGIN IMMEDIATE")
+            second = stage.send(a, "two", taskId=first.task_id)
+            await asyncio.sleep(0.7)  # the fault: a disk that takes this long
+        await second.ended()
+        assert second.completed
         await stage.verify()
