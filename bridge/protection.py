@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses
@@ -30,6 +30,9 @@ HOW_TO_ATTACH: Final = (
     "dhp-sidecar exec --attach DIRECTORY; a static program, such as a Go binary, ignores LD_PRELOAD"
 )
 _ALSO_FORGETS: Final = "a restarted agent also forgets this conversation, unless it stores that itself"
+LATE_USE_KEY: Final = "late-use/"
+"""Before ``Config.program``, it names the stored time of that agent's last effect for a task that had ended."""
+_LATE_USE: Final = "the agent has had an effect after the end of a task, perhaps of this one"
 _NAMED_MAX: Final = 20
 _HEADLINES: Final = {
     PROTECTED: "protected",
@@ -64,15 +67,25 @@ def repeated_uses(handoff: Handoff, repeatable: Sequence[str], home: str) -> lis
     return [(verb, name) for verb, name in uses if not is_declared(name, repeatable)]
 
 
-def _costs(handoff: Handoff, exemptions: Iterable[tuple[Use, Exempt]]) -> dict[str, str]:
+def _costs(handoff: Handoff, exemptions: Iterable[tuple[Use, Exempt]], *, has_late_use: bool) -> dict[str, str]:
     """Returns by cause what a kill costs, apart from repeated uses."""
     coverage = handoff.coverage
     costs = {_named(use): rule.cost for use, rule in exemptions if rule.cost and use[1] not in coverage.declared}
     costs |= {each: FORGETS for each in sorted(coverage.declared) if each.startswith(DRIVER)}
     costs |= dict.fromkeys(sorted(coverage.obstacles), FORGETS)
+    if has_late_use:
+        costs[_LATE_USE] = FORGETS
     if handoff.calls is not None and handoff.calls.has_lasting_session:
         costs = {cause: cost for cause, cost in costs.items() if cost != FORGETS}
     return costs | coverage.unreplayable
+
+
+def last_late_use(handoff: Handoff, times: Mapping[str, int]) -> int:
+    """Returns the latest of the times, by program, of the programs that may have served a task; or -1."""
+    endpoint = (handoff.bound or {}).get("endpoint", "")
+    if endpoint.startswith("command:"):
+        return times.get(endpoint.rpartition("/")[2], -1)
+    return max(times.values(), default=-1)
 
 
 def moves_without_repeat(handoff: Handoff, repeatable: Sequence[str], home: str) -> bool:
@@ -124,13 +137,13 @@ class Protection(NamedTuple):
     exemptions: Sequence[tuple[Use, Exempt]] = ()
 
     @classmethod
-    def of(cls, handoff: Handoff, home: str) -> Protection:
-        """Judges a task by its journal alone."""
+    def of(cls, handoff: Handoff, home: str, *, has_late_use: bool = False) -> Protection:
+        """Judges a task by its journal, and by whether it began before the time under ``LATE_USE_KEY``."""
         coverage, found = handoff.coverage, repeated_uses(handoff, (), home)
         uses = [each for each in found if each[1] not in coverage.declared]
         is_observed = coverage.is_hooked and not (coverage.has_gap or coverage.is_unconfirmed)
         exemptions = [(use, answer) for use, answer in _answers(handoff, home) if isinstance(answer, Exempt)]
-        costs = [*_costs(handoff, exemptions).items()]
+        costs = [*_costs(handoff, exemptions, has_late_use=has_late_use).items()]
         verdict = (PROTECTED_EXCEPT if uses or costs else PROTECTED) if is_observed else NOT_OBSERVED
         harmless = [each for each in found if each[1] in coverage.declared]
         return cls(verdict, uses, harmless, coverage.was_unattached, coverage.is_checked, costs, exemptions)

@@ -9,7 +9,7 @@ import asyncio
 import re
 import shutil
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from heapq import merge
@@ -27,7 +27,7 @@ from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.push import Outbox, Receiver
 from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.work import is_worker_journal, task_of_work
-from bridge.protection import Protection
+from bridge.protection import LATE_USE_KEY, Protection, last_late_use
 from bridge.steps.attribution import REFUSED_KEY
 from bridge.workspace.steps import summary
 from sidecar.errors import ConfigError, SidecarError, StoreCorrupt
@@ -390,7 +390,7 @@ def show(
     handoff, problems = fold_valid_prefix(task, entries)
     parent, children = handoff.dispatched.get("parent"), handoff.calls.child_tasks() if handoff.calls else []
     files, commands = (file_steps(entries), command_steps(entries)) if handoff.calls else ([], [])
-    forks, protection = _forks(reader, handoff), protection_of(handoff, entries)
+    forks, protection = _forks(reader, handoff), protection_of(handoff, entries, late_uses(reader))
     refusal = refusal_notice(reader.value(REFUSED_KEY + task))
     if screen.json:
         screen.object(
@@ -470,12 +470,19 @@ def refusal_notice(at: str | None) -> str:
     return f"an effect that may be this task's was refused, first at {day(int(at))}; the log names its target"
 
 
-def protection_of(handoff: Handoff, entries: Sequence[Entry]) -> Protection | None:
+def late_uses(reader: JournalReader) -> dict[str, int]:
+    """Returns the times under ``LATE_USE_KEY``, by program."""
+    return {each: int(reader.value(LATE_USE_KEY + each) or 0) for each in reader.value_names(LATE_USE_KEY)}
+
+
+def protection_of(
+    handoff: Handoff, entries: Sequence[Entry], late: Mapping[str, int] | None = None
+) -> Protection | None:
     """Returns a task's verdict. A worker's handoff, an erased task and a damaged journal have none."""
     is_whole = bool(entries) and handoff.tip.seq == len(entries)
     if not is_whole or is_erased(entries) or is_worker_journal(entries):
         return None
-    return Protection.of(handoff, home())
+    return Protection.of(handoff, home(), has_late_use=entries[0].at <= last_late_use(handoff, late or {}))
 
 
 def _forks(reader: JournalReader, handoff: Handoff) -> list[str]:

@@ -21,9 +21,10 @@ from bridge.journal import Entry, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.deadletter import settled_by
 from bridge.lifecycle.erasure import is_erased
+from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import is_worker_journal
-from bridge.protection import Protection
+from bridge.protection import LATE_USE_KEY, Protection
 from bridge.steps.attribution import REFUSED_KEY
 from bridge.workspace.steps import summary
 from sidecar.errors import StoreError
@@ -90,6 +91,7 @@ class TaskRecord:
         self.dispatched: Json = {}
         self.forks: list[str] = []  # they begin without an entry in this journal, so each page looks them up
         self.refusal = ""  # likewise
+        self.late_uses: dict[str, int] = {}  # likewise
         worker = False
         with suppress(*UNREADABLE):
             worker = is_worker_journal(entries)
@@ -178,9 +180,13 @@ class TaskRecord:
         return []
 
     @cached_property
+    def _handoff(self) -> Handoff:
+        return fold_valid_prefix(self.verdict.task, self.entries)[0]
+
+    @property
     def protection(self) -> Protection | None:
         """What a re-run of the task would repeat."""
-        return protection_of(fold_valid_prefix(self.verdict.task, self.entries)[0], self.entries)
+        return protection_of(self._handoff, self.entries, self.late_uses)
 
     @property
     def may_be_forked(self) -> bool:
@@ -266,6 +272,11 @@ class TaskRecords:
     async def refusal(self, record: TaskRecord) -> str:
         """Returns the notice of a refused effect that may be a task's, or ""."""
         return refusal_notice(await self._store.get_value(REFUSED_KEY + record.row.task))
+
+    async def late_uses(self) -> dict[str, int]:
+        """Returns the times under ``LATE_USE_KEY``, by program."""
+        programs = await self._store.value_names(LATE_USE_KEY)
+        return {each: int(await self._store.get_value(LATE_USE_KEY + each) or 0) for each in programs}
 
     def _read_locally(self, name: str) -> TaskRecord:
         with asyncio.Runner() as runner:

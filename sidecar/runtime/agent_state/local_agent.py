@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
+from bridge.protection import LATE_USE_KEY
 from sidecar.config.options import is_loopback
 from sidecar.ports import AgentLink
 from sidecar.records import Json
@@ -111,7 +112,7 @@ class LocalAgent:
     @property
     def late_use_key(self) -> str:
         """Names the stored time at which the agent last did something unrecorded for a task that had ended."""
-        return f"late-use/{self._env.config.program}"
+        return LATE_USE_KEY + self._env.config.program
 
     @property
     def endpoint(self) -> str:

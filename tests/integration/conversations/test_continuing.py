@@ -122,9 +122,12 @@ async def test_saved_files_recorded_commands_and_declared_places_are_no_obstacle
 
 async def test_an_effect_after_the_end_of_its_task_is_not_repeated(talk, tmp_path):
     await talk.begin()
-    await talk.say(f"one late:{talk.port}")
+    first = await talk.say(f"one late:{talk.port}")
     (tmp_path / "go").touch()
     await talk.sidecar.noted("late")
+    shown = await talk.command("show", first["id"])
+    assert "protected, except" in shown
+    assert "an effect after the end of a task" in shown
     await talk.kill()
     assert "after it ended" in notices(await talk.say("two"))[1]["obstacle"]
     assert (talk.heard(), talk.mails) == (["two"], 1)

@@ -20,6 +20,7 @@ from bridge.protection import (
     in_words,
     inheritance,
     is_effect,
+    last_late_use,
     moves_without_repeat,
     review_before_rerun,
 )
@@ -211,3 +212,14 @@ def test_a_cancel_at_a_question_costs_nothing():
     assert not Protection.of(
         fold(KNOWN, (Kind.SUSPENDED, {"state": "TASK_STATE_INPUT_REQUIRED"}), (Kind.CANCEL, {})), HOME
     ).costs
+
+
+def test_a_late_effect_costs_the_conversation():
+    protection = Protection.of(fold(KNOWN), HOME, has_late_use=True)
+    assert (protection.verdict, [cost for _, cost in protection.costs]) == ("protected_except", [FORGETS])
+
+
+@pytest.mark.parametrize(("endpoint", "expected"), [("command:n/a", 1), ("command:n/c", -1), ("http://agent", 2)])
+def test_a_late_effect_counts_unless_it_is_another_programs(endpoint, expected):
+    handoff = fold((Kind.BOUND, {"fresh": True, "endpoint": endpoint}))
+    assert last_late_use(handoff, {"a": 1, "b": 2}) == expected
