@@ -185,16 +185,7 @@ class ArtifactReconciler:
 
     def with_order(self, terminal: Json) -> Json:
         """Returns the terminal status event, with this run's artifact order added if clients saw another one."""
-        order = [rerun.public for rerun in self._ordered_artifacts()]
-        # A client that subscribed while an artifact was withdrawn has listed that one later.
-        revived = len(order) > 1 and any(self._shown.artifacts[public].was_withdrawn for public in order)
-        if not revived and order == [public for public in self._shown.artifacts if public in self.artifacts]:
-            return terminal
-        update = terminal["statusUpdate"]
-        return {
-            **terminal,
-            "statusUpdate": {**update, "metadata": {**(update.get("metadata") or {}), ORDER: order}},
-        }
+        return with_artifact_order(terminal, self._shown, [each.public for each in self._ordered_artifacts()])
 
     def items(self) -> list[Json]:
         """Returns the artifacts' part of the output position that a checkpoint records."""
@@ -277,3 +268,14 @@ def _changes_nothing(known: ShownArtifact, chunk: Json, *, append: bool, last: b
         silent = all(text_of(part) == "" and not rest_of(part) for part in parts)
         return silent and same_head(extended_head(known.head, chunk), known.head)
     return Content(parts).equals(known.content) and same_head(head_of(chunk), known.head)
+
+
+def with_artifact_order(terminal: Json, shown: ShownOutput, order: list[str]) -> Json:
+    """Returns a terminal status event, with an order of artifacts added if a client may have seen another one."""
+    # A client that subscribed while an artifact was withdrawn has listed that one later.
+    revived = len(order) > 1 and any(shown.artifacts[public].was_withdrawn for public in order)
+    ordered = set(order)
+    if not revived and order == [public for public in shown.artifacts if public in ordered]:
+        return terminal
+    update = terminal["statusUpdate"]
+    return {**terminal, "statusUpdate": {**update, "metadata": {**(update.get("metadata") or {}), ORDER: order}}}

@@ -25,7 +25,7 @@ from bridge.a2a.protocol.dialect import (
     status_event,
 )
 from bridge.a2a.protocol.extension import NO_MARKS, Marks
-from bridge.a2a.reconciliation.artifact_reconciler import ArtifactReconciler
+from bridge.a2a.reconciliation.artifact_reconciler import ArtifactReconciler, with_artifact_order
 from bridge.a2a.reconciliation.outcomes import (
     Finish,
     Outcome,
@@ -42,6 +42,7 @@ from bridge.a2a.reconciliation.shown import ShownOutput, history_contains
 from bridge.a2a.reconciliation.snapshot import ArtifactState, artifact_differences
 from bridge.a2a.reconciliation.status_reconciler import StatusReconciler
 from bridge.a2a.reconciliation.stored_task import unstreamed
+from bridge.a2a.task.listing import is_withdrawn
 from bridge.a2a.task.statuses import is_bare, same_message, same_status
 from bridge.a2a.turns.turn_end import CLOSING, INTERIM
 from bridge.jsontext import Json
@@ -258,8 +259,9 @@ class RunReconciler:
         outcomes = self._show_initial_task()
         if state not in TERMINAL_KIND:
             return [*outcomes, *self._emit(Show(self._status_event(status))), Suspend(state)]
-        finish = Finish(TERMINAL_KIND[state], self._status_event(status), reason)
-        return [*outcomes, *self._emit(finish)]
+        kept = [public for public, each in self.shown.artifacts.items() if not is_withdrawn(each.head)]
+        event = with_artifact_order(self._status_event(status), self.shown, kept)
+        return [*outcomes, *self._emit(Finish(TERMINAL_KIND[state], event, reason))]
 
     def _dispatch(self, event: Json) -> list[Outcome]:
         task = event.get("task")

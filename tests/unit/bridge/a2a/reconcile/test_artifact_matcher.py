@@ -228,3 +228,12 @@ def test_the_order_is_named_for_a_client_that_subscribed_while_an_artifact_was_w
     story.again()
     story.tell(art("a", "x"), art("b", "y"), DONE)
     assert task_of(story)["metadata"] == {ORDER: ["a", "b"]}
+
+
+def test_the_order_is_also_named_if_the_sidecar_ends_the_task():
+    story = killed_after(art("a", "x"), art("b", "y"))
+    story.tell(art("b", "y"), status("INPUT_REQUIRED", "which?"))
+    story.answer("this")
+    story.tell(art("a", "x"))
+    story.note(story.run.sidecar_status("TASK_STATE_FAILED"))
+    assert task_of(story)["metadata"] == {ORDER: ["a", "b"]}
