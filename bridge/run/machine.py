@@ -124,8 +124,8 @@ TABLE: Final = (
     _row("ACTIVE GIVING_UP", on.Forwarded, to.forwarded),
     _row("SUSPENDED", on.Forwarded, to.forwarded, "COMMITTING QUEUED"),
     _row("IDLE SUSPENDED", on.Answer, to.answer, "COMMITTING QUEUED PREPARING REVIEW"),
-    _row("STREAMING", on.Answer, to.early_answer, "ASKED"),
-    _row("ACTIVE GIVING_UP -STREAMING", on.Answer, to.early_answer),
+    _row("STREAMING ASKED", on.Answer, to.early_answer, "ASKED"),
+    _row("ACTIVE GIVING_UP -STREAMING -ASKED", on.Answer, to.early_answer),
     _row("ASKED", (on.CloseTimeout, on.Stalled, on.AgentHung), to.close_stream),
     _row("ASKED", (on.StreamEnded, on.ReplayMissed), to.question_closed, "SUSPENDED COMMITTING"),
     # A stream that ends before its turn.

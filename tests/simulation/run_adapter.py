@@ -242,7 +242,11 @@ class RunAdapter:
         ACTIONS[type(action)](self, action)
 
     def _reply(self, event: on.Input) -> None:
-        self.deliver(event, self._operation)
+        has_asked = isinstance(event, on.Events | on.StreamEnded) and self.facts.state is State.SUSPENDED
+        if has_asked and self.car.world.strikes("late_reply", 0.7):  # the client's answer may overtake it
+            self._later(20, self.deliver, event, self._operation)
+        else:
+            self.deliver(event, self._operation)
 
     def _guard(self, run: Callable[..., None]) -> Callable[..., None]:
         """Returns a callback that does nothing once the operation in progress is over."""

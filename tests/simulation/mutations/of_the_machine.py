@@ -9,22 +9,16 @@ NO_STORE = "return is_denied"
 
 WRONG_RESULTS = (
     Mutation(
-        "a second answer closes the first answer's stream",
+        "a second answer is refused, and sent all the same",
         "refused messages are unused",
         (
             Edit(
                 TRANSITIONS,
-                "undelivered), [do.RefuseMessage(command.request, ALREADY_ANSWERED)]",
-                "undelivered), [do.SetTimer(rules.CLOSE_GRACE_MS, on.CloseTimeout())]",
-            ),
-            Edit(
-                TABLE,
-                "    # Messages and answers.\n",
-                '    _row("STREAMING", on.CloseTimeout, to.close_stream),\n',
+                "return run, [do.RefuseMessage(command.request, ALREADY_ANSWERED)]",
+                "return _queue(run, command.request), [do.RefuseMessage(command.request, ALREADY_ANSWERED)]",
             ),
         ),
         Worlds(on=("rival_answers", "agent_slow")),
-        "the table lets the timer close only the stream that carried the question",
     ),
     Mutation(
         "the stored Task is not read when the stream had a result",

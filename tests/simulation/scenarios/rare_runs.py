@@ -13,7 +13,7 @@ from tests.simulation.scenarios.scenario import Scenario
 from tests.simulation.world import World
 
 HARMLESS = (
-    "unasked_messages", "slow_response", "slow_answer", "late_rival", "slow_calls", "slow_close", "cancel_ignored",
+    "unasked_messages", "slow_response", "slow_answer", "late_reply", "slow_calls", "slow_close", "cancel_ignored",
 )  # fmt: skip
 """These end no run, and matter only together with others."""
 CLI_KILLED = "cli_killed"
