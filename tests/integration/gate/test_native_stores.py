@@ -5,6 +5,8 @@ from pathlib import Path
 import pytest
 
 from bridge.a2a.protocol.extension import FORGOTTEN
+from sidecar.testing.processes import Process, free_port
+from tests.integration.local.conftest import SLOW_S
 from tests.overlay import overlay
 
 pytestmark = pytest.mark.matrix
@@ -44,14 +46,35 @@ STORES = {  # the code at the start, an insert, and the number of rows
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("name", STORES)
-async def test_an_insert_is_named_and_an_idle_kill_does_not_repeat_it(gated, name, request, monkeypatch):
+@pytest.fixture(params=STORES)
+def native(gated, request, monkeypatch):
+    """The command of an agent with a store, the code of an insert, and that of the number of rows."""
     monkeypatch.setenv("ANONYMIZED_TELEMETRY", "False")
-    at_start, insert, count = STORES[name]
+    at_start, insert, count = STORES[name := request.param]
     at_start = at_start.replace("URL", request.getfixturevalue("postgres_url")) if name == "adbc" else at_start
     (libraries := gated.home / "site-packages").symlink_to(overlay(Path(__file__).with_name("native_stores.txt")))
     agent = gated.agent(at_start=at_start)
     agent[-1].write_text(f"import sys; sys.path.insert(0, '{libraries}')\n{agent[-1].read_text()}")
+    return agent, insert, count
+
+
+async def test_the_control_without_a_sidecar_has_two_rows_after_an_idle_kill(gated, native):
+    (agent, insert, count), stage, port = native, gated.stage, free_port()
+    url, words = f"http://127.0.0.1:{port}", map(str, [*agent, stage.directory])
+    stage.processes.append(alone := Process("alone", words, {"LOCAL_AGENT_PORT": str(port)}, stage.directory, url))
+    alone.url, stage.ready_s = url, SLOW_S
+    await stage.ready()
+
+    for _ in range(2):
+        assert await gated.result(stage.send(alone, insert)) == "None"
+    alone.kill()
+    await stage.restart(alone)
+
+    assert await gated.result(stage.send(alone, f"result = {count}")) == "2"
+
+
+async def test_an_insert_is_named_and_an_idle_kill_does_not_repeat_it(gated, native):
+    agent, insert, count = native
     await gated.start(agent)
 
     assert (await gated.judged("1"))[0] == "protected"
