@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from bridge.workspace.history import History, Snapshot
+from bridge.admission import has_log_name
+from bridge.step_kinds import StepKind, kind_of_target
+from bridge.workspace.history import FIRST_TURN, TOOL, History, Snapshot
 from bridge.workspace.tree import Exclusions, Tree, differing, is_git_data, merge, without
 
 
@@ -46,6 +48,24 @@ def common_state(directory: str, earlier: Sequence[tuple[History, Snapshot]], ex
     oldest = earlier[-1][0]
     seen = [each for each in oldest.snapshots.values() if each.directory == directory]
     return _files(oldest, seen[-1] if seen else next(iter(oldest.snapshots.values())), exclusions)
+
+
+def edits_of(task: History, after: Tree) -> tuple[Tree, set[str], set[str]] | None:
+    """Returns a task's first files, the paths that it has changed, and those that no replay brings to ``after``.
+
+    A replay makes only the edits of the agent's own code again. The result is None if snapshots are missing.
+    """
+    if task.unprotected or task.valid_from or not (starts := task.starts(FIRST_TURN)):
+        return None
+    before, final = task.tree(starts[-1].position), task.tree(max(task.snapshots))
+    edited = {path for path in differing(before, final) if not (is_git_data(path) or has_log_name(path))}
+    others, local = {*differing(final, after)}, (StepKind.COMMAND, StepKind.FUNCTION)
+    tools = [each for each in task.points.values() if each.role == TOOL or kind_of_target(each.target) in local]
+    for each in task.snapshots.values():
+        is_by_tool = any(tool.before <= each.base < (tool.after or tool.before + 1) for tool in tools)
+        if is_by_tool or each.begins or each is task.kept:
+            others.update(each.changes)
+    return before, edited, others
 
 
 def _files(history: History, snapshot: Snapshot, exclusions: Exclusions) -> Tree:

@@ -36,3 +36,4 @@ def test_the_advised_options_remove_an_agents_faults(tmp_path, name):
     AGENTS[name].install(name)
     row = isolation.output_of(agents.__name__, name, "--json", "--advised", "--keep", tmp_path)
     assert (row["faults"], row["test_kill"], row["kills"] >= 5) == ([], 0, True)
+    assert not is_too_hopeful(row)

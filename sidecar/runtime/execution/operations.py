@@ -94,6 +94,8 @@ class AgentOperations:
         self._cancelling: asyncio.Task[None] | None = None
         self._workspace, restorer.on_turn = workspace, self._note_progress
         if workspace is not None:
+            restorer.replaying = workspace.replaying
+        if workspace is not None:
             workspace.on_unprotected = lambda reason: self.relay.note_unprotected(reason)  # noqa: PLW0108 - it changes
             workspace.on_ignored = lambda notice: self.relay.note_ignored(notice)  # noqa: PLW0108
             workspace.on_displaced = lambda notice: self.relay.note_displaced(notice)  # noqa: PLW0108

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from typing import NamedTuple, Protocol
 from uuid import uuid4
@@ -111,6 +112,7 @@ class ConversationRestorer:
         obstacle: why the next run must get no replay, or "".
         watched_files: see ``Run``.
         on_turn: see ``Rehearsal``.
+        replaying: see ``TaskWorkspace``.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
@@ -129,6 +131,7 @@ class ConversationRestorer:
         self._has_read_own = False
         self._affected: set[str] = set()  # see ``Run.affected``: of all tasks that were read
         self.on_turn: Callable[[], None] = lambda: None
+        self.replaying: Callable[[Sequence[str]], AbstractAsyncContextManager[object]] = nullcontext
         self._expected: Sample | None = None  # of a history that the agent may have kept by itself
 
     @property
@@ -350,7 +353,8 @@ class ConversationRestorer:
             next_context = ids.agent_context if is_shared else str(uuid4())
             tries[context], turns, failure = tries.get(context, 0) + 1, 0, "their replay was interrupted"
             try:
-                turns, failure = await self._rehearse_or_retry(conversation.tasks, tasks, ids, rehearsal)
+                async with self.replaying([each.task_id for each in tasks]):
+                    turns, failure = await self._rehearse_or_retry(conversation.tasks, tasks, ids, rehearsal)
             except AgentUnavailable:
                 tries[context], failure = tries[context] - 1, ""
                 raise
