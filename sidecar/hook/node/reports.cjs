@@ -30,7 +30,7 @@ let withoutRun;
 /** @type {Set<string>} */
 const claims = new Set();
 
-/** Has the uses without a run reported anew, since they may be this message's. */
+/** Has the uses without a run reported again, since they may be this message's. */
 function onMessage() {
   withoutRun = { known: new Set(), covered: [] };
 }

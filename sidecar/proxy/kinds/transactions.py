@@ -226,7 +226,7 @@ class RunTransactions:
         if found is not None:
             self.held[id(found)] = found
             return {"result": found.given[-1][1], "held": id(found), "open": found.id if found.is_open else ""}
-        if held is not None and held.is_open:  # the hook journals it anew, under the same id
+        if held is not None and held.is_open:  # the hook journals it again, under the same id
             recorded.use_up(held)
         elif held is not None:
             self._append(recorded.drop_reads(held))

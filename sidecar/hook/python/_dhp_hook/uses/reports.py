@@ -43,7 +43,7 @@ _without_run: list[Answers] = []
 
 
 def on_message() -> None:
-    """Has the uses without a run reported anew, since they may be this message's."""
+    """Has the uses without a run reported again, since they may be this message's."""
     _without_run[:] = [Answers()]
 
 
