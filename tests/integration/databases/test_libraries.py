@@ -1,9 +1,11 @@
 """Python's libraries around a database: copies of files, caches, arrays, defaults and shared connections."""
 
 import shutil
+from itertools import product
 
 import pytest
 
+from sidecar.agent_side.files import change_counter
 from tests.integration.databases.conftest import HERE
 from tests.integration.databases.test_kills import ORDER
 from tests.integration.local.conftest import AGENT
@@ -15,18 +17,74 @@ RESTORES = {
     "backup": "sqlite3.connect(SAMPLE).backup(sqlite3.connect(FILE))",
 }
 RESTORED = [("copy", "wal"), ("copy", "delete"), ("backup", "wal")]
+STATES = {
+    "authorizer": "db.set_authorizer(lambda action, *_: int(action == driver.SQLITE_PRAGMA))",
+    "temporary": "db.execute('CREATE TEMP TABLE seen (a)')",
+    "trigger": """db.executescript('''
+        CREATE TEMP TABLE seen (item);
+        CREATE TEMP TRIGGER copy AFTER INSERT ON seen BEGIN INSERT INTO orders (item) VALUES (new.item); END
+    ''')""",
+    "attached": "db.execute('ATTACH ? AS sample', [str(DIRECTORY / 'sample.db')])",
+}
 
 
 def libraries():
     return f"sys.path.append({str(overlay(HERE.with_name('tutorials') / 'tutorials.txt'))!r})"
 
 
-@pytest.mark.parametrize(("how", "mode"), matrix(RESTORED, ci=RESTORED[:1]))
-async def test_a_file_that_each_start_overwrites_has_lost_the_write(tasks, file, tmp_path, how, mode):
+async def start_overwriting(tasks, file, tmp_path, how="copy", mode="wal"):
     file.query(f"PRAGMA journal_mode = {mode}")
     names = f"FILE, SAMPLE = {file.address!r}, {str(shutil.copy(file.address, tmp_path / 'sample.db'))!r}"
     start = f"import glob, os, runpy, shutil, sqlite3; {names}; {RESTORES[how]}; runpy.run_path({str(AGENT[1])!r})"
     await tasks.start(agent=[AGENT[0], "-c", start])
+
+
+@pytest.mark.parametrize(("state", "method"), matrix([*product(STATES, ["execute", "executescript"])]))
+async def test_no_state_of_a_connection_hides_an_overwritten_file(tasks, file, tmp_path, state, method):
+    await start_overwriting(tasks, file, tmp_path)
+    table = "seen" if state == "trigger" else "orders"
+    write = f"""db.{method}("INSERT INTO {table} (item) VALUES ('tea'); {"SELECT 1" * ("script" in method)}")"""
+    await tasks.holding(seen := tasks.run(file, "db = connect()", STATES[state], write, "db.commit(); hold()"))
+    assert change_counter(file.address) > change_counter(str(tmp_path / "sample.db"))
+    await tasks.kill_agent(seen)
+    assert ("needs seen" if state == "trigger" else "is missing") in (await tasks.review(seen))["use"]
+
+
+async def test_a_write_to_a_temporary_table_does_not_wait_for_the_files_lock(tasks, file):
+    file.query("PRAGMA journal_mode = wal")
+    await tasks.start()
+    seen = tasks.run(file, """
+        db, other = connect(timeout=600), connect()
+        other.execute("BEGIN IMMEDIATE")
+        db.execute("CREATE TEMP TABLE seen (a)")
+        db.execute("INSERT INTO seen VALUES (1)")
+        db.commit()
+        db.executescript("INSERT INTO seen VALUES (2); INSERT INTO seen VALUES (3)")
+        db.execute("CREATE TEMP TABLE orders (a)")  # the file has a table of this name too
+        db.execute("INSERT INTO orders VALUES (1)")
+        db.commit()
+        result = db.execute("SELECT count(*) FROM seen").fetchall(), db.in_transaction
+    """)  # fmt: skip
+    assert await tasks.result(seen) == "([(3,)], False)"
+    assert not (await tasks.handoff(seen)).calls.unrecorded
+
+
+@pytest.mark.matrix
+async def test_a_write_to_an_attached_file_is_an_unrecorded_use(tasks, file):
+    await tasks.start()
+    seen = tasks.run(file, """
+        db = driver.connect(DIRECTORY / "first.db")
+        db.execute("ATTACH ? AS shop", [ADDRESS])
+        db.execute("INSERT INTO orders (item) VALUES ('tea')")
+        db.commit(), db.close()
+    """)  # fmt: skip
+    await tasks.result(seen)
+    assert (await tasks.handoff(seen)).calls.rules["wrote", file.address] == ""
+
+
+@pytest.mark.parametrize(("how", "mode"), matrix(RESTORED, ci=RESTORED[:1]))
+async def test_a_file_that_each_start_overwrites_has_lost_the_write(tasks, file, tmp_path, how, mode):
+    await start_overwriting(tasks, file, tmp_path, how, mode)
     waits = "while IS_RESTARTED and not (DIRECTORY / 'go').exists(): time.sleep(0.01)"
     seen = tasks.run(file, waits, ORDER, "order('tea'); hold()")
     await tasks.holding(seen)
@@ -197,7 +255,8 @@ async def test_a_commit_fails_if_the_hooks_own_write_has_rolled_it_back(tasks, f
     seen = tasks.run(file, """
         db, values = connect(), [None]
         db.execute("INSERT INTO orders (item) VALUES ('tea')")
-        db.set_authorizer(lambda _, name, value, *rest: values.append(name == "user_version" and value) or 0)
+        watch = type(db).__base__.set_authorizer  # the native one, which sees the hook's pragmas
+        watch(db, lambda _, name, value, *rest: values.append(name == "user_version" and value) or 0)
         db.set_progress_handler(lambda: bool(values[-1]), 1)
         try: result = db.commit()
         except driver.OperationalError as error: result = str(error)

@@ -37,8 +37,12 @@ class Driver:
         """Returns how many rows a connection to a file has changed. A server is asked at the commit."""
         return 0
 
-    async def count_commit(self) -> None:
-        """Makes the commit of a write raise a file's change counter."""
+    async def count_commit(self, tables: set[str]) -> bool:  # noqa: ARG002
+        """Makes the commit of a write raise a file's change counter. Returns False if that has failed.
+
+        ``tables`` are all that were written, if they are known and may be temporary or attached.
+        """
+        return True
 
     def is_cancelling(self) -> bool:
         """Whether the server has yet to confirm that the last statement is cancelled."""

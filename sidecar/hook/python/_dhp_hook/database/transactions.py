@@ -19,6 +19,7 @@ from ..uses import reports, sockets
 from . import postgres, sql, timings
 from .databases import Channel, Database, RunDatabases, refusal, report
 from .drivers import (
+    ROWS_BYTES_MAX,
     Driver,
     Operation,
     Undo,
@@ -382,18 +383,23 @@ class Link:
                 value, failure = await attempt(lambda: self._run(operation))
                 outcome = stored_failure(operation, failure) if failure else outcome_of(operation, value)
                 if failure is None and operation.changes() != changes:
-                    await self._count_commit(operation)
+                    await self._count_commit(operation, [share])
                 await _report_outcome(channel, outcome, failure)
         share.run.databases.writes += 1
         if failure is not None:
             raise failure
         return value
 
-    async def _count_commit(self, driver: Driver) -> None:
-        """A write to a temporary table or an attached file must not wait for the main file's lock."""
-        if not (self._temporary or self._settings):
-            with runs.inside_store():
-                await driver.count_commit()
+    async def _count_commit(self, driver: Driver, shares: list[Share]) -> None:
+        """Has a commit counted. If that fails, its loss cannot be noticed, so it is an unrecorded use."""
+        statements = [entry.statement for each in shares for entry in each.entries]
+        written = [each.tables for each in statements if each.kind not in (sql.READ, sql.UNDO)]
+        are_known = all(written) and all(each.size <= ROWS_BYTES_MAX for each in shares)
+        may_be_elsewhere = are_known and (self._temporary or self._settings)
+        with runs.inside_store():
+            is_counted = await driver.count_commit(set().union(*written) if may_be_elsewhere else set())
+        for share in () if is_counted else shares:
+            report(share.run, self._target)
 
     async def _check_state(self, share: Share, entry: Entry, operation: Operation) -> None:
         """Asks for a review before a live statement that needs what a replay has not brought back."""
@@ -563,7 +569,7 @@ class Link:
             xid = await postgres.transaction_id(driver, postgres.IF_CHANGED if only_ensure else when, self._wal)
         writers = live if xid or not (self._is_postgres or only_ensure) else []
         if any(each.has_changed for each in writers):  # a change of the schema counts by itself
-            await self._count_commit(driver)
+            await self._count_commit(driver, writers)
         for share in shares:
             if share.held:
                 answer, share.is_open = await share.ask(driver, "end", commits=commits), False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections import deque
 from contextlib import closing, suppress
@@ -25,6 +26,9 @@ _native: Any = __import__("_sqlite3")
 _Connection, _Cursor = _native.Connection, _native.Cursor
 _BEGINS = ("insert", "update", "delete", "replace")
 _LEGACY = getattr(_native, "LEGACY_TRANSACTION_CONTROL", -1)
+_COUNTING = " -- dhp-sidecar"
+"""Ends the statements that pass an authorizer, so that the agent's own never find them in the statement cache."""
+_NOT_WRITTEN = ("database is locked", "attempt to write a readonly database")
 
 
 class _Driver(drivers.Driver):
@@ -38,34 +42,49 @@ class _Driver(drivers.Driver):
             return False
 
     async def query(self, text: str) -> list[Any]:
-        self.connection._dhp_is_own = True
+        self.connection._dhp_own_query = text
         try:
             return [*_Cursor(self.connection).execute(text)]
         finally:
-            self.connection._dhp_is_own = False
+            self.connection._dhp_own_query = ""
 
     def changes(self) -> int:
         with suppress(_native.ProgrammingError):
             return int(self.connection.total_changes)
         return 0
 
-    async def count_commit(self) -> None:
-        """In WAL mode only a write to the first page raises the counter, so a value there is stored again."""
-        is_script = not self.in_transaction()
+    async def _are_elsewhere(self, tables: set[str]) -> bool:
+        """Whether writes to these tables leave the main file alone. Only a temporary trigger can cross files."""
+        names = await self.query(f"SELECT name FROM main.sqlite_master{_COUNTING}")  # noqa: S608
+        triggers = await self.query(f"SELECT 1 FROM sqlite_temp_master WHERE type = 'trigger'{_COUNTING}")  # noqa: S608
+        return not triggers and tables.isdisjoint(re.findall(r"[\w$]+", str(names).lower()))
+
+    async def count_commit(self, tables: set[str]) -> bool:
+        """In WAL mode only a write to the first page raises the counter, so a value there is stored again.
+
+        SQLite does not wait for the write lock of a file that the transaction has read. If that lock cannot be had
+        so, the transaction has written only to temporary tables or attached files.
+        """
+        is_script, is_counted = not self.in_transaction(), True
         try:
-            if (await self.query("PRAGMA main.journal_mode"))[0][0] not in ("wal", b"wal"):
-                return
+            if (await self.query(f"PRAGMA main.journal_mode{_COUNTING}"))[0][0] not in ("wal", b"wal"):
+                return True
+            if tables and await self._are_elsewhere(tables):  # other writers of the file must not be disturbed
+                return True
             if is_script:
-                await self.query("BEGIN IMMEDIATE")
-            [(version,)] = await self.query("PRAGMA main.user_version")
-            await self.query(f"PRAGMA main.user_version = {version:d}")
+                await self.query(f"BEGIN IMMEDIATE{_COUNTING}")
+            [(version,)] = await self.query(f"PRAGMA main.user_version{_COUNTING}")
+            await self.query(f"PRAGMA main.user_version = {version:d}{_COUNTING}")
             if is_script:
-                await self.query("COMMIT")
-        except Exception:
+                await self.query(f"COMMIT{_COUNTING}")
+        except Exception as error:
             if not (is_script or self.in_transaction()):  # the error has rolled the agent's writes back
                 raise
+            is_counted = not is_script and str(error) in _NOT_WRITTEN
         if is_script and self.in_transaction():
-            await self.roll_back()
+            with suppress(Exception):
+                await self.query(f"ROLLBACK{_COUNTING}")
+        return is_counted
 
 
 class _Result:
@@ -227,7 +246,7 @@ def _execute(cursor: Any, method: Function, text: Any, *given: Any) -> Any:
         # So its cache is emptied, or a task's write would leave the same value as a write at the agent's start.
         cursor.connection._dhp_has_served = True
         with suppress(Exception):
-            link.blocking(_Driver(cursor.connection).query("PRAGMA shrink_memory"))
+            link.blocking(_Driver(cursor.connection).query(f"PRAGMA shrink_memory{_COUNTING}"))
     return link.blocking(link.execute(_Operation(cursor, method, text, *given)))
 
 
@@ -253,7 +272,7 @@ class Connection(_Connection):  # type: ignore[misc, valid-type]
     """Has a ``Link`` if its database is a file."""
 
     _dhp: Any = None
-    _dhp_is_own = _dhp_has_served = False
+    _dhp_own_query, _dhp_has_served = "", False
     isolation_level = _setting("isolation_level", None)
     if hasattr(_Connection, "autocommit"):
         autocommit = _setting("autocommit", True)
@@ -303,8 +322,16 @@ class Connection(_Connection):  # type: ignore[misc, valid-type]
     def set_trace_callback(self, *args: Any, **kwargs: Any) -> None:
         if self._dhp is not None and len(args) == 1 and callable(trace := args[0]):
             itself = proxy(self)
-            args = (lambda text: None if itself._dhp_is_own else trace(text),)
+            args = (lambda text: None if itself._dhp_own_query else trace(text),)
         _Connection.set_trace_callback(self, *args, **kwargs)
+
+    def set_authorizer(self, authorizer_callback: Any) -> None:
+        itself = proxy(self)
+
+        def authorize(*args: Any) -> Any:
+            return _native.SQLITE_OK if itself._dhp_own_query.endswith(_COUNTING) else authorizer_callback(*args)
+
+        _Connection.set_authorizer(self, None if authorizer_callback is None else authorize)
 
     def backup(self, target: Any, **kwargs: Any) -> None:
         _note_unrecorded(target, "BACKUP")
