@@ -278,7 +278,7 @@ class HttpAgentLink(AgentMonitor):
         return self._poll(view, binding.call("GetTask", params, task_headers), task_headers, tenant)
 
     async def get(
-        self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = ""
+        self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = "", history: bool = True
     ) -> Json | None:
         """Returns the agent's Task, or None if the agent does not know the id.
 
@@ -287,7 +287,8 @@ class HttpAgentLink(AgentMonitor):
             AgentTimeout: no answer within the call timeout.
             AgentError: any other failure.
         """
-        return await self._call("GetTask", _task_params(agent_task, tenant), headers, {TASK_NOT_FOUND})
+        params = _task_params(agent_task, tenant) | ({} if history else {"historyLength": 0})
+        return await self._call("GetTask", params, headers, {TASK_NOT_FOUND})
 
     async def cancel(
         self,

@@ -144,7 +144,7 @@ class AgentLink(Protocol):
     ) -> AgentRun: ...
 
     async def get(
-        self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = ""
+        self, agent_task: str, headers: Mapping[str, str] | None = None, *, tenant: str = "", history: bool = True
     ) -> Json | None: ...
 
     async def cancel(

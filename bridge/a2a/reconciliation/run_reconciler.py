@@ -219,6 +219,11 @@ class RunReconciler:
             outcomes += self._status(event)
         return outcomes
 
+    def has_answer_to(self, event: Json) -> bool:
+        """Returns whether an event has the text of a question whose recorded answer the run will be given."""
+        status = event.get("statusUpdate", {}).get("status") or {}
+        return "message" in status and self._statuses.answered_question(status, final_of(event)) is not None
+
     def stored_artifacts(self, task: Json) -> list[Outcome]:
         """Shows the artifacts that the agent's Task has at the end of a turn and that its stream did not carry."""
         _require_loaded(self.shown)

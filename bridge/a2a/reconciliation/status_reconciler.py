@@ -110,18 +110,22 @@ class StatusReconciler:
         self._cursor += 1
         return outcomes
 
-    def take_recorded_answer(self, status: Json, final: bool | None = None) -> Json | None:
-        """Returns the unused answer to the oldest identical question, if any, and marks it as used."""
-        if self._fresh:
-            return None
-        for number, question in enumerate(self._shown.questions):
+    def answered_question(self, status: Json, final: bool | None) -> int | None:
+        """Returns the number of the oldest identical question whose answer is unused, if any."""
+        for number, question in () if self._fresh else enumerate(self._shown.questions):
             is_unused = number not in self._used_questions and question.answer
             if is_unused and question.may_match(final) and same_status(question.status, status):
-                if self._repeats(status):  # which may move the cursor itself
-                    self._cursor += 1
-                self._wait_at(number)
-                return question.answer
+                return number
         return None
+
+    def take_recorded_answer(self, status: Json, final: bool | None = None) -> Json | None:
+        """Returns the unused answer to the oldest identical question, if any, and marks it as used."""
+        if (number := self.answered_question(status, final)) is None:
+            return None
+        if self._repeats(status):  # which may move the cursor itself
+            self._cursor += 1
+        self._wait_at(number)
+        return self._shown.questions[number].answer
 
     def repeats_question(self, status: Json) -> bool:
         """Whether the run is repeating its pending question, which is also the one that clients currently see."""

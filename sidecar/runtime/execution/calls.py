@@ -384,7 +384,7 @@ class TaskAgentClient(StoredHeaders):
         """Subscribes to an existing run."""
         return await self._agent.link.subscribe(agent_task, self._task_headers(), tenant=self._tenant)
 
-    async def get(self, agent_task: str) -> Json | None:
+    async def get(self, agent_task: str, *, history: bool = True) -> Json | None:
         """Returns the agent's Task, or None if it has none with that id. Raises the link's errors.
 
         After ``AgentBusy`` the next call first waits for as long as the agent asked, unless the agent goes away.
@@ -393,7 +393,7 @@ class TaskAgentClient(StoredHeaders):
         while link.ready and (remaining_s := self._busy_until - now()) > 0:  # noqa: ASYNC110 - readiness has no event
             await asyncio.sleep(min(remaining_s, BUSY_POLL_S))
         try:
-            task = await link.get(agent_task, self._task_headers(), tenant=self._tenant)
+            task = await link.get(agent_task, self._task_headers(), tenant=self._tenant, history=history)
         except AgentBusy as busy:
             self._busy_until = now() + busy.retry_after_s
             raise
@@ -404,7 +404,7 @@ class TaskAgentClient(StoredHeaders):
             if task is not None and state_of({"task": task}) == COMPLETED:
                 self._agent.stores_results = True
             return task
-        return await self.get(agent_task)
+        return await self.get(agent_task, history=history)
 
     async def cancel(self, agent_task: str) -> Json | None:
         """Cancels a run. Returns None if it is unknown or not cancelable. Raises the link's errors."""

@@ -215,7 +215,8 @@ class TurnStream:
         if not agent_task or (has_result and "task" in last):
             return None
         try:
-            stored = await self._client.get(agent_task)
+            # The history grows with each turn, and is not used while answers are replayed.
+            stored = await self._client.get(agent_task, history=not self._relay.run.has_answer_to(last))
         except AgentError as error:
             return self._unread(last, read_error(error), error.message)
         if stored is None or stored.get("id", agent_task) != agent_task or not ids.may_name(stored):

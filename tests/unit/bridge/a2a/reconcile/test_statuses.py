@@ -73,7 +73,10 @@ def test_an_answer_is_replayed_to_the_identical_question_and_once() -> None:
     story.answer("because")
     story.tell(status("WORKING", "thanks"))
     run = story.again()
+    events = status("INPUT_REQUIRED", "why"), status("INPUT_REQUIRED", "how"), status("COMPLETED", "why")
+    assert [*map(run.has_answer_to, events)] == [True, False, False]
     (replay,) = run.receive(status("INPUT_REQUIRED", "why", "other"))
+    assert not run.has_answer_to(events[0])
     assert isinstance(replay, Replay)
     assert replay.message["message"]["parts"] == [{"text": "because"}]
     assert story.tell(status("WORKING", "thanks")) == []
