@@ -253,6 +253,8 @@ class JournalRecorder:
             if run is None:
                 return {}
             values = ValueJournal(self.steps.journal(run), self._store, self.steps.secrets)
+            if "encrypts" in request and not await values.may_encrypt():
+                return {}
             if (report := Report.parse(request)) is not None:
                 values.record(report)
             taken = {} if scope is None else await values.take(str(scope), await self.recorded_ids(token))

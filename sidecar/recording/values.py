@@ -107,6 +107,19 @@ class ValueJournal:
             self._append(body)
         return not entries
 
+    async def may_encrypt(self) -> bool:
+        """Returns whether a run may have a new ciphertext whose nonce is not new. Otherwise the run is stopped."""
+        if self._run.journal is None:
+            self._run.note_miss("it encrypted other data than before, and the agent has a replayed secret")
+            return False
+        await self.load()
+        if self.check_unrecorded("encrypted new data"):
+            if not (restored := self._secrets.restored_for(self._run.user)):
+                return True
+            self.note_shared(restored, "a ciphertext")
+        await self._halt()
+        return False
+
     def _warn(self, label: str, reason: str) -> None:
         task = self._run.task
         log.warning(

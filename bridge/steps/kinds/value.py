@@ -12,7 +12,7 @@ The hook gives each draw a key, and reports it with the run's next call or befor
 - ``misused``: the keys of replayed secrets that have occurred in another call or output than before.
 - ``cleared``: the keys of replayed secrets whose outputs this run has repeated.
 - ``refused``: the label of a call or an output that was not sent. With ``shared``, it held another task's secrets,
-  whose ``marks`` are encrypted. With ``unchecked``, it names an unrecorded use, and the run has not begun.
+  whose ``marks`` are encrypted. With ``unchecked``, it names an unrecorded use or a withheld ciphertext.
 
 An entry with none of them says that a process of this run has taken that process's values. A process is named
 ``SCOPE.START``: equal commands have one scope, and take the earlier processes' values in starting order.
@@ -20,6 +20,8 @@ An entry with none of them says that a process of this run has taken that proces
 Reports travel in a call's ``DHP-Fresh`` header: ``drawn``, the ``secrets`` to redact, and ``exact`` if clock
 readings count in effects. The rest go to ``POST /.dhp/values`` before the agent writes a response or starts a
 program. Each id in a call is also stored under a key with line numbers, which older hooks use.
+A ciphertext's digest is a value with the key ``cipher:DIGEST``. Before a re-run gets another ciphertext
+without a new nonce, its hook posts ``encrypts``. An empty answer withholds it.
 """
 
 from __future__ import annotations

@@ -23,6 +23,7 @@ const TRIES_MAX = 3;
 /** How many of a run's calls are searched for the previous turn's draws, and how many of those are reported. */
 const [LEFT_CALLS, LEFT_MAX] = [8, 48];
 const IDS_KEPT = 16;
+const NONCE_BYTES_MIN = 8;
 /** How many of the libraries' newest ids a call is searched for. */
 const UNSENT_IDS_MAX = 256;
 const UNSTABLE = /[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d[\d:.]*|\d{10}[\d.]*|\/tmp\/\S+/gi;
@@ -42,6 +43,8 @@ function scopeOf(run) {
 
 /** The draws of one run in this process. */
 class Draws {
+  /** Any run of this process has been given one. */
+  static #hasReplayedSecret = false;
   /** Those that the sidecar has not confirmed. Every call repeats them, because calls may overtake each other. */
   clocks = new Map();
   values = new Map();
@@ -68,9 +71,14 @@ class Draws {
   #mayHaveLeft = false;
   #tries = 0;
   #calls = 0;
+  /** How the draws begin that no earlier run has had, in hex. */
+  #newBytes = new Map();
+  #ciphertexts = 0;
+  #mayEncrypt;
 
   constructor(run) {
     this.#run = run;
+    this.#mayEncrypt = !run.rerun;
   }
 
   /** This process's name among those of the task: that of the earlier one whose place it takes. */
@@ -143,6 +151,7 @@ class Draws {
     if (this.#mayHaveLeft || !this.#follows) return undefined;
     const value = this.#earlier.get(found);
     this.#earlier.delete(found);
+    Draws.#hasReplayedSecret ||= isSecret;
     return value === null ? undefined : [found, value];
   }
 
@@ -199,6 +208,31 @@ class Draws {
     this.#run.remember(this.sources, draw[1], [...(this.sources.get(draw[1]) ?? []).slice(-7), draw]);
     if (typeof value === 'string' && draw[1] === value) this.#run.remember(this.#unsentIds, value, key);
     return draw[1];
+  }
+
+  /** Notes a draw that was not replayed. */
+  noteNewBytes(bytes) {
+    if (this.#mayEncrypt || bytes.length < NONCE_BYTES_MIN) return;
+    this.#run.remember(this.#newBytes, bytes.toString('hex', 0, NONCE_BYTES_MIN), true);
+  }
+
+  /**
+   * Whether the agent may have a ciphertext: an earlier run has made the same, or its key or nonce is new. Any other
+   * may be derived from a replayed secret, so the sidecar decides.
+   */
+  admitsCiphertext(parameters, digest) {
+    const isNoted = this.#ciphertexts++ < REPEATS_MAX;
+    if (this.#mayEncrypt && !isNoted) return true;
+    this.#fetchNow();
+    const key = `cipher:${digest()}`;
+    if (this.#keys.has(key)) return true;
+    const isNew = parameters.some((_, at) => this.#newBytes.has(parameters.toString('hex', at, at + NONCE_BYTES_MIN)));
+    if (Draws.#hasReplayedSecret && !(this.#mayEncrypt || isNew)) {
+      if (!('follows' in this.#ask({ encrypts: true }))) return false;
+      this.#mayEncrypt = true;
+    }
+    if (isNoted) this.note(key, 1);
+    return true;
   }
 
   /** Returns the members of DHP-Fresh for a call that is being made now. */

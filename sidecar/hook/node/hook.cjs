@@ -39,6 +39,7 @@ function install() {
     'libraries/child_process',
     'libraries/mcp',
     'libraries/crypto',
+    'libraries/ciphers',
     'libraries/uuid',
     'libraries/math',
     'libraries/date',

@@ -61,3 +61,25 @@ async def test_a_nonce_is_not_replayed_if_its_ciphertext_may_be_unrecorded(talk,
     else:
         first, second = (tmp_path / "sealed").read_text().split()[::2]
         assert first != second
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("agent", ["python", "node"])
+async def test_a_declared_file_gets_a_new_nonce_after_the_review(talk, tmp_path, agent):
+    await talk.begin("--record-repeatable", str(tmp_path / "sealed"), agent=agent)
+    await talk.kill_agent(seen := talk.stage.send(talk.sidecar, f"one seal:{talk.url}/index hold", contextId="c"))
+    assert (await talk.review(seen))["reason"] == "secret_reused"
+    await talk.resolve(seen, "--not-done", "secret_reused")
+    await talk.result(seen)
+    first, second = (tmp_path / "sealed").read_text().split()[::2]
+    assert first != second
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("agent", ["python", "node"])
+async def test_a_restored_turn_encrypts_no_other_text(talk, tmp_path, agent):
+    await talk.begin("--record-repeatable", str(tmp_path / "sealed"), agent=agent)
+    await talk.say(f"one seal:{talk.url}/index")
+    await talk.kill()
+    assert "encrypted other data" in str(notices(await talk.say("two")))
+    assert len((tmp_path / "sealed").read_text().splitlines()) == 1

@@ -43,7 +43,10 @@ function begin(above, kind, size = 0) {
       return result;
     };
   });
-  return (value) => (settle && guarded('a drawn value', () => settle(value))) ?? value;
+  return (value) => {
+    if (size) withDraws((draws) => draws.noteNewBytes(bytesOf(value))); // a replay then overwrites them
+    return (settle && guarded('a drawn value', () => settle(value))) ?? value;
+  };
 }
 
 /** Calls a function that returns its result, or passes it to a callback. */

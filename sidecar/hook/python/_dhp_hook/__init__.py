@@ -96,8 +96,11 @@ NATIVE = dict.fromkeys(
 NATIVE["zmq.sugar.socket"] = "native.patch_zmq"
 VALUES = {
     "bson.objectid": "bson.patch",
+    "cryptography.hazmat.primitives.ciphers.aead": "ciphers.patch_aead",
+    "cryptography.hazmat.primitives.ciphers.base": "ciphers.patch_contexts",
     "cuid2.generator": "cuid2.patch",
     "datetime": "datetime.patch",
+    "nacl.bindings": "ciphers.patch_nacl",
     "os": "os.patch_urandom",
     "random": "random.patch",
     "time": "time.patch",
@@ -107,6 +110,10 @@ VALUES = {
     "uuid_extensions": "uuid_extensions.patch",
     "uuid_utils": "uuid_utils.patch",
     "uuid_utils.compat": "uuid_utils.patch",
+} | {
+    f"{package}.Cipher.{algorithm}": "ciphers.patch_pycryptodome"
+    for package in ("Crypto", "Cryptodome")
+    for algorithm in ("AES", "ChaCha20", "ChaCha20_Poly1305", "Salsa20")
 }
 WORK = {
     "anyio.streams.memory": "anyio.patch",

@@ -8,7 +8,7 @@ only where it occurs.
 from _thread import RLock
 
 from .. import lazy, runs
-from ..patching import log_once
+from ..patching import Refused, log_once
 from . import askers
 
 TYPE_CHECKING = False
@@ -31,6 +31,7 @@ UNSENT_IDS_MAX = 256
 """How many of the libraries' newest ids a call is searched for."""
 LEFT_CALLS, LEFT_MAX = 8, 48
 """How many of a run's calls are searched for the previous turn's draws, and how many of those are reported."""
+NONCE_BYTES_MIN = 8
 
 _urandom, _time_ns = runs.ORIGINALS
 
@@ -46,6 +47,9 @@ class Draws:
         secrets: see ``occurrences.Secret``.
         sources: the libraries' draws behind a reading, a rendering or an id; see ``clocks.handle``.
     """
+
+    has_replayed_secret = False
+    """Any run of this process has been given one."""
 
     def __init__(self, run: runs.Run) -> None:
         self._run, self._lock = run, RLock()
@@ -63,6 +67,8 @@ class Draws:
         self._repeats: dict[object, int] = {}
         self._streams: dict[object, list[Any]] = {}
         self._follows, self._may_have_left, self._tries, self._calls = True, False, 0, 0
+        self._new_bytes: dict[bytes, None] = {}  # how the draws begin that no earlier run has had
+        self._ciphertexts, self._may_encrypt = 0, not run.rerun
 
     # --- keys -------------------------------------------------------------------------------------------------
 
@@ -189,6 +195,40 @@ class Draws:
         key = self.line_key(frame, kind)
         return self.earlier(key) or (key, new)
 
+    # --- ciphers ----------------------------------------------------------------------------------------------
+
+    @property
+    def watches_ciphers(self) -> bool:
+        """Whether a ciphertext must be checked, or noted for the next run."""
+        return not self._may_encrypt or self._ciphertexts < REPEATS_MAX
+
+    def note_new_bytes(self, drawn: object) -> None:
+        """Notes a draw that was not replayed."""
+        if not self._may_encrypt and type(drawn) is bytes and len(drawn) >= NONCE_BYTES_MIN:
+            self._run.remember(self._new_bytes, drawn[:NONCE_BYTES_MIN], None)
+
+    def check_ciphertext(self, parameters: bytes, digest: str) -> None:
+        """Lets the agent have a ciphertext if an earlier run has made the same, or its key or nonce is new.
+
+        Any other may be derived from a replayed secret, so the sidecar decides.
+
+        Raises:
+            Refused: the task waits for a review.
+        """
+        self.fetch()
+        if (key := f"cipher:{digest}") in self._keys:
+            return
+        starts = (parameters[at : at + NONCE_BYTES_MIN] for at in range(len(parameters)))
+        if Draws.has_replayed_secret and not (
+            self._may_encrypt or any(each in self._new_bytes for each in starts)
+        ):
+            if "follows" not in self._ask({"encrypts": True}):
+                raise Refused("dhp-sidecar has withheld a ciphertext, because its nonce may have been used before")
+            self._may_encrypt = True
+        self._ciphertexts += 1
+        if self._ciphertexts <= REPEATS_MAX:
+            self.note(key, 1)
+
     # --- reporting --------------------------------------------------------------------------------------------
 
     def report_of_call(self, text: str, headers: str, body: bytes, varying: "list[str]") -> "dict[str, Any]":
@@ -286,6 +326,8 @@ def drawn_secret(run: runs.Run, frame: "Any", kind: str, draw: "Callable[[Any], 
     may_be_anothers = not is_id and run.rerun and len(runs.known()) > 1 and runs.is_in_doubt()
     found = None if may_be_anothers else draws.earlier(key, is_secret=not is_id)
     result, entropy = draw(found and found[1])
+    Draws.has_replayed_secret |= bool(found) and not is_id
+    draws.note_new_bytes(None if found else result)
     if len(str(entropy)) > HEADER_BYTES_MAX:  # data, and no token
         return [result]
     if not is_id:

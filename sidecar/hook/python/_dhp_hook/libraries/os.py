@@ -36,6 +36,8 @@ def patch_urandom(module: "Any") -> None:
             with Harmless("a random value cannot be replayed"):
                 for result in lazy.draws.drawn_secret(run, sys._getframe().f_back, f"urandom{len(new)}", draw):
                     return result
+                if run.rerun and (draws := run.draws()) is not None:
+                    draws.note_new_bytes(new)
         return new
 
     if original is runs.ORIGINALS[0]:
