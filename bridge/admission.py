@@ -154,6 +154,8 @@ _LOG_NAME: Final = re.compile(
 _CACHE: Final = re.compile(rf"{CACHES}|.*/(?:__pycache__|\.\w+_cache|node-compile-cache)(?:/.*)?")
 _TSX: Final = re.compile(r".*/tsx-(?:cache-)?\d+(?:/\d+(?:\.pipe|-[^/]+))?")
 """The directories of tsx, with the pipe on which it tells its parent of each import, and the compiled modules."""
+_WATCH_PROBE: Final = re.compile(r".*/claude-\d+/fswatch-probe-[\da-f]+/probe")
+"""Claude Code writes and removes this file. The system check may see it, and cannot tell whose it is."""
 _TELEMETRY_PORTS: Final = (":4317", ":4318", ":6831", ":8125", ":8126")
 """The default ports of OTLP, Jaeger, StatsD and Datadog."""
 
@@ -245,7 +247,7 @@ def _is_setting(use: Use, policy: Policy) -> bool:
 
 
 def _is_housekeeping(use: Use, policy: Policy) -> bool:
-    if Fact.UNORDERED in use.facts:
+    if Fact.UNORDERED in use.facts or _WATCH_PROBE.fullmatch(use.target):
         return True
     is_coding_agents = use.verb == Verb.STARTED and any(is_published(f"/{each}/") for each in use.callers)
     return Fact.NO_RUN in use.facts and (is_coding_agents or _is_named_after_caller(use, policy))

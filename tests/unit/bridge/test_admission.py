@@ -29,6 +29,8 @@ OWN, LIBRARY, SEEN = POLICY.directory, [Fact.LIBRARY], [Fact.SEEN, Fact.NO_RUN]
         (Use(Verb.STARTED, "claude", [Fact.PUBLISHED]), "coding-agent"),
         (Use(Verb.STARTED, "rg", [Fact.UNORDERED]), "housekeeping"),
         (Use(Verb.STARTED, "rg", [Fact.NO_RUN], ["@google/gemini-cli-core"]), "housekeeping"),
+        (Use(Verb.WROTE, "/t/claude-0/fswatch-probe-faa31ef1a0de/probe", [Fact.SEEN]), "housekeeping"),
+        (Use(Verb.WROTE, "/t/claude-3/store.bin", [Fact.SEEN]), "UNRECORDED"),
         (Use(Verb.STARTED, "git", [Fact.STEP]), "STEP"),
         (Use(Verb.STARTED, "uname", [Fact.STEP], ["subprocess.run", "platform.get"]), "system-probe"),
         (Use(Verb.USED, "cache:6379"), "declared"),
