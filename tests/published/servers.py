@@ -12,11 +12,11 @@ PASSWORD = "YWRhOnNlY3JldA=="  # ada:secret
 
 
 class Server(ThreadingHTTPServer):
-    def __init__(self, handler, tls=None, port=0):
-        super().__init__(("127.0.0.1", port), handler)
+    def __init__(self, handler, tls=None, port=0, host="127.0.0.1"):
+        super().__init__((host, port), handler)
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
-        self.url, self.seen = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}", []
+        self.url, self.seen = f"{'https' if tls else 'http'}://{host}:{self.server_port}", []
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def handle_error(self, *_):

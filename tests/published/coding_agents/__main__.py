@@ -17,9 +17,11 @@ from random import Random
 
 from tests.published import isolation
 from tests.published.coding_agents.catalog import AGENTS
+from tests.published.coding_agents.defaults import DEFAULTS
 from tests.published.coding_agents.kills import VICTIMS, Point, Rig
 from tests.published.coding_agents.task import STEPS
 
+KNOWN = AGENTS | DEFAULTS
 ROW = (
     "{point:18} {task:8.8} {state:22} {runs:>4} {paid:>4} {commits:>7} {issues:>6} {pushes:>6} {seconds:>7}"
     "  {faults}\n"
@@ -28,7 +30,7 @@ ROW = (
 
 def parse():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("agent", choices=AGENTS)
+    parser.add_argument("agent", choices=KNOWN)
     parser.add_argument("--kills", type=int, default=0, help="at this many random points (default: a clean run)")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument(
@@ -44,7 +46,7 @@ def parse():
     parser.add_argument("--review", action="store_true", help="give the sidecar --unrecorded review")
     parser.add_argument("--strace", action="store_true", help="check the journals of a clean run with strace")
     given = parser.parse_args()
-    if given.kill == "cli" and not AGENTS[given.agent].cli:
+    if given.kill == "cli" and not KNOWN[given.agent].cli:
         parser.error(f"{given.agent} has no CLI child")
     if given.keep and given.keep.exists() and any(given.keep.iterdir()):
         parser.error(f"{given.keep} is not empty")
@@ -53,7 +55,7 @@ def parse():
 
 def main():
     given = parse()
-    agent, random, rows = AGENTS[given.agent], Random(given.seed), []
+    agent, random, rows = KNOWN[given.agent], Random(given.seed), []
     command = agent.install()
     isolation.enter()
     points = [*given.at, *(Point.draw(random) for _ in range(given.kills))]

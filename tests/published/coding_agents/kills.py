@@ -15,7 +15,9 @@ from bridge.lifecycle.states import FINAL
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.postgres import PostgresServer
 from tests.published.coding_agents.catalog import filled
+from tests.published.coding_agents.defaults import DEFAULTS
 from tests.published.coding_agents.models import Model
+from tests.published.coding_agents.providers import Providers
 from tests.published.coding_agents.task import NAME, PAUSE, STEPS, Job, empty
 from tests.published.harness import Served
 from tests.published.servers import Server, Shop
@@ -77,7 +79,10 @@ class Rig:
         self._jobs, self._target, self._point = {}, None, None
         self._reached, self._killed = threading.Event(), threading.Event()
         with ExitStack() as stack:
-            self._model, self._tracker = stack.enter_context(Server(Model)), stack.enter_context(Server(Tracker))
+            self._model = stack.enter_context(
+                Providers(directory) if agent in DEFAULTS.values() else Server(Model)
+            )
+            self._tracker = stack.enter_context(Server(Tracker))
             self._model.reply, self._tracker.file = self._reply, self._file
             self._store = f"sqlite:///{directory}/journal.db"
             if victim == "host":
@@ -102,6 +107,7 @@ class Rig:
         if self._conversations == 1:
             empty(self._directory / "work" / "repository")
         env = {**self._agent.prepare(self._directory, self._model.url), "WORKSPACE": self._workspace}
+        env |= getattr(self._model, "env", {})
         options = ["--workspace", self._workspace, "--secret-key-file", self._directory / "key", *self._options]
         return Served(
             self._command, self._directory, sidecar=True, env=env, options=options, store=self._store,

@@ -3,6 +3,7 @@
 import json
 from typing import NamedTuple
 
+from sidecar.util.encoding import decoded
 from tests.published.servers import Shop
 
 
@@ -22,12 +23,18 @@ class Model(Shop):
     """
 
     def do_POST(self):
-        request = json.loads(self.body())
+        request = json.loads(decoded(self.body(), self.headers.get("Content-Encoding", ""), 1 << 30))
         self.server.seen.append([self.path, request, dict(self.headers)])
         api = next(each for name, each in APIS.items() if name in self.path)
-        written = api(self.server.reply(request, [*results_in(request)]))
+        written = api(self.reply(request))
         if api is _chat and request.get("stream"):
             written = _chunks(written)
+        self.send(written)
+
+    def reply(self, request):
+        return self.server.reply(request, [*results_in(request)])
+
+    def send(self, written):
         body = (json.dumps(written) if isinstance(written, dict) else "".join(written)).encode()
         self.send_response(200)
         self.send_header("Content-Type", "application/json" if isinstance(written, dict) else "text/event-stream")
@@ -120,6 +127,10 @@ APIS = {
     "/messages": _anthropic,
     "/chat/completions": _chat,
     "/responses": _responses,
+    "/v1internal:generateContent": lambda answer: {"response": _gemini(answer), "traceId": answer.id},
+    "/v1internal:streamGenerateContent": lambda answer: [
+        f"data: {json.dumps({'response': _gemini(answer), 'traceId': answer.id})}\r\n\r\n"
+    ],
     ":generateContent": _gemini,
     ":streamGenerateContent": lambda answer: [f"data: {json.dumps(_gemini(answer))}\r\n\r\n"],
 }

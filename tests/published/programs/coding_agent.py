@@ -73,6 +73,14 @@ async def deepagents(prompt, directory):
     return (await agent.ainvoke({"messages": [("user", prompt)]}))["messages"][-1].content
 
 
+async def gemini(prompt, directory):
+    os.environ["PATH"] = f"{Path(sys.argv[4]).parent}:{os.environ['PATH']}"  # it needs a newer Node.js
+    resume = ["--resume", session()] if session() else []
+    output = json.loads(await output_of_cli(["--yolo", "-o", "json", *resume, "-p", prompt], "", directory))
+    session(output["session_id"])
+    return output["response"]
+
+
 async def mini(prompt, directory):
     from minisweagent.agents.default import DefaultAgent
     from minisweagent.config import get_config_from_spec
