@@ -56,7 +56,8 @@ class Fact(StrEnum):
     REPEATABLE = auto()  # a command makes the use, and that command or the address is declared repeatable
     NO_WORKSPACE = auto()  # a command writes the file, and no workspace saves it
     REWRITTEN = auto()  # commands have written the file more than once, and no workspace saves it
-    LEFT_RUNNING = auto()  # the command is an effect, and has left a background process
+    LEFT_RUNNING = auto()  # the command is an effect, and has left or used a background process
+    UNOBSERVED = auto()  # nothing shows which files the command writes, and no workspace saves them
     OLD_ENTRY = auto()  # a release before the gate has journalled the use, without facts
 
 
@@ -143,6 +144,7 @@ FORGETS: Final = "its turns cannot be replayed, so a restarted agent forgets the
 _SENT_AGAIN: Final = "its task was not known, so a re-run sends it again, and its turn cannot be replayed"
 _RUNS_AGAIN: Final = "a re-run runs the commands that wrote it again, unless --workspace holds it"
 _NEEDS_REVIEW: Final = "its background process ends with the agent, so a re-run may need a review"
+_UNOBSERVED: Final = "they are not observed, so without --workspace a re-run may need a review of each"
 
 _IMPORTS: Final = ("importlib._bootstrap_external.", "_frozen_importlib_external.")
 _PROBES: Final = ("platform.", "ctypes.util.", "uuid.")
@@ -282,6 +284,7 @@ RULES: Final = (
     Exempt("left-open", _PROVED, _has(Fact.LEFT_OPEN), FORGETS, keeps_state=True),
     Exempt("lost-run", _PROVED, _has(Fact.NO_EFFECT), _SENT_AGAIN),
     Exempt("background-process", _PROVED, _has(Fact.LEFT_RUNNING), _NEEDS_REVIEW),
+    Exempt("unobserved-command", _PROVED, _has(Fact.UNOBSERVED), _UNOBSERVED),
     Exempt("protocol", _ASSUMED, _has(Fact.PROTOCOL)),
     Exempt("declared-command", Basis.DECLARED, _has(Fact.REPEATABLE)),
     DECLARED,

@@ -18,6 +18,8 @@ UNRECORDED: Final = "unrecorded"
 
 NOT_SEEN: Final = "not recorded"
 """The ``reason`` in the ``failed`` entry of a command that has run past the sidecar."""
+SEEN_LATE: Final = "recorded later"
+"""The ``reason`` in a second such entry, which withdraws the first: the command had not started yet."""
 
 Use = tuple[str, str]
 """A verb, and the address, path or program that it was done to."""
@@ -60,6 +62,7 @@ class Coverage:
     exemptions: dict[tuple[str, ...], None] = field(default_factory=dict)
     unreplayable: dict[str, str] = field(default_factory=dict)
     obstacles: set[str] = field(default_factory=set)
+    _unseen: dict[int, str] = field(default_factory=dict)  # the labels of the commands that are ``NOT_SEEN``
     _open: dict[int, tuple[str, bool]] = field(default_factory=dict)  # by call: its label, and if it is an effect
 
     def on_bound(self, body: Mapping[str, Any]) -> None:
@@ -94,9 +97,14 @@ class Coverage:
         elif phase in (CallPhase.ANSWER, CallPhase.FAILED) and call in self._open:
             label, is_effect = self._open.pop(call)
             cause = "the sidecar has not seen it" if body.get("reason") == NOT_SEEN else body.get("omitted")
+            if body.get("reason") == NOT_SEEN:
+                self._unseen[call] = label
             if cause:
                 cost = "needs a review" if is_effect else "sends it again"
                 self.unreplayable[label] = f"its answer is not stored, because {cause}, so a re-run {cost}"
+        elif body.get("reason") == SEEN_LATE:
+            if (label := self._unseen.pop(call, "")) not in self._unseen.values():
+                self.unreplayable.pop(label, None)
         elif phase == CallPhase.UNPROTECTED:
             self.unreplayable["the workspace"] = f"it is no longer saved: {body['reason']}"
 

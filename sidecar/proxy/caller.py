@@ -24,6 +24,7 @@ from sidecar.proxy.messages import (
 from sidecar.proxy.port import ProxyPort
 from sidecar.proxy.routes import Origin, Refusal
 from sidecar.records import Json
+from sidecar.runtime.agent_state.runs import caller_held
 from sidecar.util.background import spawn
 
 ADDRESS_CHARACTERS_MAX = 300
@@ -45,6 +46,7 @@ class Caller:
         if (commands := self._proxy.commands) is None:
             return request
         command, token = await self._own_command(), dict(request.headers).get("dhp-run", "")
+        caller_held.set(None if command is None or command.may_serve_others else command.held)
         if listener is ServerOwner.OTHER_COMMAND:
             await commands.note_request(server.port, command.token if command else token.removesuffix("?"))
         if command is not None and command.token and token.removesuffix("?") in ("", command.token):

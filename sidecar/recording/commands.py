@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from bridge.calls.identity.keys import COMMANDS, Effect
 from bridge.calls.stored.commands import result_in
 from bridge.calls.stored.ledger import COMMANDS_FORMAT, CallPhase, content_of
-from bridge.lifecycle.coverage import NOT_SEEN
+from bridge.lifecycle.coverage import NOT_SEEN, SEEN_LATE
 from bridge.step_kinds import StepKind, kind_of_entry
 from bridge.steps.history import History
 from bridge.steps.kinds.command import PROCESSES
@@ -28,6 +28,7 @@ from sidecar.util.encoding import decoded
 ANSWERS_KEPT = 16
 """Sub-agents work side by side, so a command may be ordered by an answer that is not the newest."""
 TRACKED_MAX = 2_000
+_UNSEEN = "the model has ordered a command that the sidecar has not seen"
 
 
 class RunningCommand(Protocol):
@@ -48,6 +49,8 @@ class _Answer:
     so_far: Callable[[], tuple[str, bytes]] | None = None
     orders: Orders | None = None
     is_checked: bool = False
+    seen: set[str] = field(default_factory=set)  # its orders that have reached the sidecar
+    overdue: dict[str, int] = field(default_factory=dict)  # by order, the call that journals it as not seen
 
 
 class RunCommands:
@@ -110,6 +113,19 @@ class RunCommands:
             answer.orders = orders_in(headers.get("content-type", ""), plain)
         return answer.orders
 
+    async def note_seen(self, journal: CallJournal, order: str) -> None:
+        """Notes that an ordered command has arrived. The next model call may overtake one in the background.
+
+        Raises:
+            CallRefused, StoreError: the journal cannot be used.
+        """
+        for answer in reversed([*self._answers]):
+            if order in (await self._orders(journal, answer)).calls:
+                answer.seen.add(order)
+                if call := answer.overdue.pop(order, 0):
+                    journal.append({"phase": CallPhase.FAILED, "call": call, "reason": SEEN_LATE})
+                return
+
     def note_begun(self, order: str, *, is_replayed: bool) -> None:
         """Notes that an ordered command is run or replayed."""
         self._begun[order] = is_replayed and self._begun.get(order, True)
@@ -126,9 +142,12 @@ class RunCommands:
         for answer in [each for each in self._answers if not (each.is_checked or each.so_far)]:
             unseen = [each for each in (await self._orders(journal, answer)).calls if each not in self._begun]
             answer.is_checked = not unseen
-            if any(prompt is None or is_quoted_in(each, prompt) for each in unseen):
-                answer.is_checked = True
-                await note_unrecorded(journal, "the model has ordered a command that the sidecar has not seen")
+            for order in unseen:
+                if order not in {*answer.seen, *answer.overdue} and (
+                    prompt is None or is_quoted_in(order, prompt)
+                ):
+                    answer.overdue[order] = call = _append_unrecorded(journal, _UNSEEN)
+                    await journal.committed(call + 1)
 
     # --- what commands have left ------------------------------------------------------------------------------
 
@@ -183,7 +202,7 @@ class RunCommands:
             found = self.may_be_bypassed or (journal.ledger is not None and journal.ledger.has_written)
             for each in [taken, *(each for each in history.unused.values() if each.kind is StepKind.COMMAND)]:
                 ended = result_in(await journal.read(each.answer_at)) if each.answer_at and not found else None
-                if ended is None or ended[0].has_more or ended[0].is_running:
+                if ended is None or (ended[0].has_more and not ended[0].host) or ended[0].is_running:
                     found = True
                     break
                 found = not await self._side.ask(leftovers.are_unchanged, ended[0].left)
@@ -214,6 +233,11 @@ async def note_unrecorded(journal: CallJournal, use: str) -> None:
     Raises:
         CallRefused: the run may no longer write.
     """
+    await journal.committed(_append_unrecorded(journal, use) + 1)
+
+
+def _append_unrecorded(journal: CallJournal, use: str) -> int:
+    """Appends such an effect's intent and its failure, and returns the position of the first."""
     run = journal.run
     journal.require_format(COMMANDS_FORMAT)
     position = journal.next_position
@@ -221,5 +245,5 @@ async def note_unrecorded(journal: CallJournal, use: str) -> None:
         COMMANDS, "RUN (not recorded)", Effect.ONCE, key := f"unrecorded:{position}", key, kind=StepKind.COMMAND
     )
     journal.append(History(run.number).intent(run.task, position, step, "", None) | {"outline": {}, "use": use})
-    failure = {"phase": CallPhase.FAILED, "call": position, "reason": NOT_SEEN, "unknown": True}
-    await journal.committed(journal.append(failure))
+    journal.append({"phase": CallPhase.FAILED, "call": position, "reason": NOT_SEEN, "unknown": True})
+    return position

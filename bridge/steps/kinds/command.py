@@ -149,7 +149,9 @@ class Reuse(Enum):
 
 def reuse(result: Result, now: Situation) -> tuple[Reuse, str]:
     """Returns what to do with a recording, and why it cannot simply be replayed."""
-    lacks_files = bool(now.missing) or (result.has_more and not result.saved)
+    # An unobserved command's files are still on its machine, unless the re-run writes over them.
+    are_in_place = bool(result.host) and not now.writes_again
+    lacks_files = bool(now.missing) or (result.has_more and not (result.saved or are_in_place))
     lacks = f"it has left {now.missing[0] if now.missing else 'files'}, which no snapshot has"
     if not now.sends:
         must_run = lacks_files and not (result.saved or result.is_outside or result.is_running)

@@ -86,6 +86,13 @@ class Commands:
         runners = [each.processes for each in sessions.values()]
         return sessions.get(await self.side.ask_or(0, runner_with_socket, runners, port, status))
 
+    async def with_path(self, path: str) -> CommandSession | None:
+        """Returns the command that serves a Unix socket."""
+        for each in [*self._sessions]:
+            if await self.side.ask(each.processes.serves_path, path):
+                return each
+        return None
+
     async def note_request(self, port: int, token: str) -> None:
         """Notes a run's request to a command's server."""
         if (server := await self.with_socket(port, psutil.CONN_LISTEN)) is not None:
@@ -177,6 +184,8 @@ class Commands:
             await _note_unrecorded(recorder, known.token, start)
             return shells.plain(env)
         order = orders[orderer] if orderer is not None else next(iter(orders.values()), "")
+        if orderer is not None:
+            await steps.commands(orderer).note_seen(steps.journal(orderer), order)
         named = wrapper_paths(script_of(start.arguments), order) if order else []
         directory = self._config.workspace.relative(start.directory, self.side.directory)
         absent = await ask(files.absent, named) if named else []
@@ -190,8 +199,7 @@ class Commands:
     async def _records(self, recorder: Recorder, run: Run) -> bool:
         """Whether a run's commands are steps. They always are if it has a recording of one."""
         driver = await recorder.steps.of(recorder.steps.journal(run))
-        can_replay = self.observes or self._config.saves_files
-        return COMMANDS in driver.history.targets or (driver.facts.policy.sends and can_replay)
+        return COMMANDS in driver.history.targets or driver.facts.policy.sends
 
 
 async def _note_unrecorded(recorder: Recorder, token: str, start: Start, *facts: Fact) -> None:

@@ -114,6 +114,10 @@ class Service(Protocol):
         """Returns the command that has a loopback socket."""
         ...
 
+    async def with_path(self, path: str) -> CommandSession | None:
+        """Returns the command that serves a Unix socket."""
+        ...
+
 
 class CommandSession:
     """One command. It implements ``messages.Transport`` and ``recording.commands.RunningCommand``.
@@ -123,6 +127,7 @@ class CommandSession:
         call: its step, or 0 if it has none.
         token: its run's, once that is known.
         callers: the tokens of the runs that have called its server. Such a command is not meant to end.
+        held: one of its calls waits for its run to stop, so it cannot finish.
     """
 
     def __init__(
@@ -132,6 +137,7 @@ class CommandSession:
         self._start, self._plan, self._side = start, plan, service.side.pinned()
         self.runner, self.call, self.token, self._is_talked_to = 0, 0, "", False
         self.callers: set[str] = set()
+        self.held = asyncio.Event()
         self._journal: CallJournal | None = None
         self._step: LiveStep | None = None
         self._root, self._named, self._temporary = start.directory, plan.named, plan.temporary
@@ -302,7 +308,7 @@ class CommandSession:
         is_declared = command.is_declared(self._plan.identity.text, declared) or (
             kind == "connection" and not {address, use["host"]}.isdisjoint(declared)
         )
-        is_write = kind in ("outside", "unsaved", "started")
+        is_write = kind in ("outside", "unsaved")
         if kind == "unsaved" and self._is_muted:  # it runs again for just these files
             return ""
         facts = [
@@ -319,7 +325,7 @@ class CommandSession:
     async def _is_own(self, use: Json) -> bool:
         """Whether a connection goes to the command's own server."""
         if use["use"] == "socket":
-            return await self._side.ask(self.processes.serves_path, use["path"])
+            return self._note_used(await self._service.with_path(use["path"]))
         if use["use"] != "connection" or not (is_loopback(use["host"]) or use["host"] in ("0.0.0.0", "::")):  # noqa: S104
             return False
         return await self.note_server(use["port"])
@@ -335,7 +341,9 @@ class CommandSession:
 
     async def note_server(self, port: int) -> bool:
         """Notes that the command may change the state of a loopback server. Returns whether that is its own."""
-        server = await self._service.with_socket(port, psutil.CONN_LISTEN)
+        return self._note_used(await self._service.with_socket(port, psutil.CONN_LISTEN))
+
+    def _note_used(self, server: CommandSession | None) -> bool:
         if server is not None and server is not self:
             self._used_servers.add(server.call if server.token == self.token else 0)
         return server is self
@@ -348,6 +356,8 @@ class CommandSession:
             return
         if self._step is not None:
             await self._step.escalate(use)
+            if self._has_left_processes:
+                await self._note_lasting()
         elif self._uses == 1:
             for run in (each for each in self._recorder.runs_of("") if each.is_wanted):
                 await note_unrecorded(self._recorder.steps.journal(run), f"it may be this task's, and {use}")
@@ -384,6 +394,7 @@ class CommandSession:
         result = Result(end.get("status", _KILLED), self._chunks, end.get("input", {}), self._signalled)
         if result.may_be_interrupted and not self._is_released:
             await wait_for_event(self._went_on, DEATH_NOTICED_S)
+        self._is_stopped |= self.held.is_set()  # it may have given that call up, which is not its result
         if (is_abandoned := await self._is_abandoned()) or not end:
             await self._kill()
         if not end or self._is_stopped or (is_abandoned and result.may_be_interrupted):
@@ -409,15 +420,21 @@ class CommandSession:
         if self._journal is None:
             return
         note, written = self._recorder.note_use, self._recorder.steps.commands(self._journal.run).written
-        if result.is_running and self._uses:
-            await note(self.token, Use(Verb.STARTED, step_of(self.call), [Fact.LEFT_RUNNING]))
-        if not (
-            result.saved or command.is_declared(self._plan.identity.text, self._config.record.rules().repeatable)
-        ):
+        if result.servers or (result.is_running and self._uses):
+            await self._note_lasting()
+        if result.saved or command.is_declared(self._plan.identity.text, self._config.record.rules().repeatable):
+            return
+        if not self._is_observed:
+            await note(self.token, Use(Verb.STARTED, "commands", [Fact.UNOBSERVED]))
+        else:
             paths = {str(Path(self._root, each[0])) for each in result.left}
             for path in [*sorted(paths & written), *[self._root] * result.has_more]:
                 await note(self.token, Use(Verb.WROTE, path, [Fact.REWRITTEN, Fact.SEEN]))
             written |= paths
+
+    async def _note_lasting(self) -> None:
+        """Tells the gate of an effect that depends on a process which a kill would end."""
+        await self._recorder.note_use(self.token, Use(Verb.STARTED, step_of(self.call), [Fact.LEFT_RUNNING]))
 
     async def _end(self) -> Json:
         """Returns the members of the frame ``r``, or none if the command must be interrupted."""
@@ -437,7 +454,7 @@ class CommandSession:
         run = self._journal.run if self._journal else None
         if run is None or not run.is_wanted:
             return (run is not None and run.halting) or await self._is_abandoned()
-        is_held = self._step is not None and self._step.is_held
+        is_held = self.held.is_set() or (self._step is not None and self._step.is_held)
         return run.halting and (is_held or not await self.is_worth_finishing())
 
     async def _with_leftovers(self, result: Result, end: Json, times: Sequence[int]) -> tuple[Result, bytes]:
@@ -454,6 +471,8 @@ class CommandSession:
 
     async def settle(self) -> None:
         """See ``RunningCommand.settle``."""
+        if self._uses and not self._has_ended and (self._is_talked_to or self.callers):
+            await self._note_lasting()
         if self._signalled and not self._went_on.is_set():
             self._went_on.set()
             await wait_for_event(self._answered, SETTLE_S)

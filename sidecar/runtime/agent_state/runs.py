@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 from uuid import uuid4
@@ -41,6 +42,9 @@ ZOMBIES_MAX = 1_000
 ENDED_MAX = 10_000
 KEPT_CHARACTERS_MAX = 500
 """A finished run's last message is kept as evidence if its text is no longer."""
+
+caller_held: ContextVar[asyncio.Event | None] = ContextVar("caller_held", default=None)
+"""Ends the command that has made the current call. ``Run.stop`` and that command would wait for each other."""
 
 
 class CallFiles(Protocol):
@@ -374,6 +378,8 @@ class Run:
         """Calls ``halt`` once. Returns when the agent's reaction to a refusal can no longer end the task."""
         if self.journal is not None and self.detached.is_set() and self.has_finished:
             return
+        if (held := caller_held.get()) is not None:
+            held.set()
         first = not self.halting
         await self.hold_calls()
         if first and not self.detached.is_set():

@@ -207,6 +207,18 @@ def framed(script, cwd, url, then=""):
     urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers)).read()
 
 
+def overtaken(script, cwd, url, starts=True):
+    """Tells the model that its command runs in the background, before a coding agent has started that."""
+    run([NOTES / "claude", ":"], cwd)
+    ordered(url, "", script, [])
+    ordered(url, script, None, [])
+    return native(script, cwd) if starts else []
+
+
+def written(text, cwd):
+    return [Path(cwd, "written").write_text(text)]
+
+
 def work(text, directory):
     results, number = [], next(RUNS)
     for step in json.loads(text):
