@@ -20,7 +20,7 @@ from urllib.parse import unquote, urlsplit
 
 from bridge.calls.content.usage import UsageReader
 from bridge.calls.identity.keys import Call
-from bridge.calls.services.apis import MODELS, is_model_path
+from bridge.calls.services.apis import MODEL_HOST, MODELS, is_model_path
 from bridge.calls.stored.ledger import CallPhase
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json, object_at, parse_stored
@@ -34,11 +34,6 @@ _BILLED_LATER = re.compile(
 )
 _JOB = re.compile(r"/responses/([^/]+?)(/cancel)?\Z")
 _SOCKET_PATH = re.compile(r"(/responses|/(v\d\w*|openai)/(realtime|live)(/\w+)?|BidiGenerate\w+)/?\Z")
-_MODEL_HOST = re.compile(
-    r"api\.(anthropic|cohere|deepseek|groq|openai)\.com|api\.(cerebras|fireworks|mistral|perplexity|x)\.ai"
-    r"|api\.together\.xyz|openrouter\.ai|.+\.(openai|services\.ai)\.azure\.com|bedrock-runtime.+\.amazonaws\.com"
-    r"|(generativelanguage|([\w-]+-)?aiplatform)\.googleapis\.com"
-)
 CUT_TRIES_MAX: Final = 2
 """How often a call whose answer has ended early may be repeated under a cap. Providers' clients retry twice."""
 
@@ -109,7 +104,7 @@ def job_of(call: Call) -> str:
 
 def leads_to_model(host: str, path: str = "") -> bool:
     """Returns whether a connection that is not recorded, such as a WebSocket, is one to a model."""
-    return bool(_MODEL_HOST.fullmatch(host.lower()) or _SOCKET_PATH.search(path[-200:]) or is_model_path(path))
+    return bool(MODEL_HOST.fullmatch(host.lower()) or _SOCKET_PATH.search(path[-200:]) or is_model_path(path))
 
 
 def unmetered(host: str) -> Json:

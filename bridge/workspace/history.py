@@ -69,6 +69,7 @@ TICK_MS: Final = 20
 
 def conversation_length(body: object) -> int:
     """Returns the number of messages in a request to a model, or 0 if it has no list of them."""
+    body = body.get("request", body) if isinstance(body, dict) else body
     lists = [body.get(name) for name in ("messages", "input", "contents")] if isinstance(body, dict) else []
     return next((len(each) for each in lists if isinstance(each, list)), 0)
 

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 import h11
 
+from bridge.calls.services.apis import falls_back_to_http
 from bridge.jsontext import write
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
@@ -50,7 +51,7 @@ from sidecar.util.unix_sockets import serve_at
 
 log = logging.getLogger(__name__)
 
-_ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected")
+_ROUTINE = ("proxy_cas_required", "proxy_connect_directly", "proxy_not_connected", "proxy_use_http")
 """Refusals that clients answer by themselves."""
 REDIAL_S = 0.1
 
@@ -415,6 +416,9 @@ class _Session:
     async def _can_record(self, destination: Destination, envelope: Envelope) -> bool:
         """Whether the recorder gets a call to a recorded server, and so whether its body is read first."""
         if envelope.upgrade:
+            path = urlsplit(destination.url).path
+            if falls_back_to_http(path, envelope.by_name) and not self._proxy.config.observes:
+                raise Refusal(426, "proxy_use_http", "a WebSocket cannot be recorded; use HTTP")
             self._proxy.unprotected.note(destination.origin, "they switch to WebSocket or another protocol")
             return False
         declared = envelope.declared_bytes

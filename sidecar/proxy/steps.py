@@ -226,8 +226,11 @@ class StepCall:
             self._use = await transport.objection(self._journal, recording, stored)
             if self._use:
                 return on.Unusable(request)
+        if (renamed := replies.with_handles(call, stored)) is None:
+            return on.Unusable(request)
+        self._stored = renamed
         if self._orders:
-            self._driver.commands.note_answer(recording)
+            self._driver.commands.note_answer(recording, renamed=None if renamed is stored else renamed)
         paid = stored.get("copied", stored)
         members = {"usage": paid.get("usage", (0, 0))} | ({"meter": paid["meter"]} if "meter" in paid else {})
         if recording.call in self._driver.deploys.passed and self._run.on_deploy is not None:

@@ -23,6 +23,7 @@ from sidecar.agent_side import leftovers
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.recording.journal import CallJournal
+from sidecar.records import Json
 from sidecar.util.encoding import decoded
 
 ANSWERS_KEPT = 16
@@ -51,6 +52,7 @@ class _Answer:
     is_checked: bool = False
     seen: set[str] = field(default_factory=set)  # its orders that have reached the sidecar
     overdue: dict[str, int] = field(default_factory=dict)  # by order, the call that journals it as not seen
+    renamed: Json | None = None
 
 
 class RunCommands:
@@ -82,11 +84,19 @@ class RunCommands:
 
     # --- the model's orders -----------------------------------------------------------------------------------
 
-    def note_answer(self, recording: Recording, so_far: Callable[[], tuple[str, bytes]] | None = None) -> None:
-        """Notes a model's answer that the agent gets. ``so_far`` returns a live one's type and decoded content."""
+    def note_answer(
+        self,
+        recording: Recording,
+        so_far: Callable[[], tuple[str, bytes]] | None = None,
+        renamed: Json | None = None,
+    ) -> None:
+        """Notes a model's answer that the agent gets. ``so_far`` returns a live one's type and decoded content.
+
+        ``renamed`` is the entry that it gets in place of the stored one.
+        """
         known = next((each for each in self._answers if each.recording is recording), None)
         if known is None:
-            self._answers.append(_Answer(recording, so_far))
+            self._answers.append(_Answer(recording, so_far, renamed=renamed))
         else:
             known.so_far = so_far
 
@@ -107,6 +117,7 @@ class RunCommands:
             return orders_in(*answer.so_far())
         if answer.orders is None:
             stored = await journal.read(answer.recording.outcome_at) if answer.recording.outcome_at else {}
+            stored = answer.renamed or stored
             headers, has_body = dict(stored.get("headers", ())), "text" in stored or "base64" in stored
             content = content_of(stored) if has_body else b""
             plain = decoded(content, headers.get("content-encoding", ""), ANSWER_BYTES_LIMIT) or b""

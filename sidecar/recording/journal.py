@@ -22,7 +22,7 @@ from bridge.calls.stored.ledger import (
     step_of,
 )
 from bridge.calls.stored.requests import StoredRequest, StoredRequests
-from bridge.calls.stored.storage import PRIVATE, needs_format_2
+from bridge.calls.stored.storage import PRIVATE, needs_format_2, needs_renaming
 from bridge.journal import Draft, Kind
 from bridge.jsontext import parse_stored, write
 from bridge.lifecycle.push import Outbox, children_body
@@ -233,7 +233,7 @@ class CallJournal:
         position = self.append(intent)
         if "child" in intent:
             self.run.on_children()
-        if "transaction" in intent:
+        if "transaction" in intent or needs_renaming(call, intent):
             position = self.require_format(GATE_FORMAT) or position
         if number := KINDS[call.kind].format:
             return self.require_format(number) or position

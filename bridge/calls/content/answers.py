@@ -132,6 +132,8 @@ class AnswerReader:
         self._whole |= self.streams and (needs_input or (new.has_ended and bool(new.task)))
 
     def _read_model(self, event: Json) -> None:
+        if self._api in (Api.GEMINI, Api.GEMINI_STREAM):
+            event = object_at(event, "response") or event  # Code Assist nests it
         self.meter.read(event)
         kind = event.get("type")
         self._failed |= bool(event.get("error")) or kind in _FAILURES
@@ -168,6 +170,7 @@ def _parser(api: Api, content_type: str) -> Lines | ArrayItems | AwsFrames | Non
 
 
 def _choices_requested(request: Json) -> int:
+    request = object_at(request, "request") or request
     config = object_at(request, "generationConfig") or object_at(request, "generation_config")
     requested = request.get("n") or config.get("candidateCount") or config.get("candidate_count")
     each = int(found[1]) if (found := re.fullmatch(r"([1-9][0-9]{0,5})(\.0)?", str(requested))) else 1

@@ -48,7 +48,7 @@ def pretty(value: object) -> str:
 
 def prompt_of(body: object) -> list[Message]:
     """Returns the messages in a request."""
-    request = object_at(body)
+    request = object_at(body, "request") or object_at(body)
     found = [Message("system", _message(request[name], "").parts) for name in _INSTRUCTIONS if request.get(name)]
     return found + [_message(each, "user") for name in _MESSAGES for each in _items(request.get(name))]
 

@@ -43,7 +43,7 @@ _CALLS: Final = ("function", "functionCall", "function_call", "toolUse")
 _RESULTS: Final = ("functionResponse", "function_response", "toolResult")
 _IDS: Final = ("call_id", "tool_call_id", "tool_use_id", "toolUseId", "id")
 _OUTPUTS: Final = ("content", "output", "response")
-_NESTED: Final = ("messages", "contents", "input", "content", "parts", "tool_calls")
+_NESTED: Final = ("request", "messages", "contents", "input", "content", "parts", "tool_calls")
 
 
 class Result(NamedTuple):

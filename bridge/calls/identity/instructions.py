@@ -12,8 +12,8 @@ MEMBERS: Final = ("system", "instructions", "systemInstruction", "system_instruc
 """Of Anthropic, Bedrock and Ollama; OpenAI's Responses; Gemini; Cohere; Replicate."""
 ROLES: Final = ("system", "developer")
 _CONVERSATIONS: Final = ("messages", "input", "contents", "chat_history")
-_WRAPPERS: Final = ("input", "converse", "generateContentRequest")
-"""Replicate's predictions, and the counting of tokens at Bedrock and Gemini, have the request inside these."""
+_WRAPPERS: Final = ("input", "converse", "generateContentRequest", "request")
+"""Replicate, Gemini Code Assist, and the counting of tokens at Bedrock and Gemini have the request in these."""
 _WORD = re.compile(r"\w+")
 
 

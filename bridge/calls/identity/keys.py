@@ -22,10 +22,11 @@ from bridge import step_kinds
 from bridge.calls.content.answers import without_ids
 from bridge.calls.content.lenient import parse_leniently
 from bridge.calls.identity import headers as known_headers
+from bridge.calls.identity import made_up
 from bridge.calls.identity.credentials import cookies_of, identity_of, is_credential, is_secret_header, shown_path
 from bridge.calls.identity.fresh import FRESH_HEADER, Fresh, masked, masked_metadata
 from bridge.calls.identity.volatile import steady_body, steady_headers
-from bridge.calls.services.apis import EXEMPTIONS, MODELS, UNJOURNALLED, Api, classify, is_mcp_list
+from bridge.calls.services.apis import EXEMPTIONS, MODELS, UNJOURNALLED, Api, classify, is_mcp_list, is_stateless
 from bridge.calls.services.children import ChildMessage, subscribed_task
 from bridge.canonical import canonical, canonical_items
 from bridge.errors import MalformedJson
@@ -131,7 +132,9 @@ class Call:
         is_subscription: it follows the events of an A2A task.
         credentials: the names and values that ``caller_keys`` cover.
         private: the members of its body that are never stored.
-        verbatim: the same call with its volatile parts, if it has any. Earlier releases stored the keys of that.
+        verbatim: the same call with its volatile parts, if it has any. Releases before 0.4.0 stored its keys.
+        unrenamed: the same call with its made-up values, if it has any. Release 0.4.0 stored its keys.
+        handles: those of its made-up values that the model may use, in order.
         parent: the step of the command that makes it, or 0.
     """
 
@@ -160,6 +163,8 @@ class Call:
     verbatim: Call | None = field(default=None, repr=False)
     parent: int = 0
     kind: StepKind = StepKind.HTTP
+    unrenamed: Call | None = field(default=None, repr=False)
+    handles: Sequence[str] = ()
 
     @property
     def message_ids(self) -> tuple[str, ...]:
@@ -199,7 +204,8 @@ class Call:
     @property
     def forms(self) -> tuple[Call, ...]:
         """The forms in which this call may have been recorded."""
-        return (self,) if self.verbatim is None else (self, self.verbatim)
+        earlier = self.unrenamed or self.verbatim
+        return (self,) if earlier is None else (self, *earlier.forms)
 
     def text(self) -> str:
         """Returns what identifies the call, to search for ids. Frameworks fill an A2A message's metadata."""
@@ -326,20 +332,29 @@ def _described(  # noqa: PLR0913
 
 
 def _with_loose_keys(call: Call) -> Call:
-    """Returns a call whose ``masked_key`` and ``header_keys`` leave out its fresh values and volatile parts."""
-    verbatim = _without_fresh(call)
+    """Returns a call whose ``masked_key`` and ``header_keys`` leave out its fresh, volatile and made-up values."""
+    form = _without_fresh(call)
     if call.api not in MODELS or call.effect:
-        return verbatim
+        return form
     body, counted = steady_body(call.api, call.content["body"]), steady_headers(call.headers)
-    if body == call.content["body"] and counted == call.headers:
-        return verbatim
+    if (body, counted) != (form.content["body"], form.headers):
+        form = replace(_next_form(call, form, body, counted), verbatim=form)
+    stateless = is_stateless(call.context.url)
+    body, handles = made_up.plain_body(body, is_stateless=stateless)
+    counted = made_up.plain_headers(counted, is_stateless=stateless)
+    if (body, counted) == (form.content["body"], form.headers):
+        return form
+    return replace(_next_form(call, form, body, counted), verbatim=form.verbatim, unrenamed=form, handles=handles)
+
+
+def _next_form(call: Call, earlier: Call, body: object, counted: Mapping[str, str]) -> Call:
+    """Returns a call with another body and other headers, which still matches the keys of its earlier form."""
     content = call.content | {"body": body}
     steady = _without_fresh(replace(call, content=content, masked_key=_digest(content), headers=counted))
     return replace(
         steady,
-        other_keys=(*steady.other_keys, verbatim.masked_key, *verbatim.other_keys),
-        header_keys=(*_header_keys(counted, call.fresh), *verbatim.header_keys),
-        verbatim=verbatim,
+        other_keys=(*steady.other_keys, earlier.masked_key, *earlier.other_keys),
+        header_keys=(*_header_keys(counted, call.fresh), *earlier.header_keys),
     )
 
 
@@ -551,6 +566,10 @@ def _outline(value: object, nodes: int, secrets: Sequence[str]) -> object:
 
 def differences(recorded: Json, call: Call) -> list[str]:
     """Returns the JSON paths at which a call differs from the outline of a recorded one."""
+    return min((_differing_paths(recorded, each) for each in call.forms), key=len)
+
+
+def _differing_paths(recorded: Json, call: Call) -> list[str]:
     paths = [
         path
         for name, value in call.content.items()

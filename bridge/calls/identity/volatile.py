@@ -1,7 +1,7 @@
 """The parts of a model call that differ in each process of an agent, and that do not change what it asks.
 
-These are session ids, cache keys, item ids, and the dates and timings in the texts of known agents. A value that
-the model may use later, such as a process id, does not belong here but in ``local_output``.
+These are session ids, cache keys, item ids, and the dates and timings in the texts of known agents. The keys of
+stored recordings depend on these rules, so new ones belong in ``made_up``.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def steady_body(api: Api, body: Any) -> Any:
         return body
     for path in MEMBERS.get(api, ()):
         body = _without(body, *path.split("."))
-    drops_ids = api is Api.OPENAI_RESPONSES and not _refers_to_stored_items(body)
+    drops_ids = api is Api.OPENAI_RESPONSES and not refers_to_stored_items(body)
     return body | {
         name: [_steady_message(each, drops_id=drops_ids) for each in body[name]]
         for name in ("messages", "input", "contents")
@@ -82,7 +82,7 @@ def _without(value: Json, name: str, *rest: str) -> Json:
     return value | {name: _without(value[name], *rest)} if isinstance(value.get(name), dict) else value
 
 
-def _refers_to_stored_items(body: Json) -> bool:
+def refers_to_stored_items(body: Json) -> bool:
     """Whether the provider has a part of the conversation, so that an item's id may stand for content."""
     items = body["input"] if isinstance(body.get("input"), list) else ()
     return bool(body.get("previous_response_id") or body.get("conversation")) or any(

@@ -111,6 +111,9 @@ ENDPOINTS: Final = (
              "anthropic_version messages"),
     Endpoint(Api.GEMINI, "Gemini API: models", ":generateContent", "contents"),
     Endpoint(Api.GEMINI_STREAM, "Gemini API: models", ":streamGenerateContent", "contents"),
+    Endpoint(Api.GEMINI, "gemini-cli: CodeAssistServer", "/v1internal:generateContent", "model request"),
+    Endpoint(Api.GEMINI_STREAM, "gemini-cli: CodeAssistServer", "/v1internal:streamGenerateContent",
+             "model request"),
     Endpoint(Api.MODEL, "Gemini API: models", ":(countTokens|computeTokens|embedContent|batchEmbedContents)"),
     Endpoint(Api.MODEL, "Gemini API: Interactions", r"/v1\w*/interactions", "model input"),
     Endpoint(Api.MODEL, "Vertex AI, KServe, TensorFlow Serving: prediction",
@@ -185,6 +188,8 @@ ENDPOINTS: Final = (
     Endpoint(Api.READ, "Slack: Web API", r"^/api/(auth\.test|search\.\w+|[\w.]+\.(list|info|history|replies))",
              host=r"(.+\.)?slack\.com"),
     Endpoint(Api.READ, "Prometheus: HTTP API", "/api/v1/query_range", "query start end step"),
+    Endpoint(Api.READ, "gemini-cli: CodeAssistServer", "/v1internal:(loadCodeAssist|listExperiments)"),
+    Endpoint(Api.READ, "google-auth-library: getTokenInfo", "^/tokeninfo", host=_GOOGLE),
     Endpoint(Api.READ, "Vertex AI: Veo", ":fetchPredictOperation", "operationName"),
     Endpoint(Api.READ, "Google: API design guide, custom methods",
              ":(search|searchText|searchNearby|batchGet|runQuery|runAggregationQuery|findNeighbors"
@@ -251,6 +256,8 @@ ENDPOINTS: Final = (
              host=r"(http-intake\.logs\.(.+\.)?|browser-intake-(.+-)?)datadoghq\.(com|eu)"),
     # The usage statistics that published agents send by default.
     Endpoint(Api.TELEMETRY, "gemini-cli: ClearcutLogger", "^/log", host=r"play\.googleapis\.com"),
+    Endpoint(Api.TELEMETRY, "gemini-cli: CodeAssistServer", "/v1internal:recordCodeAssistMetrics"),
+    Endpoint(Api.TELEMETRY, "codex: analytics", "/codex/analytics-events/events", host=r"chatgpt\.com"),
     Endpoint(Api.TELEMETRY, "qwen-code: QwenLogger", "^", host=r".+\.rum\.aliyuncs\.com"),
     Endpoint(Api.TELEMETRY, "claude-agent-sdk: CLI", "^/api/(event_logging/(v2/)?batch|claude_code/metrics)",
              host=r"api\.anthropic\.com"),
@@ -288,6 +295,10 @@ ENDPOINTS: Final = (
     Endpoint(Api.CREDENTIAL, "Azure: managed identity", "^/metadata/identity/oauth2/token", methods="GET"),
     Endpoint(Api.CREDENTIAL, "Azure: App Service identity", methods="GET", header="x-identity-header: .+"),
     Endpoint(Api.CREDENTIAL, "GitHub: Apps", r"/app/installations/\d+/access_tokens"),
+    # The limits of a coding agent's account, which it polls or caches.
+    Endpoint(Api.CREDENTIAL, "gemini-cli: CodeAssistServer", "/v1internal:(retrieveUserQuota|fetchAdminControls)"),
+    Endpoint(Api.CREDENTIAL, "claude-agent-sdk: CLI", "^/api/claude_code/(settings|policy_limits)", methods="GET",
+             host=r"api\.anthropic\.com"),
 
     # Effects that services accept by GET.
     Endpoint(Api.HTTP, "Telegram: Bot API", r"/bot\d+:[\w-]+(/test)?/(?!(?i:get))\w+", methods="GET"),
@@ -333,6 +344,13 @@ _STATEFUL_MEMBERS: Final = (
     "webhook", "webhook_completed", "callback",  # Replicate, Deepgram: the result is posted elsewhere
 )  # fmt: skip
 _MODELS_WITH_TOOLS = re.compile(r"(groq/)?compound(-beta)?(-mini)?")
+
+MODEL_HOST: Final = re.compile(
+    r"api\.(anthropic|cohere|deepseek|groq|openai)\.com|api\.(cerebras|fireworks|mistral|perplexity|x)\.ai"
+    r"|api\.together\.xyz|openrouter\.ai|.+\.(openai|services\.ai)\.azure\.com|bedrock-runtime.+\.amazonaws\.com"
+    r"|(generativelanguage|cloudcode-pa|([\w-]+-)?aiplatform)\.googleapis\.com"
+)
+_CODEX = re.compile(r"[^/]+/\S+ \([^;]+; \w+\) .+")
 
 _SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "PROPFIND", "REPORT", "SEARCH"})
 _OVERRIDE_HEADERS: Final = ("x-http-method-override", "x-http-method", "x-method-override")
@@ -389,6 +407,22 @@ def is_model_path(path: str) -> bool:
     return len(path) <= _PATH_MAX and any(
         row.api in MODELS and not row.host and " " not in row.members and ending.search(path)
         for row, ending in _ROWS
+    )
+
+
+def is_stateless(url: str) -> bool:
+    """Returns whether a model's server is known to keep nothing under a session id that its client makes up."""
+    host = urlsplit(url).hostname or ""
+    return MODEL_HOST.fullmatch(host) is not None and not host.endswith(".azure.com")  # it also hosts agents
+
+
+def falls_back_to_http(path: str, headers: Mapping[str, str]) -> bool:
+    """Returns whether the client of a model's WebSocket is known to use HTTP after a 426. Only Codex is.
+
+    Other agents borrow its ``originator`` header.
+    """
+    return (
+        path.endswith("/responses") and "x-codex-window-id" in headers and _is(_CODEX, headers.get("user-agent"))
     )
 
 
@@ -500,7 +534,10 @@ def _model_acts(body: Mapping[str, Any]) -> bool:
         or "id" in object_at(each, "prompt")  # a stored prompt brings its own tools
         or _is(_MODELS_WITH_TOOLS, each.get("model"))
         or not _are_harmless(each.get("tools"))
-        for each in (body, object_at(body, "toolConfig"), object_at(body, "additionalModelRequestFields"))
+        for each in (
+            body,
+            *(object_at(body, name) for name in ("toolConfig", "additionalModelRequestFields", "request")),
+        )
     )
 
 

@@ -110,6 +110,7 @@ REVIEW_ENTRY: Final = FORMAT_ENTRY | {"format": REVIEW_FORMAT}
 GATE_FORMAT: Final = 10
 """Like ``REVIEW_FORMAT``, it implies no other format. A reader of format 9 would misread these:
 
+- a model call whose loose keys leave out made-up values, and the ``handles`` of its answer;
 - a ``grant`` whose refresh token has been superseded;
 - a transaction that is open, marks its plain queries, or says how to tell that its database has lost it;
 - a secret that an operator has kept, although the task has made an unrecorded use;

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from bridge.calls.content.answers import without_ids
 from bridge.calls.identity.credentials import redacted_address, secrets_of, without_secrets
 from bridge.calls.identity.keys import Call, multipart_fields
+from bridge.calls.identity.made_up import plain_body, plain_headers
 from bridge.calls.identity.volatile import steady_body, steady_headers
 from bridge.calls.services.apis import MODELS, Api
 from bridge.calls.stored.deltas import Delta, DeltaWriter, text_at
@@ -56,9 +57,9 @@ class StoredRequest(NamedTuple):
         """Returns the request without a model call's volatile parts, which would only clutter a diff."""
         if api not in MODELS:
             return self
-        body = steady_body(Api(api), self.body)
+        body = plain_body(steady_body(Api(api), self.body), is_stateless=False)[0]
         text = write(body).decode() if isinstance(body, dict) else self.text
-        return self._replace(headers=steady_headers(self.headers), text=text)
+        return self._replace(headers=plain_headers(steady_headers(self.headers), is_stateless=False), text=text)
 
 
 class RequestWriter:

@@ -11,6 +11,7 @@ from bridge.calls.identity.credentials import holds_secret, is_secret_header, se
 from bridge.calls.identity.headers import IDEMPOTENCY_KEYS, REQUEST_IDS, SESSION_HEADER
 from bridge.calls.identity.keys import Call, caller_keys_after
 from bridge.calls.services.apis import MODELS, Api
+from bridge.calls.stored.handles import used_in
 from bridge.calls.stored.ledger import content_members
 from bridge.jsontext import Json, object_at
 
@@ -45,6 +46,15 @@ def needs_format_2(call: Call, intent: Mapping[str, Any]) -> bool:
     return call.api not in MODELS and not _COMMON_HEADERS.issuperset(call.headers)
 
 
+def needs_renaming(call: Call, intent: Mapping[str, Any]) -> bool:
+    """Whether release 0.4.0, which can match a renamed call only by its exact key, would need more than that."""
+    if (old := call.unrenamed) is None:
+        return False
+    return (
+        old.masked_key != old.key or old.headers != call.headers or "steady_key" in intent or "frame_key" in intent
+    )
+
+
 def stored_answer(
     call: Call, path: str, sent: Mapping[str, str], headers: Headers, content: bytes, decoded: bytes
 ) -> tuple[Json, Json]:
@@ -74,6 +84,8 @@ def stored_answer(
     (private if is_secret else public).update(content_members(content))
     if private and not is_secret and all(each in clear or each[0] == "set-cookie" for each in kept):
         public["lacks_only_cookies"] = True
+    if used := used_in(call.handles, dict(headers).get("content-type", ""), decoded):
+        public["handles"] = used
     if ids := request_ids(call.body):
         public["request_ids"] = ids
     if keys := caller_keys_after(call, (value for name, value in headers if name == "set-cookie")):

@@ -32,7 +32,9 @@ async def match(journal: CallJournal, driver: StepDriver, call: Call) -> None:
         if all(last_uses.get(value, 0) < each.call for value in changed):
             each.accept(model.describe(call))
             return
-    await _match_frames(journal, driver, call)
+    for form in call.forms:
+        if not driver.history.find(model.describe(call)):
+            await _match_frames(journal, driver, form)
 
 
 async def _match_frames(journal: CallJournal, driver: StepDriver, call: Call) -> None:

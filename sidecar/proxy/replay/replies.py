@@ -6,7 +6,8 @@ from collections.abc import AsyncIterator, Mapping
 from http import HTTPStatus
 
 from bridge.calls.identity.keys import Call
-from bridge.calls.stored.ledger import content_of
+from bridge.calls.stored import handles
+from bridge.calls.stored.ledger import content_members, content_of
 from bridge.calls.stored.storage import echoed_content, echoed_headers
 from bridge.steps.model import Ending
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
@@ -15,6 +16,18 @@ from sidecar.records import Json
 from sidecar.util.encoding import decoded
 
 _REPLAYED = ("dhp-replayed", "true")
+
+
+def with_handles(call: Call, stored: Json) -> Json | None:
+    """Returns a stored answer with the handles of a new request, or None if they cannot be put in."""
+    if not (new := handles.replacements(stored.get("handles", ()), call.handles)):
+        return stored
+    headers = dict(stored["headers"])
+    plain = decoded(content_of(stored), headers.get("content-encoding", ""), ANSWER_BYTES_LIMIT) or b""
+    if (content := handles.renamed(new, headers.get("content-type", ""), plain)) is None:
+        return None
+    rest = {name: value for name, value in stored.items() if name not in ("text", "base64")}
+    return rest | content_members(content) | {"headers": without(stored["headers"], "content-encoding")}
 
 
 def whole(call: Call, method: str, sent: Mapping[str, str], stored: Json) -> Response:

@@ -27,13 +27,13 @@ def send(served, agent, prompt, workspace):
     return served.stream("/rpc", "SendStreamingMessage", {"message": message}, {"A2A-Version": "1.0"})
 
 
-def main(agent, directory):
+def main(agent, directory, kind=Job):
     command = agent.install()
     isolation.enter()
     directory.mkdir(parents=True, exist_ok=True)
     with Providers(directory) as model, Server(Tracker) as tracker:
-        job = Job("job-0000", directory / "work", directory / "remote", tracker.url)
-        model.reply = lambda _, results: job.answer(agent, results)
+        job = kind("job-0000", directory / "work", directory / "remote", tracker.url)
+        model.reply = lambda request, results: job.reply(agent, request, results)
         tracker.file = lambda _, text: job.issues.append(text)
         env = {**agent.prepare(directory, ""), **model.env, "WORKSPACE": job.workspace}
         with Served(command, directory, sidecar=False, env=env) as served:

@@ -22,10 +22,22 @@ def _jwt(**claims):
     return ".".join(base64.urlsafe_b64encode(each).decode().rstrip("=") for each in parts)
 
 
+class _Scripting(Agent):
+    """Codex offers its default model one tool, which runs JavaScript that calls the others."""
+
+    def order(self, tool, **values):
+        return script(*super().order(tool, **values))
+
+
+def script(tool, arguments):
+    """Returns the call with which Codex's default model uses a tool."""
+    return "exec", f"text(await tools.{tool}({json.dumps(arguments)}));"
+
+
 def _codex(auth):
     own = r"(?m)^(model|model_provider|web_search) = .*\n|^\[model_providers.*\n(.+\n)+"
     config = re.sub(own, "", _CODEX.home[".codex/config.toml"])
-    return _CODEX._replace(env={}, home={".codex/config.toml": config, ".codex/auth.json": auth})
+    return _Scripting(*_CODEX)._replace(env={}, home={".codex/config.toml": config, ".codex/auth.json": auth})
 
 
 def _gemini(log_in, env, home):

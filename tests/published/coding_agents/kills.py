@@ -71,6 +71,8 @@ class Tracker(Shop):
 class Rig:
     """An agent under a sidecar, with a model and a tracker. It serves one trial after another."""
 
+    job_type = Job
+
     def __init__(self, agent, command, directory, *, victim, conversations, asks_review=False):
         self._options = ["--unrecorded", "review"] * asks_review
         self._agent, self._command, self._directory = agent, command, directory
@@ -163,12 +165,12 @@ class Rig:
     def _new_job(self):
         name = f"job-{len(self._jobs):04}"
         workspace = self._directory / self._workspace.format(context=name)
-        self._jobs[name] = Job(name, workspace, self._directory / "remotes" / name, self._tracker.url)
+        self._jobs[name] = self.job_type(name, workspace, self._directory / "remotes" / name, self._tracker.url)
         return self._jobs[name]
 
     def _reply(self, request, results):
         job = self._jobs[NAME.search(json.dumps(request))[0]]
-        answer = job.answer(self._agent, results)
+        answer = job.reply(self._agent, request, results)
         if job is self._target and self._point and self._point.step == job.paid[-1]:
             if self._point.phase == "model":
                 self._wait_for_kill()

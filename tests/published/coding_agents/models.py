@@ -52,7 +52,7 @@ def results_in(value):
         for each in value:
             yield from results_in(each)
     elif isinstance(value, dict):
-        is_result = value.get("role") == "tool" or value.get("type") in ("tool_result", "function_call_output")
+        is_result = value.get("role") == "tool" or str(value.get("type")).endswith(("tool_result", "call_output"))
         is_result |= value.get("role") == "user" and str(value.get("content")).startswith("<returncode>")
         yield from (
             [json.dumps(value)] if is_result or "functionResponse" in value else results_in([*value.values()])
@@ -104,7 +104,12 @@ def _responses(answer):
     items = [{"type": "message", "id": f"msg_{answer.id}", "role": "assistant", "content": content}]
     if answer.tool:
         call = {"type": "function_call", "id": f"fc_{answer.id}", "call_id": f"call_{answer.id}"}
-        items.append({**call, "name": answer.tool, "arguments": json.dumps(answer.arguments)})
+        namespace, _, call["name"] = answer.tool.rpartition(".")
+        call |= {"namespace": namespace} if namespace else {}
+        if isinstance(answer.arguments, str):
+            items.append({**call, "type": "custom_tool_call", "input": answer.arguments})
+        else:
+            items.append({**call, "arguments": json.dumps(answer.arguments)})
     response = {"id": f"resp_{answer.id}", "object": "response"}
     usage = {"input_tokens": 1, "output_tokens": 1, "total_tokens": 2}
     yield _event("response.created", response=response)

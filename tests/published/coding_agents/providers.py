@@ -17,6 +17,15 @@ HOSTS = (
 )  # fmt: skip
 ACCOUNT = {
     "/tokeninfo": {"expires_in": 3600, "scope": "https://www.googleapis.com/auth/cloud-platform"},
+    "/backend-api/wham/accounts/check": {
+        "accounts": [
+            {
+                "id": "ada",
+                "workspace_backend_origin": "https://chatgpt.com",
+                "account_routing_override": "NO_CONSTRAINT",
+            }
+        ]
+    },
     "/oauth2/v2/userinfo": {"email": "ada@example.com"},
     "/v1internal:loadCodeAssist": {"currentTier": {"id": "standard-tier"}, "cloudaicompanionProject": "shop"},
 }

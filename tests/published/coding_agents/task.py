@@ -59,6 +59,10 @@ class Job:
         for path in (*self.workspace.rglob("*"), self.workspace):  # `ls -la` hides differences within a minute
             os.utime(path, (time.time() - _DAY_S,) * 2)
 
+    def reply(self, agent, _request, results):
+        """Answers a request to the model."""
+        return self.answer(agent, results)
+
     def answer(self, agent, results):
         """Returns the model's next answer, in new words."""
         self.paid.append(step := STEPS[min(len(results), len(STEPS) - 1)])
