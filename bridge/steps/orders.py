@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from bridge.calls.content.streams import events_of
 from bridge.calls.services.coding_agents import INSERTIONS, name_of
+from bridge.jsontext import object_at, objects_in
 
 SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh"})
 
@@ -23,6 +24,7 @@ _CHANGES_DIRECTORY = re.compile(r"\Acd \S+ && ")
 _QUOTING = re.compile(r"""\\?<\s*/dev/null|[\s'"\\]""")
 _PATH = re.compile(r"""(?<![\w/.~-])/[^\s'";|&<>()]+""")
 _INSERTION = re.compile("|".join(INSERTIONS))
+_REFUSAL: Final = {"error": "Tool execution denied by policy."}
 _WRAPPER_MAX: Final = 500
 _DEPTH: Final = 2
 
@@ -120,6 +122,14 @@ def wrapper_paths(script: str, command: str) -> list[str]:
 
 
 def is_quoted_in(command: str, prompt: object) -> bool:
-    """Returns whether a parsed request to a model repeats a command, and so has its result."""
+    """Returns whether a parsed request to a model repeats a command, and so has its result.
+
+    A tool call that Gemini CLI has refused to carry out does not count.
+    """
+    contents = objects_in((object_at(prompt, "request") or object_at(prompt)).get("contents"))
+    parts = [part for each in contents for part in objects_in(each.get("parts"))]
+    results = (object_at(each, "functionResponse") for each in parts)
+    if refused := [each["id"] for each in results if each.get("id") and each.get("response") == _REFUSAL]:
+        prompt = [call for each in parts if (call := object_at(each, "functionCall")).get("id") not in refused]
     wanted, text = (_squeezed(json.dumps(each, ensure_ascii=False)) for each in (command, prompt))
     return wanted in text
