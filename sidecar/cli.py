@@ -17,7 +17,7 @@ from typing import Any, NoReturn
 
 import sidecar
 from sidecar import failpoints
-from sidecar.config import OPTIONS, Config, load, validate_for_run
+from sidecar.config import OPTIONS, Config, content_keys, load, validate_for_run
 from sidecar.config.agent_variables import for_agent
 from sidecar.config.options import nearest, parse
 from sidecar.config.paths import argument as path_argument
@@ -264,6 +264,7 @@ def _with_config(
 ) -> int:
     if _is_order(args):
         _refuse_agents(args.command)
+    content_keys.use_file(config.secret_key_file)
     handlers = {"drain": drain, "console": console}
     if args.command in handlers:
         return handlers[args.command](args, config)
@@ -367,6 +368,10 @@ def inspect_or_order(args: argparse.Namespace, config: Config) -> int:
 
         store_option = next(row for row in OPTIONS if row.shape == "store")
         source = args.source and parse(store_option, args.source, "--from", os.environ)
+        if config.encrypt_content and not args.sql:
+            from sidecar.tools.encrypt import encrypt_store  # noqa: PLC0415
+
+            encrypt_store(config)
         return migrate(screen, config.store.url, sql=args.sql, source=source)
     if args.command in ("backup", "restore"):
         from sidecar.tools import backup  # noqa: PLC0415
@@ -611,9 +616,10 @@ def _exec_parser(commands: Actions) -> None:
 
 def _migrate_parser(commands: Actions) -> None:
     parser = add_store_command(
-        commands, "migrate", "create or upgrade the store's schema, or copy SQLite into Postgres"
+        commands, "migrate", "create or upgrade the store's schema, encrypt it, or copy SQLite into Postgres"
     )
     parser.epilog = "docs/reference/postgres.md describes the privileges, and the move from SQLite"
+    add_options(parser, ["encrypt_content"])
     either = parser.add_mutually_exclusive_group()
     either.add_argument("--sql", action="store_true", help="print the SQL of the Postgres schema; do not connect")
     either.add_argument(

@@ -156,6 +156,12 @@ class SchemaNewer(StoreError):
     code = "store_schema_newer"
 
 
+class StoreKeyMissing(StoreError):
+    """The store's content is encrypted with a key that this process does not have."""
+
+    code = "store_key_missing"
+
+
 class NetworkFilesystem(StoreError):
     """The store is on a file system whose locks are unreliable."""
 

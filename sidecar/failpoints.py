@@ -68,6 +68,7 @@ POINTS: Mapping[str, str] = {
     "claim.granted": "another owner's handoff was granted; its claim is not written",
     "claim.before_commit": "the journal was adopted; the claim is on its way to the store",
     "claim.after_commit": "the claim is durable; the agent has not been called under it",
+    "encryption.after_batch": "migrate has sealed some of a store's earlier content",
     "inbox.before_commit": "input for another sidecar's handoff was received; it is not written",
     "inbox.after_commit": "the input is durable; the owner has not consumed it",
     "members.before_change": "the member list's journal was claimed; nothing of the change is written",

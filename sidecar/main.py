@@ -37,9 +37,10 @@ from sidecar.agent_side import sockets
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.agent_side.listeners import runs_as_this_user
 from sidecar.api.http import WorkerApi
+from sidecar.cluster import encryption
 from sidecar.cluster.node import Cluster, open_store_and_session
 from sidecar.cluster.workers import ClusterWorkStore
-from sidecar.config import WILDCARDS, Config, peer_secrets
+from sidecar.config import WILDCARDS, Config, content_keys, peer_secrets
 from sidecar.config.agent_variables import for_agent
 from sidecar.config.keys import KeyRing
 from sidecar.config.local_token import LocalToken
@@ -78,7 +79,7 @@ from sidecar.proxy.server import ProxyServer
 from sidecar.push import HttpPushSender, Vault
 from sidecar.recording.driver import StepDrivers
 from sidecar.recording.secrets import OutputSecrets
-from sidecar.records import Session, TaskView
+from sidecar.records import Encryption, Session, TaskView
 from sidecar.resources import memory
 from sidecar.routing.endpoint import RouteEndpoint
 from sidecar.routing.gateway import RoutingRegistry
@@ -122,7 +123,7 @@ from sidecar.runtime.scheduling.scheduler import AgentSlots, RunScheduler
 from sidecar.runtime.service import RuntimeTaskService
 from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.runtime.workspace.relaunch import restore_before_launch
-from sidecar.store.backends import disk_watch, postgres_backend
+from sidecar.store.backends import backend_for, disk_watch, postgres_backend
 from sidecar.telemetry.context import PLAIN
 from sidecar.telemetry.logs import configure
 from sidecar.telemetry.metrics import Metrics
@@ -592,6 +593,15 @@ def _key_ring(config: Config) -> KeyRing:
     return KeyRing.from_config(config, None, postgres_backend().stored_keys(config.store.url, create=keyless))
 
 
+async def _prepare_encryption(config: Config) -> None:
+    content_keys.use_file(config.secret_key_file)
+    if config.encrypt_content:
+        if await encryption.turn_on(config):
+            log.warning("the store is encrypted from now on; %s", encryption.KEEP_THE_KEY)
+        if backend_for(config.store.url).encryption(config.store.url) is Encryption.PARTIAL:
+            log.warning("the store's earlier content is still in clear; run dhp-sidecar migrate --encrypt-content")
+
+
 async def serve(  # noqa: PLR0915
     config: Config, test: Callable[[Sidecar, OfflineRecorder], Coroutine[None, None, None]] | None = None
 ) -> int:
@@ -621,6 +631,7 @@ async def serve(  # noqa: PLR0915
     port, metrics = listener.getsockname()[1], Metrics()
     own_url, follows_host = f"{config.tls.scheme('a2a')}://{authority(config.host, port)}", not config.public_url
     config = replace(config, port=port, public_url=config.public_url or own_url)
+    await _prepare_encryption(config)
     peers = bind(config.peer_host, config.peer_port, "the peer server") if config.peer_urls else None
     announced = replace(config, public_url=await session_url(config, listener))
     store, session, cluster = await open_store_and_session(announced, metrics, HostClock(), peers)

@@ -456,3 +456,11 @@ class ScannedTask(NamedTuple):
 
 ViewPage = tuple[list[TaskView], int, tuple[int, str] | None]
 """One page of task views, the total number of matches, and the next page's cursor (None on the last)."""
+
+
+class Encryption(StrEnum):
+    """How much of a store's content is encrypted. ``PARTIAL`` leaves out what it has from before."""
+
+    OFF = "off"
+    PARTIAL = "partial"
+    WHOLE = "whole"

@@ -16,6 +16,7 @@ import socket
 from asyncio.selector_events import BaseSelectorEventLoop
 from collections import Counter
 from collections.abc import Generator, Iterator
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -23,6 +24,7 @@ import httpx
 import pytest
 from hypothesis import HealthCheck, settings
 
+from sidecar.config import content_keys
 from sidecar.errors import ConfigError
 from sidecar.testing.postgres import PostgresServer, find_binaries, query
 from sidecar.util.host import disable_grpc_fork_handlers
@@ -156,3 +158,14 @@ def agent_loop(request, monkeypatch):
     """Names the event loop of the hook's test agents; see ``matrix.both_loops``."""
     monkeypatch.setenv("AGENT_LOOP", name := getattr(request, "param", "asyncio"))
     return name
+
+
+@pytest.fixture
+def key_file(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """A file with a key, with which this process opens encrypted stores."""
+    (file := tmp_path_factory.mktemp("key") / "key").write_text(
+        "the first key, which has more than 32 characters\n"
+    )
+    content_keys.use_file(str(file))
+    yield file
+    content_keys.use_file("")

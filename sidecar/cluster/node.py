@@ -345,7 +345,7 @@ class Cluster:
         config, session = self._config, self.session
         role, voter, cluster = role_of(config) if config.join else "voter", self.peers.voter, self.members.cluster
         identity_fields = config.name, session.session, session.boot, role, voter, cluster
-        identity = Identity(*identity_fields, self._url(), self.members.list.lost)
+        identity = Identity(*identity_fields, self._url(), self.members.list.lost, self.store.local.is_encrypted)
         return HandshakeConfig(
             identity, self._secrets[0], incarnations=self._incarnations, stops=self._lost_guard.stops,
             fallbacks=self._secrets[1:],

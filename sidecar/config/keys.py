@@ -80,6 +80,11 @@ class KeyRing:
             self._derived[purpose] = tuple(hmac.digest(label, each.encode(), "sha256") for each in self._secrets())
         return self._derived[purpose]
 
+    @property
+    def fingerprint(self) -> str:
+        """Names the current key without revealing it."""
+        return self.derive("fingerprint")[0][:4].hex()
+
     def _secrets(self) -> list[str]:
         own: list[str] = []
         if self._own_file is not None and (not self._configured or self._own_file.exists()):

@@ -142,9 +142,14 @@ class Config:
     )
     secret_key_file: str = option(
         "",
-        "file with the keys for clients' stored credentials and webhooks, one per line: the first encrypts, all "
+        "file with the keys for what is stored encrypted, one per line: the first encrypts, all "
         "decrypt; must be the same for sidecars that take over from each other", flag="--secret-key-file",
         shown="the cluster's secret, else a random one stored beside the store"
+    )
+    encrypt_content: bool = option(
+        False,
+        "encrypt all content in the store with secret_key_file; the store then stays encrypted, and losing the "
+        "key loses its tasks", flag="--encrypt-content"
     )
     operator_token_file: str = option(
         "",

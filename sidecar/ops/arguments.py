@@ -19,7 +19,7 @@ Actions = Any
 
 COMMANDS = ("review", "dlq", "cancel", "fail", "release", "move", "erase", "fork")
 TASK_HELP = "a task id, or a unique prefix of one"
-STORE_OPTIONS = ("store.url", "config")  # options of the commands that read the store
+STORE_OPTIONS = ("store.url", "secret_key_file", "config")  # options of the commands that read the store
 CLIENT_OPTIONS = {  # options of the commands that call a running sidecar
     "host": "address that the sidecar listens on",
     "control_port": "the sidecar's control port",
@@ -215,7 +215,7 @@ def add_console(commands: Actions) -> None:
 
 def add_backup(commands: Actions) -> None:
     """Adds the ``backup`` and ``restore`` commands."""
-    keys = ("secret_key_file", "cluster_secret_file", "cluster_secret_fallback_file")
+    keys = ("cluster_secret_file", "cluster_secret_fallback_file")
     more = "the key options let the command tell which keys the backup needs; see docs/reference/backup.md"
 
     def command(name: str, text: str, file: str, force: str) -> argparse.ArgumentParser:
@@ -256,5 +256,3 @@ def add_exports(commands: Actions) -> None:
         parser.add_argument("task", metavar="TASK", help=TASK_HELP)
     text = "replace the secrets that are found; the file is then only for dhp-sidecar test"
     parsers["export"].add_argument("--redact", action="store_true", help=text)
-    text = "the sidecar's key file, with which --redact opens encrypted answers"
-    add_options(parsers["export"], {"secret_key_file": text})

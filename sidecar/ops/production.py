@@ -21,7 +21,8 @@ from sidecar.errors import StoreError
 from sidecar.ops.operators import Operators
 from sidecar.ops.orders import PRODUCTION
 from sidecar.ops.readiness import NotReady
-from sidecar.store.backends import postgres_backend
+from sidecar.records import Encryption
+from sidecar.store.backends import backend_for, postgres_backend
 from sidecar.telemetry.metrics import Metrics
 from sidecar.util import text_files
 
@@ -135,6 +136,10 @@ def _of_keys(config: Config) -> Iterator[Gap]:
 
 
 def _of_store(config: Config) -> Iterator[Gap]:
+    if (encryption := backend_for(config.store.url).encryption(config.store.url)) is not Encryption.WHOLE:
+        which = "" if encryption is Encryption.OFF else "earlier "
+        text = f"the store has {which}messages, prompts, results and files in clear"
+        yield Gap("keys", text, "run dhp-sidecar migrate --encrypt-content; see docs/encryption.md", warning=True)
     if not config.store.remote:
         if not config.peer_urls:
             yield Gap(

@@ -31,7 +31,7 @@ _FLAGS = {row.name: row.flag for row in OPTIONS}
 _DEFAULTS = {"host": "127.0.0.1", "control_port": "8472"}
 _PASSED = (
     "config", "host", "control_port", "operator_token_file", "cluster_secret_file", "tls.ca_file", "tls.cert_file",
-    "tls.key_file",
+    "tls.key_file", "secret_key_file",
 )  # fmt: skip
 
 
@@ -40,6 +40,7 @@ def control_options(config: Config) -> dict[str, str]:
     found = {"host": LOOPBACK_FOR_WILDCARD.get(config.host, config.host), "control_port": str(config.control_port)}
     files = {"operator_token_file": config.operator_token_file}
     files |= {} if config.operator_token_file else {"cluster_secret_file": config.cluster_secret_file}
+    files |= {"secret_key_file": config.secret_key_file} if config.encrypt_content else {}
     if config.tls_of("control"):
         files |= {f"tls.{name}": getattr(config.tls, name) for name in ("ca_file", "cert_file", "key_file")}
     return found | {name: str(Path(path).absolute()) for name, path in files.items() if path}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -13,6 +13,7 @@ from sidecar.ports.store import Store, TaskCatalog, WorkScan
 from sidecar.records import (
     Caller,
     DeadlineRow,
+    Encryption,
     OrphanRow,
     ScannedTask,
     SessionRow,
@@ -199,6 +200,18 @@ class Backend(Protocol):
 
     def open_monitor(self, url: str | Path, name: str) -> StoreMonitor:
         """Opens an existing store for the supervisor called ``name``."""
+        ...
+
+    def encryption(self, url: str | Path) -> Encryption:
+        """Returns how much of a store is encrypted. It needs no key, and creates nothing."""
+        ...
+
+    def encrypt(self, url: str | Path) -> None:
+        """Makes every later write encrypted, creating the store if necessary."""
+        ...
+
+    def seal_rest(self, url: str | Path) -> Iterator[float]:
+        """After ``encrypt``, seals the earlier content. Yields the share that is done."""
         ...
 
     def open_inspector(self, url: str | Path) -> StoreInspector:

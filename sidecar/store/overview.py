@@ -12,6 +12,10 @@ import orjson
 
 from bridge.journal import NO_FENCE, Entry, Kind
 from sidecar.records import ScannedTask, TaskScan
+from sidecar.store.metering import METERED_HEAD as METERED_HEAD  # noqa: PLC0414 - released here
+from sidecar.store.metering import METERED_TAIL as METERED_TAIL  # noqa: PLC0414 - released here
+from sidecar.store.metering import usage_members
+from sidecar.store.sealing import opened
 
 DISPATCH_BYTES_MAX = 16 << 10
 _REPLAY_BYTES_MAX = 4 << 10
@@ -23,12 +27,8 @@ FAILED = "state IN ('failed', 'expired')"
 SEARCHED_BYTES = 256 << 10
 """A search reads this much of each entry."""
 HOLDS_MESSAGE = "kind IN ('dispatched', 'input', 'event', 'completed', 'failed', 'canceled', 'rejected', 'reply')"
-METERED_HEAD, METERED_TAIL = 1536, 64
-"""The bytes of a call's outcome that hold its usage: at the start, or at the end if an older release wrote it."""
 
 _TEXT = re.compile(rb'"text"\s*:\s*("(?:[^"\\]+|\\u....|\\[^u])*+)')
-_METERED = re.compile(rb'(\{"phase":"(?:answer|failed|unrecorded)","call":\d+)(,.*?"cached":\[\d+,\d+\]\})?')
-_USAGE = re.compile(rb',"usage":\[\d+,\d+\]')
 _KINDS = {kind.value: kind for kind in Kind}
 
 
@@ -82,7 +82,7 @@ def with_text(text: str, by_id: Iterable[Sequence[Any]], candidates: Iterable[Se
     """
     found, wanted = {row[0]: ScannedTask(*row) for row in by_id}, " ".join(text.lower().split())
     for *row, body in candidates:
-        for quoted in () if row[0] in found else _TEXT.findall(body):
+        for quoted in () if row[0] in found else _TEXT.findall(body[:SEARCHED_BYTES]):
             with suppress(orjson.JSONDecodeError):
                 if wanted in " ".join(orjson.loads(quoted.decode(errors="ignore") + '"').lower().split()):
                     found[row[0]] = ScannedTask(*row)
@@ -92,8 +92,8 @@ def with_text(text: str, by_id: Iterable[Sequence[Any]], candidates: Iterable[Se
 def usage_rows(rows: Iterable[Sequence[Any]]) -> Iterator[Sequence[Any]]:
     """Turns rows of (handoff, seq, at, head, tail) into those for ``by_handoff``, if they are of paid calls."""
     for number, seq, at, head, tail in rows:
-        if (found := _METERED.match(head)) and (usage := found[2] or b"".join(_USAGE.findall(tail))):
-            yield number, seq, "call", at, found[1] + usage + b"}"
+        if members := usage_members(head, tail):
+            yield number, seq, "call", at, members + b"}"
 
 
 def by_handoff(rows: Iterable[Sequence[Any]]) -> dict[int, list[Entry]]:
@@ -101,5 +101,5 @@ def by_handoff(rows: Iterable[Sequence[Any]]) -> dict[int, list[Entry]]:
     found: dict[int, list[Entry]] = defaultdict(list)
     for number, seq, kind, at, body in sorted(rows, key=lambda row: (row[1], row[2] == Kind.EVENT)):
         if kind in _KINDS:
-            found[number].append(Entry(seq, NO_FENCE, _KINDS[kind], at, "", "", "", body or None))
+            found[number].append(Entry(seq, NO_FENCE, _KINDS[kind], at, "", "", "", opened(body) or None))
     return found

@@ -14,6 +14,7 @@ from typing import Final
 
 from bridge.journal import Entry, Kind, is_bulk
 from sidecar.errors import StoreCorrupt
+from sidecar.store.sealing import opened
 
 BYTES_MIN: Final = 1024
 STUB_BEGINS: Final = b'{"phase":"shared","call":0,"size":'
@@ -47,7 +48,9 @@ def read_whole(
         found = found[: sum(size <= bytes_max for size in accumulate(map(_size, found))) or 1]
         wanted = {each.body_hash for each in found if _is_stub(each)}
         if (bodies := fetch([*wanted])).keys() >= wanted:
-            return [each._replace(body=bodies[each.body_hash]) if _is_stub(each) else each for each in found]
+            return [
+                each._replace(body=opened(bodies[each.body_hash])) if _is_stub(each) else each for each in found
+            ]
     raise StoreCorrupt(f"task {task}: the store lacks the content of saved files")
 
 

@@ -32,11 +32,14 @@ from sidecar.errors import ConfigError, SchemaNewer, SecretUnreadable, StoreCorr
 from sidecar.ops.inspect import OK, CommandOutput, verdict_of
 from sidecar.ops.readonly import open_journals
 from sidecar.push.vault import Vault
-from sidecar.records import Json
+from sidecar.records import Encryption, Json
+from sidecar.store import sealing
 from sidecar.store.backends import postgres_backend
+from sidecar.store.sqlite import encryption
 from sidecar.store.sqlite import snapshot as snapshots
 from sidecar.store.sqlite.connection import auxiliary_path, translate_errors
 from sidecar.store.sqlite.snapshot import Snapshot
+from sidecar.tools.encrypt import encrypt_copy
 from sidecar.util.command_line import visible
 
 FORMAT: Final = 1
@@ -106,6 +109,8 @@ def restore(screen: CommandOutput, config: Config, file: Path, *, force: bool, c
         fence = snapshot.renew(voter)
         snapshot = Snapshot(staged)
         found = _verify_journals(snapshot) | {"missing_keys": _missing_keys(_keys(snapshot, config), manifest)}
+        if not check and (config.encrypt_content or _is_encrypted(path)):
+            encrypt_copy(config, staged)
         if path is not None:
             snapshots.install(snapshot, path)
         elif not check:
@@ -113,6 +118,12 @@ def restore(screen: CommandOutput, config: Config, file: Path, *, force: bool, c
     found |= {} if check else {"store": str(path or redacted(config.store.url)), "fence": fence.n}
     _report(screen, file, found)
     return OK
+
+
+def _is_encrypted(path: Path | None) -> bool:
+    with suppress(StoreCorrupt):
+        return path is not None and encryption.state(path) is not Encryption.OFF
+    return False
 
 
 def _report(screen: CommandOutput, file: Path, found: Json) -> None:
@@ -232,7 +243,7 @@ _UNKNOWN: Final = "", "the sidecar's --secret-key-file, its cluster secret or th
 def _keys(snapshot: Snapshot, config: Config) -> list[Json]:
     """Returns the needed keys. The fingerprint is "" for the values that no configured key decrypts."""
     rings = [(KeyRing([secret]), source) for secret, source in _secrets(config).items()]
-    vaults = {(ring.derive("fingerprint")[0][:4].hex(), source): Vault(ring) for ring, source in rings}
+    vaults = {(ring.fingerprint, source): Vault(ring) for ring, source in rings}
 
     def key_of(value: bytes) -> tuple[str, str]:
         for key, vault in vaults.items():
@@ -241,7 +252,11 @@ def _keys(snapshot: Snapshot, config: Config) -> list[Json]:
                 return key
         return _UNKNOWN
 
-    counts = Counter(key_of(value) for body in snapshot.encrypted_bodies() for value in _ENCRYPTED.findall(body))
+    counts = Counter[tuple[str, str]]()
+    for body in snapshot.encrypted_bodies():
+        if body.endswith(sealing.ENDS):
+            counts[sealing.fingerprint_of(body), config.secret_key_file] += 1
+        counts.update(map(key_of, _ENCRYPTED.findall(sealing.opened(body))))
     return [{"fingerprint": key, "source": source, "values": count} for (key, source), count in counts.items()]
 
 

@@ -47,7 +47,16 @@ async def stage(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator
     async with staged(tmp_path) as stage:
         if os.environ.get("DHP_TEST_STORE") == "postgres":  # on demand: the same tests on the other store
             stage.store_url = request.getfixturevalue("postgres_url")
+        if os.environ.get("DHP_TEST_ENCRYPTED"):  # likewise
+            encrypt_every_store(request.getfixturevalue("key_file"), request.getfixturevalue("monkeypatch"))
         yield stage
+
+
+def encrypt_every_store(key_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    options = {"DHP_SIDECAR_ENCRYPT_CONTENT": "true", "DHP_SIDECAR_SECRET_KEY_FILE": str(key_file)}
+    usual = Process.environment.fget
+    monkeypatch.setattr(Process, "environment", property(lambda process: options | usual(process)))
+    monkeypatch.setenv("DHP_SIDECAR_SECRET_KEY_FILE", str(key_file))
 
 
 @pytest.fixture(params=BINDINGS)

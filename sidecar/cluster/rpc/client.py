@@ -352,6 +352,10 @@ _EXPLANATIONS = {
         "the two sidecars have no common version of the peer protocol",
         "run the same or consecutive releases on all hosts",
     ),
+    Rejection.ENCRYPTION: (
+        "only one of the two sidecars encrypts its store, so the other would keep copies in clear",
+        "give every sidecar of the cluster --encrypt-content",
+    ),
     Rejection.CLUSTER: (
         "the two sidecars belong to different clusters",
         "remove each sidecar's address from the other's --peers",
@@ -486,6 +490,12 @@ STABLE_AFTER_S = 1.0
 _HUNG_UP = "it closed the connection at once"
 
 
+def _http_session() -> aiohttp.ClientSession:
+    timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_WITHIN_S)
+    connector = aiohttp.TCPConnector(ttl_dns_cache=1, resolver=FallbackResolver())
+    return aiohttp.ClientSession(connector=connector, timeout=timeout, trust_env=False)
+
+
 class RpcClient:
     """A connection to one peer that reconnects automatically.
 
@@ -567,9 +577,7 @@ class RpcClient:
     async def run_forever(self) -> None:
         """Keeps the connection up, redialling as needed, until cancelled."""
         failures = short_connections = 0
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_WITHIN_S)
-        connector = aiohttp.TCPConnector(ttl_dns_cache=1, resolver=FallbackResolver())
-        async with aiohttp.ClientSession(connector=connector, timeout=timeout, trust_env=False) as session:
+        async with _http_session() as session:
             while True:
                 self._redial_now.clear()  # before the attempt, so that ``redial_now`` during it takes effect
                 lasted_s = await self._attempt(session)
@@ -609,6 +617,16 @@ class RpcClient:
         if self._calls is None:
             raise PeerUnavailable(f"{self.name} {self.problem}")
         return self._calls.subscribe(kind, payload)
+
+    async def first_refusal(self) -> Rejection | None:
+        """Tries one handshake, and returns why either side has refused it, if one has."""
+        try:
+            with suppress(Broken):
+                async with _http_session() as session, await self._dial(session) as ws:
+                    await client_handshake(ws, self._handshake_config())
+        except Rejected as rejection:
+            return rejection.code
+        return None
 
     async def _attempt(self, session: aiohttp.ClientSession) -> float | None:
         """Runs one connection and returns how long it lasted, or None if it failed or was rejected."""

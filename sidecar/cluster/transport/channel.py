@@ -65,6 +65,7 @@ class Rejection(StrEnum):
 
     VERSION = "version"  # no common protocol version
     CLUSTER = "cluster"  # the sidecars belong to different clusters
+    ENCRYPTION = "encryption"  # only one side encrypts its store
     SECRET = "secret"  # noqa: S105 # the secrets differ
     LOOPBACK_ONLY = "loopback_only"  # without a secret, only loopback connections are allowed
     ITSELF = "itself"  # the sidecar dialled itself
@@ -113,6 +114,7 @@ class Identity:
         cluster: its cluster id; "" until the cluster is formed.
         peer_url: the URL at which other sidecars reach it.
         lost: the voters that its member list declares lost.
+        encrypts: its store's content is encrypted.
     """
 
     member: str
@@ -123,6 +125,7 @@ class Identity:
     cluster: str = ""
     peer_url: str = ""
     lost: tuple[str, ...] = ()
+    encrypts: bool = False
 
 
 class Hello(Struct, frozen=True):
@@ -139,6 +142,7 @@ class Hello(Struct, frozen=True):
     cluster: SafeText
     peer_url: Text
     lost: tuple[SafeText, ...] = ()
+    encrypts: bool = False
 
     @classmethod
     def of(cls, identity: Identity, nonce: bytes, versions: tuple[int, int] = VERSIONS) -> Hello:
@@ -154,13 +158,14 @@ class Hello(Struct, frozen=True):
             identity.cluster,
             identity.peer_url,
             identity.lost[-LOST_IDS_MAX:],
+            identity.encrypts,
         )
 
     def identity(self) -> Identity:
         """Returns the sender's identity."""
         return Identity(
             self.member, self.session, self.incarnation, self.role, self.voter, self.cluster, self.peer_url,
-            self.lost,
+            self.lost, self.encrypts,
         )  # fmt: skip
 
 
@@ -198,6 +203,8 @@ def negotiate_version(own_hello: Hello, other: Hello) -> int:
         raise Rejected(Rejection.VERSION, detail)
     if own_hello.cluster and other.cluster and own_hello.cluster != other.cluster:
         raise Rejected(Rejection.CLUSTER, f"{other.cluster[:8]} there, {own_hello.cluster[:8]} here")
+    if own_hello.encrypts != other.encrypts:
+        raise Rejected(Rejection.ENCRYPTION, "only one of the two sidecars encrypts its store")
     if own_hello.session == other.session:
         raise Rejected(Rejection.ITSELF, own_hello.member)
     return version

@@ -12,7 +12,8 @@ from pathlib import Path
 from bridge.consensus.lease import LEASE_MARGIN_MS, LEASE_TTL_MS
 from sidecar.config.store_url import PostgresUrl
 from sidecar.ports import BlockingStore, Store, StoreInspector, StoreMonitor
-from sidecar.store.postgres import setup
+from sidecar.records import Encryption
+from sidecar.store.postgres import encryption, setup
 from sidecar.store.postgres.blocking import TTL_MS, PostgresBlockingStore, PostgresMonitor
 from sidecar.store.postgres.connection import Database
 from sidecar.store.postgres.copying import Copied, copy
@@ -53,6 +54,24 @@ class PostgresBackend:
             setup.require(database)
             return PostgresMonitor(database, name)
 
+    def encryption(self, url: str | Path) -> Encryption:
+        """Returns how much of a store is encrypted. It needs no key, and creates nothing."""
+        with closing(Database(PostgresUrl.parse(url))) as database:
+            setup.revision(database)
+            return encryption.state(database)
+
+    def encrypt(self, url: str | Path) -> None:
+        """Makes every later write encrypted, creating the store if necessary."""
+        with closing(Database(PostgresUrl.parse(url))) as database:
+            setup.prepare(database)
+            encryption.turn_on(database)
+
+    def seal_rest(self, url: str | Path) -> Iterator[float]:
+        """After ``encrypt``, seals the earlier content. Yields the share that is done."""
+        with closing(Database(PostgresUrl.parse(url))) as database:
+            setup.require(database)
+            yield from encryption.seal_rest(database)
+
     def open_inspector(self, url: str | Path) -> StoreInspector:
         """Opens an existing store read-only. The server may be a standby."""
         with _close_on_error(url) as database:
@@ -79,6 +98,8 @@ class PostgresBackend:
         with open_dump(source) as dump, closing(Database(PostgresUrl.parse(url))) as database:
             setup.prepare(database)
             verify(dump.path)
+            if dump.is_encrypted:
+                encryption.turn_on(database)
             return copy(dump, database)
 
     def stored_keys(self, url: str, *, create: bool) -> list[str]:

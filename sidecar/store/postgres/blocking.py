@@ -27,6 +27,7 @@ from sidecar.store.postgres.maintenance import Maintenance
 from sidecar.store.postgres.reads import UNLIMITED, Reads
 from sidecar.store.postgres.sessions import SessionTable
 from sidecar.store.postgres.statements import CLOCK, SCHEMA, Statement, json_list, texts
+from sidecar.store.sealing import opened
 
 TTL_MS = 10_000
 """The lease of a worker's session. It must outlast a worker that holds the GIL for seconds."""
@@ -189,7 +190,7 @@ class PostgresMonitor:
 def _member(body: bytes | None, *path: str) -> Any:
     """Returns a nested member of an entry's body, or None. The server's JSON parser would reject some bodies."""
     try:
-        value: Any = parse_stored(body or b"{}")
+        value: Any = parse_stored(opened(body) or b"{}")
     except MalformedJson:
         return None
     for name in path:

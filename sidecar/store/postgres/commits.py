@@ -274,7 +274,7 @@ class Committer:
 
     def _write(self, changes: list[Change], hints: Hints) -> set[str]:
         """Writes changes, and returns the tasks whose row had changed meanwhile."""
-        encoded = [change.encode(next(self._versions)) for change in changes]
+        encoded = [change.encode(next(self._versions), encrypts=self._database.is_encrypted) for change in changes]
         witness = self._last_acknowledged
         if witness and len(changes) == 1 and changes[0].before is self._written.get(witness[0]):
             witness = None  # the row's version vouches for it

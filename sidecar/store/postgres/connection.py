@@ -168,12 +168,14 @@ class Database:
     Attributes:
         retry_s: statements are retried for this long after an outage has begun. Later ones fail at once.
         pooled: the last connection went through a pooler.
+        is_encrypted: content is written sealed. ``setup.revision`` sets it.
     """
 
     def __init__(self, url: PostgresUrl) -> None:
         self.url = url
         self.retry_s = RETRY_S
         self.pooled = True
+        self.is_encrypted = False
         self._sql: dict[Statement, bytes] = {}
         self._pid = os.getpid()
         self._pinned = threading.local()

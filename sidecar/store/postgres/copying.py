@@ -85,7 +85,7 @@ def _batches(handoffs: Iterable[DumpedHandoff]) -> Iterator[list[DumpedHandoff]]
 
 def _copy_batch(database: Database, batch: list[DumpedHandoff]) -> None:
     reads, writes = Reads(database), Maintenance(database)
-    changes = [_change(each).encode(secrets.randbits(62)) for each in batch]
+    changes = [_change(each).encode(secrets.randbits(62), encrypts=database.is_encrypted) for each in batch]
     with database.transaction():
         if taken := [task for task, conflict in write_changes(database, changes) if conflict]:
             raise StoreError(f"{database.url} has another history of task {taken[0]}", _EMPTY_HINT)

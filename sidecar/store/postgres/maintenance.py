@@ -19,6 +19,7 @@ from sidecar.store.postgres.connection import Database
 from sidecar.store.postgres.rows import COLUMNS, HandoffState
 from sidecar.store.postgres.schema import ENDED, IDLING, digest, handoffs, kept
 from sidecar.store.postgres.statements import SCHEMA, Statement, json_list, texts
+from sidecar.store.sealing import sealed
 
 KEYS = "encryption keys"
 """The name of the kept value that stands in for a key file."""
@@ -94,7 +95,7 @@ class Maintenance:
 
     def inbox_put(self, task: str, kind: str, body: bytes) -> None:
         """Adds an item to a task's inbox."""
-        self._run(_PUT, task=task, kind=kind, body=body)
+        self._run(_PUT, task=task, kind=kind, body=sealed(body) if self._database.is_encrypted else body)
 
     def put_value(self, name: str, value: str) -> None:
         """Stores a value under a name."""

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from itertools import chain
 
-from bridge.journal import Entry
+from bridge.journal import Entry, Kind
 from sidecar.records import ScannedTask, SessionRow, TaskScan
 from sidecar.store.overview import (
     HOLDS_MESSAGE,
@@ -23,6 +23,7 @@ from sidecar.store.overview import (
 from sidecar.store.postgres.connection import Database
 from sidecar.store.postgres.sessions import SessionTable
 from sidecar.store.postgres.statements import SCHEMA, Statement, json_list, texts
+from sidecar.store.sealing import opened
 from sidecar.store.threads import Threads
 
 _LAST = Statement(f"SELECT coalesce(max(id), 0) FROM {SCHEMA}.handoffs")
@@ -46,8 +47,15 @@ SELECT {_COLUMNS}, head FROM {_TASKS}, LATERAL (
     AND position('"messageId"' IN body) > 0 OFFSET 0) e
 WHERE {_CHOSEN} AND position(:word IN lower(encode(head, 'escape') COLLATE "C")) > 0
 """
+# The server cannot search sealed messages, so they are read in pages.
+_SEALED = f"""
+SELECT {_COLUMNS}, seq, kind, body FROM {_TASKS}, LATERAL (
+    SELECT seq, kind, body FROM {SCHEMA}.entries WHERE handoff = h.id AND (handoff, seq) > (:number, :seq)
+    AND {HOLDS_MESSAGE} AND position('"messageId"' IN substr(body, 1, 64)) > 0 OFFSET 0) e
+WHERE {_CHOSEN} AND id >= :number ORDER BY id, seq LIMIT 100
+"""
 _RANGE, _OPEN = (
-    (Statement(_SCAN.format(where, order)), Statement(_SEARCH.format(where)))
+    (Statement(_SCAN.format(where, order)), Statement(_SEARCH.format(where)), Statement(_SEALED.format(where)))
     for where, order in (("id BETWEEN :low AND :high", "id"), ("phase < 2 AND terminal_seq = 0", "id + 0"))
 )
 _USAGE = Statement(f"""
@@ -78,10 +86,22 @@ class PostgresOverview:
         return int((await self._readers.run(self._database.run, _LAST))[0][0])
 
     async def scan(self, scan: TaskScan) -> list[ScannedTask]:
-        by_id, by_text = _OPEN if scan.numbers is None else _RANGE
+        by_id, by_text, of_sealed = _OPEN if scan.numbers is None else _RANGE
         rows = await self._readers.run(self._database.run, by_id, **search_values(scan))
         found = await self._readers.run(self._database.run, by_text, **search_values(scan)) if scan.text else ()
+        if scan.text and self._database.is_encrypted:
+            rows += await self._readers.run(self._search_sealed, of_sealed, scan)
         return await asyncio.to_thread(with_text, scan.text, rows, found)
+
+    def _search_sealed(self, statement: Statement, scan: TaskScan) -> list[ScannedTask]:
+        values, found = search_values(scan) | {"number": 0, "seq": 0}, list[ScannedTask]()
+        while page := self._database.run(statement, **values):
+            for *task, seq, kind, stored in page:
+                body = opened(stored)
+                has_id = kind in (Kind.DISPATCHED, Kind.INPUT) and values["message"] in body
+                found += with_text(scan.text, [task] * has_id, [(*task, body)])
+                values |= {"number": task[0], "seq": seq}
+        return found
 
     async def milestones(self, numbers: Sequence[int], *, with_usage: bool = False) -> dict[int, list[Entry]]:
         chosen = json_list(map(str, numbers))

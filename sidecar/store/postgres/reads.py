@@ -17,6 +17,7 @@ from sidecar.store.postgres.connection import Database, Row
 from sidecar.store.postgres.rows import COLUMNS, HandoffState
 from sidecar.store.postgres.schema import digest, handoffs, inbox, keys, tasks, totals
 from sidecar.store.postgres.statements import SCHEMA, Statement, json_list, texts
+from sidecar.store.sealing import opened
 from sidecar.store.shared import read_whole
 
 KEYS_MAX = 50
@@ -141,7 +142,16 @@ class Reads:
         rows = self._run(_ENTRIES, task=task, after=after, limit=limit, bytes_max=bytes_max, erased=erased)
         try:
             found = [
-                Entry(seq, Fence(n, session), _KINDS[kind], at, body_hash.hex(), prev.hex(), hash_.hex(), body)
+                Entry(
+                    seq,
+                    Fence(n, session),
+                    _KINDS[kind],
+                    at,
+                    body_hash.hex(),
+                    prev.hex(),
+                    hash_.hex(),
+                    opened(body),
+                )
                 for seq, n, session, kind, at, body_hash, prev, hash_, body, *_ in rows
                 if seq is not None
             ]
@@ -151,7 +161,7 @@ class Reads:
 
     def view(self, task: str) -> TaskView | None:
         """Returns a task's view."""
-        return next((TaskView(*row) for row in self._run(_ONE_VIEW, task=task)), None)
+        return next((_view(row) for row in self._run(_ONE_VIEW, task=task)), None)
 
     def handoff_row(self, task: str) -> HandoffRow | None:
         """Returns a handoff's summary."""
@@ -177,7 +187,7 @@ class Reads:
         filters = {"key": key, "state": query.task_state, "since": query.status_after_ms}
         body_max = UNLIMITED if body_max is None else body_max
         rows = self._run(page, **filters, at=at, task=task, body_max=body_max, limit=query.page_size + 1)
-        views, more = [TaskView(*row) for row in rows[: query.page_size]], len(rows) > query.page_size
+        views, more = [_view(row) for row in rows[: query.page_size]], len(rows) > query.page_size
         count = self._run(total, **filters)[0][0] if more or query.page_after else 0
         return views, max(count or 0, len(rows)), (views[-1].status_at, views[-1].task_id) if more else None
 
@@ -190,7 +200,8 @@ class Reads:
 
     def inbox_take(self, task: str) -> list[InboxRow]:
         """Returns a task's inbox items, oldest first."""
-        return [InboxRow(*row) for row in sorted(self._run(_INBOX, task=task))]
+        rows = sorted(self._run(_INBOX, task=task))
+        return [InboxRow(id_, task, kind, opened(body)) for id_, _, kind, body in rows]
 
     def inbox_waiting(self) -> list[str]:
         """Returns the tasks whose inbox is not empty."""
@@ -207,6 +218,11 @@ class Reads:
     def ended_work(self) -> list[str]:
         """Returns the finished worker handoffs, newest first."""
         return [task for (task,) in self._run(_ENDED_WORK)]
+
+
+def _view(row: Row) -> TaskView:
+    columns: Row = (*row[:-1], opened(row[-1]))
+    return TaskView(*columns)
 
 
 def _summaries(rows: list[Row]) -> list[HandoffRow]:

@@ -16,6 +16,7 @@ from bridge.lifecycle.work import PRINCIPAL
 from sidecar.records import KeyRow, TaskView
 from sidecar.store.postgres.schema import AT_WORK, ENDED, WAITING, digest, handoffs
 from sidecar.store.postgres.statements import escape
+from sidecar.store.sealing import sealed
 
 COLUMNS = handoffs.c[
     "version", "promised_n", "promised_session", "tip_n", "tip_session", "tip_seq", "tip_hash",
@@ -138,21 +139,22 @@ class Change:
             self.state = self.state._replace(worker=is_workers(shown), ended_ms=ended_ms)
         return appended
 
-    def encode(self, version: int) -> Encoded:
+    def encode(self, version: int, *, encrypts: bool = False) -> Encoded:
         """Gives the row a version that it has never had, and returns the change for the server."""
         self.state = self.state._replace(version=version)
         bodies = bytearray()
 
-        def place(body: bytes | None) -> tuple[int | None, int | None]:
+        def place(body: bytes | None, kind: str = "") -> tuple[int | None, int | None]:
             if body is None:
                 return None, None
+            body = sealed(body, kind) if encrypts else body
             bodies.extend(body)
             return len(bodies) - len(body), len(body)
 
         change: dict[str, Any] = {
             "row": self.state.columns(self.task),
             "entries": [
-                (seq, *fence, kind, at, body_hash, prev, hash_, *place(body))
+                (seq, *fence, kind, at, body_hash, prev, hash_, *place(body, kind))
                 for seq, fence, kind, at, body_hash, prev, hash_, body in self.entries
             ],
         }

@@ -12,10 +12,11 @@ from sqlalchemy import NullPool, create_engine
 from sqlalchemy.exc import DBAPIError
 
 from sidecar.errors import SchemaNewer, StoreError, StoreReadOnly, StoreUnavailable
-from sidecar.store.postgres import queue, shared
+from sidecar.store.postgres import encryption, queue, shared
 from sidecar.store.postgres.connection import GRANT, Database, connect, translate
 from sidecar.store.postgres.schema import metadata
 from sidecar.store.postgres.statements import SCHEMA, Statement
+from sidecar.store.sealing import REVISION_ENDS
 
 REVISIONS = ("journal",)
 """The schema's revisions, oldest first. They are listed here so that opening a store need not load Alembic."""
@@ -73,6 +74,8 @@ def revision(database: Database, *, writing: bool = False) -> str | None:
         message = f"permission denied: {user} lacks the USAGE privilege on schema {url.schema}"
         raise StoreError(f"{url}: {message} ({GRANT})")
     found: str | None = database.run(_REVISION)[0][0] if exists else None
+    if found == REVISIONS[-1] + REVISION_ENDS:
+        found, database.is_encrypted = REVISIONS[-1], True
     if found is not None and found not in REVISIONS:
         message = f"{url} has schema {found!r}, which this release does not know"
         raise SchemaNewer(message, "use a newer release with this store")
@@ -84,6 +87,7 @@ def require(database: Database) -> None:
     if revision(database) != REVISIONS[-1]:
         hint = "no sidecar of this release has run with it; check --store, or run dhp-sidecar migrate"
         raise StoreUnavailable(f"{database.url}: no such store", hint)
+    encryption.unlock(database, writing=False)
 
 
 def prepare(database: Database) -> str:
@@ -100,6 +104,7 @@ def prepare(database: Database) -> str:
         privileges = ", ".join(privilege for privilege, name in lacking if name == table)
         message = f"permission denied: the user lacks the privilege {privileges} on table {table}"
         raise StoreError(f"{database.url}: {message} ({GRANT})")
+    encryption.unlock(database, writing=True)
     return str(database.run(_VOTER)[0][0])
 
 
@@ -117,6 +122,8 @@ def upgrade(database: Database) -> str | None:
         with _ALEMBIC, engine.begin() as connection:
             connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
             connection.exec_driver_sql(f"SELECT pg_advisory_xact_lock({_MIGRATION_LOCK})")
+            if revision(database) == REVISIONS[-1]:  # another process has created it, and may have encrypted it
+                return before
             # Even IF NOT EXISTS needs the CREATE privilege on the database.
             found = connection.exec_driver_sql("SELECT 1 FROM pg_namespace WHERE nspname = %s", (url.schema,))
             _alembic(connection=connection, schema=url.schema, create_schema=found.first() is None)

@@ -14,6 +14,8 @@ import orjson
 from sqlalchemy import ClauseElement, text
 from sqlalchemy.dialects.postgresql import psycopg
 
+from sidecar.store.sealing import ENDS
+
 SCHEMA = "store_schema"
 """Stands for the store's schema in statements. Names are always qualified: a pooler loses ``search_path``."""
 
@@ -42,6 +44,11 @@ CLOCK = Statement(f"SELECT {NOW_MS}")
 def texts(parameter: str) -> str:
     """Returns the SQL for the array in a ``json_list`` parameter."""
     return f"ARRAY(SELECT jsonb_array_elements_text(CAST(:{parameter} AS jsonb)))"
+
+
+def is_sealed(body: str) -> str:
+    """Returns the SQL condition that a column's content is encrypted."""
+    return f"substr({body}, octet_length({body}) - {len(ENDS) - 1}) = decode('{ENDS.hex()}', 'hex')"
 
 
 def json_list(values: Iterable[str]) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 
 from sqlalchemy import select
@@ -10,8 +11,10 @@ from bridge.consensus.lease import LEASE_MARGIN_MS, LEASE_TTL_MS
 from bridge.lifecycle.states import FINAL
 from bridge.lifecycle.work import PRINCIPAL
 from sidecar.ports import BlockingStore, Store, StoreInspector, StoreMonitor, StoreOverview
-from sidecar.records import Caller
+from sidecar.records import Caller, Encryption
+from sidecar.store.sqlite import encryption
 from sidecar.store.sqlite.blocking import TTL_MS, DirectVoter, SqliteMonitor
+from sidecar.store.sqlite.connection import path_of
 from sidecar.store.sqlite.reads import Reads
 from sidecar.store.sqlite.schema import tasks
 from sidecar.store.sqlite.store import SqliteStore, readable_path
@@ -33,6 +36,18 @@ class SqliteBackend:
     def open_monitor(self, url: str | Path, name: str) -> StoreMonitor:
         """Opens an existing SQLite store for the supervisor called ``name``."""
         return SqliteMonitor(url, name)
+
+    def encryption(self, url: str | Path) -> Encryption:
+        """Returns how much of a store is encrypted. It needs no key, and creates nothing."""
+        return encryption.state(path_of(url))
+
+    def encrypt(self, url: str | Path) -> None:
+        """Makes every later write encrypted, creating the store if necessary."""
+        encryption.turn_on(path_of(url))
+
+    def seal_rest(self, url: str | Path) -> Iterator[float]:
+        """After ``encrypt``, seals the earlier content. Yields the share that is done."""
+        return encryption.seal_rest(readable_path(url))
 
     def open_inspector(self, url: str | Path) -> StoreInspector:
         """Opens an existing SQLite store read-only."""

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from bridge.consensus.placement import MEMBERS
 from bridge.consensus.quorum import VoterView
 from bridge.journal import TERMINAL, Entry, Fence, Kind, Tip
 from bridge.lifecycle.push import DeliveryStatus
@@ -15,9 +16,11 @@ from bridge.lifecycle.states import State
 from bridge.lifecycle.summary import SUMMARY_KINDS, HandoffSummary, fold_summary
 from sidecar.records import AppendMetadata, KeyRow, TaskView
 from sidecar.store.changes import Changes, JournalChange
+from sidecar.store.sealing import opened, sealed
 from sidecar.store.shared import stub_of
 from sidecar.store.sqlite import shared
 from sidecar.store.sqlite.entries import journal
+from sidecar.store.sqlite.keys import unlock
 from sidecar.store.sqlite.schema import first_position, last_position
 from sidecar.store.sqlite.space import Need, Space
 
@@ -370,6 +373,7 @@ class RowCache:
         self._states: dict[str, HandoffState] = {}
         self._next_id = 0
         self._deferred = DeferredWrites()
+        self._is_encrypted = False
         self._clear()
 
     def _clear(self) -> None:
@@ -391,6 +395,8 @@ class RowCache:
         If another connection has committed since the last transaction, the cache is cleared.
         """
         self._connection = connection
+        if self._version is None:
+            self._is_encrypted = unlock(connection)
         (version,) = connection.execute("PRAGMA data_version").fetchone()
         changed = bool(version != self._version)
         if changed or len(self._states) > HELD_MAX:
@@ -477,6 +483,10 @@ class RowCache:
         self.changes.tasks.add(state.task)
         self.changes.done.append((state.task, JournalChange(cut_from, add, view.committed)))
         if add:
+            # The member list has no content, and outlives every key.
+            if self._is_encrypted and state.task != MEMBERS:
+                width = len(flat) // len(add)
+                flat[width - 1 :: width] = [sealed(each.body, each.kind) for each in add]
             self._share(add, flat)
             self._entries += flat
             self._pending.setdefault(id_, []).extend(add)
@@ -488,6 +498,9 @@ class RowCache:
             if entry.kind is Kind.CALL and (stub := stub_of(entry)) is not None:
                 self._shared.append((flat[at * width], entry.body_hash, flat[(at + 1) * width - 1]))
                 flat[(at + 1) * width - 1] = stub
+
+    def _stored(self, body: bytes) -> bytes:
+        return sealed(body) if self._is_encrypted else body
 
     def _free_id(self) -> int:
         if self._next_id == 0:
@@ -566,7 +579,7 @@ class RowCache:
 
         It waits there until the owner journals it and deletes it in the same transaction.
         """
-        self._inbox_new.append((task, kind, body))
+        self._inbox_new.append((task, kind, self._stored(body)))
         self.changes.urgent = True
         self.changes.tasks.add(task)
         return 0
@@ -595,7 +608,9 @@ class RowCache:
             bulk.run(connection, values)
         if views := self._views:
             _TASKS.run(connection, [value for id_, view in views.items() for value in _task_row(id_, view)])
-            ended = [(id_, view.finished) for id_, view in views.items() if view.finished is not None]
+            ended = [
+                (id_, self._stored(view.finished)) for id_, view in views.items() if view.finished is not None
+            ]
             _FINISHED.run(connection, [value for row in ended for value in row])
         if self._keys:
             _KEYS.run(connection, [value for row in self._keys.values() for value in _key_row(row)])
@@ -623,7 +638,7 @@ def _task_row(id_: int, view: TaskView) -> tuple[Any, ...]:
 def view_from_row(row: Sequence[Any]) -> TaskView:
     """Converts a row of ``tasks``, without its id and followed by the final Task."""
     task, tenant, principal, context, state, task_state, status_at, listed, finished = row
-    return TaskView(task, tenant, principal, context, state, task_state, status_at, bool(listed), finished)
+    return TaskView(task, tenant, principal, context, state, task_state, status_at, bool(listed), opened(finished))
 
 
 def key_from_row(row: Sequence[Any]) -> KeyRow:

@@ -27,7 +27,7 @@ from sidecar.store.sqlite import entries, retention
 from sidecar.store.sqlite.batch import RowCache
 from sidecar.store.sqlite.connection import ReadConnections, path_of
 from sidecar.store.sqlite.queries import OPEN_WORK
-from sidecar.store.sqlite.schema import AT_WORK, ORPHANED, TO_DO
+from sidecar.store.sqlite.schema import AT_WORK, ORPHANED, TO_DO, opened
 from sidecar.store.sqlite.sessions import SessionFile
 from sidecar.store.sqlite.store import StoreFiles, open_files
 from sidecar.store.sqlite.voter import Decision, apply_append
@@ -251,14 +251,14 @@ _OWNED_BY_OTHERS = f"""
 SELECT handoffs.task, tip_seq {_OF_WORKERS} WHERE {AT_WORK} AND handoffs.state IN ('claimed', 'running')
 AND tip_session NOT IN (SELECT value FROM json_each(?))
 """  # noqa: S608
-_DEADLINE = "json_extract(CAST(entries.body AS TEXT), '$.intent.contract.deadline')"
+_DEADLINE = f"json_extract(CAST({opened('entries.body')} AS TEXT), '$.intent.contract.deadline')"
 _STARTED = f"""
 SELECT handoffs.task, {_DEADLINE} {_OF_WORKERS} JOIN entries ON entries.position = (handoffs.id << 32) + 1
 """
 _AT_WORK = f"{_STARTED} WHERE {AT_WORK} AND {_DEADLINE} IS NOT NULL"
 _NEW = f"{_STARTED} WHERE handoffs.id > ? AND handoffs.id <= ? AND {_DEADLINE} IS NOT NULL"
 _IN_REVIEW = f"""
-SELECT handoffs.task, json_extract(CAST(entries.body AS TEXT), '$.expires_ms') {_OF_WORKERS}
+SELECT handoffs.task, json_extract(CAST({opened("entries.body")} AS TEXT), '$.expires_ms') {_OF_WORKERS}
 JOIN entries ON entries.position = (handoffs.id << 32) + tip_seq
 WHERE {TO_DO} AND handoffs.state = 'review' AND json_valid(CAST(entries.body AS TEXT))
 """

@@ -26,6 +26,7 @@ from sidecar.errors import (
     StoreReadOnly,
     StoreUnavailable,
 )
+from sidecar.store import sealing
 from sidecar.util.files import on_failure, opened
 from sidecar.util.host import FileStat, open_descriptors, stat_file
 
@@ -102,6 +103,7 @@ def connect(
         cached_statements=STATEMENTS_CACHED,
     )
     with on_failure(connection.close):
+        connection.create_function("opened", 1, sealing.opened)  # see ``schema.opened``
         if not readonly:
             connection.execute(f"PRAGMA synchronous={synchronous}")
             connection.execute("PRAGMA fullfsync=ON")  # on macOS, a plain fsync stops at the drive's cache
@@ -218,6 +220,8 @@ def translate(error: BaseException, operation: str) -> StoreError:
     """
     if isinstance(error, DBAPIError) and error.orig is not None:
         return translate(error.orig, operation)
+    if str(error) == "user-defined function raised exception":  # sqlite3 drops the error of ``opened``
+        return sealing.key_missing()
     kind: type[StoreError] = StoreError
     if isinstance(error, sqlite3.Error):
         code = getattr(error, "sqlite_errorcode", None)

@@ -24,6 +24,7 @@ from sqlalchemy.exc import DBAPIError
 
 from bridge.consensus.voterid import VoterFile, resolve_identity
 from sidecar.errors import NetworkFilesystem, SchemaNewer, StoreCorrupt, StoreError, StoreUnavailable
+from sidecar.store.sealing import REVISION_ENDS
 from sidecar.store.sqlite import queue, shared, totals
 from sidecar.store.sqlite.connection import (
     ReadConnections,
@@ -34,6 +35,8 @@ from sidecar.store.sqlite.connection import (
     with_descriptor,
     writing_engine,
 )
+from sidecar.store.sqlite.entries import driver
+from sidecar.store.sqlite.keys import unlock, unlock_for_writing
 from sidecar.store.sqlite.operations import KEEP
 from sidecar.store.sqlite.schema import APPLICATION_ID
 from sidecar.util import host
@@ -170,7 +173,7 @@ def prepare(path: Path, *, alone: bool = False) -> str:
         classes.
     """
     check(path)
-    with translate_errors(f"opening the store {path}"), _one_at_a_time(path):
+    with translate_errors(f"opening the store {path}"), one_at_a_time(path):
         create(path)
         check_access(path, os.R_OK | os.W_OK)
         place = with_descriptor(path, host.file_location)
@@ -237,6 +240,7 @@ def check_schema(connection: Connection, path: Path) -> str | None:
     Raises:
         StoreCorrupt: the database belongs to another program.
         SchemaNewer: a newer release wrote the schema.
+        StoreKeyMissing: this process has no key for its content.
     """
     is_own_store = connection.exec_driver_sql("PRAGMA application_id").scalar() == APPLICATION_ID
     tables = set(connection.exec_driver_sql("SELECT name FROM sqlite_master WHERE type = 'table'").scalars())
@@ -247,6 +251,9 @@ def check_schema(connection: Connection, path: Path) -> str | None:
             f"{path} is a database, but not a store", "choose another file; this one was not changed"
         )
     found = connection.exec_driver_sql("SELECT version_num FROM alembic_version").scalar()
+    if found == SCHEMA_HEAD + REVISION_ENDS:
+        unlock(driver(connection))
+        return SCHEMA_HEAD
     if found is not None and found != SCHEMA_HEAD and not _is_known_revision(str(found)):
         raise SchemaNewer(
             f"{path} has schema {found!r}, which this release does not know", "use a newer release with this store"
@@ -280,6 +287,7 @@ def _migrate(engine: Engine, path: Path, place: str, *, alone: bool) -> str:
         if found != SCHEMA_HEAD:
             connection.exec_driver_sql(f"PRAGMA application_id={APPLICATION_ID}")
             _upgrade(connection)
+        unlock_for_writing(driver(connection))
         totals.install(connection)
         queue.install(connection)
         shared.install(connection)
@@ -320,7 +328,8 @@ def _is_known_revision(revision: str) -> bool:
 
 
 @contextmanager
-def _one_at_a_time(path: Path) -> Iterator[None]:
+def one_at_a_time(path: Path) -> Iterator[None]:
+    """Makes other processes wait before they create or migrate a store."""
     with opened(auxiliary_path(path, "open"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC) as descriptor:
         deadline = time.monotonic() + OPEN_WAIT_S
         while True:

@@ -15,10 +15,12 @@ from bridge.jsontext import parse_stored
 from bridge.lifecycle.work import GROUP
 from sidecar.errors import ConfigError
 from sidecar.records import KeyRow, TaskView
+from sidecar.store.sealing import CLEAR_LEFT, KEY_USED, opened
 from sidecar.store.sqlite import entries
 from sidecar.store.sqlite.batch import COLUMNS, HandoffState, key_from_row, state_from_row, view_from_row
 from sidecar.store.sqlite.connection import auxiliary_path, connect, translate_errors
 from sidecar.store.sqlite.database import lock_exclusively
+from sidecar.store.sqlite.keys import unlock
 from sidecar.store.sqlite.retention import ERASED, REMOVING, UNSCRUBBED
 from sidecar.store.sqlite.store import readable_path
 
@@ -59,6 +61,7 @@ class Dump:
 
     def __init__(self, path: Path, connection: Connection) -> None:
         self.path, self._connection = path, connection
+        self.is_encrypted = unlock(connection)
 
     def handoffs(self) -> Iterator[DumpedHandoff]:
         """Yields every handoff, including tombstones."""
@@ -72,7 +75,7 @@ class Dump:
             shown = read(_VIEW, (state.id,)).fetchone()
             view = shown and view_from_row(shown)
             inbox = read("SELECT kind, body FROM inbox WHERE task = ? ORDER BY id", (state.task,)).fetchall()
-            yield DumpedHandoff(state, journal, view, inbox)
+            yield DumpedHandoff(state, journal, view, [(kind, opened(body)) for kind, body in inbox])
 
     def message_keys(self) -> Iterator[list[KeyRow]]:
         """Yields the message keys, in pages."""
@@ -83,7 +86,8 @@ class Dump:
     def values(self) -> dict[str, str]:
         """Returns the kept values."""
         rows = self._connection.execute("SELECT name, value FROM meta")
-        return {name: value for name, value in rows if not name.startswith((ERASED, REMOVING, UNSCRUBBED))}
+        of_this_file = ERASED, REMOVING, UNSCRUBBED, KEY_USED, CLEAR_LEFT
+        return {name: value for name, value in rows if not name.startswith(of_this_file)}
 
     def own_key(self) -> str:
         """Returns the encryption key that sidecars without a key of their own keep beside the store, or ""."""

@@ -16,6 +16,7 @@ from bridge.consensus.catchup import DEFAULT_BOUNDS, HEADER_BYTES, holds
 from bridge.consensus.quorum import VoterView
 from bridge.journal import Entry, Fence, Kind, Tip
 from sidecar.errors import StoreCorrupt
+from sidecar.store.sealing import opened
 from sidecar.store.shared import STUB_BEGINS, read_whole
 from sidecar.store.sqlite import shared
 from sidecar.store.sqlite.schema import SEQ_BITS, first_position, last_position
@@ -165,7 +166,7 @@ def _read(
 
 def _entry(row: Sequence[Any]) -> Entry:
     position, n, session, kind, at, body_hash, prev, digest, body = row
-    stored = body.encode() if isinstance(body, str) else body
+    stored = opened(body.encode() if isinstance(body, str) else body)
     return Entry(position & _SEQ_MASK, Fence(n, session), _KINDS[kind], at, body_hash, prev, digest, stored)
 
 

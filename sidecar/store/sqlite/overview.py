@@ -34,7 +34,7 @@ from sidecar.store.sqlite.blocking import TTL_MS
 from sidecar.store.sqlite.connection import auxiliary_path
 from sidecar.store.sqlite.entries import driver
 from sidecar.store.sqlite.reads import Reads
-from sidecar.store.sqlite.schema import OPEN, SEQ_BITS
+from sidecar.store.sqlite.schema import OPEN, SEQ_BITS, opened
 from sidecar.store.sqlite.sessions import SessionFile
 
 _JOURNAL = f"position BETWEEN (handoffs.id << {SEQ_BITS}) AND (handoffs.id << {SEQ_BITS}) + committed"
@@ -47,14 +47,15 @@ WHERE {} AND committed > 0 AND purged = 0 AND handoffs.state IN (SELECT value FR
 _SCAN = f"""
 SELECT json_group_array(json_array({_COLUMNS})) FROM (SELECT * FROM ({_TASKS}) handoffs
 WHERE :text = '' OR instr(task, :prefix) = 1 OR task = :text OR context_id = :text OR EXISTS (
-    SELECT 1 FROM entries WHERE {_JOURNAL} AND kind IN ('dispatched', 'input') AND instr(body, :message))
+    SELECT 1 FROM entries WHERE {_JOURNAL} AND kind IN ('dispatched', 'input')
+    AND instr({opened("body")}, :message))
 ORDER BY {{}} DESC LIMIT :most)
 """
 _SEARCH = f"""
-SELECT json_group_array(json_array({_COLUMNS}, hex(substr(body, 1, {SEARCHED_BYTES}))))
+SELECT json_group_array(json_array({_COLUMNS}, hex(substr({opened("body")}, 1, {SEARCHED_BYTES}))))
 FROM ({_TASKS}) handoffs CROSS JOIN entries WHERE {_JOURNAL} AND {HOLDS_MESSAGE}
 AND instr(body, CAST('"messageId"' AS BLOB))
-AND instr(lower(CAST(substr(body, 1, {SEARCHED_BYTES}) AS TEXT)), :word)
+AND instr(lower(CAST(substr({opened("body")}, 1, {SEARCHED_BYTES}) AS TEXT)), :word)
 """
 _USAGE = f"""
 SELECT json_group_array(json_array(

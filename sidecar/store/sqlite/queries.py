@@ -12,7 +12,7 @@ from bridge.lifecycle.work import PRINCIPAL
 from sidecar.records import Caller, ListQuery
 from sidecar.store.sqlite.entries import driver
 from sidecar.store.sqlite.reads import Reads, task_filter
-from sidecar.store.sqlite.schema import OPEN, SEQ_BITS, handoffs
+from sidecar.store.sqlite.schema import OPEN, SEQ_BITS, handoffs, opened
 
 # -----------------------------------------------------------------------------------------------------------------
 # Task counts for clusters, where a task is replicated in several stores but must be counted once.
@@ -89,7 +89,7 @@ async def committed_handoffs_page(reads: Reads, number: int, limit: int) -> list
 
 _SCAN = f"""
 SELECT h.id, h.task, h.tip_session, h.released, h.state, (
-    SELECT json_extract(CAST(e.body AS TEXT), '$.voters') FROM entries e
+    SELECT json_extract(CAST({opened("e.body")} AS TEXT), '$.voters') FROM entries e
     WHERE e.position > (h.id << {SEQ_BITS}) AND e.position <= (h.id << {SEQ_BITS}) + h.committed
     AND e.kind IN ('dispatched', 'voters') ORDER BY e.position DESC LIMIT 1)
 FROM handoffs h WHERE h.id > ? AND h.committed > 0 AND h.purged = 0 ORDER BY h.id LIMIT ?

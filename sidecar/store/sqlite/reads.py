@@ -20,6 +20,7 @@ from bridge.journal import Entry, Tip
 from bridge.lifecycle.queue import QueuePage, QueueQuery, QueueSize
 from sidecar.failpoints import reach
 from sidecar.records import REPLY_KEYS_MAX, Caller, HandoffRow, InboxRow, KeyRow, ListQuery, TaskView, ViewPage
+from sidecar.store.sealing import opened
 from sidecar.store.sqlite import queue, totals
 from sidecar.store.sqlite.batch import key_from_row, state_from_row, view_from_row
 from sidecar.store.sqlite.connection import ReadConnections
@@ -235,7 +236,8 @@ class Reads:
 
     async def inbox_take(self, task: str) -> list[InboxRow]:
         """Returns a handoff's inbox items, oldest first. They stay until an append names their ids."""
-        return [InboxRow(*row) for row in await self._rows(INBOX_OF_ONE, task=task)]
+        rows = await self._rows(INBOX_OF_ONE, task=task)
+        return [InboxRow(id_, task, kind, opened(body)) for id_, _, kind, body in rows]
 
     async def inbox_waiting(self) -> list[str]:
         """Returns the ids of the tasks whose inbox is not empty."""

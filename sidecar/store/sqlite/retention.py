@@ -22,7 +22,7 @@ from sidecar.errors import ErasurePending
 from sidecar.store.sqlite import shared
 from sidecar.store.sqlite.batch import ENTRIES, HandoffState, RowCache
 from sidecar.store.sqlite.operations import KEEP
-from sidecar.store.sqlite.schema import SEQ_BITS, first_position, last_position
+from sidecar.store.sqlite.schema import SEQ_BITS, first_position, last_position, opened
 from sidecar.store.sqlite.space import Need
 from sidecar.store.sqlite.writer import BATCH_BYTES_MAX, Operation, Writer
 
@@ -234,7 +234,7 @@ _ENDED_WORK = f"SELECT h.task, h.state {_IS_ENDED} AND {_OF_WORKERS} ORDER BY t.
 _ERASED_OF_WORKERS = f"""
 EXISTS (SELECT 1 FROM handoffs h JOIN entries e ON e.position = (h.id << {SEQ_BITS}) + h.tip_seq
 WHERE h.task = substr(meta.name, {len(ERASED) + 1})
-AND json_extract(CAST(e.body AS TEXT), '$.group') = '{GROUP}')
+AND json_extract(CAST({opened("e.body")} AS TEXT), '$.group') = '{GROUP}')
 """  # noqa: S608
 _IS_ERASED = f"""
 SELECT substr(name, {len(ERASED) + 1}) FROM meta WHERE name GLOB '{ERASED}*' AND CAST(value AS INTEGER) < ?

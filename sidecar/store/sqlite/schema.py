@@ -34,6 +34,8 @@ from sqlalchemy import (
     text,
 )
 
+from sidecar.store.sealing import ENDS
+
 APPLICATION_ID = 0x44485053
 """The ``PRAGMA application_id`` that distinguishes a store from another program's database."""
 
@@ -219,6 +221,11 @@ inbox = Table(
     sqlite_autoincrement=True,  # ids are never reused, so a late deletion cannot hit another message
 )
 Index("inbox_by_task", inbox.c.task)
+
+
+def opened(body: str) -> str:
+    """Returns the SQL for the content of a column that may be encrypted."""
+    return f"iif(substr({body}, -{len(ENDS)}) = x'{ENDS.hex()}', opened({body}), {body})"
 
 
 def first_position(handoff: int, seq: int = 0) -> int:

@@ -19,10 +19,12 @@ from bridge.consensus.placement import MEMBERS, VOTERS_PER_HANDOFF, member_list
 from bridge.consensus.voterset import Voters
 from bridge.journal import Fence
 from sidecar.errors import ConfigError, StoreCorrupt
+from sidecar.store.sealing import ENDS
 from sidecar.store.sqlite import entries
 from sidecar.store.sqlite.connection import auxiliary_path, connect, create, translate_errors
 from sidecar.store.sqlite.database import FORMER_IDS, VOTER_ID, check_filesystem, lock_exclusively, prepare
 from sidecar.store.sqlite.operations import KEEP
+from sidecar.store.sqlite.schema import opened
 from sidecar.store.sqlite.store import readable_path
 from sidecar.util.files import sync
 
@@ -36,11 +38,13 @@ FENCE_GAP: Final = 1000
 _PROMISE = """
 UPDATE handoffs SET promised_n = ?, promised_session = ?, granted_n = NULL, granted_session = NULL WHERE NOT purged
 """
-_NAMES = "SELECT 1 FROM entries WHERE kind IN ('dispatched', 'voters') AND instr(CAST(body AS TEXT), ?)"
-_ENCRYPTED = """
-SELECT body FROM entries WHERE instr(body, CAST('":"gAAAAA' AS BLOB))
-UNION ALL SELECT body FROM inbox WHERE instr(body, CAST('":"gAAAAA' AS BLOB))
-"""
+_NAMES = f"""
+SELECT 1 FROM entries WHERE kind IN ('dispatched', 'voters') AND instr(CAST({opened("body")} AS TEXT), ?)
+"""  # noqa: S608
+_ENCRYPTED = f"""
+SELECT body FROM (SELECT body FROM entries UNION ALL SELECT body FROM inbox)
+WHERE instr(body, CAST('":"gAAAAA' AS BLOB)) OR instr(body, x'{ENDS.hex()}')
+"""  # noqa: S608
 
 
 def write_snapshot(url: str | Path, to: Path) -> None:
@@ -89,7 +93,7 @@ class Snapshot:
             return next((each for each in ids if connection.execute(_NAMES, (each,)).fetchone()), ids[-1])
 
     def encrypted_bodies(self) -> Iterator[bytes]:
-        """Yields the bodies that may contain encrypted values."""
+        """Yields the bodies that are sealed, or may contain encrypted values."""
         with self._open() as connection:
             yield from (body for (body,) in connection.execute(_ENCRYPTED))
 

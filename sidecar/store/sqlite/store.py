@@ -18,11 +18,11 @@ from bridge.consensus.tombstone import Tombstone
 from bridge.journal import Entry
 from sidecar.errors import StoreUnavailable
 from sidecar.ports import Leases, Voter
-from sidecar.records import IdleTask, StoppedTask
+from sidecar.records import Encryption, IdleTask, StoppedTask
 from sidecar.store.changes import Changes, TailCache, cut
 from sidecar.store.grouping import OPERATION_BYTES
 from sidecar.store.placement import SingleVoterPlacement
-from sidecar.store.sqlite import operations, queries, retention
+from sidecar.store.sqlite import encryption, operations, queries, retention
 from sidecar.store.sqlite.connection import auxiliary_path, path_of, translate_errors
 from sidecar.store.sqlite.database import StoreLock, check, prepare, recognise
 from sidecar.store.sqlite.notify import ChangeNotifier
@@ -65,6 +65,7 @@ class SqliteStore(Reads, SingleVoterPlacement):
             self.writer, self, holder_blocks or (lambda holder, _: files.blocks(holder)), alone=alone
         )
         self.sessions: Leases = Sessions(files, self.wake)
+        self.is_encrypted = encryption.state(path) is not Encryption.OFF
         self._closed = False
 
     @classmethod

@@ -13,12 +13,21 @@ from sidecar.store.backends import backend_for
 Opener = Callable[..., Awaitable[Store]]
 
 
-@pytest.fixture(params=["sqlite", "postgres"])
+@pytest.fixture(
+    params=[
+        "sqlite",
+        "postgres",
+        *(pytest.param(f"{each} encrypted", marks=pytest.mark.matrix) for each in ("sqlite", "postgres")),
+    ]
+)
 def store_url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    """The URL of a store that does not exist yet, for each backend."""
-    if request.param == "postgres":
-        return request.getfixturevalue("postgres_url")
-    return f"sqlite:///{tmp_path / 'journal.db'}"
+    """The URL of a store without tasks, for each backend."""
+    is_postgres = request.param.startswith("postgres")
+    url = request.getfixturevalue("postgres_url") if is_postgres else f"sqlite:///{tmp_path / 'journal.db'}"
+    if request.param.endswith("encrypted"):
+        request.getfixturevalue("key_file")
+        backend_for(url).encrypt(url)
+    return url
 
 
 @pytest.fixture

@@ -18,18 +18,31 @@ from sidecar.ops.operators import Operators
 from sidecar.ops.web import index
 from sidecar.ops.web.mount import ConsoleDeps, LazyConsole
 from sidecar.records import TaskOrder
+from sidecar.store.backends import backend_for
 from sidecar.worker.handoffs.admin import carry_out, carry_out_at
 from tests.integration.support.console import HOSTILE, Visitor, dead_letter, words
 
 TOKEN = "an-operator-token-of-sufficient-length"
 LOCAL, REMOTE = "http://127.0.0.1:1", ("192.0.2.1", 1)  # only labels: the requests never leave this process
-both_stores = pytest.mark.parametrize("url", ["sqlite", "postgres"], indirect=True)
+both_stores = pytest.mark.parametrize(
+    "url",
+    [
+        "sqlite",
+        "postgres",
+        *(pytest.param(f"{each} encrypted", marks=pytest.mark.matrix) for each in ("sqlite", "postgres")),
+    ],
+    indirect=True,
+)
 
 
 @pytest.fixture
 def url(request, tmp_path):
-    is_postgres = getattr(request, "param", "") == "postgres"
-    return request.getfixturevalue("postgres_url") if is_postgres else f"sqlite:///{tmp_path}/store.db"
+    kind = getattr(request, "param", "")
+    url = request.getfixturevalue("postgres_url") if "postgres" in kind else f"sqlite:///{tmp_path}/store.db"
+    if "encrypted" in kind:
+        request.getfixturevalue("key_file")
+        backend_for(url).encrypt(url)
+    return url
 
 
 @pytest.fixture
