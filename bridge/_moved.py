@@ -18,6 +18,7 @@ from typing import Any
 
 #: Former module path to current module path.
 MOVED = {
+    "sidecar.tools.export.layers": "sidecar.util.layers",
     "sidecar.proxy.commands.parts": "sidecar.proxy.commands.coding_agents",
     "sidecar.proxy.connection": "sidecar.proxy.inbound.connection",
     "sidecar.proxy.client": "sidecar.proxy.inbound.client",

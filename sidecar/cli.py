@@ -289,8 +289,9 @@ def _with_config(
         if args.production or args.control_port:
             return doctor.check_production(config)
         return doctor.run(config, args.send, args.wait)
-    if args.command == "run":
+    if args.command in ("run", "migrate"):
         failpoints.arm(env)
+    if args.command == "run":
         return run(config)
     return inspect_or_order(args, config)
 

@@ -11,6 +11,7 @@
     │   ├── StoreRewound       store_rewound        a failover has lost acknowledged commits
     │   ├── ErasurePending     erasure_pending      a task is deleted, but a reader keeps its bytes in the files
     │   ├── SchemaNewer        store_schema_newer   written by a newer release
+    │   ├── StoreKeyMissing    store_key_missing    its content is encrypted with another key
     │   ├── NetworkFilesystem  store_network_fs     the file system's locks are unreliable
     │   └── PeerUnavailable    peer_unavailable     a peer does not respond; the outcome is unknown
     │       └── PeerFull       peer_full            its store has no room for the request

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from bridge.calls.identity.keys import Call, differences
 from bridge.calls.services.apis import MODELS
-from bridge.calls.stored.requests import StoredRequest, diff
+from bridge.calls.stored.requests import Hide, StoredRequest, diff, hide_nothing
 from bridge.forks.comparison import Tolerance
 from bridge.jsontext import Json
 from bridge.steps.history import History
@@ -56,6 +56,7 @@ class Comparison:
         call_count: how many it has made.
         difference: a heading and the lines of a diff for the first difference; empty while there is none.
         client_port: the local port of the process that makes the call which is being matched, or 0.
+        hide: leaves out of an exported request what is left out of a new one.
     """
 
     task: str
@@ -66,6 +67,7 @@ class Comparison:
     difference: list[str] = field(default_factory=list)
     ids: dict[str, str] = field(default_factory=dict)
     client_port: int = 0
+    hide: Hide = field(default=hide_nothing, kw_only=True)
 
     def note_difference(self, *lines: str) -> None:
         """Notes a difference, unless there is an earlier one."""
@@ -104,11 +106,13 @@ class Comparison:
     def _nearest(self, history: History, call: Call, path: str, sent: StoredRequest) -> Recording | None:
         """Returns the recording that differs from a call only in what the test tolerates."""
         left = [(number, each) for number, each in self.expected.items() if number in history.unused]
-        alike = [each for each in left if each[1].intent["label"] == call.label]
+        label = self.hide({"label": call.label})
+        alike = [each for each in left if self.hide({"label": each[1].intent["label"]}) == label]
         first: list[str] = []
         for number, expected in (alike or left)[:_COMPARED_MAX]:
             paths, old, lines = differences(expected.intent["outline"], call), expected.request, list[str]()
             if old is not None:
+                old = old.hidden(self.hide)
                 was, now = (each if call.effect else each.steady(call.api) for each in (old, sent))
                 lines = diff(was, self.tolerance.request(was, now, masked=call.api in MODELS))
             if old is not None and alike and not lines and self._explains(paths, old, sent, path):

@@ -124,7 +124,7 @@ class Capture:
         if self._decoder.ended:
             self.reader.finish()
 
-    def members(self, *, is_failure: bool = False) -> tuple[Json, Json]:
+    def members(self, *, is_failure: bool = False, has_secret: bool = False) -> tuple[Json, Json]:
         """Returns the members of the entry: those that are stored in clear, and those to encrypt."""
         headers, raw = self._response.headers, bytes(self._raw)
         content = raw if self._decoder.is_identity else self.content
@@ -136,4 +136,12 @@ class Capture:
             content += b"\n\n"  # some clients drop an event without its blank line
         if self._is_resumed or not self.ended:  # half a compressed stream cannot be read
             headers, raw = without(headers, "content-encoding"), content
-        return stored_answer(self._call, self._request.path, dict(self._request.headers), headers, raw, content)
+        return stored_answer(
+            self._call,
+            self._request.path,
+            dict(self._request.headers),
+            headers,
+            raw,
+            content,
+            has_secret=has_secret,
+        )

@@ -43,6 +43,7 @@ from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.agent_state.runs import CALL_WAIT_S, POLL_S
 from sidecar.util.background import spawn, wait_for_event
+from sidecar.util.secret_search import THREAD_BYTES
 
 LOOK_AHEAD_S = 0.05
 """How long bytes that may complete an answer wait for its end, so that one commit covers both."""
@@ -77,6 +78,7 @@ class Exchanges:
     resumable: dict[tuple[str, str, str], Exchange] = field(default_factory=dict)
     in_session: dict[Exchange, tuple[str, str]] = field(default_factory=dict)
     background: set[asyncio.Task[None]] = field(default_factory=set)
+    shares_key: bool = True
 
 
 class Exchange:
@@ -246,7 +248,7 @@ class Exchange:
             return {}, {}
         if capture is None:
             return {"ends": ends}, {}
-        public, private = capture.members(is_failure=True)
+        public, private = capture.members(is_failure=True, has_secret=self._has_secret(capture))
         return {"status": self._status, "ends": ends, **public}, private
 
     async def _broken(self, error: UpstreamFailed) -> None:
@@ -325,15 +327,29 @@ class Exchange:
             public, private = self._start(Ending.RETURNED)
             await self._fail(Outcome.UNKNOWN, {"reason": "incomplete answer", **known_status, **public}, private)
             return
+        has_secret = capture.size != self._stored_size and await self._search(capture)
         files = {} if self._run.files is None else await self._run.files.after_answer(self._call)
         self._closed = capture.is_finished or reader.final
         if capture.size == self._stored_size or (capture.omitted and recording.answer_at):
             return
         self._stored_size, self._is_omitted = capture.size, bool(capture.omitted)
-        public, private = ({"omitted": capture.omitted}, {}) if capture.omitted else capture.members()
+        public, private = (
+            ({"omitted": capture.omitted}, {}) if capture.omitted else capture.members(has_secret=has_secret)
+        )
         if not recording.answer_at and not capture.omitted:
             self._shared.observer.count("calls.recorded")
         await self._commit(self._note(Outcome.ANSWERED, {"status": status, **public, **files}, private))
+
+    async def _search(self, capture: Capture) -> bool:
+        if capture.size > THREAD_BYTES:
+            return await asyncio.to_thread(self._has_secret, capture)
+        return self._has_secret(capture)
+
+    def _has_secret(self, capture: Capture) -> bool:
+        """Among peers without a common key, an encrypted answer would keep a standby from replaying it."""
+        if capture.omitted:
+            return False
+        return self._run.secrets.finds_in_answer(capture.content, capture.content_type) and self._shared.shares_key
 
     async def _fail(self, outcome: Outcome, members: Json, private: Json) -> None:
         """Commits that the call has failed, unless its outcome is final.

@@ -72,7 +72,9 @@ class OfflineRecorder(JournalRecorder):
             await run.note_call(call, has_read=driver.transactions is not None)
             comparison.tolerance.note(call.fresh)
             await local_output.match(journal, driver, call)
-            sent = run.requests.redacted(call, request.path, headers, parsed.content)
+            run.learn_secrets_of_message()
+            comparison.hide = run.secrets.without
+            sent = run.requests.redacted(call, request.path, headers, parsed.content, comparison.hide)
             comparison.client_port = request.client_port
             if (found := comparison.match(driver.history, call, request.path, sent)) is None:
                 _fail(comparison)

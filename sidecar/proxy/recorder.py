@@ -80,7 +80,9 @@ class JournalRecorder:
         self._env, self._lease, self._store, self._attribution = env, lease, store, attribution
         children = self._children = Children(env.config.children, sender.cancel_child)
         self._parser = CallParser(env.config, digest_keys)
-        self._shared = Exchanges(link, env.observer, env.config.record.answer_bytes_max, children)
+        self._shared = Exchanges(
+            link, env.observer, env.config.record.answer_bytes_max, children, shares_key=env.config.shares_key
+        )
         self.steps, self._unattributed = steps, UnattributedEffects(env, self._shared, store, steps, journal_of)
         self._sessions = StoredSessions(env, store, attribution, steps, self._unattributed.journal)
         self._refreshes = Refreshes(env, store, sender, attribution, steps)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
@@ -81,8 +82,12 @@ class StepCall:
         if not self._call.parent:
             self._driver.commands.model_calls += self._orders
             await self._driver.commands.before_step()
+        self._run.learn_secrets_of_message()
         if self._config.stores_requests:
             self._run.requests.note_secrets(self._call, self._request.path, self._headers)
+            if self._run.secrets.has_much_new(self._request.body):  # the result is kept for the intent
+                body = self._call.body or self._request.body.decode(errors="replace")
+                await asyncio.to_thread(self._run.secrets.without, body)
         if self._run.journal is not None:
             overspent = await self._check_spend()
         if self._step.is_paid:
@@ -251,6 +256,8 @@ class StepCall:
         """Gives the agent a recorded outcome. Returns False if the agent cannot use it."""
         stored, call = self._stored, self._call
         await self._commit_replay(entry)
+        if not self._step.is_paid:
+            self._run.secrets.learn(stored.get("text"))
         try:
             if "headers" not in stored:
                 raise replies.failure(stored)
@@ -296,7 +303,8 @@ class StepCall:
         if self._is_own and self._run.journal is not None and not (may_send and self._driver.has_missed):
             miss["words"], self._driver.has_missed = await self._in_words(nearest, paths[:PATHS_MAX]), True
         self._observer.count("calls.missed")
-        log.warning("task %s: %r %s", self._run.task, call.label, explained(miss), extra=self._extra())
+        label = self._run.secrets.without(call.label)
+        log.warning("task %s: %r %s", self._run.task, label, explained(miss), extra=self._extra())
         return miss
 
     async def _in_words(self, nearest: Recording, paths: Sequence[str]) -> str:
@@ -379,4 +387,6 @@ class StepCall:
         if not (self._is_own and self._config.stores_requests):
             return None
         data = self._content if self._call.body is None else self._request.body
-        return self._run.requests.redacted(self._call, self._request.path, self._headers, data)
+        return self._run.requests.redacted(
+            self._call, self._request.path, self._headers, data, self._run.secrets.without
+        )

@@ -215,6 +215,9 @@ class CallJournal:
         """
         secret = {name: body[name] for name in PRIVATE if body.get(name)} | (private or {})
         public = {name: value for name, value in body.items() if name not in PRIVATE}
+        public |= self.run.secrets.without({name: body[name] for name in ("label", "skipped") if name in body})
+        if "key" in body and public.get("label") != body.get("label"):
+            secret["label"] = body["label"]  # a re-run compares it
         if secret:
             public["sealed"] = self._sealer.seal(secret)
         if "session" in secret:

@@ -236,7 +236,18 @@ def test_every_failpoint_has_a_story() -> None:
     # push failpoints need a receiver: see tests/integration/push/test_delivery.py. For `route`, see
     # tests/integration/tasks/test_routing.py, and for `call`, tests/integration/proxy/test_replay_takeover.py.
     # tests/integration/workspace kills a sidecar in a restore, and ops/test_stopped_tasks.py around `notify`.
-    untold = {"workspace", "rewound", "review", "members", "push", "pushed", "route", "call", "notify"}
+    untold = {
+        "encryption",
+        "workspace",
+        "rewound",
+        "review",
+        "members",
+        "push",
+        "pushed",
+        "route",
+        "call",
+        "notify",
+    }
     failing = {
         "session.before_renew",
         "store.before_read",

@@ -7,7 +7,7 @@ nothing.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from difflib import unified_diff
 from hashlib import sha256
@@ -31,6 +31,15 @@ _CONTEXT_CHARACTERS: Final = 80
 _COMPARED_LINES_MAX: Final = 2000
 
 
+Hide = Callable[[Any], Any]
+"""Returns a JSON value without its secrets."""
+
+
+def hide_nothing(value: Any) -> Any:
+    """The default ``Hide``."""
+    return value
+
+
 class StoredRequest(NamedTuple):
     """A request without its credentials.
 
@@ -52,6 +61,10 @@ class StoredRequest(NamedTuple):
         with suppress(MalformedJson):
             return parse(self.text)
         return self.text
+
+    def hidden(self, hide: Hide) -> StoredRequest:
+        """Returns the request without the secrets, or their stand-ins, that an export still has in it."""
+        return self._replace(line=hide(self.line), headers=hide(dict(self.headers)), text=hide(self.text))
 
     def steady(self, api: str) -> StoredRequest:
         """Returns the request without a model call's volatile parts, which would only clutter a diff."""
@@ -90,7 +103,9 @@ class RequestWriter:
         self._secrets = dict.fromkeys(secrets[-_SECRETS_KEPT:])
         return secrets
 
-    def redacted(self, call: Call, path: str, headers: Mapping[str, str], data: bytes) -> StoredRequest:
+    def redacted(
+        self, call: Call, path: str, headers: Mapping[str, str], data: bytes, hide: Hide = hide_nothing
+    ) -> StoredRequest:
         """Returns a request without its credentials.
 
         Args:
@@ -98,12 +113,13 @@ class RequestWriter:
             path: its path and query.
             headers: all its headers, by lower-case name.
             data: its body, decompressed.
+            hide: leaves further secrets out.
         """
         of_model = call.api in MODELS
         secrets = self.note_secrets(call, path, headers)
 
         def clean(text: str) -> str:
-            return without_secrets(text.encode(errors="replace"), secrets).decode(errors="replace")
+            return without_secrets(hide(text).encode(errors="replace"), secrets).decode(errors="replace")
 
         line = clean(f"{call.label.partition(' ')[0]} {call.target}{redacted_address(path, of_model=of_model)}")
         request = StoredRequest(line, {name: clean(value) for name, value in sorted(call.headers.items())})
@@ -114,7 +130,9 @@ class RequestWriter:
             body = {name: value for name, value in body.items() if name not in call.private}
         try:
             text = without_secrets(
-                data if body is None else write(without_ids(body)), secrets, self._clean
+                hide(data.decode()).encode() if body is None else write(hide(without_ids(body))),
+                secrets,
+                self._clean,
             ).decode()
         except UnicodeDecodeError:
             return request._replace(omitted=f"it is {len(data):,} bytes that are not text")

@@ -55,8 +55,15 @@ def needs_renaming(call: Call, intent: Mapping[str, Any]) -> bool:
     )
 
 
-def stored_answer(
-    call: Call, path: str, sent: Mapping[str, str], headers: Headers, content: bytes, decoded: bytes
+def stored_answer(  # noqa: PLR0913
+    call: Call,
+    path: str,
+    sent: Mapping[str, str],
+    headers: Headers,
+    content: bytes,
+    decoded: bytes,
+    *,
+    has_secret: bool = False,
 ) -> tuple[Json, Json]:
     """Returns the members of an ``answer`` entry: those that are stored in clear, and those to encrypt.
 
@@ -67,6 +74,7 @@ def stored_answer(
         headers: the answer's headers.
         content: the answer's body as it arrived.
         decoded: the content without its ``content-encoding``.
+        has_secret: the detector has found one in it.
     """
     secrets = [*secrets_of(path, sent, call.body), *call.fresh.secret_bytes()]
     has_body = not call.label.startswith("HEAD ")
@@ -80,7 +88,9 @@ def stored_answer(
     ]
     public: Json = {"headers": clear}
     private: Json = {"headers": kept} if clear != kept else {}
-    is_secret = asks_for_secret(call, sent) or holds_secret(decoded, secrets, of_model=call.api in MODELS)
+    is_secret = (
+        has_secret or asks_for_secret(call, sent) or holds_secret(decoded, secrets, of_model=call.api in MODELS)
+    )
     (private if is_secret else public).update(content_members(content))
     if private and not is_secret and all(each in clear or each[0] == "set-cookie" for each in kept):
         public["lacks_only_cookies"] = True

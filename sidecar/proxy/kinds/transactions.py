@@ -128,6 +128,8 @@ class RunTransactions:
             await self._journal.note_unrecorded(target)
             return {}
         secrets = [*self._run.requests.secrets, *Fresh.parse(request.get("fresh", "")).secret_bytes()]
+        if self._run.secrets.finds_in(rows) and self._config.shares_key:
+            return {"secret_rows": rows}
         return transaction.rows_member(rows, request["statements"], secrets)
 
     def target_for(self, target: str) -> str:

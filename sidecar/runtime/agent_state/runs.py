@@ -22,6 +22,7 @@ from bridge.calls.services.apis import MODELS
 from bridge.calls.spend import Spend
 from bridge.calls.stored.requests import RequestWriter
 from bridge.forks.retries import RETRY
+from bridge.jsontext import object_at
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.steps.attribution import Finished, Suspect
@@ -33,6 +34,7 @@ from sidecar.records import Json
 from sidecar.runtime.journals.journal import OwnedJournal
 from sidecar.util.background import wait_for_event
 from sidecar.util.caches import BoundedDict
+from sidecar.util.secret_search import SecretSearch
 
 CALL_WAIT_S = 600.0
 """The longest wait for the answer to a call that its agent no longer reads."""
@@ -249,6 +251,7 @@ class Run:
         has_warmed_up: a rehearsal has read something that has no recording.
         files: its workspace, if it has one.
         requests: encodes the requests that are stored.
+        secrets: finds those in its requests and answers.
         spend: its task's cost, as far as a cap has needed it.
         metering: by paid call that is under way, the events of the agent's hang-up and of the call's end.
         in_flight: an event for each call that waits for its answer.
@@ -300,6 +303,7 @@ class Run:
     has_warmed_up: bool = field(default=False, kw_only=True)
     files: CallFiles | None = None
     requests: RequestWriter = field(default_factory=RequestWriter)
+    secrets: SecretSearch = field(default_factory=SecretSearch)
     spend: Spend | None = None
     metering: dict[int, tuple[asyncio.Event, asyncio.Event]] = field(default_factory=dict)
     loading: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -398,6 +402,12 @@ class Run:
                 async with asyncio.timeout(POLL_S):
                     for each in [*self.in_flight]:
                         await each.wait()
+
+    def learn_secrets_of_message(self) -> None:
+        """Lets ``secrets`` know those in the client's last message."""
+        for message in self.messages()[-1:]:
+            for part in message.get("parts") or ():
+                self.secrets.learn(object_at(part).get("text"))
 
     def note_miss(self, text: str) -> None:
         """Notes that a call was refused because of ``recorded_only``."""

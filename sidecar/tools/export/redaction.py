@@ -28,8 +28,8 @@ from bridge.step_kinds import StepKind, kind_of_entry
 from bridge.workspace.history import chunks_of, content_body
 from bridge.workspace.tree import from_row
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
-from sidecar.tools.export.layers import as_bytes, as_text, edited, edited_frames, edited_stream, split_like
 from sidecar.util.encoding import decoded
+from sidecar.util.layers import as_bytes, as_text, edited, edited_frames, edited_stream, split_like
 from sidecar.workspace.directory import CHUNK_BYTES
 
 _KEYS = ("key", "masked_key")
@@ -344,7 +344,7 @@ class Redaction:
         if value is ...:
             self._note_excerpts()
             return self._digests.get(outline.encode(), outline.encode()).decode()
-        if REDACTED.encode() not in write(value) and self._value(value) == value:
+        if not _hides(value) and self._value(value) == value:
             return outline
         return self._refilled(outline, value) or keys.ANY
 
@@ -378,6 +378,12 @@ class Redaction:
         ):
             text = first + b"".join(filler + after for (_, filler), after in zip(choice, rest, strict=True))
             yield parse_stored(b'{"v":%b}' % text)["v"], [secret for secret, _ in choice]
+
+
+def _hides(value: Any) -> bool:
+    """Returns whether a secret has been left out of a stored value, also within base64."""
+    text = write([value])
+    return edited(text, lambda part, _: part.replace(REDACTED.encode(), b"")) != text
 
 
 def _kind_of(intent: Json) -> str:

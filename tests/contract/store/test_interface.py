@@ -297,6 +297,7 @@ async def test_an_inspector_sees_every_callers_tasks(store: Store, inspector: St
     assert await inspector.list_tasks(ListQuery(), Caller("other")) == ([await inspector.view("b")], 1, None)
 
 
+@pytest.mark.parametrize("store_url", ["sqlite", "postgres"], indirect=True)
 def test_an_inspector_does_not_create_a_store(store_url: str) -> None:
     for _ in range(2):
         with pytest.raises(StoreUnavailable):

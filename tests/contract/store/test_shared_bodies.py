@@ -17,6 +17,7 @@ from bridge.workspace.history import content_body
 from sidecar.errors import StoreCorrupt
 from sidecar.ports import Store
 from sidecar.store.backends import backend_for
+from sidecar.store.sealing import opened
 from sidecar.testing.postgres import query
 from tests.contract.support.journals import after, at, beginning, following, view_of
 
@@ -51,7 +52,7 @@ def sql(url: str, statement: str) -> list[tuple]:
 
 
 def stored(url: str) -> set[bytes]:
-    return {bytes(body) for (body,) in sql(url, "SELECT body FROM shared_bodies")}
+    return {opened(bytes(body)) for (body,) in sql(url, "SELECT body FROM shared_bodies")}
 
 
 def bodies(*packs: int) -> set[bytes]:
@@ -64,7 +65,7 @@ async def test_equal_bodies_are_stored_once_and_read_whole_within_the_size_limit
     reader = await open_store()
     for each in last:
         assert verify(each.task, await reader.entries(each.task)) == after(each)
-    assert [each.body for each in await reader.entries("one", 2, 100, 60_000)] == [pack(1).body, pack(2).body]
+    assert [each.body for each in await reader.entries("one", 2, 100, 75_000)] == [pack(1).body, pack(2).body]
     assert [each.body for each in await reader.entries("one", 2, 100, 1)] == [pack(1).body]
 
 

@@ -109,10 +109,10 @@ async def test_a_redacted_export_passes_with_the_same_agent(project):
         "a password in a URL",
         "the client's message",
         "the prompt of call-",
-        "the answer of",
         "an artifact",
     ):
         assert each in warnings
+    assert "the answer of" not in warnings
 
     done = await project.test(key="another-k3y")
     assert "4 calls, the same result" in done.out, done
@@ -161,6 +161,6 @@ async def test_sql_commands_and_mail_are_redacted(project, tmp_path):
         """,
             secrets=[*SECRETS, " hun"],
         )
-    assert all(each in warnings for each in ("command of", "output of", "mail of")), warnings
+    assert all(each in warnings for each in ("command of", "mail of")), warnings
     assert "the same result" in (done := await project.test()).out, done
     assert (await project.test(typo="x")).status == 1

@@ -18,9 +18,9 @@ from sidecar.front.auth.tokens import add_key
 from sidecar.net import tls
 from sidecar.net.certs import Authority
 from sidecar.ops.verify import verify
-from sidecar.tools.export.layers import edited, edited_frames, edited_stream
 from sidecar.tools.export.redaction import Redaction
 from sidecar.util import text_files
+from sidecar.util.layers import edited, edited_frames, edited_stream
 from tests.unit.ops.journals import AT, FIRST, chunk, draft, killed_and_finished
 
 TEXT = b'He said "hi". ' * 9 + b"hunter2"

@@ -32,7 +32,7 @@ _MEMBER = re.compile(
     rb"(?:(?P<name>%b)\s*:\s*)?(?P<value>%b(?!\s*:)|(?<![\w.+-])\d+(?![\w.]))|%b" % ((_STRING,) * 3)
 )
 _BASE64 = re.compile(rb"(?<![\w+/-])(?:(?:[A-Za-z0-9+/]{60,76}\r?\n)+[A-Za-z0-9+/]+|[\w+/-]{12,})={0,2}")
-_STREAMED = frozenset({"content", "text", "delta", "arguments", "partial_json", "thinking", "input", "response"})
+STREAMED = frozenset({"content", "text", "delta", "arguments", "partial_json", "thinking", "input", "response"})
 _PLACE = re.compile(rb'"(?:\w*[iI]ndex|item_id|artifactId|messageId)":\s*"?([\w-]+)')
 _WHOLE_EVENT = re.compile(rb'\{\s*"type":\s*"(?![\w.]*delta)')
 _PRELUDE = struct.Struct(">II")
@@ -54,29 +54,32 @@ def split_like(pieces: Sequence[AnyStr], whole: AnyStr) -> list[AnyStr]:
     return [whole[start:end] for start, end in pairwise(ends)]
 
 
-def edited(data: bytes, edit: Edit, name: str = "", depth: int = _DEPTH_MAX) -> bytes:
-    """Returns data in which ``edit`` has changed each text, however it is wrapped."""
+def edited(data: bytes, edit: Edit, name: str = "", depth: int = _DEPTH_MAX, bytes_max: int = BYTES_MAX) -> bytes:
+    """Returns data in which ``edit`` has changed each text, however it is wrapped.
+
+    Compressed data is opened up to ``bytes_max``, which the parts inside it share by their sizes.
+    """
 
     def inner(content: bytes, name: str = "") -> bytes:
-        return edited(content, edit, name, depth - 1)
+        return edited(content, edit, name, depth - 1, bytes_max * len(content) // max(len(data), len(content), 1))
 
     if not depth:
         return edit(data, name)
-    if (layer := _unwrapped(data)) is not None:
+    if (layer := _unwrapped(data, bytes_max)) is not None:
         return data if (new := inner(layer[0])) == layer[0] else layer[1](new)
     if data.startswith(b"PK\3\4"):
         with suppress(zipfile.BadZipFile, zlib.error, EOFError, NotImplementedError, RuntimeError, ValueError):
-            return _zip(data, inner)
+            return _zip(data, lambda part, share: edited(part, edit, "", depth - 1, share), bytes_max)
     if data.lstrip()[:1] in (b"{", b"[") and parsed(data) is not None:
         return _MEMBER.sub(lambda found: _member(found, inner), data)
     return _BASE64.sub(lambda found: _base64(found[0], inner), edit(data, name))
 
 
-def _unwrapped(data: bytes) -> tuple[bytes, Callable[[bytes], bytes]] | None:
+def _unwrapped(data: bytes, bytes_max: int) -> tuple[bytes, Callable[[bytes], bytes]] | None:
     """Returns the content of compressed data or of UTF-16, and the function that wraps it again."""
-    if data.startswith(b"\x1f\x8b") and (content := decoded(data, "gzip", BYTES_MAX)):
+    if data.startswith(b"\x1f\x8b") and (content := decoded(data, "gzip", bytes_max)):
         return content, lambda new: gzip.compress(new, mtime=0)
-    if data[:2] in (b"x\1", b"x^", b"x\x9c", b"x\xda") and (content := decoded(data, "deflate", BYTES_MAX)):
+    if data[:2] in (b"x\1", b"x^", b"x\x9c", b"x\xda") and (content := decoded(data, "deflate", bytes_max)):
         return content, zlib.compress
     if encoding := {BOM_UTF16_LE: "utf-16-le", BOM_UTF16_BE: "utf-16-be"}.get(data[:2]):
         with suppress(UnicodeError):
@@ -84,13 +87,13 @@ def _unwrapped(data: bytes) -> tuple[bytes, Callable[[bytes], bytes]] | None:
     return None
 
 
-def _zip(data: bytes, inner: Callable[[bytes], bytes]) -> bytes:
+def _zip(data: bytes, inner: Callable[[bytes, int], bytes], bytes_max: int) -> bytes:
     out, is_changed = io.BytesIO(), False
     with zipfile.ZipFile(io.BytesIO(data)) as old, zipfile.ZipFile(out, "w") as new:
-        if sum(each.file_size for each in old.infolist()) > BYTES_MAX:
+        if (size := sum(each.file_size for each in old.infolist())) > bytes_max:
             return data
         for each in old.infolist():
-            content = inner(before := old.read(each))
+            content = inner(before := old.read(each), bytes_max * each.file_size // (size or 1))
             is_changed |= content != before
             new.writestr(each, content)
     return out.getvalue() if is_changed else data
@@ -108,7 +111,7 @@ def _member(found: re.Match[bytes], inner: Edit) -> bytes:
     return (
         found[0]
         if new == old
-        else _with_value(found, new if literal.isdigit() else _literal(literal, as_text(new)))
+        else _with_value(found, new if literal.isdigit() and new.isdigit() else _literal(literal, as_text(new)))
     )
 
 
@@ -144,7 +147,7 @@ def edited_stream(data: bytes, edit: Edit) -> bytes:
         place = None if _WHOLE_EVENT.match(line, max(0, line.find(b"{"))) else (*_PLACE.findall(line),)
         for found in _MEMBER.finditer(line) if place is not None else ():
             name = _name(found)
-            if (name in _STREAMED or name.startswith("reasoning")) and isinstance(
+            if (name in STREAMED or name.startswith("reasoning")) and isinstance(
                 piece := parsed(found["value"]), str
             ):
                 texts.setdefault((name, place), []).append(((number, found.start()), found["value"], piece))

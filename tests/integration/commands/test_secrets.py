@@ -1,0 +1,54 @@
+"""With no option, a command's secrets are neither in the store nor in an export, and are replayed exactly."""
+
+import pytest
+
+from tests.integration.commands.conftest import observed
+from tests.integration.support.puppet import command
+
+FILES = {
+    'OPENAI_API_KEY="{}"': "Zq81hd0aLpw7Xk2m", "DATABASE_URL=postgres://app:{}@db/shop": "sw0rdfish-17",
+    "db:\n  password: {}": "correcthorse", "GITHUB=ghp_{}": "A1b2" * 9, "AKIA{}": "IOSFODNN7QWERTYU",
+    "mysql -uroot -p{} shop": "my5ql-word",
+}  # fmt: skip
+
+
+@observed
+async def test_secrets_in_outputs_and_in_the_prompts_that_quote_them(bench):
+    for number, (text, secret) in enumerate(FILES.items()):
+        (bench.outside / str(number)).write_text(text.format(secret) + "\n")
+    await bench.start()
+    steps = [{"sh": f"cat {bench.outside}/{number}", "model": bench.model} for number in range(len(FILES))]
+    task = await bench.send(*steps, {"model": bench.model}, "hold")
+    for file in bench.outside.iterdir():
+        file.unlink()
+    bench.kill_agent()
+    assert await bench.results() == [[0, text.format(secret) + "\n", ""] for text, secret in FILES.items()]
+    assert len(bench.calls) == len(FILES) + 1
+
+    kept = await command(bench.stage, "export", task) + bench.sidecar.log.read_text()
+    assert "the export has" not in kept
+    for file in (bench.stage.directory / "dhp-sidecar").rglob("*"):
+        kept += file.read_text("latin-1") if file.is_file() else ""
+    assert [each for each in FILES.values() if each in kept] == []
+
+
+@observed
+@pytest.mark.matrix
+async def test_source_code_is_stored_in_clear(bench):
+    (bench.outside / "code").write_text('def login(password: str):\n    password = request.form["password"]\n')
+    await bench.start()
+    task = await bench.send({"sh": f"cat {bench.outside}/code", "model": bench.model})
+    await bench.results()
+    assert "def login" in await command(bench.stage, "export", task)
+
+
+@observed
+@pytest.mark.matrix
+async def test_a_label_hides_a_secret_and_still_matches(bench):
+    await bench.start()
+    scripts = ["true mysql -pmy5ql-word", f"true {'.' * 66} my5ql-word; echo >> {bench.outside}/done"]
+    task = await bench.send(*({"sh": each} for each in scripts), "hold")
+    bench.kill_agent()
+    await bench.results()
+    calls = [each.body for each in await bench.stage.journal(task) if each.kind == "call"]
+    assert (b"my5ql" in b"".join(calls), bench.count("done")) == (False, 1)

@@ -1,0 +1,43 @@
+"""Secrets are found in the forms in which requests and answers have them."""
+
+import gzip
+import json
+from base64 import b64decode, b64encode
+
+import pytest
+
+from sidecar.util.secret_search import SecretSearch
+
+LINE = "db_pass: hunter2\n"
+
+
+def streamed(text):
+    events = (
+        {"choices": [{"index": 0, "delta": {"content": text[at : at + 3]}}]} for at in range(0, len(text), 3)
+    )
+    return "".join(f"data: {json.dumps(each)}\n\n" for each in events).encode()
+
+
+FORMS = {
+    "text": lambda text: (text.encode(), "text/plain"),
+    "nested JSON": lambda text: (json.dumps({"a": json.dumps([text])}).encode(), "application/json"),
+    "array": lambda text: (json.dumps([{"text": each} for each in text]).encode(), "application/json"),
+    "JSON text": lambda text: (json.dumps(text).encode(), "application/json"),
+    "stream": lambda text: (streamed(text), "text/event-stream"),
+    "command": lambda text: (b'{"status":0}\n' + text.encode(), ""),
+    "base64": lambda text: (b'{"file":"%b"}' % b64encode(gzip.compress(text.encode())), "application/json"),
+}
+
+
+@pytest.mark.parametrize("form", FORMS.values(), ids=FORMS)
+def test_an_answer_has_a_secret_by_its_name_and_later_without_it(form):
+    search = SecretSearch()
+    found = [search.finds_in_answer(*form(each)) for each in ("we use hunter2", LINE, "we use hunter2", "fine")]
+    assert found == [False, True, True, False]
+
+
+def test_a_request_loses_a_secret_also_before_its_name_and_in_base64():
+    body = {"a": "use hunter2", "b": [b64encode(LINE.encode()).decode(), 1], "c": [0.5], "pin": 4711}
+    cleaned = SecretSearch().without(body)
+    assert b64decode(cleaned["b"][0]) == b"db_pass: [redacted]\n"
+    assert cleaned | {"b": None} == {"a": "use [redacted]", "b": None, "c": [0.5], "pin": None}
