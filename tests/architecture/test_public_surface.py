@@ -91,7 +91,8 @@ def test_option_names_match_those_in_released_config_files() -> None:
         "store.url", "store.on_failure", "store.bytes_max",
         "control_port", "notify", "console_url", "grpc_port", "public_grpc", "peers",
         "pair", "join", "peer_port", "peer_host", "cluster_secret", "cluster_secret_file",
-        "cluster_secret_fallback_file", "secret_key_file", "operator_token_file", "config",
+        "cluster_secret_fallback_file", "secret_key_file",
+        "encrypt_content", "operator_token_file", "config",
         "insecure", "unrecorded", "drain_s",
         "auth.mode", "auth.issuer", "auth.audience", "auth.jwks_url", "auth.algorithms", "auth.leeway_s",
         "auth.jwks_refresh_s", "auth.token_file", "auth.header", "auth.trusted_proxies",
@@ -133,6 +134,7 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/testing/postgres.py",
     }
     known = {
+        "sidecar/config/content_keys.py",  # a worker has no configuration
         "sidecar/cli.py",
         "sidecar/config/loading.py",
         "sidecar/config/paths.py",  # expands the variables in a path
