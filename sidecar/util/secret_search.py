@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, Final
 
 from bridge.calls.content.streams import decoded as parsed
-from bridge.calls.identity.credentials import redact
+from bridge.calls.identity.credentials import REDACTED, redact
 from bridge.calls.identity.detector import certain_spans, hidden, is_certain_member, is_distinct, spellings
 from sidecar.util.layers import STREAMED, as_bytes, edited, edited_frames
 
@@ -17,6 +18,7 @@ THREAD_BYTES: Final = 256 << 10
 _KNOWN_MAX, _SEARCHED_MAX = 256, 50_000
 _CUT_MIN: Final = 6
 _UNPACKED_BYTES: Final = 1 << 20
+_IMAGE = re.compile(rb"\x89PNG|\xff\xd8\xff|(?:data:image/\w+;base64,)?(?:iVBORw0KGgo|/9j/)[\w+/]*+=*\Z")
 _INDEX = re.compile(rb'ndex": ?\d+')
 
 
@@ -35,8 +37,10 @@ class SecretSearch:
 
     def without(self, value: Any) -> Any:
         """Returns a JSON value without its secrets."""
-        known, result = self._known, self._walk(value)
-        return result if known is self._known else self._walk(value)
+        with suppress(RecursionError):
+            known, result = self._known, self._walk(value)
+            return result if known is self._known else self._walk(value)
+        return REDACTED
 
     def learn(self, text: object) -> None:
         """Notes the secrets in a short text that the agent is given, and may pass on without their names."""
@@ -49,6 +53,11 @@ class SecretSearch:
 
     def finds_in_answer(self, content: bytes, content_type: str) -> bool:
         """Returns whether an answer holds a secret, also in a text that arrives in pieces."""
+        with suppress(ValueError, RecursionError):
+            return self._finds_in_answer(content, content_type)
+        return True
+
+    def _finds_in_answer(self, content: bytes, content_type: str) -> bool:
         if "amazon.eventstream" in content_type:
             return edited_frames(content, self._edit) != content
         if isinstance(value := parsed(content), dict):
@@ -87,7 +96,12 @@ class SecretSearch:
         return searched[key] or text
 
     def _unpacked(self, data: bytes, name: str = "") -> bytes:
-        return edited(data, self._edit, name, bytes_max=min(_UNPACKED_BYTES, 20 * len(data)))
+        if _IMAGE.match(data):
+            return data
+        try:
+            return edited(data, self._edit, name, bytes_max=min(_UNPACKED_BYTES, 20 * len(data)))
+        except Exception:  # noqa: BLE001 - damaged data must not fail a call, and may hold anything
+            return REDACTED.encode()
 
     def _edit(self, text: bytes, name: str) -> bytes:
         """See ``layers.Edit``."""

@@ -80,6 +80,9 @@ class MemoryReader:
     def views(self) -> list[TaskView]:
         return list(self.rows.values())
 
+    def value_names(self, prefix):
+        return set()
+
     def value(self, _name: str) -> None:
         return None
 

@@ -41,3 +41,11 @@ def test_a_request_loses_a_secret_also_before_its_name_and_in_base64():
     cleaned = SecretSearch().without(body)
     assert b64decode(cleaned["b"][0]) == b"db_pass: [redacted]\n"
     assert cleaned | {"b": None} == {"a": "use [redacted]", "b": None, "c": [0.5], "pin": None}
+
+
+def test_a_secret_that_is_cut_within_a_character_fails_no_call():
+    assert SecretSearch().without([json.dumps(["db_pass=1" + "密" * 100])]) == ["[redacted]"]
+
+
+def test_an_answer_that_is_too_deep_to_search_counts_as_secret():
+    assert SecretSearch().finds_in_answer(b'{"a":' * 1000 + b"1" + b"}" * 1000, "application/json")
