@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import certifi
 import pytest
 
 from sidecar.testing.processes import Running
+from tests.integration.support import commands
 from tests.integration.support.front_clients import BINDINGS, ClientOf, clients_over
 from tests.integration.support.processes import Process
 from tests.integration.support.sharing import (
@@ -56,6 +58,7 @@ def encrypt_every_store(key_file: Path, monkeypatch: pytest.MonkeyPatch) -> None
     options = {"DHP_SIDECAR_ENCRYPT_CONTENT": "true", "DHP_SIDECAR_SECRET_KEY_FILE": str(key_file)}
     usual = Process.environment.fget
     monkeypatch.setattr(Process, "environment", property(lambda process: options | usual(process)))
+    monkeypatch.setattr(commands, "_environment", partial(commands._environment, **options))
     monkeypatch.setenv("DHP_SIDECAR_SECRET_KEY_FILE", str(key_file))
 
 

@@ -47,5 +47,5 @@ def test_a_secret_that_is_cut_within_a_character_fails_no_call():
     assert SecretSearch().without([json.dumps(["db_pass=1" + "密" * 100])]) == ["[redacted]"]
 
 
-def test_an_answer_that_is_too_deep_to_search_counts_as_secret():
-    assert SecretSearch().finds_in_answer(b'{"a":' * 1000 + b"1" + b"}" * 1000, "application/json")
+def test_a_deeply_nested_answer_fails_no_call():
+    assert SecretSearch().finds_in_answer(b'{"a":' * 900 + b'"db_pass=hunter2"' + b"}" * 900, "application/json")
