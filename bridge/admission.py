@@ -46,6 +46,7 @@ class Fact(StrEnum):
     SAVED = auto()  # the workspace's snapshots have the file
     LEFT_OPEN = auto()  # the agent keeps such a file open after its turn, so no restore can undo a replay's write
     PUBLISHED = auto()  # the program is a known coding agent by its package, and not just by its name
+    NEW_SESSION = auto()  # such an agent works in the workspace, and a replay would give it a new session
     UNORDERED = auto()  # such an agent starts the program, and its model has not ordered that
     SEEN = auto()  # only the system shows the use
     TEXT = auto()  # the file ends in text
@@ -156,8 +157,6 @@ _LOG_NAME: Final = re.compile(
 _CACHE: Final = re.compile(rf"{CACHES}|.*/(?:__pycache__|\.\w+_cache|node-compile-cache)(?:/.*)?")
 _TSX: Final = re.compile(r".*/tsx-(?:cache-)?\d+(?:/\d+(?:\.pipe|-[^/]+))?")
 """The directories of tsx, with the pipe on which it tells its parent of each import, and the compiled modules."""
-_WATCH_PROBE: Final = re.compile(r".*/claude-\d+/fswatch-probe-[\da-f]+/probe")
-"""Claude Code writes and removes this file. The system check may see it, and cannot tell whose it is."""
 _TELEMETRY_PORTS: Final = (":4317", ":4318", ":6831", ":8125", ":8126")
 """The default ports of OTLP, Jaeger, StatsD and Datadog."""
 
@@ -249,7 +248,7 @@ def _is_setting(use: Use, policy: Policy) -> bool:
 
 
 def _is_housekeeping(use: Use, policy: Policy) -> bool:
-    if Fact.UNORDERED in use.facts or _WATCH_PROBE.fullmatch(use.target):
+    if Fact.UNORDERED in use.facts:
         return True
     is_coding_agents = use.verb == Verb.STARTED and any(is_published(f"/{each}/") for each in use.callers)
     return Fact.NO_RUN in use.facts and (is_coding_agents or _is_named_after_caller(use, policy))
@@ -271,6 +270,9 @@ def _is_coding_agent(use: Use, _: Policy) -> bool:
 _PROVED, _ASSUMED = Basis.PROVED, Basis.ASSUMED
 DECLARED: Final = Exempt(
     "declared", Basis.DECLARED, lambda use, policy: is_declared(use.target, policy.repeatable)
+)
+REPLAYED_AGENT: Final = Exempt(
+    "replayed-agent", _ASSUMED, _has(Fact.PUBLISHED, Fact.NEW_SESSION), keeps_state=True
 )
 RULES: Final = (
     Exempt("device", _PROVED, lambda use, _: re.fullmatch(DEVICES, use.target)),
@@ -305,6 +307,7 @@ RULES: Final = (
     Exempt("settings", _ASSUMED, _is_setting, FORGETS, keeps_state=True),
     Exempt("directory", _ASSUMED, lambda use, _: use.verb == Verb.CREATED, FORGETS, keeps_state=True),
     Exempt("own-server", _ASSUMED, lambda use, _: use.verb == Verb.OWN_SERVER, FORGETS, keeps_state=True),
+    REPLAYED_AGENT,
     Exempt("coding-agent", _ASSUMED, _is_coding_agent, FORGETS, keeps_state=True),
 )
 """The first that applies counts. Their names are journalled, so none may change."""

@@ -19,6 +19,12 @@ SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh"})
 _NAME: Final = r"(?i:\w{0,20}(?:cmd|command|script))s?"
 _STRING: Final = r'"(?:[^"\\]|\\.)*+"'
 _MEMBER = re.compile(rf'\b{_NAME}"?\s*+:\s*+({_STRING}|\[(?:\s*+{_STRING}\s*+,?)++\s*+\])')
+_FILE_NAME: Final = r"(?i:(?:file|notebook|absolute)?_?path)"
+_FILE = re.compile(rf'"{_FILE_NAME}"\s*+:\s*+"([^"]++)"')
+_NEW_CONTENT = re.compile(r'"(?:content|edits|file_text|new\w{1,10})"\s*+:')
+_PATCHED = re.compile(r"\*\*\* (?:(?:Add|Update|Delete) File|Move to): ([^\n\\]++)")
+_MCP_TOOL = re.compile(r"(?:\A|\btools\.)(mcp_[\w-]{1,64})")
+_SESSION_OPTION = re.compile(r"resume|-r|--(?:continue|resume|restore|session|thread|conversation)[\w-]*(?:=.*)?")
 _BLOCK = re.compile(r"```\w{0,30}\n(.*?)```", re.DOTALL)
 _CHANGES_DIRECTORY = re.compile(r"\Acd \S+ && ")
 _QUOTING = re.compile(r"""\\?<\s*/dev/null|[\s'"\\]""")
@@ -35,10 +41,14 @@ class Orders(NamedTuple):
     Attributes:
         calls: those in the arguments of tool calls.
         blocks: the blocks of code in its text, which some agents run.
+        edits: the paths that its calls of an agent's own tools write.
+        servers: the MCP tools that it calls.
     """
 
     calls: Sequence[str] = ()
     blocks: Sequence[str] = ()
+    edits: Sequence[str] = ()
+    servers: Sequence[str] = ()
 
 
 def orders_in(content_type: str, answer: bytes) -> Orders:
@@ -53,13 +63,19 @@ def orders_in(content_type: str, answer: bytes) -> Orders:
             value = json.loads(found)
             calls += [value] if isinstance(value, str) else [script_of(value) or shlex.join(value), *value[1:2]]
     blocks = [each for text in texts for each in _BLOCK.findall(text)]
-    return Orders(*([*{text.strip(): None for text in each if text.strip()}] for each in (calls, blocks)))
+    edits = [each for text in texts if _NEW_CONTENT.search(text) for each in _FILE.findall(text)]
+    edits += [each for text in texts for each in _PATCHED.findall(text)]
+    servers = [each for text in texts for each in _MCP_TOOL.findall(text)]
+    kinds = calls, blocks, edits, servers
+    return Orders(*([*{text.strip(): None for text in each if text.strip()}] for each in kinds))
 
 
 def _texts(value: object, place: tuple[object, ...]) -> Iterator[tuple[tuple[object, ...], str]]:
     """Yields the texts in an event, each with a place that is the same for all pieces of one text."""
     if isinstance(value, dict):
         place += tuple(str(each) for name, each in value.items() if name.lower().endswith("index"))
+        if any(re.fullmatch(_FILE_NAME, name) for name in value):
+            yield (object(),), json.dumps(value, ensure_ascii=False)
         for name, each in value.items():
             if re.fullmatch(_NAME, name):
                 yield (object(),), json.dumps({name: each})
@@ -78,6 +94,12 @@ def script_of(arguments: Sequence[str]) -> str:
         return ""
     at = next((at for at, each in enumerate(arguments) if re.fullmatch(r"-[a-zA-Z]*c[a-zA-Z]*", each)), None)
     return "" if at is None else next((each for each in arguments[at + 1 :] if not each.startswith("-")), "")
+
+
+def names_session(arguments: Sequence[str]) -> bool:
+    """Returns whether a coding agent's command line may choose a saved session. Codex's ``-c`` sets a value."""
+    pairs = pairwise([*arguments, ""])
+    return any(_SESSION_OPTION.fullmatch(word) or (word == "-c" and "=" not in value) for word, value in pairs)
 
 
 def ordered(arguments: Sequence[str], commands: Collection[str]) -> str:

@@ -6,8 +6,9 @@ from collections.abc import Sequence
 
 from bridge.admission import has_log_name
 from bridge.step_kinds import StepKind, kind_of_target
-from bridge.workspace.history import FIRST_TURN, TOOL, History, Snapshot
-from bridge.workspace.tree import Exclusions, Tree, differing, is_git_data, merge, without
+from bridge.workspace.git import is_bookkeeping
+from bridge.workspace.history import FIRST_TURN, MODEL, TOOL, History, Snapshot
+from bridge.workspace.tree import Changes, Exclusions, Tree, changes, differing, is_git_data, merge, without
 
 
 def final_snapshot(history: History, *, ended: bool) -> Snapshot | None:
@@ -66,6 +67,23 @@ def edits_of(task: History, after: Tree) -> tuple[Tree, set[str], set[str]] | No
         if is_by_tool or each.begins or each is task.kept:
             others.update(each.changes)
     return before, edited, others
+
+
+def has_writing_command(task: History) -> bool:
+    """Returns whether files have changed during one of a task's commands."""
+    commands = (each for each in task.points.values() if kind_of_target(each.target) is StepKind.COMMAND)
+    return any(each.after not in (0, each.before) for each in commands)
+
+
+def changes_at(task: History, call: int, current: Tree) -> Changes:
+    """Returns the changes that a replayed task needs with a call's answer: the tool's, or any that it lacks."""
+    if (point := task.points.get(call)) is None:
+        return {}
+    before = task.tree(point.before)
+    if point.after:
+        return changes(before, task.tree(point.after))
+    paths = differing(current, before) if point.role == MODEL and not point.busy else []
+    return {path: before.get(path) for path in paths if path in before or not is_bookkeeping(path)}
 
 
 def _files(history: History, snapshot: Snapshot, exclusions: Exclusions) -> Tree:

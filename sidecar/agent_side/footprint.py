@@ -128,6 +128,7 @@ class Footprint:
         self._directories = Directories(scope.skipped)
         self._servers: Collection[tuple[int, str]] = ()
         self._pids: list[int] = []
+        self._new_pids: set[int] = set()
         self._listed_at, self._directory = 0.0, ""
         self._counters: dict[int, _Counters] = {}
         self._open: dict[str, _OpenFile] = {}
@@ -139,7 +140,7 @@ class Footprint:
     def look(self, servers: Collection[tuple[int, str]], *, searches: bool) -> Findings:
         """See ``look``."""
         began = time.thread_time()
-        if servers != self._servers or time.monotonic() > self._listed_at + _LIST_EVERY_S:
+        if servers != self._servers or time.monotonic() > self._listed_at + _LIST_EVERY_S or self._has_new_step():
             self._list_processes(servers)
         counted, self._counters = self._counters, self._read_counters()
         was_open, sockets = self._open, self._read_descriptors()
@@ -163,6 +164,14 @@ class Footprint:
         cpu_s, open_files = time.thread_time() - began, tuple(map(_printable, self._open))
         return Findings(writes, addresses, self._directory * is_visible, cpu_s, open_files)
 
+    def _has_new_step(self) -> bool:
+        """Whether a child was listed between its fork and the start of its program."""
+        for pid in self._new_pids:
+            with suppress(psutil.Error):
+                if _is_step(psutil.Process(pid)):
+                    return True
+        return False
+
     def _list_processes(self, servers: Collection[tuple[int, str]]) -> None:
         """Finds the agent's processes, apart from commands, coding agents and MCP servers, which are steps."""
         tree, found = self._scope.tree, set[psutil.Process]()
@@ -184,6 +193,7 @@ class Footprint:
                 parents[process.pid] = process.ppid()
         while more := {pid for pid, parent in parents.items() if parent in steps} - steps - serving.keys():
             steps |= more
+        self._new_pids = parents.keys() - steps - serving.keys() - {*self._pids}
         self._pids = [*parents.keys() - steps]
         self._note_libraries()
 

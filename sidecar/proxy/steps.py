@@ -243,6 +243,8 @@ class StepCall:
             self._run.on_deploy()
         if self._workspace is not None and not is_failure:
             members |= await self._workspace.before_replay(call, recording.call)
+        if self._run.on_replay is not None:
+            await self._run.on_replay(recording.call)
         return on.Loaded(request, members)
 
     async def _commit_replay(self, entry: Json) -> None:

@@ -62,6 +62,7 @@ class RunCommands:
         running: those that have processes.
         model_calls, steps: how many of each the agent has asked for.
         written: the paths that they have written, if there is no workspace.
+        edits, servers: see ``Orders``; of all answers that have been read.
         rewritten: the paths outside the snapshots that this run has set back to an earlier command's state.
         has_rewritten_more: there are more of those than are known.
         may_be_bypassed: a coding agent may have started a shell that the sidecar has not recognized.
@@ -73,6 +74,7 @@ class RunCommands:
         self.model_calls = self.steps = 0
         self.may_be_bypassed = self.has_rewritten_more = False
         self.written: set[str] = set()
+        self.edits, self.servers = set[str](), set[str]()
         self.rewritten: set[str] = set()
         self._writes_again: bool | None = None
         self._answers: deque[_Answer] = deque(maxlen=ANSWERS_KEPT)
@@ -122,6 +124,8 @@ class RunCommands:
             content = content_of(stored) if has_body else b""
             plain = decoded(content, headers.get("content-encoding", ""), ANSWER_BYTES_LIMIT) or b""
             answer.orders = orders_in(headers.get("content-type", ""), plain)
+            self.edits.update(answer.orders.edits)
+            self.servers.update(answer.orders.servers)
         return answer.orders
 
     async def note_seen(self, journal: CallJournal, order: str) -> None:

@@ -36,14 +36,14 @@ class Served:
     """An agent, alone or under a sidecar, with a directory of its own and only the variables that it is given.
 
     ``{port}`` in the command or in a variable stands for the agent's port. ``options`` are the sidecar's.
-    ``card`` is the path of the agent's card, if that is not the usual one.
+    ``card`` is the path of the agent's card, if that is not the usual one. ``before`` starts it all.
 
     Attributes:
         url: where clients reach the agent.
         agent_port, home, temporary, log_file: the agent's.
     """
 
-    def __init__(self, command, directory, *, sidecar, env=None, options=(), cwd=None, store=None, card=""):
+    def __init__(self, command, directory, *, sidecar, env=None, options=(), cwd=None, store=None, card="", before=()):
         for name in ("home", "tmp"):
             (directory / name).mkdir(parents=True, exist_ok=True)
         port, self.log_file, self._store = (
@@ -62,7 +62,7 @@ class Served:
             run = [Path(sys.executable).with_name("dhp-sidecar"), "run", "--agent", self.url + card, *ports]
             command = [*run, "--store", self._store, *options, "--", *command]
             self.url, self._probe = f"http://127.0.0.1:{front}", f"http://127.0.0.1:{control}/readyz"
-        self._command = [str(each).replace("{port}", str(port)) for each in command]
+        self._command = [str(each).replace("{port}", str(port)) for each in (*before, *command)]
         self._env = {name: str(value).replace("{port}", str(port)) for name, value in env.items()}
         self._cwd = cwd or directory
         self.web = httpx.Client(trust_env=False, timeout=TIMEOUT_S, verify=False)

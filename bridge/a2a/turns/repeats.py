@@ -14,13 +14,15 @@ from typing import Final
 
 from bridge.a2a.protocol.dialect import INPUT_REQUIRED, state_of
 from bridge.a2a.task.journal_fold import message_of
-from bridge.admission import Exempt, Verb, as_journalled
+from bridge.admission import REPLAYED_AGENT, Exempt, Verb, as_journalled
 from bridge.admission import is_declared as is_declared  # noqa: PLC0414 - released here
 from bridge.advice import repeatable_option
+from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.calls.stored.ledger import OPEN_QUESTION, STORED_SESSION, STORES_FORMAT, CallLedger, CallPhase
 from bridge.errors import FormatNewer
 from bridge.journal import TERMINAL, Entry, Kind
 from bridge.jsontext import Json, parse_stored
+from bridge.lifecycle.coverage import NOT_SEEN
 from bridge.review import DONE
 
 APPENDED: Final = Verb.APPENDED
@@ -92,6 +94,7 @@ class TaskRecord:
         has_secrets: it has drawn a secret that a replay gives again.
         doubts_history: it has asked for a review of a shared history.
         may_forget: an operator has let it run without a shared history.
+        unseen: the calls that stand for commands which have run past the sidecar.
     """
 
     task_id: str
@@ -114,6 +117,7 @@ class TaskRecord:
     doubts_history: bool = False
     may_forget: bool = False
     has_secrets: bool = False
+    unseen: set[int] = field(default_factory=set)
 
     @property
     def is_hooked(self) -> bool:
@@ -122,9 +126,17 @@ class TaskRecord:
 
     @property
     def may_share_context(self) -> bool:
-        """Whether a database or a service may hold something under the context's id."""
+        """Whether a database, a service or a coding agent may hold something under the context's id."""
         has_stored = self.calls.format >= STORES_FORMAT or (self.names_context and bool(self.calls.affected))
-        return has_stored and not self.calls.has_volatile_session
+        return self.has_coding_agent or (has_stored and not self.calls.has_volatile_session)
+
+    @property
+    def has_coding_agent(self) -> bool:
+        """Whether it has started a coding agent, which reads and edits files without a step."""
+        return any(
+            rule == REPLAYED_AGENT.name or (verb == Verb.STARTED and is_coding_agent([name]))
+            for (verb, name), rule in self.calls.rules.items()
+        )
 
     def apply(self, entry: Entry) -> None:
         """Applies the journal's next entry."""
@@ -143,6 +155,8 @@ class TaskRecord:
         body = parse_stored(data)
         self.doubts_history |= body.get("of") == "history"
         self.has_secrets |= body.get("phase") == CallPhase.VALUES and "secret" in body
+        if body.get("phase") == CallPhase.FAILED:
+            (self.unseen.add if body.get("reason") == NOT_SEEN else self.unseen.discard)(body["call"])
         self.left += [body] if body.get("phase") == CallPhase.VALUES and "after" in body else []
         try:
             self.calls.apply(body)
@@ -212,6 +226,8 @@ def _obstacle(task: TaskRecord, repeatable: Sequence[str], late_ms: int, *, need
         return "was stored by a newer release"
     if unreplayable_uses(task.calls, repeatable, is_hooked=task.is_hooked):
         return UNRECORDED
+    if task.unseen:
+        return "has ordered a command that the sidecar has not seen"
     if any(name.startswith(DRIVER) for _, name in unrecorded_uses(task.calls, (), is_hooked=task.is_hooked)):
         return "has used a native driver, whose database may hold the conversation and would get that turn twice"
     if needs_hook and not task.is_hooked:

@@ -22,6 +22,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 from bridge.a2a.turns.repeats import question_entry
 from bridge.admission import (
@@ -276,7 +277,19 @@ class Gate:
             root = await self._workspace_of(run, path, path)
             if root and not has_log_name(name := path.removeprefix(f"{root}/")):
                 await self.note(run.token, Use(Verb.WROTE, name, [Fact.LEFT_OPEN]))
+        if run.coding_directory and self._config.saves_files:
+            await self._note_own_tools(run)
         self._write_exemptions(run)
+
+    async def _note_own_tools(self, run: Run) -> None:
+        """Notes what a coding agent's own tools would do again in a replay, where no snapshot undoes it."""
+        commands = self._steps.commands(run)
+        for path in sorted(str(Path(run.coding_directory, each)) for each in commands.edits):
+            [real] = await self._side.ask_or([path], resolved, [path])
+            if "/~/" in path or not await self._workspace_of(run, path, real):
+                await self.note(run.token, Use(Verb.WROTE, path, [Fact.PUBLISHED]))
+        for name in sorted(commands.servers):
+            await self.note(run.token, Use(Verb.USED, name, [Fact.PUBLISHED]))
 
     def _active(self, token: str) -> Run | None:
         return next((each for each in self._attribution.runs_of(token) if each.token == token), None)

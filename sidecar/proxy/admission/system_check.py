@@ -221,7 +221,8 @@ class SystemCheck:
         """Explained writes raise the agent's counters too, also those just before the last look."""
         had_other_writes, self._has_other_writes = self._has_other_writes, has_other_writes
         if not (has_other_writes or had_other_writes):
-            return Evidence.COUNTERS
+            # The counters of a coding agent that has ended move to its parent.
+            return Evidence.LIBRARY if any(each.coding_directory for each in self._runs) else Evidence.COUNTERS
         has_other_writer = self._running.total() or any(each.is_muted for each in self._runs)
         return Evidence.CERTAIN if has_other_writer else Evidence.LIBRARY
 

@@ -28,6 +28,7 @@ from sidecar.errors import StoreError
 from sidecar.proxy.commands import saved_sessions
 from sidecar.proxy.commands.coding_agents import CodingAgents
 from sidecar.proxy.commands.frames import Frames, Start
+from sidecar.proxy.commands.new_sessions import NewSessions
 from sidecar.proxy.commands.session import CommandSession, Plan
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.messages import Recorder
@@ -58,6 +59,7 @@ class Commands:
         self.proxy_port, self.side, self.observes = proxy_port, side, _may_observe(config, privileged)
         self._config, self.shells, self.has_coding_agents = config, shells, False
         self._sessions: set[CommandSession] = set()
+        self._new_sessions = NewSessions()
         self.coding_agents = CodingAgents(shells.coding_agents, self._runners, self.side)
 
     async def is_agent_dead(self) -> bool:
@@ -155,7 +157,7 @@ class Commands:
             is_published = await ask(is_published_agent, start.resolved_arguments, start.directory, program)
             for run in runs:
                 steps.commands(run).may_be_bypassed = True
-                await _note_unrecorded(recorder, run.token, start, *[Fact.PUBLISHED] * is_published)
+                await self._note_coding_agent(recorder, run, start, *[Fact.PUBLISHED] * is_published)
             if CODING_AGENT not in env:  # a coding agent's own children end with it, or it with them
                 starter = next((each for each in runs if each.token == hint), None)
                 await self.coding_agents.watch(start, hint or "0", starter)
@@ -195,6 +197,18 @@ class Commands:
         return Plan(
             token, identity, order, named, temporary, ancestry.pids, shells.plain(env), self.observes, is_over
         )
+
+    async def _note_coding_agent(self, recorder: Recorder, run: Run, start: Start, *facts: Fact) -> None:
+        """Gives the gate the start of a coding agent. Raises as ``_note_unrecorded``."""
+        run.coding_directory = start.directory
+        if not self._config.saves_files:
+            await _note_unrecorded(recorder, run.token, start, *facts)
+            return
+        if not await self._new_sessions.covers(recorder.steps.journal(run), start, self.side.pid):
+            use = Use(Verb.STARTED, "a coding agent with a saved session", [Fact.PUBLISHED])
+            if refusal := (await recorder.note_use(run.token, use)).get("refused"):
+                raise CallRefused("not_recorded", refusal)
+        await _note_unrecorded(recorder, run.token, start, *facts, Fact.NEW_SESSION)
 
     async def _records(self, recorder: Recorder, run: Run) -> bool:
         """Whether a run's commands are steps. They always are if it has a recording of one."""

@@ -235,6 +235,7 @@ class Run:
         on_children: called when ``CallLedger.waits_for`` may have changed.
         on_deploy: called when it is given an answer to other instructions. None if it must not be.
         on_prompt: is given its first model call's body, and whether it may have read anything before that.
+        on_replay: gives a rehearsal the files that belong to a recording.
         note_use: see ``UnrecordedWatch.note_use``.
         has_slot: waits some seconds for the slot of a run whose children have ended; returns whether it may go on.
         blocks_child: returns whether a child with this group and context would wait for the run's directory.
@@ -250,6 +251,7 @@ class Run:
         affected: for a rehearsal, the targets of its conversation's effects, those of later turns too.
         has_warmed_up: a rehearsal has read something that has no recording.
         files: its workspace, if it has one.
+        coding_directory: the working directory of the coding agent that it has started last, or "".
         requests: encodes the requests that are stored.
         secrets: finds those in its requests and answers.
         spend: its task's cost, as far as a cap has needed it.
@@ -286,6 +288,7 @@ class Run:
     on_children: Callable[[], None] = lambda: None
     on_deploy: Callable[[], None] | None = None
     on_prompt: Callable[[object, bool], Awaitable[None]] | None = None
+    on_replay: Callable[[int], Awaitable[None]] | None = field(default=None, kw_only=True)
     _has_called: bool = False
     note_use: Callable[[str, str, str], bool] = lambda _task, _verb, _name: False
     has_slot: Callable[[float], Awaitable[bool]] = _needs_no_slot
@@ -302,6 +305,7 @@ class Run:
     affected: Collection[str] = field(default=(), kw_only=True)
     has_warmed_up: bool = field(default=False, kw_only=True)
     files: CallFiles | None = None
+    coding_directory: str = field(default="", kw_only=True)
     requests: RequestWriter = field(default_factory=RequestWriter)
     secrets: SecretSearch = field(default_factory=SecretSearch)
     spend: Spend | None = None

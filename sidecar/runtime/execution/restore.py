@@ -29,7 +29,7 @@ from bridge.jsontext import write
 from bridge.review import DONE
 from bridge.run.state import Request
 from bridge.step_kinds import database_of
-from sidecar.errors import AgentUnavailable, StoreError
+from sidecar.errors import AgentUnavailable, StoreError, WorkspaceError
 from sidecar.ports import EntryReader, KeyValue
 from sidecar.records import Caller, Json, TaskView
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
@@ -47,11 +47,14 @@ from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.rehearsal import Rehearsal
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.journals.journal import OwnedJournal, entries_of
+from sidecar.runtime.workspace.rewind import Rewind
 from sidecar.util.command_line import visible
 
 log = logging.getLogger(__name__)
 
 _EXPLAINED_MAX = 4000
+_Replaying = Callable[[Sequence[str], bool], AbstractAsyncContextManager[Rewind | None]]
+_NO_FILES = "its files cannot be set back"
 
 TRIES_MAX = 3
 """How many processes in a row are sent a conversation. Its replay may be what ends them."""
@@ -131,7 +134,8 @@ class ConversationRestorer:
         self._has_read_own = False
         self._affected: set[str] = set()  # see ``Run.affected``: of all tasks that were read
         self.on_turn: Callable[[], None] = lambda: None
-        self.replaying: Callable[[Sequence[str]], AbstractAsyncContextManager[object]] = nullcontext
+        self.replaying: _Replaying = lambda *_: nullcontext()
+        self._rewind: Rewind | None = None
         self._expected: Sample | None = None  # of a history that the agent may have kept by itself
 
     @property
@@ -353,12 +357,14 @@ class ConversationRestorer:
             next_context = ids.agent_context if is_shared else str(uuid4())
             tries[context], turns, failure = tries.get(context, 0) + 1, 0, "their replay was interrupted"
             try:
-                async with self.replaying([each.task_id for each in tasks]):
+                is_whole = any(each.has_coding_agent for each in tasks)
+                async with self.replaying([each.task_id for each in tasks], is_whole) as self._rewind:
                     turns, failure = await self._rehearse_or_retry(conversation.tasks, tasks, ids, rehearsal)
             except AgentUnavailable:
                 tries[context], failure = tries[context] - 1, ""
                 raise
             finally:
+                self._rewind = None
                 if failure and process.id:
                     process.failures[context] = failure, next_context
             if failure:
@@ -419,7 +425,7 @@ class ConversationRestorer:
     async def _rehearse(
         self, tasks: Sequence[TaskRecord], ids: IdMap, rehearsal: Rehearsal, first: TaskRecord | None = None
     ) -> tuple[int, str]:
-        played, process = 0, self._agent.process
+        played, process, previous = 0, self._agent.process, ""
         if not self._has_read_own:  # for the draws that it has noted
             await self._record(self._journal.task_id, "")
         for task in tasks:
@@ -429,19 +435,32 @@ class ConversationRestorer:
             }
             if process.id and process is not self._agent.process:
                 raise AgentUnavailable("it has been restarted")
-            prepare = partial(self._prepare_rehearsal, ids.public_context, is_first=task is first)
-            if failure := await rehearsal.play(turns, ids, prepare):
+            prepare = partial(self._prepare_rehearsal, ids.public_context, previous, is_first=task is first)
+            if failure := await self._give_files(task) or await rehearsal.play(turns, ids, prepare):
                 return played, f"task {task.task_id}: {failure}"
             process.history.served.add(task.task_id)
             if process.id and not self._journal.handoff.has_own_context:
                 process.rehearsed[task.task_id] = ids.others.get(task.task_id, ""), ids.agent_context
-            played += len(turns.turns)
+            played, previous = played + len(turns.turns), task.task_id
         if self._runs.outputs is not None:
             conversation = conversation_of(self._journal.handoff, ids.public_context)
             self._runs.outputs.note_restored([each.task_id for each in tasks], conversation)
         return played, ""
 
-    def _prepare_rehearsal(self, context: str, run: Run, *, is_first: bool) -> None:
+    async def _give_files(self, task: TaskRecord) -> str:
+        """Gives a task its files for a replay. Returns why it must not be replayed, or ""."""
+        try:
+            if self._rewind is not None:
+                await self._rewind.before_task(task.task_id)
+            elif task.has_coding_agent and self._env.config.saves_files:
+                return _NO_FILES
+        except WorkspaceError as error:
+            log.warning("task %s cannot be replayed: %s", task.task_id, error, extra=self._journal.log_extra())
+            return _NO_FILES
+        return ""
+
+    def _prepare_rehearsal(self, context: str, previous: str, run: Run, *, is_first: bool) -> None:
+        run.previous, run.on_replay = previous, partial(self._rewind.before_step, run) if self._rewind else None
         run.left = [*self._left.get(run.task, {}).values()]
         run.affected = self._affected
         run.gets_secrets = self._env.is_supervised and not self._journal.handoff.has_own_context

@@ -1,92 +1,146 @@
-"""Takes back a conversation's own edits while its tasks are replayed, since they make those edits again."""
+"""Gives a conversation's tasks their old files while they are replayed, since they read and edit those again."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, closing
 from functools import partial
 
 from bridge.workspace import ignored
-from bridge.workspace.tree import Tree, changed, without_parent
-from bridge.workspace.turns import edits_of
+from bridge.workspace.history import FIRST_TURN, History
+from bridge.workspace.tree import Changes, changed, changes, without_parent
+from bridge.workspace.turns import changes_at, edits_of, has_writing_command
 from sidecar.errors import WorkspaceError
+from sidecar.runtime.agent_state.runs import Run
 from sidecar.runtime.workspace.files import FileSource, TaskFiles, read_history
 from sidecar.runtime.workspace.restores import PROCESS_POLL_S
 
 REOPEN_S = 10.0
 
 
-@asynccontextmanager
-async def rewound(
-    files: TaskFiles, task: FileSource, position: int, tasks: Sequence[str],
-    reopen: Callable[[FileSource], TaskFiles],
-) -> AsyncIterator[None]:  # fmt: skip
-    """Gives the files that some tasks have edited their earlier content, and in the end that of a snapshot.
+class Rewind:
+    """The directory during a replay. Its methods raise ``StoreError`` and ``WorkspaceError``.
 
-    Meanwhile the marker says that this snapshot is being restored. After a crash, the next task completes that.
+    Meanwhile the marker says that the run's snapshot is being restored. After a crash, the next task ends that.
 
     Args:
         files: the directory, which ``task`` holds.
-        task: the one that has the snapshot at ``position``.
+        task: the one that is about to run.
         position: the snapshot with which its run begins.
-        tasks: those that are replayed, oldest first.
         reopen: returns the directory for a task that has let go of it.
-
-    Raises:
-        StoreError, WorkspaceError: the files cannot be read or changed.
     """
-    own = task.history
-    start = changed(own.tree(position), own.kept_changes(position) or {})
-    paths, old = await _edits(files, task, tasks, start)
 
-    async def set_to(held: TaskFiles, tree: Tree, state: str) -> None:
-        current, open_files = await held.scan(), await held.run(held.inspector.open_for_writing)
-        target = changed(current, {path: tree.get(path) for path in paths if path not in open_files})
-        staying = [path for path in without_parent(target) if path in current] + [*held.directory.excluded]
+    def __init__(
+        self, files: TaskFiles, task: FileSource, position: int, reopen: Callable[[FileSource], TaskFiles]
+    ) -> None:
+        self._files, self._task, self._position, self._reopen = files, task, position, reopen
+        self._today = changed(task.history.tree(position), task.history.kept_changes(position) or {})
+        self._expected = self._today  # any other change is named if it is undone
+        self._paths: Collection[str] | None = ()  # those that are set back; None stands for all
+        self._follows_steps = False
+        self._replayed: History | None = None
+        self._lock = asyncio.Lock()
+
+    @asynccontextmanager
+    async def during(self, tasks: Sequence[str], *, is_whole: bool) -> AsyncIterator[None]:
+        """Sets the files back for some tasks, oldest first, and in the end gives them today's content.
+
+        With ``is_whole``, that includes the files which those tasks have not changed.
+        """
+        try:
+            if is_whole:
+                self._paths, self._follows_steps = None, True
+            else:
+                await self._take_back_edits(tasks)
+            yield
+        finally:
+            if self._paths is None or self._paths:
+                await asyncio.shield(self._put_back())
+
+    async def before_task(self, task: str) -> None:
+        """Gives a task the files with which it began."""
+        if self._follows_steps:
+            history = await read_history(self._task.store, task)
+            if history.unprotected or not (starts := history.starts(FIRST_TURN)):
+                raise WorkspaceError("its files were not saved")
+            async with self._lock:
+                self._end_task()
+                self._replayed = history
+                await self._apply(history, changes(await self._files.scan(), history.tree(starts[-1].position)))
+
+    async def before_step(self, run: Run, call: int) -> None:
+        """Brings the files forward to the answer of one of that task's calls, or fails its replay."""
+        async with self._lock:
+            try:
+                if (history := self._replayed) is not None and history.task == run.task:
+                    await self._apply(history, changes_at(history, call, await self._files.scan()))
+            except WorkspaceError:
+                run.note_miss("its files cannot be brought forward")
+
+    def _end_task(self) -> None:
+        if (history := self._replayed) is not None:
+            final = changes(self._expected, history.tree(max(history.snapshots)))
+            self._expected, self._replayed = changed(self._expected, self._in_scope(final)), None
+
+    async def _take_back_edits(self, tasks: Sequence[str]) -> None:
+        """Sets back the paths that a replay brings to today's state. Those of commands need each step's files."""
+        paths, others, has_commands = set[str](), set[str](), False
+        history = self._task.history
+        tree: Tree = self._today
+        try:
+            for each in reversed(tasks):
+                history = await read_history(self._task.store, each)
+                if (found := await self._files.run(partial(edits_of, history, tree))) is None:
+                    return
+                tree, paths, others = found[0], paths | found[1], others | found[2]
+                has_commands |= has_writing_command(history)
+            await self._files.copy_content(history, {path: tree[path] for path in paths & tree.keys()})
+        except WorkspaceError:  # the replay may do without them, and fails if it does not
+            return
+        self._paths, self._follows_steps = paths if has_commands else paths - others, has_commands
+        await self._apply(history, {path: tree.get(path) for path in paths})
+        self._expected = self._expected if has_commands else self._today
+
+    def _in_scope(self, found: Changes) -> Changes:
+        paths = found.keys() if self._paths is None else found.keys() & self._paths
+        return {path: found[path] for path in paths if not self._files.exclusions.covers(path)}
+
+    async def _apply(self, source: History, found: Changes) -> None:
+        if found := self._in_scope(found):
+            await self._files.copy_content(source, {path: node for path, node in found.items() if node})
+            await self._task.written()
+            await self._set(self._files, found, "restoring")
+
+    async def _set(self, files: TaskFiles, found: Changes, state: str) -> None:
+        current, open_files = await files.scan(), await files.run(files.inspector.open_for_writing)
+        target = changed(current, {path: node for path, node in found.items() if path not in open_files})
+        staying = [path for path in without_parent(target) if path in current] + [*files.directory.excluded]
         target |= {path: current[path] for path in ignored.parents_of(staying) & current.keys()}
         while orphans := without_parent(target):
             target = changed(target, dict.fromkeys(orphans))
-        await held.restore(current, target, own, position, base=start, homes={}, state=state)
-        await held.mark(state=state)
+        own = self._task.history
+        await files.restore(current, target, own, self._position, base=self._expected, homes={}, state=state)
+        self._expected = changed(self._expected, found)
 
-    async def put_back() -> None:
+    async def _set_to_today(self, files: TaskFiles) -> None:
+        await self._set(files, self._in_scope(changes(await files.scan(), self._today)), "running")
+        await files.mark(state="running")
+
+    async def _put_back(self) -> None:
+        task = self._task
+        async with self._lock:
+            self._end_task()
         try:
-            await set_to(files, start, "running")
+            await self._set_to_today(self._files)
         except WorkspaceError:  # a canceled task has let go at once
             source, deadline = FileSource(task.task, task.store), time.monotonic() + REOPEN_S
-            source.history = own
-            with closing(reopen(source)) as again:
+            source.history = task.history
+            with closing(self._reopen(source)) as again:
                 while not again.try_lock():
                     if time.monotonic() > deadline:
                         raise
                     await asyncio.sleep(PROCESS_POLL_S)
                 if (again.marker.task, again.marker.state) == (task.task, "restoring"):
-                    await set_to(again, start, "running")
-
-    if not paths:
-        yield
-        return
-    try:
-        await set_to(files, old, "restoring")
-        yield
-    finally:
-        await asyncio.shield(put_back())
-
-
-async def _edits(files: TaskFiles, task: FileSource, tasks: Sequence[str], tree: Tree) -> tuple[set[str], Tree]:
-    """Returns the paths that a replay brings to ``tree``, and their old files, which ``task`` then has."""
-    paths, others, history = set[str](), set[str](), task.history
-    try:
-        for each in reversed(tasks):
-            history = await read_history(task.store, each)
-            if (found := await files.run(partial(edits_of, history, tree))) is None:
-                return set(), {}
-            tree, paths, others = found[0], paths | found[1], others | found[2]
-        paths = {path for path in paths - others if not files.exclusions.covers(path)}
-        await files.copy_content(history, old := {path: tree[path] for path in paths & tree.keys()})
-    except WorkspaceError:  # the replay may do without them, and fails if it does not
-        return set(), {}
-    await task.written()
-    return paths, old
+                    await self._set_to_today(again)

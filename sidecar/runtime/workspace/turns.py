@@ -37,7 +37,7 @@ from sidecar.runtime.workspace.displaced import displaced_notice, drop_spare_pin
 from sidecar.runtime.workspace.files import FileJournal, TaskFiles, read_history
 from sidecar.runtime.workspace.heartbeat import Heartbeat
 from sidecar.runtime.workspace.restores import PROCESS_POLL_S, Restorer
-from sidecar.runtime.workspace.rewind import rewound
+from sidecar.runtime.workspace.rewind import Rewind
 
 POLL_S = 0.05
 AGENT_TIMEOUT_S = 2.0
@@ -140,15 +140,16 @@ class TaskWorkspace:
         files.was_restored = True
 
     @asynccontextmanager
-    async def replaying(self, tasks: Sequence[str]) -> AsyncIterator[None]:
-        """After ``prepare``: the context in which the agent runs earlier tasks again. See ``rewound``."""
+    async def replaying(self, tasks: Sequence[str], is_whole: bool) -> AsyncIterator[Rewind | None]:
+        """After ``prepare``: the context in which the agent runs earlier tasks again. See ``Rewind``."""
         files, journal, starts = self._files, self._journal, self._journal.history.starts(FIRST_TURN)
         if files is None or not starts or self._owned.handoff.cut:
-            yield
+            yield None
             return
         reopen = partial(TaskFiles, self._options, root=files.root, side=self._side)
-        async with self._failing_to_review(), rewound(files, journal, starts[-1].position, tasks, reopen):
-            yield
+        rewind = Rewind(files, journal, starts[-1].position, reopen)
+        async with self._failing_to_review(), rewind.during(tasks, is_whole=is_whole):
+            yield rewind
 
     async def start(self, turn: str, *, checkpoint: int, was_rehearsed: bool) -> None:
         """Gives a new run its files, after ``prepare``.

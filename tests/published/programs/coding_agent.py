@@ -2,6 +2,7 @@
 
 It works in the directory ``WORKSPACE``, in which ``{context}`` stands for the id of the conversation.
 With the directory ``SESSIONS``, it notes there the agent's session, and resumes that in later tasks.
+With ``SESSIONS=memory``, it keeps that note in its memory.
 """
 
 import asyncio
@@ -20,11 +21,16 @@ from a2a.server.tasks import InMemoryTaskStore, TaskUpdater
 from a2a.types import AgentCapabilities, AgentCard, AgentInterface, Part
 from starlette.applications import Starlette
 
+IN_MEMORY = [None]
+
 
 def session(new=None):
     """Stores the id of the only conversation's session, if one is given, and returns it."""
     if "SESSIONS" not in os.environ:
         return None
+    if os.environ["SESSIONS"] == "memory":
+        IN_MEMORY[0] = new or IN_MEMORY[0]
+        return IN_MEMORY[0]
     file = Path(os.environ["SESSIONS"], "session")
     if new:
         file.write_text(new)
