@@ -1,8 +1,9 @@
 """Has Gemini CLI's A2A server do one task, alone and under a sidecar, and prints both outcomes as JSON.
 
-    python -m tests.published.gemini NODE BUNDLE DIRECTORY [kill]
+    python -m tests.published.gemini NODE BUNDLE DIRECTORY [KILL]
 
-With ``kill``, it does the task only under a sidecar, and kills the agent at its first question.
+With ``KILL``, it does the task only under a sidecar, and kills the agent at its first ``question``,
+or in its ``last`` model call.
 It is a program so that it can run in a network namespace of its own.
 """
 
@@ -55,12 +56,14 @@ def shown(event):
     return [status["state"], event["final"], parts, event.get("metadata", {}).get("coderAgent")]
 
 
-def do_task(command, directory, model, tracker, *, sidecar, kills=False):
+def do_task(command, directory, model, tracker, *, sidecar, kills=""):
     workspace = prepare_task(AGENTS["gemini"], directory, model, tracker)
     env = {**AGENTS["gemini"].prepare(directory, model.url), "GEMINI_YOLO_MODE": "false"}
     with Served(command, directory, sidecar=sidecar, env=env, cwd=workspace) as agent:
         start_s = _cpu_s(agent.ready(), command)
-        task, turns, approved = converse(agent, lambda: kills and _server(agent, command).kill())
+        if kills == "last":
+            _kill_in_last_call(model, _server(agent, command))
+        task, turns, approved = converse(agent, lambda: kills == "question" and _server(agent, command).kill())
         cpu_s = {"start": start_s, "task": _cpu_s(agent, command) - start_s}
         seen = {
             "turns": [[*filter(None, map(shown, events))] for events in turns],
@@ -71,6 +74,15 @@ def do_task(command, directory, model, tracker, *, sidecar, kills=False):
         calls, log = agent.calls(task) if sidecar else [], agent.log()
     shutil.rmtree(directory)  # both runs have the same paths
     return {"seen": json.loads(VARYING.sub("0", json.dumps(seen))), "calls": calls, "log": log, "cpu_s": cpu_s}
+
+
+def _kill_in_last_call(model, server):
+    def reply(*request):
+        if not (answer := usual(*request)).tool and server.is_running():
+            server.kill()
+        return answer
+
+    usual, model.reply = model.reply, reply
 
 
 def _cpu_s(agent, command):
@@ -91,7 +103,7 @@ def main(node, program, directory, kills=""):
     isolation.enter()
     with Server(Model) as model, Server(Shop) as tracker:
         outcomes = [
-            do_task([node, program], Path(directory, "run"), model, tracker, sidecar=each, kills=bool(kills))
+            do_task([node, program], Path(directory, "run"), model, tracker, sidecar=each, kills=kills)
             for each in (False, True)[bool(kills) :]
         ]
     json.dump(outcomes, sys.stdout)

@@ -23,8 +23,9 @@ def test_a_task_with_approvals_goes_as_it_does_alone_and_its_calls_are_recorded(
 
 
 @pytest.mark.matrix
-def test_an_approval_fits_the_question_of_a_rerun(tmp_path):
-    (inside,) = compare(runtimes.node(24), tmp_path, "kill")
+@pytest.mark.parametrize("moment", ["question", "last"])
+def test_an_approval_fits_the_question_of_a_rerun(tmp_path, moment):
+    (inside,) = compare(runtimes.node(24), tmp_path, moment)
 
     assert "the agent was ended by SIGKILL" in inside["log"]
     assert "asked again" not in inside["log"]

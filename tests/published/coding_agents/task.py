@@ -40,10 +40,13 @@ class Job:
         self.paid, self.issues, self.answers = [], [], []
         self._create()
 
-    def _create(self):
-        empty(self.workspace)
+    def _fill(self):
         for name, text in FILES.items():
             _write(self.workspace / name, text)
+
+    def _create(self):
+        empty(self.workspace)
+        self._fill()
         self._git("init", "-q", "--bare", "--template=", "-b", "main", self._remote)
         self._git("init", "-q", "--template=", "-b", "main")
         config = f'[user]\nname = Ada\nemail = ada@example.com\n[remote "origin"]\nurl = {self._remote}\n'
