@@ -247,10 +247,20 @@ def _is_setting(use: Use, policy: Policy) -> bool:
     return is_trusted or Fact.OLD_ENTRY in use.facts or _is_named_after_caller(use, policy)
 
 
+def _is_by_coding_agent(use: Use) -> bool:
+    return any(is_published(f"/{each}/") for each in use.callers)
+
+
+def may_hold_question(use: Use, policy: Policy) -> bool:
+    """Returns whether a write may store an open question. A coding agent resumes a session only when told to."""
+    is_own = _is_by_coding_agent(use) and _is_setting(use, policy) and _is_named_after_caller(use, policy)
+    return use.verb == Verb.WROTE and not is_own
+
+
 def _is_housekeeping(use: Use, policy: Policy) -> bool:
     if Fact.UNORDERED in use.facts:
         return True
-    is_coding_agents = use.verb == Verb.STARTED and any(is_published(f"/{each}/") for each in use.callers)
+    is_coding_agents = use.verb == Verb.STARTED and _is_by_coding_agent(use)
     return Fact.NO_RUN in use.facts and (is_coding_agents or _is_named_after_caller(use, policy))
 
 

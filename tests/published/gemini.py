@@ -59,7 +59,8 @@ def shown(event):
 def do_task(command, directory, model, tracker, *, sidecar, kills=""):
     workspace = prepare_task(AGENTS["gemini"], directory, model, tracker)
     env = {**AGENTS["gemini"].prepare(directory, model.url), "GEMINI_YOLO_MODE": "false"}
-    with Served(command, directory, sidecar=sidecar, env=env, cwd=workspace) as agent:
+    options = ["--workspace", workspace] * (kills == "last")  # by then it has edited a file
+    with Served(command, directory, sidecar=sidecar, env=env, options=options, cwd=workspace) as agent:
         start_s = _cpu_s(agent.ready(), command)
         if kills == "last":
             _kill_in_last_call(model, _server(agent, command))

@@ -38,6 +38,7 @@ from bridge.admission import (
     admit,
     has_log_name,
     is_declared,
+    may_hold_question,
 )
 from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.stored.ledger import GATE_FORMAT, CallPhase
@@ -184,7 +185,7 @@ class Gate:
         if is_file and answer is Admitted.UNRECORDED and run is not None and not self._has_room(run, use, ""):
             run.is_muted = is_reported or run.is_muted
             return await self.note(token, Use(Verb.WROTE, FURTHER_FILES), may_store=True) or _ENOUGH
-        if reply := await self.note(token, use, may_store=use.verb == Verb.WROTE):
+        if reply := await self.note(token, use, may_store=may_hold_question(use, self._policy(run))):
             return reply
         if isinstance(answer, Exempt):
             return _MORE | {"rule": answer.name} | ({"any": True} if answer.ignores_target else {})

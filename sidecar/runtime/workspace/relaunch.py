@@ -13,6 +13,9 @@ import time
 from contextlib import closing
 
 from bridge.a2a.reconciliation.notices import TRANSCRIPT
+from functools import partial
+from bridge.a2a.turns import repeats
+from bridge.workspace import git
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.review import DONE
@@ -68,7 +71,9 @@ async def _restore(files: TaskFiles, task: FileSource, config: Config, endpoint:
     history, marker, handoff = task.history, files.marker, Handoff.absent(task.task)
     if marker.state == "restored" or history.last is None:
         return
+    record = repeats.TaskRecord(task.task)
     async for entry in entries_of(task.store, task.task):
+        record.apply(entry)
         handoff.apply(entry, trusted=True)
     if handoff.terminal or handoff.cancel or handoff.state is State.SUSPENDED or history.last.ends is not None:
         return
@@ -81,7 +86,18 @@ async def _restore(files: TaskFiles, task: FileSource, config: Config, endpoint:
     position = starts[-1].position if starts else 0
     if handoff.cut > history.valid_from:
         position = history.at_checkpoint(handoff.cut, await files.scan())
+    if position and _awaits_review(handoff, record, config):
+        current = await files.scan()
+        if await files.run(partial(git.needed_pins, files.read, current, history.tree(position))):
+            return  # its commits may have been pushed, and stay on their branch until an operator decides
     if position:
         tokens = {token_of_run(task.task, each + 1) for each in range(handoff.attempts)}
         last_user = None if history.decision else history
         await Restorer(files, task, tokens, 0).restore(history, position, last_user, turn, "restored")
+
+
+def _awaits_review(handoff: Handoff, record: repeats.TaskRecord, config: Config) -> bool:
+    """Whether a task needs a review of an effect or a question before it runs again."""
+    uses = repeats.question_uses(record, None, config.record.rules().repeatable)
+    has_question = any(uses.values()) and not record.decision and config.conversation.restore != TRANSCRIPT
+    return has_question or handoff.state is State.REVIEW or bool(handoff.calls and handoff.calls.review())
