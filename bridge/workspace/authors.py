@@ -9,11 +9,12 @@ else the end of its stream, or the sidecar's last heartbeat. A missing path has 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from stat import S_IMODE
+from stat import S_IMODE, S_ISREG
 
 from bridge.step_kinds import StepKind, kind_of_target
+from bridge.workspace.content import BYTES_MAX
 from bridge.workspace.git import is_bookkeeping, is_stored
-from bridge.workspace.history import TICK_MS, History, Wait
+from bridge.workspace.history import TICK_MS, CallPoint, History, Wait
 from bridge.workspace.tree import Node, Tree, differing, escaped, is_directory, is_git_data, same
 
 Times = Mapping[str, int]
@@ -100,6 +101,32 @@ def while_waiting(history: History, current: Tree, times: Times) -> list[str]:
             if is_work(path, before.get(path), current.get(path))
         )
     return sorted(found)
+
+
+def wait_of_edit(history: History, path: str, node: Node | None) -> CallPoint | None:
+    """Returns the answered model call during which an ordinary file got its content, if there is one.
+
+    A new file may be a tool's temporary one, so it counts only if nothing else was at work.
+    """
+    if node is None or not S_ISREG(node.mode) or node.size > BYTES_MAX or is_git_data(path):
+        return None
+    written_ms = node.mtime_ns // 10**6
+    for point in history.points.values():
+        if point.wait_ms and point.wait_ms[0] - TICK_MS <= written_ms <= point.wait_ms[1]:
+            old = history.tree(point.before).get(path)
+            if not same(old, node) and (old or (point.was_idle and written_ms < point.wait_ms[1] - TICK_MS)):
+                return point
+    return None
+
+
+def comes_back(history: History, path: str, node: Node | None) -> bool:
+    """Returns whether a re-run gets an edit back: at a later model call, or else at the end of its turn."""
+    steps = (each for each in history.snapshots.values() if each.begins is None)
+    saved = [each.changes[path] for each in steps if path in each.changes]
+    if wait_of_edit(history, path, node) is None or not all(same(each, node) for each in saved):
+        return False
+    last = max((each.before for each in history.points.values() if each.was_idle), default=0)
+    return not saved or same(history.tree(last).get(path), node)
 
 
 def moved_while_waiting(history: History, repository: str, log_bytes: int, changed_ns: int) -> bool:

@@ -10,8 +10,9 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from bridge.jsontext import Json
-from bridge.workspace.authors import is_work
+from bridge.workspace.authors import is_work, wait_of_edit
 from bridge.workspace.content import Read, contains_change, likeness
+from bridge.workspace.excluded import has_parent
 from bridge.workspace.git import PINS
 from bridge.workspace.history import History
 from bridge.workspace.tree import Node, Tree, differing, escaped, is_below, is_directory, is_git_data, same
@@ -84,6 +85,18 @@ def not_made_again(read: Read, history: History, displaced: Displaced) -> list[C
             each for each in left if each.base or not each.node or likeness(read, each.path, each.node) not in made
         ]
     return left
+
+
+def left_alone(history: History, displaced: Displaced, current: Tree, run: int) -> dict[str, Node]:
+    """Returns the undone edits that were made during a model call which a run has replayed, without a conflict."""
+    later = takewhile(lambda each: each.position > displaced.since, history.lineage(history.at))
+    touched = {path for each in later for path in each.changes}
+    return {
+        path: node
+        for path, base, node in displaced.changes
+        if node and path not in touched and same(current.get(path), base) and has_parent(path, current)
+        if (wait := wait_of_edit(history, path, node)) and wait.replayed_in == run
+    }
 
 
 def notice(restores: Iterable[Displaced]) -> Json | None:

@@ -183,6 +183,9 @@ class CallPoint:
         begun_at, ended_at: the positions of its intent and of its outcome, if it has one.
         times: those that had changed between ``before`` and the call.
         left: see ``History.left_by``; those that no snapshot has ever had.
+        wait_ms: the times at which an answered model call began and ended.
+        was_idle: it was a ``Wait``.
+        replayed_in: the last run that was given its recording.
     """
 
     call: int
@@ -197,6 +200,9 @@ class CallPoint:
     ended_at: int = 0
     times: Times = field(default_factory=dict)
     left: Sequence[Sequence[Any]] = ()
+    wait_ms: tuple[int, int] | None = None
+    was_idle: bool = False
+    replayed_in: int = 0
 
 
 class History:
@@ -345,6 +351,10 @@ class History:
             self.at, self.unconfirmed = files["at"], "unconfirmed" in files
         if phase in (CallPhase.ANSWER, CallPhase.FAILED) and body["call"] in self._asked_at:
             self._model_times.append((self._asked_at.pop(body["call"]), at))
+            if point is not None and phase == CallPhase.ANSWER:
+                point.wait_ms, point.was_idle = self._model_times[-1], point.call in self.waits
+        if point is not None and phase == CallPhase.REPLAYED:
+            point.replayed_in = body.get("run", 0)
         if phase == CallPhase.INTENT and files is not None:
             self._asked_at |= {body["call"]: at} if files["role"] == MODEL else {}
             self.parallel |= files["role"] == MODEL and "overlaps" in files

@@ -43,7 +43,9 @@ class Served:
         agent_port, home, temporary, log_file: the agent's.
     """
 
-    def __init__(self, command, directory, *, sidecar, env=None, options=(), cwd=None, store=None, card="", before=()):
+    def __init__(
+        self, command, directory, *, sidecar, env=None, options=(), cwd=None, store=None, card="", before=()
+    ):
         for name in ("home", "tmp"):
             (directory / name).mkdir(parents=True, exist_ok=True)
         port, self.log_file, self._store = (

@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import lru_cache, partial
+from hashlib import sha256
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
@@ -41,7 +42,7 @@ from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.journals.journal import OwnedJournal, entries_of
 from sidecar.workspace import room
-from sidecar.workspace.directory import Digests, Directory
+from sidecar.workspace.directory import CHUNK_BYTES, Digests, Directory
 from sidecar.workspace.marker import Marker, Notes, displaced_places, forget_restores
 
 log = logging.getLogger(__name__)
@@ -424,6 +425,20 @@ class TaskFiles:
             self._flush()
 
         await self._transfer(copy)
+
+    async def add_content(self, data: bytes) -> list[str]:
+        """Commits a file's content, and returns the digests of its chunks."""
+
+        def add() -> list[str]:
+            digests = []
+            for at in range(0, len(data), CHUNK_BYTES):
+                digests.append(sha256(chunk := data[at : at + CHUNK_BYTES]).hexdigest())
+                self._save_chunk(digests[-1], chunk)
+            self._flush()
+            self._in_loop(self._journal.written())
+            return digests
+
+        return await self._transfer(add)
 
     def commit(self, base: int, tree: Tree, times: Times | None = None, **members: Any) -> int:
         """Appends a snapshot, unless it has no change and no members. Returns the position that has its files.

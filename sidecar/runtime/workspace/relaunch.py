@@ -11,14 +11,14 @@ import logging
 import os
 import time
 from contextlib import closing
+from functools import partial
 
 from bridge.a2a.reconciliation.notices import TRANSCRIPT
-from functools import partial
 from bridge.a2a.turns import repeats
-from bridge.workspace import git
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.review import DONE
+from bridge.workspace import git
 from bridge.workspace.history import FIRST_TURN
 from sidecar.config import Config
 from sidecar.errors import StoreError, WorkspaceError

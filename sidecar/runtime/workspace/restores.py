@@ -118,7 +118,13 @@ class Restorer:
         marker = self._files.marker
         if last_user.last is None or last_user.last.directory != marker.id or marker.state != "running":
             return []
-        return authors.while_waiting(last_user, current, self._files.directory.change_times(moved))
+        paths = authors.while_waiting(last_user, current, self._files.directory.change_times(moved))
+        is_own = last_user is self._task.history
+        return (
+            []
+            if is_own and all(authors.comes_back(last_user, each, current.get(each)) for each in paths)
+            else paths
+        )
 
     def target(self, source: History, position: int) -> Tree:
         """Returns a snapshot's files with the task's kept changes."""

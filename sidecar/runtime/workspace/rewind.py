@@ -10,7 +10,7 @@ from functools import partial
 
 from bridge.workspace import ignored
 from bridge.workspace.history import FIRST_TURN, History
-from bridge.workspace.tree import Changes, changed, changes, without_parent
+from bridge.workspace.tree import Changes, Tree, changed, changes, without_parent
 from bridge.workspace.turns import changes_at, edits_of, has_writing_command
 from sidecar.errors import WorkspaceError
 from sidecar.runtime.agent_state.runs import Run

@@ -33,7 +33,7 @@ from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import OwnedJournal
 from sidecar.runtime.journals.views import ViewBuilder
 from sidecar.runtime.workspace.calls import RunFiles
-from sidecar.runtime.workspace.displaced import displaced_notice, drop_spare_pins
+from sidecar.runtime.workspace.displaced import displaced_notice, drop_spare_pins, put_back_edits
 from sidecar.runtime.workspace.files import FileJournal, TaskFiles, read_history
 from sidecar.runtime.workspace.heartbeat import Heartbeat
 from sidecar.runtime.workspace.restores import PROCESS_POLL_S, Restorer
@@ -293,6 +293,10 @@ class TaskWorkspace:
                 )
                 await files.restore(current, target, history, replay.at, base=base)
             await files.run(partial(drop_spare_pins, files, history))
+            calls = self._owned.handoff.calls
+            is_on_course = calls is not None and calls.replayed and not (calls.missed or history.unprotected)
+            if is_on_course and not any(map(unused, history.points)):
+                await put_back_edits(files, self._journal)
             await self.calls.save_boundary(files, replay, unused, ends=history.turn)
             if notice := await files.run(partial(displaced_notice, files, history)):
                 names = [each["path"] for each in notice["paths"]] + [each["ref"] for each in notice["commits"]]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 import signal
@@ -15,6 +16,7 @@ import psutil
 import pytest
 
 from bridge.a2a.protocol.extension import DISPLACED_FILES
+from bridge.workspace.history import TICK_MS
 from tests.integration.launch.conftest import Launched, running
 from tests.integration.support.puppet import command
 from tests.integration.support.stage import wait_for
@@ -240,6 +242,26 @@ async def test_a_change_while_the_run_only_waits_for_its_model_causes_a_review(d
     await stage.restart(desk.sidecar)
     assert "while the run waited for a model: readme" in await review_of(stage, desk.task)
     assert state(desk.files) == before
+
+
+@pytest.mark.parametrize("then", matrix(["", "model", "conflict"], ci=[""]))
+async def test_an_edit_during_a_model_call_comes_back_if_the_rerun_leaves_that_file_alone(desk, model, then):
+    async def edit():
+        await wait_for(lambda: model.calls)
+        sh(desk.files, "echo person >> readme; echo new > app/new")
+        await asyncio.sleep(2 * TICK_MS / 1000)  # a later change may be the agent's reaction to the answer
+        model.go.set()
+
+    rest = {"": "hold", "model": f"{model.url('b')}\nhold", "conflict": "hold\necho agent >> readme"}[then]
+    await asyncio.gather(desk.begin(f"{WORK}\n{model.url('slow')}\n{rest}"), edit())
+
+    notice = await desk.rerun()
+
+    author, displaced = ("agent", {"readme": "first\nperson\n"}) if then == "conflict" else ("person", None)
+    assert (sh(desk.files, "cat readme app/new").split(), notice and copies(notice)) == (
+        ["first", author, "new"],
+        displaced,
+    )
 
 
 async def test_a_change_while_the_agent_starts_again_is_kept_through_further_kills(desk, stage):

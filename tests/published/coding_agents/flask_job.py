@@ -7,6 +7,7 @@ import shutil
 import sys
 
 from tests.frameworks.environments import cached, install, uv_program
+from tests.published.coding_agents.defaults import script
 from tests.published.coding_agents.models import Answer
 from tests.published.coding_agents.task import Job
 from tests.published.python_suites import source_of
@@ -35,10 +36,6 @@ def materials():
     pip = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", *WHEELS, "-d"]
     wheels = cached("flask_wheels", repr((WHEELS, sys.version_info[:2])).encode(), lambda at: install(*pip, at))
     return source_of("flask"), wheels, uv_program()
-
-
-def _script(tool, arguments):
-    return "exec", f"text(await tools.{tool}({json.dumps(arguments)}));"
 
 
 class FlaskJob(Job):
@@ -98,11 +95,14 @@ class FlaskJob(Job):
                 "stop": ("TaskStop", {"task_id": last(r"with ID: (\w+)")}),
             },
             "codex": {
-                "delegate": ("collaboration.spawn_agent", {"task_name": "count", "message": ERRAND, "fork_turns": "none"}),
+                "delegate": (
+                    "collaboration.spawn_agent",
+                    {"task_name": "count", "message": ERRAND, "fork_turns": "none"},
+                ),
                 "wait": ("collaboration.wait_agent", {}),
-                "edit": _script("apply_patch", _PATCH),
-                "serve": _script("exec_command", {"cmd": serve, "yield_time_ms": 1000}),
-                "stop": _script("write_stdin", {"session_id": int(last(r"session_id\W+(\d+)")), "chars": "\x03"}),
+                "edit": script("apply_patch", _PATCH),
+                "serve": script("exec_command", {"cmd": serve, "yield_time_ms": 1000}),
+                "stop": script("write_stdin", {"session_id": int(last(r"session_id\W+(\d+)")), "chars": "\x03"}),
             },
             "gemini": {
                 "delegate": ("invoke_agent", {"agent_name": "generalist", "prompt": ERRAND}),
@@ -112,7 +112,8 @@ class FlaskJob(Job):
         }[self._kind]
         commands = {
             "ls": "ls -la",
-            "venv": f"{self._uv} venv -p {sys.executable} && {self._uv} pip install --no-index -f {self._wheels} -e . pytest",
+            "venv": f"{self._uv} venv -p {sys.executable} && "
+            f"{self._uv} pip install --no-index -f {self._wheels} -e . pytest",
             "test": _TESTS,
             "note": f"echo '{NOTE}' >> CHANGES.rst",
             "get": f"for try in 1 2 3 4 5 6 7 8; do {get} && break; sleep 1; done",
