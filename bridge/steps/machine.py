@@ -20,6 +20,7 @@ from typing import Any, Final
 from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, STEPS_FORMAT, UNKNOWN_EFFECT, CallPhase, step_of
 from bridge.jsontext import Json
+from bridge.step_kinds import StepKind
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps import warm_up
@@ -178,6 +179,8 @@ class Machine:
         history, earlier, order = self.history, request.earlier, self._order(request)
         if earlier is None or earlier.run == history.run or earlier.stalls or earlier.resolved:
             return 0
+        if earlier.kind is StepKind.COMMAND and not earlier.answer_at and self._ran_in_background(earlier):
+            return 0
         limit = request.asked_ms + max(0, (earlier.ended_ms or history.last_ms) - earlier.asked_ms) + ORDER_WAIT_MS
         if first < order:
             return limit + ORDER_WAIT_MS
@@ -191,6 +194,11 @@ class Machine:
         if last is None or not earlier.call < last.outcome_at < order:
             return 0
         return self._progress_ms + min(SPACING_MS, (earlier.ended_ms or history.last_ms) - last.ended_ms)
+
+    def _ran_in_background(self, command: Recording) -> bool:
+        """Whether the agent has asked its model since a command began. That call may have its first output."""
+        later = (each for each in self.history.unused.values() if each.call > command.call and not each.parent)
+        return any(each.kind is StepKind.MODEL for each in later)
 
     def _effect_deadline(self, request: Request, unused: list[Recording], facts: Facts) -> int:
         """Rules 3 and 4: parallel branches of the agent get time to use their recordings."""

@@ -32,6 +32,9 @@ _PATH = re.compile(r"""(?<![\w/.~-])/[^\s'";|&<>()]+""")
 _INSERTION = re.compile("|".join(INSERTIONS))
 _REFUSAL: Final = {"error": "Tool execution denied by policy."}
 _WRAPPER_MAX: Final = 500
+_STYLE = re.compile(r"\x1b\[[\d;]*m")
+_BLANK_LINES = re.compile(rb"\A\s*\n")
+_LINES_MAX: Final = 200
 _DEPTH: Final = 2
 
 
@@ -155,3 +158,14 @@ def is_quoted_in(command: str, prompt: object) -> bool:
         prompt = [call for each in parts if (call := object_at(each, "functionCall")).get("id") not in refused]
     wanted, text = (_squeezed(json.dumps(each, ensure_ascii=False)) for each in (command, prompt))
     return wanted in text
+
+
+def quoted_length(output: bytes, prompt: object) -> int:
+    """Returns the length of a command's output up to the last of its final lines that a prompt has."""
+    text, size = _squeezed(json.dumps(prompt, ensure_ascii=False)) if output else "", len(output)
+    for line in output.splitlines(keepends=True)[: -_LINES_MAX - 1 : -1]:
+        words = max(_STYLE.split(line.decode(errors="replace").strip()), key=len)
+        if words and _squeezed(json.dumps(words, ensure_ascii=False)) in text:
+            return len(output) - len(_BLANK_LINES.sub(b"", output[size:]))
+        size -= len(line)
+    return 0

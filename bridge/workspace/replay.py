@@ -242,6 +242,7 @@ class FileReplay:
                 missed is None or each.is_watched or same(node, missed.get(path))
             )
             is_suspect = self._is_repeated(path, node, by_tool=False) if each.may_change else not is_expected
+            is_suspect &= not _is_refreshed_index(path, node, each.node)
             if is_suspect and not (node and each.node is None and is_stored(path)):  # a restore leaves objects
                 paths.append(path)
         if paths:
@@ -361,8 +362,8 @@ class FileReplay:
                 continue
             if path in waiting and corrects and self._has_part_of(path, base, ours, theirs):
                 continue
-            if is_git_data(path) and path.endswith("/index") and ours and theirs and ours.size == theirs.size:
-                continue  # git rewrites it whenever it looks; the objects show what was added to it
+            if _is_refreshed_index(path, ours, theirs):
+                continue
             if same(ours, base):
                 behind.append(path)
             elif corrects and applied is not None and self._has_only_repeats(path, ours, theirs):
@@ -429,3 +430,8 @@ class FileReplay:
         if is_appended(self._read, path, each.node, node):
             return any(lines & new for lines in known)
         return any(lines and lines <= new for lines in known)  # two edits of a program often share some line
+
+
+def _is_refreshed_index(path: str, ours: Node | None, theirs: Node | None) -> bool:
+    """Git rewrites its index whenever it looks. The objects show what was added to it."""
+    return bool(is_git_data(path) and path.endswith("/index") and ours and theirs and ours.size == theirs.size)

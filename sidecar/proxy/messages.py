@@ -52,6 +52,9 @@ class Transport(Protocol):
     async def objection(self, journal: CallJournal, recording: Recording, stored: Json) -> str:
         """Prepares the replay of a stored answer. Returns why it cannot be used, or ""."""
 
+    def on_matched(self, journal: CallJournal, recording: Recording) -> None:
+        """Notes that the step has an answer, which may have to wait for those of other steps."""
+
     def on_sent(self, step: LiveStep, journal: CallJournal, recording: Recording) -> None:
         """Notes that the step is about to be sent for a run."""
 

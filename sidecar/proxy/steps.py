@@ -81,7 +81,7 @@ class StepCall:
         overspent = ""
         if not self._call.parent:
             self._driver.commands.model_calls += self._orders
-            await self._driver.commands.before_step()
+            await self._driver.commands.before_step(self._call.body if self._orders else None)
         self._run.learn_secrets_of_message()
         if self._config.stores_requests:
             self._run.requests.note_secrets(self._call, self._request.path, self._headers)
@@ -157,6 +157,9 @@ class StepCall:
         with self._driver.begin(self._step, overspent) as pending:
             pending.tell(on.Requested(pending.request, is_awaited=not self._request.hung_up.is_set()))
             self.on_taken()
+            earlier, transport = pending.request.earlier, self._request.transport
+            if transport and earlier and earlier.answer_at and pending.request.phase is on.Phase.WAITING:
+                transport.on_matched(self._journal, earlier)
             await self._follow(pending)
 
     async def _follow(self, pending: PendingStep) -> None:
@@ -243,13 +246,13 @@ class StepCall:
             self._run.on_deploy()
         if self._workspace is not None and not is_failure:
             members |= await self._workspace.before_replay(call, recording.call)
-        if self._run.on_replay is not None:
-            await self._run.on_replay(recording.call)
         return on.Loaded(request, members)
 
     async def _commit_replay(self, entry: Json) -> None:
         if self._run.journal is not None:
             await self._journal.committed(self._journal.append(entry))
+        elif self._run.on_replay is not None:
+            await self._run.on_replay(entry["call"])
         self._observer.count("calls.replayed")
         self._shared.children.note_replay(self._request, self._journal, entry["call"])
         self._observer.count("calls.tokens_saved", sum(entry["usage"]))

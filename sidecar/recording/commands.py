@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -35,6 +36,10 @@ _UNSEEN = "the model has ordered a command that the sidecar has not seen"
 class RunningCommand(Protocol):
     """A live command, for as long as it has processes."""
 
+    def note_prompt(self, prompt: object, answer: int) -> None:
+        """Notes a model call that the agent makes meanwhile, and the call whose answer it has got last."""
+        ...
+
     async def settle(self) -> None:
         """Notes that the agent has gone on. If it has killed the command, this waits for the outcome's entry."""
         ...
@@ -63,6 +68,7 @@ class RunCommands:
         model_calls, steps: how many of each the agent has asked for.
         written: the paths that they have written, if there is no workspace.
         edits, servers: see ``Orders``; of all answers that have been read.
+        named: the temporary files that belong to its replayed commands. The sidecar writes those.
         rewritten: the paths outside the snapshots that this run has set back to an earlier command's state.
         has_rewritten_more: there are more of those than are known.
         may_be_bypassed: a coding agent may have started a shell that the sidecar has not recognized.
@@ -75,9 +81,11 @@ class RunCommands:
         self.may_be_bypassed = self.has_rewritten_more = False
         self.written: set[str] = set()
         self.edits, self.servers = set[str](), set[str]()
+        self.named: set[str] = set()
         self.rewritten: set[str] = set()
         self._writes_again: bool | None = None
         self._answers: deque[_Answer] = deque(maxlen=ANSWERS_KEPT)
+        self._new_answer = asyncio.Event()
         self._begun: dict[str, bool] = {}  # by ordered text, whether it has only been replayed
         self._tracked: dict[tuple[int, str], tuple[str, int]] = {}  # by call and stored path: the path and time
         self._news: list[tuple[int, str]] = []
@@ -99,8 +107,15 @@ class RunCommands:
         known = next((each for each in self._answers if each.recording is recording), None)
         if known is None:
             self._answers.append(_Answer(recording, so_far, renamed=renamed))
+            self._new_answer.set()
         else:
             known.so_far = so_far
+
+    async def answer_given(self, call: int) -> None:
+        """Returns when the agent gets the answer of a model call."""
+        while all(each.recording.call != call for each in self._answers):
+            self._new_answer.clear()
+            await self._new_answer.wait()
 
     async def order_of(self, journal: CallJournal, arguments: Sequence[str]) -> str:
         """Returns the command that a command line carries out, if one of the newest answers has ordered it.
@@ -128,18 +143,23 @@ class RunCommands:
             self.servers.update(answer.orders.servers)
         return answer.orders
 
-    async def note_seen(self, journal: CallJournal, order: str) -> None:
+    async def note_seen(self, journal: CallJournal, order: str) -> str:
         """Notes that an ordered command has arrived. The next model call may overtake one in the background.
+
+        Returns:
+            The order as its model has written it, before this run's ids of jobs were put in.
 
         Raises:
             CallRefused, StoreError: the journal cannot be used.
         """
         for answer in reversed([*self._answers]):
-            if order in (await self._orders(journal, answer)).calls:
+            if order in (new := (await self._orders(journal, answer)).calls):
                 answer.seen.add(order)
                 if call := answer.overdue.pop(order, 0):
                     journal.append({"phase": CallPhase.FAILED, "call": call, "reason": SEEN_LATE})
-                return
+                old = (await self._orders(journal, _Answer(answer.recording))).calls if answer.renamed else new
+                return old[new.index(order)] if len(old) == len(new) else order
+        return order
 
     def note_begun(self, order: str, *, is_replayed: bool) -> None:
         """Notes that an ordered command is run or replayed."""
@@ -175,10 +195,12 @@ class RunCommands:
         """Notes that a command's background processes have ended. It counts if the agent lives to go on."""
         self._news.append((call, PROCESSES))
 
-    async def before_step(self) -> None:
+    async def before_step(self, prompt: object = None) -> None:
         """Lets the outcome of a command that the agent has killed precede the agent's next step."""
         self.steps += 1
         for each in [*self.running]:
+            if prompt is not None and self._answers:
+                each.note_prompt(prompt, self._answers[-1].recording.call)
             await each.settle()
 
     async def journal_changes(self, journal: CallJournal) -> None:

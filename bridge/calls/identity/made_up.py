@@ -49,6 +49,8 @@ PROMPTS: Final = (
     r"</tool_uses><duration_ms>(\d+)</duration_ms></usage>\n</task-notification>",
     r"\A<command_sessions>running (?P<jobs>\d+(?:,? ?\d++)*+)",  # Codex
     r"\A<session_context>\nThis is the Gemini CLI\. .*\nToday's date is (.{1,60}) \(formatted according to",
+    # Its listing has the names that no snapshot has, such as .venv, and each of those pushes another one out.
+    r"\A<session_context>\nThis is the Gemini CLI\. (?:.*\n){1,40}?/.*/\n((?:[├└│ ].*\n)+)",
 )
 """The same for other texts."""
 

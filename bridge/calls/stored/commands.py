@@ -28,6 +28,7 @@ class Result(NamedTuple):
         is_outside: it has used more than its directory and temporary files, or may have.
         host: if it was not observed, the machine that has whatever it has left.
         saved: a snapshot has its changes to the workspace.
+        progress: for the model calls while it ran, the call before each, and how much output the model had seen.
     """
 
     status: int = 0
@@ -42,6 +43,7 @@ class Result(NamedTuple):
     is_outside: bool = False
     host: str = ""
     saved: bool = False
+    progress: Sequence[Sequence[int]] = ()
 
     @classmethod
     def parse(cls, body: bytes) -> tuple[Result, bytes, bytes]:

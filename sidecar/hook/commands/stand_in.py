@@ -25,6 +25,7 @@ FORWARDED = (
     signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM,
     signal.SIGWINCH, signal.SIGTSTP, signal.SIGCONT,
 )  # fmt: skip
+_ENDING = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 
 
 def main(directory: str, about: str, path: str, *arguments: str) -> NoReturn:
@@ -52,9 +53,14 @@ def main(directory: str, about: str, path: str, *arguments: str) -> NoReturn:
     )  # fmt: skip
     hide_arguments(len(arguments) + 2)
     taken = bytearray()  # input that was read for a comparison
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
     while True:
         kind, members, payload = channel.receive()
-        if kind == "p":
+        if kind == "w":  # the signal stays pending until the recording has come, or the command runs after all
+            signal.pthread_sigmask(signal.SIG_BLOCK, _ENDING)
+        elif kind == "s":
+            _show([(members["descriptor"], payload)])
+        elif kind == "p":
             command.execute(members["variables"])
         elif kind == "i":
             channel.send("i", digest=_input_digest(taken, members["bytes"], is_closed=members["is_closed"]))
@@ -62,6 +68,7 @@ def main(directory: str, about: str, path: str, *arguments: str) -> NoReturn:
             _run(channel, command, members, bytes(taken))
             channel.send("m")
         elif kind == "g":
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             end_with(_run(channel, command, members, bytes(taken)))
         elif kind == "a":
             _replay(channel, members, payload)
@@ -104,7 +111,7 @@ def _replay(channel: Channel, result: dict[str, Any], output: bytes) -> NoReturn
     """Writes the recorded output. If the agent has signalled the command, the rest waits until it does again."""
     chunks, at = [], 0
     for descriptor, size in result["chunks"]:
-        chunks.append((descriptor, output[at : at + size]))
+        chunks.append((descriptor, output[max(at, result.get("shown", 0)) : at + size]))
         at += size
     count, wait_ms = result["signalled"] or (len(chunks), 0)
     signals = _catch([each for each in FORWARDED if each != signal.SIGWINCH])[0] if wait_ms else -1
@@ -112,6 +119,7 @@ def _replay(channel: Channel, result: dict[str, Any], output: bytes) -> NoReturn
     channel.receive()  # the delivery is journalled before the agent can go on
     _show(chunks[:count])
     if wait_ms:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _ENDING)
         select.select([signals], [], [], wait_ms / 1000)
     _show(chunks[count:])
     end_with(result["status"])

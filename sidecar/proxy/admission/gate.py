@@ -128,7 +128,7 @@ class Gate:
     async def _note_seen(self, run: Run, use: Use) -> None:
         if use.verb == Verb.USED:
             await self._note_address(run.token, use)
-        else:
+        elif not any(use.target in self._steps.commands(each).named for each in self._attribution.runs_of("")):
             await self._note_change(run.token, use, use.target, is_reported=False)
 
     async def note_unreadable(self, token: str, address: str, *, is_shared: bool, is_in_step: bool) -> Json:

@@ -7,6 +7,7 @@ A frame is a line with a letter and a JSON object, and then ``size`` bytes.
 | | ``c``: the command |
 | ``p``: it is no step, so become it; ``e``: a refusal | |
 | ``i``: read as much input as the recording has | ``i``: its digest |
+| ``w``: the agent will signal it; ``s``: early output of its recording | |
 | ``a``: the recorded result and output | ``k``: received; the sidecar answers ``d`` |
 | ``g``: run it | ``o``: output; ``t``: input is open or closed; ``n``: the agent has signalled it |
 | ``y``: go on | after ``u``: it is about to use something |

@@ -186,12 +186,13 @@ class Commands:
             await _note_unrecorded(recorder, known.token, start)
             return shells.plain(env)
         order = orders[orderer] if orderer is not None else next(iter(orders.values()), "")
+        recorded = order
         if orderer is not None:
-            await steps.commands(orderer).note_seen(steps.journal(orderer), order)
+            recorded = await steps.commands(orderer).note_seen(steps.journal(orderer), order)
         named = wrapper_paths(script_of(start.arguments), order) if order else []
         directory = self._config.workspace.relative(start.directory, self.side.directory)
         absent = await ask(files.absent, named) if named else []
-        identity = _identity(start, order, absent, directory, is_of_coder=is_of_coder)
+        identity = _identity(start, recorded, absent, directory, is_of_coder=is_of_coder)
         named = await ask(files.resolved, named) if named else []
         temporary = await ask(leftovers.temporary_directories, env.get("TMPDIR", ""))
         return Plan(

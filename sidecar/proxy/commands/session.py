@@ -18,7 +18,7 @@ import psutil
 from bridge.admission import Admitted, Fact, Policy, Use, Verb, admit
 from bridge.calls.identity.attribution import RUN_HEADER
 from bridge.calls.identity.keys import COMMANDS
-from bridge.calls.stored.commands import Result
+from bridge.calls.stored.commands import Result, result_in
 from bridge.calls.stored.ledger import CallPhase, content_of, step_of
 from bridge.steps.kinds import command
 from bridge.steps.kinds.command import PROCESSES, Identity, Reuse, Situation
@@ -31,6 +31,7 @@ from sidecar.config import Config
 from sidecar.config.options import authority, is_loopback
 from sidecar.errors import StoreError
 from sidecar.proxy.commands.frames import Frame, Frames, Start
+from sidecar.proxy.commands.progress import Progress
 from sidecar.proxy.messages import (
     OMITTED_HEADER,
     LiveStep,
@@ -147,6 +148,9 @@ class CommandSession:
         self._signalled, self._used_servers = list[int](), set[int]()
         self._began_s, self._model_calls, self._steps, self._uses = 0.0, 0, 0, 0
         self._is_live = self._is_muted = self._is_outside = self._is_observed = False
+        self._progress, self._playing = Progress(frames), list[asyncio.Task[None]]()
+        self._prompt_step = 0
+        self._awaits_kill = self._is_gone = False
         self._asking = asyncio.Lock()
         self._busy: tuple[float, float] | None = None  # its CPU time when it was last seen at work, and when
         self._has_ended = self._is_stopped = self._is_released = self._has_left_processes = False
@@ -181,7 +185,7 @@ class CommandSession:
             self._answered.set()
             await reading
         finally:
-            await cancel_and_wait(reading)
+            await cancel_and_wait(reading, *self._playing)
             if self._journal is not None:
                 commands = self._recorder.steps.commands(self._journal.run)
                 commands.running.discard(self)
@@ -207,7 +211,8 @@ class CommandSession:
                     self._replies.put_nowait(frame)
         finally:
             self._replies.put_nowait(Frame("", {}))
-            if not self._is_live:
+            self._is_gone = True
+            if not (self._is_live or self._awaits_kill):
                 self._hung_up.set()
         if asking is not None:
             await asking
@@ -386,12 +391,15 @@ class CommandSession:
     async def _send(self, _request: Request) -> AsyncIterator[Response]:
         """Lets the command run, and yields its result (``messages.Send``)."""
         times = await self._side.ask_or([], leftovers.times_of, self._named) if self._named else []
-        if self._hung_up.is_set():
+        if self._is_gone:
             raise UpstreamFailed("the command's stand-in is gone", sent=False)
         self._is_live, self._began_s = True, time.monotonic()
         await self._go(self._journal)
         end = await self._end()
-        result = Result(end.get("status", _KILLED), self._chunks, end.get("input", {}), self._signalled)
+        status, marks = end.get("status", _KILLED), self._progress.marks
+        if marks and Result(status).may_be_interrupted and not self._has_company:
+            self._note_signal()  # the agent has ended its job's processes one by one
+        result = Result(status, self._chunks, end.get("input", {}), self._signalled, progress=marks)
         if result.may_be_interrupted and not self._is_released:
             await wait_for_event(self._went_on, DEATH_NOTICED_S)
         self._is_stopped |= self.held.is_set()  # it may have given that call up, which is not its result
@@ -469,9 +477,21 @@ class CommandSession:
             host="" if self._is_observed else self._host,
         ), content  # fmt: skip
 
+    @property
+    def _has_company(self) -> bool:
+        """Whether the agent has begun a step since its last model call. That may be what ends this command."""
+        journal = self._journal
+        return journal is not None and self._recorder.steps.commands(journal.run).steps > self._prompt_step
+
+    def note_prompt(self, prompt: object, answer: int) -> None:
+        """See ``RunningCommand.note_prompt``."""
+        if self._journal is not None and not self._has_ended:
+            self._prompt_step = self._recorder.steps.commands(self._journal.run).steps
+            self._progress.note_prompt(self._output, prompt, answer)
+
     async def settle(self) -> None:
         """See ``RunningCommand.settle``."""
-        if self._uses and not self._has_ended and (self._is_talked_to or self.callers):
+        if self._uses and not self._has_ended and (self._is_talked_to or self.callers or self._progress.marks):
             await self._note_lasting()
         if self._signalled and not self._went_on.is_set():
             self._went_on.set()
@@ -487,8 +507,21 @@ class CommandSession:
 
     # --- recordings -------------------------------------------------------------------------------------------
 
+    def on_matched(self, journal: CallJournal, recording: Recording) -> None:
+        """See ``Transport.on_matched``."""
+        self._playing.append(spawn(self._play_progress(journal, recording)))
+
+    async def _play_progress(self, journal: CallJournal, recording: Recording) -> None:
+        with suppress(CallRefused, StoreError):
+            result, output, _ = result_in(await journal.read(recording.answer_at)) or (Result(), b"", b"")
+            may_run_again = result.is_running or result.servers or journal.run.has_diverged or not result.saved
+            if result.progress and not (may_run_again and journal.run.journal is not None):
+                self._awaits_kill = bool(result.signalled)
+                await self._progress.play(self._recorder.steps.commands(journal.run), result, output)
+
     async def objection(self, journal: CallJournal, recording: Recording, stored: Json) -> str:
         """See ``Transport.objection``."""
+        await cancel_and_wait(*self._playing)
         try:
             return await self._objection(journal, recording, stored)
         except KeeperLost:
@@ -502,12 +535,15 @@ class CommandSession:
         result, _, content = Result.parse(content_of(stored))
         if (files := journal.run.files) is not None:  # the observer took these paths for saved ones
             result = result._replace(left=[*result.left, *files.left_by(recording.call)])
-        if result.input:
+        commands.named.update(self._named, (each[0] for each in result.files if isinstance(each[0], str)))
+        if result.input and not self._is_gone:
             self._frames.send("i", **result.input)
             if (await self._replies.get()).members.get("digest") != result.input["digest"]:
                 return "its input differs"
         action, reason = command.reuse(result, now := await self._situation(journal, recording, result))
-        if action is Reuse.RESTORE and await self._run_muted(journal, recording) != result.status:
+        if action is Reuse.RESTORE and (
+            self._is_gone or await self._run_muted(journal, recording) != result.status
+        ):
             action = Reuse.DISCARD
         if action is not Reuse.DISCARD:
             try:
@@ -585,8 +621,8 @@ class CommandSession:
             )
         else:
             result, output, _ = Result.parse(body)
-            self._frames.send("a", output, **result._asdict())
-            if (await self._replies.get()).kind != "k":
+            self._frames.send("a", output, **result._asdict(), shown=self._progress.shown)
+            if (await self._replies.get()).kind != "k" and not self._awaits_kill:
                 raise ConnectionResetError("the command's stand-in is gone")
             asyncio.get_running_loop().call_soon(self._frames.send, "d")  # after the machine has noted it
 

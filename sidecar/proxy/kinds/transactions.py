@@ -469,6 +469,9 @@ class _Commit:
         await run.check_file(asked)  # the run itself may have overwritten it
         return run.recorded.objection(recording, asked["database"], has_run=asked["mode"] == "live")
 
+    def on_matched(self, journal: CallJournal, recording: Recording) -> None:
+        """See ``Transport.on_matched``. A commit has nothing to show before its answer."""
+
     def on_sent(self, step: LiveStep, journal: CallJournal, recording: Recording) -> None:
         """See ``Transport.on_sent``."""
 

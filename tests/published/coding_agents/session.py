@@ -124,7 +124,8 @@ class Session:
             row["costs"] += [f"{handoff.state}: {handoff.review}"[:600]] * (handoff.state != "completed")
         notices = task.get("metadata", {}).items()
         row["costs"] += [str(each)[:600] for each in notices if each[0].endswith(("forgotten", "displaced-files"))]
-        if again := len(job.paid) - len({*job.paid}) + len(self._model.asides[1:]):
+        routed = 1 + ("count" in job.paid)  # Gemini CLI chooses a model for each turn and each sub-agent
+        if again := len(job.paid) - len({*job.paid}) + len(self._model.asides[routed:]):
             row["costs"].append(f"paid again for {again}")
         faults = [f"{count} {name}" for name, count in job.counts().items() if count > 1]
         faults += job.faults_after(number, json.dumps(task)) if row["state"] == "completed" else []

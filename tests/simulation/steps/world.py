@@ -427,6 +427,9 @@ class Command:
     async def objection(self, *_):
         return "it has left files that are lost" if self._world.mishap() else ""
 
+    def on_matched(self, _journal, _recording):
+        pass
+
     def on_sent(self, step, _journal, recording):
         self._step, self._call = step, recording.call
 

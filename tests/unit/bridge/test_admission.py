@@ -2,7 +2,7 @@
 
 import pytest
 
-from bridge.admission import Fact, Policy, Use, Verb, admit
+from bridge.admission import Fact, Policy, Use, Verb, admit, may_hold_question
 
 POLICY = Policy(["cache:6379", "git"], "/srv/a", "/srv/a/.cache/logs/app")
 OWN, LIBRARY, SEEN = POLICY.directory, [Fact.LIBRARY], [Fact.SEEN, Fact.NO_RUN]
@@ -40,3 +40,15 @@ OWN, LIBRARY, SEEN = POLICY.directory, [Fact.LIBRARY], [Fact.SEEN, Fact.NO_RUN]
 )
 def test_the_gates_answer(use, answer):
     assert admit(use, POLICY).name == answer
+
+
+@pytest.mark.parametrize(
+    ("path", "package", "may_hold"),
+    [
+        (".gemini/a", "@google/gemini-cli", False),
+        (".gemini/a", "gemini-graph", True),
+        ("a", "@google/gemini-cli", True),
+    ],
+)
+def test_only_a_coding_agents_own_files_hold_no_question(path, package, may_hold):
+    assert may_hold_question(Use(Verb.WROTE, f"/srv/a/{path}", LIBRARY, [package]), POLICY) == may_hold

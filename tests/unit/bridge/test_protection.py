@@ -223,3 +223,11 @@ def test_a_late_effect_costs_the_conversation():
 def test_a_late_effect_counts_unless_it_is_another_programs(endpoint, expected):
     handoff = fold((Kind.BOUND, {"fresh": True, "endpoint": endpoint}))
     assert last_late_use(handoff, {"a": 1, "b": 2}) == expected
+
+
+@pytest.mark.parametrize(("late", "verdict"), [([4], "protected_except"), ([4, 6], "protected")])
+def test_a_command_that_is_seen_late_costs_nothing(late, verdict):
+    begun = [call("intent", each, label="RUN") for each in (4, 6)]
+    unseen = [call("failed", each, reason="not recorded", unknown=True) for each in (4, 6)]
+    seen = [call("failed", each, reason="recorded later") for each in late]
+    assert Protection.of(fold(KNOWN, *begun, *unseen, *seen), HOME).verdict == verdict

@@ -1,0 +1,47 @@
+"""A coding agent's earlier turns are replayed on their own files, and leave today's as they are."""
+
+import pytest
+
+from bridge.a2a.protocol.extension import DISPLACED_FILES, RESTORED
+from bridge.protection import Protection
+
+CLI = """\
+#!/bin/sh
+# @anthropic-ai/claude-code
+cat notes readme; echo "$1" >> notes
+"""
+pytestmark = pytest.mark.matrix
+
+
+async def converse(bench, *first):
+    """Kills the third turn, after a person's edits. Returns the first turn's verdict and the third's notices."""
+    (cli := bench.stage.directory / "claude").write_text(CLI)
+    for name in ("notes", "readme"):
+        (bench.files / name).touch()
+    await bench.start()
+    verdicts = []
+    for number in "123":
+        step = {"sh": [str(cli), number, *first]}
+        command = {"sh": f"echo c >> notes; echo x >> {bench.outside}/pushed", "model": bench.model}
+        await bench.send(command, step, {"model": bench.model}, *["hold"] * (number == "3"), contextId="one")
+        if number == "3":
+            bench.kill_agent()
+        await bench.results()
+        verdicts.append(Protection.of(await bench.end(), "").verdict)
+        with (bench.files / "readme").open("a") as file:
+            file.write(number)
+    files = ["".join((bench.files / each).read_text().split()) for each in ("notes", "readme")]
+    assert (files, len(bench.calls), bench.count("pushed")) == (["c1c2c3", "123"], 6, 3)
+    return verdicts[0], (await bench.stage.task(bench.sidecar, bench.task))["metadata"]
+
+
+async def test_earlier_turns_read_their_old_files(bench):
+    verdict, notices = await converse(bench)
+
+    assert (verdict, notices[RESTORED]["turns"], DISPLACED_FILES in notices) == ("protected", 2, False)
+
+
+async def test_no_turn_is_added_again_to_a_saved_session(bench):
+    verdict, notices = await converse(bench, "--continue")
+
+    assert (verdict, RESTORED in notices) == ("protected_except", False)
