@@ -11,6 +11,7 @@ import select
 import stat
 
 from .channel import READ_BYTES, Channel, has_written, parsed, read
+from .outputs import OutputOrder
 from .processes import EXIT_CANNOT_RUN, Command, close_all_but, end_with, hide_arguments
 
 TYPE_CHECKING = False
@@ -26,6 +27,7 @@ FORWARDED = (
     signal.SIGWINCH, signal.SIGTSTP, signal.SIGCONT,
 )  # fmt: skip
 _ENDING = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
+_order = OutputOrder()
 
 
 def main(directory: str, about: str, path: str, *arguments: str) -> NoReturn:
@@ -134,8 +136,8 @@ def _show(chunks: Sequence[tuple[int, bytes]]) -> None:
             termios.tcsetattr(descriptor, termios.TCSANOW, [modes[0], modes[1] & ~termios.OPOST, *modes[2:]])
             has_written(descriptor, data)
             termios.tcsetattr(descriptor, termios.TCSADRAIN, modes)
-        else:
-            has_written(descriptor, data)
+        elif data:
+            _order.write(descriptor, data)
 
 
 # --- running -----------------------------------------------------------------------------------------------------

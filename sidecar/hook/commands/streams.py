@@ -9,6 +9,7 @@ import select
 import stat
 
 from .channel import has_written, read
+from .outputs import OutputOrder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ class Streams:
         self._taken, self._is_abandoned, self._is_muted = taken, is_abandoned, is_muted
         self.inner: dict[int, int] = {}
         self._outputs: dict[int, int] = {}  # the agent's descriptor, by ours
+        self._order = OutputOrder()
         self._input: int | None = None
         self._digest: Any = None
         self._input_bytes, self._early, self._is_closed = 0, 0, False
@@ -133,8 +135,10 @@ class Streams:
                 left = 0
             elif data := read(ours):
                 left = left and left - 1
-                on_output(agents, data)
-                is_shown = is_shown and has_written(agents, data)
+                if is_shown:
+                    is_shown = self._order.write(agents, data, on_output)
+                else:
+                    on_output(agents, data)
                 if not (is_shown or self._is_muted or self._is_abandoned()):
                     break  # the agent has closed its end, and the command gets SIGPIPE as it would alone
             else:
