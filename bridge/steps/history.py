@@ -716,7 +716,8 @@ class History:
         number = position if earlier is None or retries or replaces else earlier.call
         body: Json = {"phase": CallPhase.INTENT, "call": number, "run": self.run, "target": call.target}
         body |= {"label": call.label, "key": call.key, "kind": call.kind}
-        body |= {"header_keys": sorted({*call.header_keys}), "caller_keys": sorted({*call.caller_keys[:2]})}
+        callers = {*call.caller_keys[:2], *call.principal_keys[:1]}
+        body |= {"header_keys": sorted({*call.header_keys}), "caller_keys": sorted(callers)}
         if call.is_retry and earlier is not None and earlier.run == self.run:
             body["tries"] = earlier.tries + 1
         body |= {"optional": True} if call.is_optional else {}

@@ -60,6 +60,7 @@ class Step(NamedTuple):
     kind: StepKind = StepKind.HTTP
     text: Callable[[], str] = str
     path: str = ""
+    principal_keys: Sequence[str] = ()
 
 
 class Outcome(Enum):

@@ -200,7 +200,7 @@ class Recording:
     def has_caller_of(self, call: Step) -> bool:
         """Whether a call's credentials name the caller of this one."""
         known = (*(self.caller_keys or ()), *self.later_caller_keys)
-        return self.caller_keys is None or any(each in known for each in call.caller_keys)
+        return self.caller_keys is None or any(each in known for each in (*call.caller_keys, *call.principal_keys))
 
     def accept(self, call: Step) -> None:
         """Lets this recording match a call whose differences have been found to be harmless."""

@@ -37,8 +37,8 @@ _STEPS = ("/.dhp/stdio", "/.dhp/function", "/.dhp/database", "/.dhp/mail")
 """Each of these takes the connection over, and speaks the protocol of its module in ``kinds``."""
 _QUESTIONS = ("/.dhp/ids", "/.dhp/next")
 _REPORTS = (
-    "/.dhp/direct", "/.dhp/ended", "/.dhp/hook", "/.dhp/local", "/.dhp/note", "/.dhp/unreachable",
-    "/.dhp/unrecorded",
+    "/.dhp/direct", "/.dhp/ended", "/.dhp/hook", "/.dhp/issued", "/.dhp/local", "/.dhp/note",
+    "/.dhp/unreachable", "/.dhp/unrecorded",
 )  # fmt: skip
 
 
@@ -115,6 +115,8 @@ class Endpoints:
             self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))
         elif path == "/.dhp/unrecorded" and "program" in report:
             await self._recorder.note_unrecorded_program(token, report["program"][:ADDRESS_CHARACTERS_MAX])
+        elif path == "/.dhp/issued":
+            self._recorder.note_principal(report.get("credential", "")[:64], report.get("principal", "")[:64])
         elif path == "/.dhp/unreachable":
             await self._caller.note_not_connected(token, split_target(report.get("url", ""), "")[0])
         elif path == "/.dhp/direct":
@@ -124,17 +126,21 @@ class Endpoints:
                     token, Origin("http", url.hostname or "", url.port or 0), url.path
                 )
         elif path == "/.dhp/unrecorded":
-            address = report.get("address", "")[:ADDRESS_CHARACTERS_MAX]
-            if address.isprintable() and address and not self._proxy.is_harmless(address):
-                if not (facts := report.get("facts", "")) and await self._proxy.is_own(address):
-                    return await self._recorder.note_own_server(token, address, may_store=True)
-                return await self._recorder.note_unrecorded(token, address, facts)
+            return await self._take_address(token, report)
         elif self._proxy.commands is not None:
             try:
                 pid, status = int(report["pid"]), int(report["status"])
             except (KeyError, ValueError):
                 raise Refusal(400, "proxy_bad_request", "the report of an end needs a pid and a status") from None
             await self._proxy.commands.coding_agents.note_ended(pid, status)
+        return {}
+
+    async def _take_address(self, token: str, report: Mapping[str, str]) -> Json:
+        address = report.get("address", "")[:ADDRESS_CHARACTERS_MAX]
+        if address.isprintable() and address and not self._proxy.is_harmless(address):
+            if not (facts := report.get("facts", "")) and await self._proxy.is_own(address):
+                return await self._recorder.note_own_server(token, address, may_store=True)
+            return await self._recorder.note_unrecorded(token, address, facts)
         return {}
 
     async def _take_upload(self, target: str, envelope: Envelope) -> bool:

@@ -217,6 +217,9 @@ class Recorder(Protocol):
     async def is_open(self, task: str) -> bool:
         """Whether a task may still run."""
 
+    def note_principal(self, credential: str, principal: str) -> None:
+        """Notes whose credential a metadata server has given to the agent. Both are digests."""
+
     def note_passed(self, address: str) -> None:
         """Notes that the proxy passes on a connection that is not recorded, and names no run."""
 

@@ -12,6 +12,7 @@ from bridge.calls.content.answers import AnswerReader
 from bridge.calls.identity.attribution import RUN_HEADER, token_in
 from bridge.calls.identity.credentials import issued_identities
 from bridge.calls.identity.keys import Call, CallContext, describe
+from bridge.calls.identity.principals import issued_principals
 from bridge.calls.services.apis import Api
 from bridge.errors import MalformedJson
 from bridge.jsontext import object_at, parse
@@ -65,6 +66,7 @@ class CallParser:
     def __init__(self, config: Config, digest_keys: Sequence[bytes]) -> None:
         self._config, self._digest_keys, self._rules = config, digest_keys, config.record.rules()
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
+        self.principals = BoundedDict[str, str](REMEMBERED_MAX)
         self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
         self._listed_live = BoundedDict[str, set[str]](REMEMBERED_MAX)
 
@@ -82,7 +84,11 @@ class CallParser:
         content = decoded(request.body, headers.get("content-encoding", ""), self._config.front.request_bytes_max)
         content = request.body if content is None else content
         context = CallContext(
-            request.url, self._digest_keys, self._issued, self._read_only.get(_server(request), ())
+            request.url,
+            self._digest_keys,
+            self._issued,
+            self._read_only.get(_server(request), ()),
+            self.principals,
         )
         if request.identify is not None:
             call = request.identify(context)
@@ -107,13 +113,15 @@ class CallParser:
             if len(content) <= bytes_max:
                 content += chunk
                 # A chunk that ends otherwise cannot complete it, and parsing each would take quadratic time.
-                if "content-encoding" in headers or chunk.rstrip()[-1:] in (b"}", b""):
+                if "content-encoding" in headers or chunk.rstrip()[-1:] in (b"}", b">", b""):
                     plain = decoded(content, headers.get("content-encoding", ""), bytes_max) or b""
                     self._note_answer(call, request, headers, plain)
             yield chunk
 
     def _note_answer(self, call: Call, request: Request, headers: Mapping[str, str], content: bytes) -> None:
         if call.api in (Api.CREDENTIAL, Api.CODE_EXCHANGE):
+            caller = dict(request.headers).get("authorization", "")
+            self.principals |= issued_principals(request.url, caller, call.body, content, self.principals)
             with suppress(MalformedJson):
                 self._issued |= issued_identities(
                     request.url, dict(request.headers), call.body, parse(content), self._issued

@@ -85,7 +85,7 @@ class JournalRecorder:
         )
         self.steps, self._unattributed = steps, UnattributedEffects(env, self._shared, store, steps, journal_of)
         self._sessions = StoredSessions(env, store, attribution, steps, self._unattributed.journal)
-        self._refreshes = Refreshes(env, store, sender, attribution, steps)
+        self._refreshes = Refreshes(env, store, sender, attribution, steps, self._parser.principals)
         self.functions: dict[str, str] = {}
         self.gate = Gate(env, attribution, steps, self._unattributed.journal)
         for target in () if env.config.has_keeper else env.config.record.unmatched_declarations():
@@ -280,6 +280,10 @@ class JournalRecorder:
             return {"again": True}
         strict = {"strict": True} if self._attribution.needs_reports(token) else {}
         return strict | ({"again": True} if admission is Admission.ONCE else {})
+
+    def note_principal(self, credential: str, principal: str) -> None:
+        """See ``Recorder.note_principal``."""
+        self._parser.principals[credential] = principal
 
     def note_passed(self, address: str) -> None:
         """See ``Recorder.note_passed``."""

@@ -242,7 +242,7 @@ def identity_of(credential: str, issued: Mapping[str, str]) -> str:
         issued: the identities of the tokens that OAuth servers were seen to issue.
     """
     token = credential.rpartition(" ")[2]
-    if (claims := _claims(token)) is not None:
+    if (claims := claims_of(token)) is not None:
         return canonical({name: value for name, value in claims.items() if name not in _TOKEN_CLAIMS}).decode()
     signers = (sorted(pattern.findall(credential)) for pattern in _SIGNERS)
     return issued.get(token) or next((repr(each) for each in signers if each), credential)
@@ -254,7 +254,7 @@ def cookies_of(header: str) -> list[tuple[str, str]]:
     return [each for each in pairs if not _ROUTING_COOKIE.fullmatch(each[0])]
 
 
-def _claims(token: str) -> dict[str, object] | None:
+def claims_of(token: str) -> dict[str, object] | None:
     """Returns the claims of a JWT that names its holder. The target checks its signature; the proxy cannot."""
     if (found := _JWT.fullmatch(token)) is None:
         return None

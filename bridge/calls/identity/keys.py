@@ -25,6 +25,7 @@ from bridge.calls.identity import headers as known_headers
 from bridge.calls.identity import made_up
 from bridge.calls.identity.credentials import cookies_of, identity_of, is_credential, is_secret_header, shown_path
 from bridge.calls.identity.fresh import FRESH_HEADER, Fresh, masked, masked_metadata
+from bridge.calls.identity.principals import principal_of
 from bridge.calls.identity.volatile import steady_body, steady_headers
 from bridge.calls.services.apis import EXEMPTIONS, MODELS, UNJOURNALLED, Api, classify, is_mcp_list, is_stateless
 from bridge.calls.services.children import ChildMessage, subscribed_task
@@ -101,12 +102,14 @@ class CallContext:
         digest_keys: for the digests of credentials, the current one first.
         issued: the identities of the tokens that OAuth servers were seen to issue.
         read_only: the tools that the MCP server at this address has listed with ``readOnlyHint``.
+        principals: those of the credentials whose issuers have shown them; see ``principals``.
     """
 
     url: str = ""
     digest_keys: Sequence[bytes] = (b"",)
     issued: Mapping[str, str] = field(default_factory=dict)
     read_only: Collection[str] = ()
+    principals: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,6 +203,16 @@ class Call:
     def is_optional(self) -> bool:
         """Whether a run may leave it out. It asks an MCP server for a list, and clients cache those."""
         return self.api is Api.MCP_CALL and is_mcp_list(self.body)
+
+    @property
+    def principal_keys(self) -> tuple[str, ...]:
+        """Like ``caller_keys``, one for each digest key, if an issuer has shown a credential's principal."""
+        context = self.context
+        shown = {value: principal_of(value, context.principals) for _, value in self.credentials}
+        if not any(shown.values()):
+            return ()
+        named = [(name, shown[value] or identity_of(value, context.issued)) for name, value in self.credentials]
+        return tuple(hmac.digest(key, ascii(named).encode(), "sha256").hex()[:32] for key in context.digest_keys)
 
     @property
     def forms(self) -> tuple[Call, ...]:

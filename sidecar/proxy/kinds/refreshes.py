@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Sequence
+from collections.abc import MutableMapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from http import HTTPStatus
@@ -17,6 +17,7 @@ from weakref import WeakValueDictionary
 
 from bridge.calls.identity.grants import Grant, Issued, digest_of, presented_token, with_token
 from bridge.calls.identity.keys import Call, Effect
+from bridge.calls.identity.principals import fingerprint
 from bridge.calls.stored.ledger import GATE_FORMAT, UNKNOWN_EFFECT, CallPhase, content_members, content_of
 from bridge.jsontext import parse_stored, write
 from bridge.steps.model import Outcome, Step
@@ -46,10 +47,11 @@ class Refreshes:
     """Answers the agent's token requests."""
 
     def __init__(
-        self, env: Environment, store: KeyValue, sealer: Sealer, attribution: Attribution, steps: StepDrivers
-    ) -> None:
+        self, env: Environment, store: KeyValue, sealer: Sealer, attribution: Attribution, steps: StepDrivers,
+        principals: MutableMapping[str, str],
+    ) -> None:  # fmt: skip
         self._env, self._store, self._sealer = env, store, sealer
-        self._attribution, self._steps = attribution, steps
+        self._attribution, self._steps, self._principals = attribution, steps, principals
         self._unsaved: dict[str, Grant] = {}  # by name, the states that the store has failed to take
         self._process, self._locks = secrets.token_hex(8), WeakValueDictionary[str, asyncio.Lock]()
 
@@ -69,6 +71,7 @@ class Refreshes:
             named = [each["grant"]["name"] for each in copies if digest in each["tokens"]]
             named += [each.name for each in self._unsaved.values() if each.newest == digest]
             name = await self._store.get_value(f"oauth-token/{digest}") or next(iter(named), digest)
+            self._principals[fingerprint(token)] = name
             async with self._locks.setdefault(name, asyncio.Lock()):
                 response = await self._refresh(await self._load(name, copies), runs, token, parsed)
         except StoreError:
