@@ -305,6 +305,11 @@ class _Session:
         dialer = proxy.dialer.trusting(trust if proxy.private or trust is None else trust.with_sidecars_cas())
         if settings.proxy or proxy.private:
             dialer = dialer.through(settings.proxy.parsed() if settings.proxy else None)
+        if settings.http2:
+            from sidecar.proxy.outbound.http2 import Http2Client  # noqa: PLC0415 - most sidecars never need it
+
+            self._upstream = Http2Client()
+            dialer = dialer.through(None).trusting(dialer.trust._replace(protocol="h2"))
         self._upstream.on_closed = connection.close_if_idle
         if (failure := await self._recorder.connection_failure(settings.run, origin.authority)) is not None:
             # After a 502 the hook would connect by itself, to raise the client's own error.

@@ -35,6 +35,7 @@ function install() {
     'libraries/http_server',
     'libraries/net',
     'libraries/http_clients',
+    ...(process.env.DHP_HOOK_COMMAND && !process.env.DHP_PROXY_OFFLINE ? [] : ['libraries/http2']),
     'background',
     'libraries/child_process',
     'libraries/mcp',

@@ -238,4 +238,4 @@ class Link {
   }
 }
 
-module.exports = { Link, namedIn, refusal, unprotected };
+module.exports = { Link, namedIn, refusal, routeOf, unprotected };

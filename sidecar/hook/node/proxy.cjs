@@ -149,7 +149,8 @@ function headOn(socket) {
  * connection that is opened.
  */
 async function open(server, trust, run, onSocket) {
-  const settings = { tls: trust?.settings, proxy: server.via, run: run?.token, a2a: server.a2a, confirms: true };
+  const { via, a2a, http2 } = server;
+  const settings = { tls: trust?.settings, proxy: via, run: run?.token, a2a, http2, confirms: true };
   const headers = {
     Host: authorityOf(server),
     'DHP-Connect': Buffer.from(JSON.stringify(settings)).toString('base64url'),

@@ -26,6 +26,7 @@ class Trust(NamedTuple):
         common_name: a certificate without alternative names is matched by its subject.
         minimum_version, maximum_version: of TLS, as on the wire, or 0.
         ciphers: in OpenSSL's notation, or "" for the default.
+        protocol: the one that is offered by ALPN.
     """
 
     paths: tuple[str, ...] = ()
@@ -39,6 +40,7 @@ class Trust(NamedTuple):
     minimum_version: int = 0
     maximum_version: int = 0
     ciphers: str = ""
+    protocol: str = "http/1.1"
 
     @classmethod
     def usual(cls, files: Sequence[str] = ()) -> Trust:
@@ -64,7 +66,7 @@ class Trust(NamedTuple):
     def new_context(self) -> ssl.SSLContext:
         """Returns a client's TLS context. CAs that cannot be read are not trusted."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.set_alpn_protocols(["http/1.1"])
+        context.set_alpn_protocols([self.protocol])
         # The default is negative in a Python that leaves it to the system's OpenSSL, as Debian's does.
         if self.minimum_version and self.minimum_version > context.minimum_version:
             context.minimum_version = ssl.TLSVersion(self.minimum_version)

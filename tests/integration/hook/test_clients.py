@@ -156,7 +156,7 @@ def test_in_a_test_no_node_client_connects_itself(agent_of, proxy, private, serv
     start += "const connect = () => require('tls').connect({host: url.hostname, port: url.port, ca, cert, key});"
     for client in (
         "await fetch(url, {dispatcher: new Agent({connect: {ca, cert, key}})})",
-        "require('http2').connect(url, {ca})",
+        "require('http2').connect(url, {ca, cert, key})",
         "await new Promise((done, fail) => connect().on('data', done).on('error', fail).write(HEAD))",
         "await new Promise((done, fail) => connect().on('data', done).on('error', fail).end(HEAD))",
         "await new Promise((done, fail) => HTTPS.get(url, {createConnection: connect}, done).on('error', fail))",

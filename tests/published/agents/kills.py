@@ -52,7 +52,7 @@ class Rig:
         agent, self._model, self._shop = AGENTS[name], model, shop
         env = {"PORT": "{port}", "SHOP": shop.url, "OPENAI_API_KEY": "sk-fake", **NO_TELEMETRY}
         env |= dict.fromkeys(("OPENAI_BASE_URL", "OPENAI_API_BASE"), f"{model.url}/v1")
-        env |= {"GEMINI_API_KEY": "fake", "GOOGLE_GEMINI_BASE_URL": model.url}
+        env |= {"GEMINI_API_KEY": "fake", "GOOGLE_GEMINI_BASE_URL": model.url, **getattr(model, "env", {})}
         command = agent.set_up(name, directory / "project")
         self.served = Served(
             command,

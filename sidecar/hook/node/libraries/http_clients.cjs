@@ -123,4 +123,4 @@ function install() {
   });
 }
 
-module.exports = { install, purposeOf, isForAgent, originOn, isInUseOn };
+module.exports = { install, purposeOf, isForAgent, originNow, originOn, isInUseOn };

@@ -160,12 +160,6 @@ function install() {
     links.get(this).write(bytes).then(done, done);
     return undefined;
   });
-  if (!proxy.OFFLINE) return;
-  wrap(require('node:http2'), 'connect', function (original, args) {
-    const { hostname, port } = new URL(args[0].href ?? args[0]);
-    if (!listensAt({ host: proxy.bare(hostname), port: Number(port) })) throw refusal(hostname);
-    return original.apply(this, args);
-  });
 }
 
 module.exports = { install };
