@@ -26,6 +26,8 @@ _PATCHED = re.compile(r"\*\*\* (?:(?:Add|Update|Delete) File|Move to): ([^\n\\]+
 _MCP_TOOL = re.compile(r"(?:\A|\btools\.)(mcp_[\w-]{1,64})")
 _SESSION_OPTION = re.compile(r"resume|-r|--(?:continue|resume|restore|session|thread|conversation)[\w-]*(?:=.*)?")
 _BLOCK = re.compile(r"```\w{0,30}\n(.*?)```", re.DOTALL)
+_COMPUTED = re.compile(r'\btools\W{1,2}exec_command(?!\(\s*\{\s*"?cmd"?\s*:\s*"(?:[^"\\\t]|\\["\\nt])*+"\s*[,}])')
+_LITERAL = re.compile(r"""(["'`])((?:(?!\1)[^\\]|\\.)*+)\1""", re.DOTALL)
 _CHANGES_DIRECTORY = re.compile(r"\Acd \S+ && ")
 _QUOTING = re.compile(r"""\\?<\s*/dev/null|[\s'"\\]""")
 _PATH = re.compile(r"""(?<![\w/.~-])/[^\s'";|&<>()]+""")
@@ -43,7 +45,7 @@ class Orders(NamedTuple):
 
     Attributes:
         calls: those in the arguments of tool calls.
-        blocks: the blocks of code in its text, which some agents run.
+        blocks: the blocks of code in its text, which some agents run, and scripts for Codex with their strings.
         edits: the paths that its calls of an agent's own tools write.
         servers: the MCP tools that it calls.
     """
@@ -52,6 +54,11 @@ class Orders(NamedTuple):
     blocks: Sequence[str] = ()
     edits: Sequence[str] = ()
     servers: Sequence[str] = ()
+
+    @property
+    def has_unknown(self) -> bool:
+        """Whether such a script may compute a command."""
+        return any(map(_COMPUTED.search, self.blocks))
 
 
 def orders_in(content_type: str, answer: bytes) -> Orders:
@@ -66,6 +73,8 @@ def orders_in(content_type: str, answer: bytes) -> Orders:
             value = json.loads(found)
             calls += [value] if isinstance(value, str) else [script_of(value) or shlex.join(value), *value[1:2]]
     blocks = [each for text in texts for each in _BLOCK.findall(text)]
+    scripts = [*filter(_COMPUTED.search, texts)]
+    blocks += scripts + [found[2].replace("\\n", "\n") for each in scripts for found in _LITERAL.finditer(each)]
     edits = [each for text in texts if _NEW_CONTENT.search(text) for each in _FILE.findall(text)]
     edits += [each for text in texts for each in _PATCHED.findall(text)]
     servers = [each for text in texts for each in _MCP_TOOL.findall(text)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 
 import psutil
 
@@ -109,10 +110,7 @@ class Caller:
     ) -> None:
         """Journals a connection that passes. It ``is_unreadable`` if it would be recorded but for its TLS."""
         if leads_to_model(server.host, path) and not self._client.direct:
-            env = {} if "dhp-run" in headers else (await self._client.program()).env
-            if answer := await self.note_unmetered(_token_in(headers, env), server, path):
-                # With 426, clients that can do so fall back from a WebSocket to HTTP.
-                raise Refusal(426 if is_upgrade else 409, "max_usd", answer["refused"])
+            await self._note_model(server, headers, path, is_upgrade=is_upgrade)
         if (command := await self._own_command()) is not None:
             await command.note_unrecorded(server.host, server.port)
         is_guarded = (
@@ -140,6 +138,22 @@ class Caller:
                 answer = await self._recorder.note_unrecorded(token, address)
             if answer:
                 raise Refusal(409, "call_refused", answer["refused"])
+
+    async def _note_model(
+        self, server: Origin, headers: Mapping[str, str], path: str, *, is_upgrade: bool
+    ) -> None:
+        env = {} if "dhp-run" in headers else (await self._client.program()).env
+        if answer := await self.note_unmetered(_token_in(headers, env), server, path):
+            # With 426, clients that can do so fall back from a WebSocket to HTTP.
+            raise Refusal(426 if is_upgrade else 409, "max_usd", answer["refused"])
+        if CODING_AGENT in env:
+            self._connection.before_copy = partial(self._note_later_use, env[CODING_AGENT], server, path)
+
+    async def _note_later_use(self, token: str, server: Origin, path: str) -> None:
+        """An engine may keep its connection to a model from task to task."""
+        for run in self._recorder.runs_of(token):
+            if not run.unmetered:
+                await self.note_unmetered(run.token, server, path)
 
     async def _guard(self, server: Origin, command: CommandSession | None) -> None:
         """Journals or refuses the connection of a program that lacks the proxy's password or its CA.

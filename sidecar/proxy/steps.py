@@ -79,8 +79,9 @@ class StepCall:
             UpstreamFailed, ConnectionError: see ``Recorder.handle``.
         """
         overspent = ""
+        if self._orders:
+            self._driver.commands.note_model_call(self._journal)
         if not self._call.parent:
-            self._driver.commands.model_calls += self._orders
             await self._driver.commands.before_step(self._call.body if self._orders else None)
         self._run.learn_secrets_of_message()
         if self._config.stores_requests:

@@ -30,6 +30,7 @@ from sidecar.util.encoding import decoded
 ANSWERS_KEPT = 16
 """Sub-agents work side by side, so a command may be ordered by an answer that is not the newest."""
 TRACKED_MAX = 2_000
+_UNREAD = "a coding agent has started a shell, and the sidecar cannot read what its model has ordered"
 _UNSEEN = "the model has ordered a command that the sidecar has not seen"
 
 
@@ -78,6 +79,7 @@ class RunCommands:
         self._side = side
         self.running: set[RunningCommand] = set()
         self.model_calls = self.steps = 0
+        self._unread = self._maybe_unread = 0  # the calls that journal a shell whose order is not known
         self.may_be_bypassed = self.has_rewritten_more = False
         self.written: set[str] = set()
         self.edits, self.servers = set[str](), set[str]()
@@ -160,6 +162,33 @@ class RunCommands:
                 old = (await self._orders(journal, _Answer(answer.recording))).calls if answer.renamed else new
                 return old[new.index(order)] if len(old) == len(new) else order
         return order
+
+    async def note_unordered(self, journal: CallJournal) -> None:
+        """Notes a coding agent's shell that has no known order. It is housekeeping only if all orders are known.
+
+        Raises:
+            CallRefused, StoreError: the journal cannot be used.
+        """
+        run, self.may_be_bypassed = journal.run, True
+        if run.journal is None:
+            return
+        orders = [await self._orders(journal, each) for each in [*self._answers]]
+        if run.unmetered or any(each.has_unknown for each in orders):
+            self._unread = self._unread or _append_unrecorded(journal, _UNREAD)
+        elif run.unrecorded and not self.model_calls:  # its model may be at that address
+            self._maybe_unread = self._maybe_unread or _append_unrecorded(journal, _UNREAD)
+        if call := max(self._unread, self._maybe_unread):
+            await journal.committed(call + 1)
+
+    def note_model_call(self, journal: CallJournal) -> None:
+        """Notes a recorded call to a model.
+
+        Raises:
+            CallRefused: the run may no longer write.
+        """
+        self.model_calls += 1
+        if self._maybe_unread and self.model_calls == 1:
+            journal.append({"phase": CallPhase.FAILED, "call": self._maybe_unread, "reason": SEEN_LATE})
 
     def note_begun(self, order: str, *, is_replayed: bool) -> None:
         """Notes that an ordered command is run or replayed."""

@@ -99,3 +99,23 @@ def test_a_prompt_quotes_a_command_however_often_it_is_escaped():
 )
 def test_a_coding_agent_is_known_by_its_program(arguments, is_known):
     assert is_coding_agent(arguments) is is_known
+
+
+def test_a_command_that_gemini_has_refused_has_no_result():
+    def prompt(error):
+        call, result = {"id": "1", "args": {"command": "sh a"}}, {"id": "1", "response": {"error": error}}
+        return {"contents": [{"parts": [{"functionCall": call}, {"functionResponse": result}]}]}
+
+    assert not is_quoted_in("sh a", prompt("Tool execution denied by policy."))
+    assert is_quoted_in("sh a", prompt("It timed out."))
+
+
+@pytest.mark.parametrize(("script", "found", "has_unknown"), [
+    ('await tools.exec_command({cmd: "git push"})', "git push", False),
+    ("for (const cmd of ['ls', `git push`]) await tools.exec_command({cmd})", "git push", True),
+    ("await tools.exec_command({cmd: `git ${verb}`})", "", True),
+])  # fmt: skip
+def test_a_script_for_codex_may_compute_its_commands(script, found, has_unknown):
+    orders = orders_in("application/json", json.dumps({"input": script}).encode())
+    assert ordered(["bash", "-c", "git push"], [*orders.calls, *orders.blocks]) == found
+    assert orders.has_unknown == has_unknown
