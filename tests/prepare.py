@@ -24,6 +24,7 @@ from tests.integration.support import old_sdk, typescript
 from tests.overlay import ROOT, overlay
 from tests.published import node_suites, python_suites, pythons
 from tests.published.coding_agents.catalog import AGENTS
+from tests.published.coding_agents.defaults import DEFAULTS
 
 INTEGRATION = ROOT / "tests" / "integration"
 FRAMEWORKS_IN_CI = ("langgraph", "langgraph_server", "model_clients", "openai_agents", "dhp_protocol")
@@ -55,7 +56,7 @@ GROUPS = {
     "matrix": {
         **{name: step for name, step in FRAMEWORKS.items() if name not in FRAMEWORKS_IN_CI},
         **{f"suite of {name}": step for name, step in SUITES.items() if name not in python_suites.LIBRARIES_IN_CI},
-        **{f"coding agent {name}": each.install for name, each in AGENTS.items()},
+        **{f"coding agent {name}": each.install for name, each in (AGENTS | DEFAULTS).items()},
     },
 }
 

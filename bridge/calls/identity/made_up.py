@@ -128,7 +128,9 @@ class _Renaming:
         value = {name: each for name, each in value.items() if name not in dropped}
         if is_reasoning(value):
             return value
-        if kind in ("tool_use", "function_call", "custom_tool_call") or "function" in value:
+        if kind in ("tool_use", "function_call", "custom_tool_call") or "arguments" in object_at(
+            value, "function"
+        ):
             return self._call(value)
         if value.get("role") == "tool" or kind in (
             "tool_result",

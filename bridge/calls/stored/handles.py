@@ -65,8 +65,7 @@ def _replace(slots: Sequence[_Slot], new: Mapping[str, str]) -> None:
 
 
 def _occurring(handles: Collection[str], texts: Sequence[Sequence[_Slot]]) -> set[str]:
-    pieces = [[str(holder[key]) for holder, key in slots] for slots in texts]
-    whole = "\n".join(joint.join(each) for each in pieces for joint in ("", "\n"))
+    whole = "\n".join("".join(str(holder[key]) for holder, key in slots) for slots in texts)
     present = (each for each in handles if each in whole)
     return {
         each for each in present if not each.isdecimal() or re.search(rf"{WORD_START}{each}(?![\da-f])", whole)

@@ -50,9 +50,7 @@ def needs_renaming(call: Call, intent: Mapping[str, Any]) -> bool:
     """Whether release 0.4.0, which can match a renamed call only by its exact key, would need more than that."""
     if (old := call.unrenamed) is None:
         return False
-    return (
-        old.masked_key != old.key or old.headers != call.headers or "steady_key" in intent or "frame_key" in intent
-    )
+    return old.masked_key != old.key or "steady_key" in intent or "frame_key" in intent
 
 
 def stored_answer(  # noqa: PLR0913
