@@ -48,6 +48,8 @@ class Fact(StrEnum):
     PUBLISHED = auto()  # the program is a known coding agent by its package, and not just by its name
     NEW_SESSION = auto()  # such an agent works in the workspace, and a replay would give it a new session
     UNORDERED = auto()  # such an agent starts the program, and its model has not ordered that
+    ENGINE = auto()  # the program calls a model with tools, and may outlive the turn with its conversation
+    OWN_EFFECT = auto()  # the command calls a model, and has had an effect outside the steps inside it
     SEEN = auto()  # only the system shows the use
     TEXT = auto()  # the file ends in text
     DURING_STEP = auto()  # a recorded function was running when the system showed the use
@@ -146,6 +148,7 @@ _SENT_AGAIN: Final = "its task was not known, so a re-run sends it again, and it
 _RUNS_AGAIN: Final = "a re-run runs the commands that wrote it again, unless --workspace holds it"
 _NEEDS_REVIEW: Final = "its background process ends with the agent, so a re-run may need a review"
 _UNOBSERVED: Final = "they are not observed, so without --workspace a re-run may need a review of each"
+_ONLY_WHOLE: Final = "it calls a model and has effects that are not recorded, so its death needs a review"
 
 _IMPORTS: Final = ("importlib._bootstrap_external.", "_frozen_importlib_external.")
 _PROBES: Final = ("platform.", "ctypes.util.", "uuid.")
@@ -297,6 +300,7 @@ RULES: Final = (
     Exempt("lost-run", _PROVED, _has(Fact.NO_EFFECT), _SENT_AGAIN),
     Exempt("background-process", _PROVED, _has(Fact.LEFT_RUNNING), _NEEDS_REVIEW),
     Exempt("unobserved-command", _PROVED, _has(Fact.UNOBSERVED), _UNOBSERVED),
+    Exempt("whole-child", _PROVED, _has(Fact.OWN_EFFECT), _ONLY_WHOLE),
     Exempt("protocol", _ASSUMED, _has(Fact.PROTOCOL)),
     Exempt("declared-command", Basis.DECLARED, _has(Fact.REPEATABLE)),
     DECLARED,
@@ -318,6 +322,7 @@ RULES: Final = (
     Exempt("directory", _ASSUMED, lambda use, _: use.verb == Verb.CREATED, FORGETS, keeps_state=True),
     Exempt("own-server", _ASSUMED, lambda use, _: use.verb == Verb.OWN_SERVER, FORGETS, keeps_state=True),
     REPLAYED_AGENT,
+    Exempt("engine", _ASSUMED, _has(Fact.ENGINE), FORGETS, keeps_state=True),
     Exempt("coding-agent", _ASSUMED, _is_coding_agent, FORGETS, keeps_state=True),
 )
 """The first that applies counts. Their names are journalled, so none may change."""

@@ -142,6 +142,8 @@ class CallLog:
             self.rows += [] if "copied" in body else [row]  # a fork lists only the calls that it has made
         elif phase == CallPhase.EFFECT:
             self._tries[body["call"]].is_effect = True
+        elif phase == CallPhase.AGENT and "withdraws" in body and body["call"]:
+            self._tries[body["call"]].is_effect = False
         elif phase == CallPhase.REPLAYED:
             begun = CallRow(entry.seq, body["call"], body["run"], entry.at, Source.REPLAYED, body["label"])
             row = self._tries.get(begun.call, begun)

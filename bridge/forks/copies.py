@@ -187,7 +187,7 @@ class Copy:
                 drafts += self._decisions(parse_stored(entry.body or b"{}"))
             elif body is not None and body["call"] in self.kept and body["phase"] in (*_BEGINS, *_OUTCOMES):
                 drafts.append(Draft(Kind.CALL, write(self._call(entry.seq, body))))
-            elif body is not None and body["phase"] in (CallPhase.EFFECT, CallPhase.LEFT):
+            elif body is not None and body["phase"] in (CallPhase.EFFECT, CallPhase.LEFT, CallPhase.AGENT):
                 drafts += self._about_commands(entry.seq, body)
             elif body is not None and body["phase"] == CallPhase.FOLLOWED:
                 drafts += self._followed(body)
@@ -220,7 +220,10 @@ class Copy:
     def _about_commands(self, position: int, body: Json) -> Iterator[Draft]:
         """Yields the entry that makes a command an effect, or says what was left of it before the fork's step."""
         new = self.positions
-        if body["call"] in self.kept:
+        if body["phase"] == CallPhase.AGENT:
+            call = new[body["call"]] if body["call"] in self.kept else 0
+            yield Draft(Kind.CALL, write(body | {"call": call, "sessions": {}, "copied": {}}))
+        elif body["call"] in self.kept:
             yield Draft(Kind.CALL, write(body | {"call": new[body["call"]], "effect": Effect.ONCE, "copied": {}}))
         elif body["phase"] == CallPhase.LEFT and position < self._step:
             gone = [[new[call], path] for call, path in body.get("gone", ()) if call in self.kept]

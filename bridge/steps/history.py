@@ -232,6 +232,8 @@ class History:
             self.replaced_ids.note(body.get("varying", ()) if body["run"] == self.run else (), recording)
         if phase == CallPhase.EFFECT:
             self._apply_escalation(recording)
+        elif phase == CallPhase.AGENT:
+            recording.effect = Effect.REPEATABLE if "withdraws" in body else recording.effect
         elif phase == CallPhase.CHILD:
             self._contexts.add(body["context"])
         elif phase == CallPhase.UNUSED:
@@ -439,7 +441,7 @@ class History:
     def use_up_inside(self, recording: Recording) -> None:
         """Closes the steps that a replayed one has made, and the reads that it may have made."""
         for call in [call for call, each in self._open.items() if each.parent == recording.call]:
-            del self._open[call]
+            self.use_up_inside(self._open.pop(call))
         for each in self._open.values() if recording.encloses else ():
             each.replaced |= recording.call < each.call <= recording.encloses and not each.effect.guarded
 

@@ -365,6 +365,8 @@ class History:
                 )
                 point.messages, point.times = files.get("messages", 0), parsed(files.get("times", {}))
             self.points[point.call], point.after, point.ended_at = point, 0, 0
+        elif point is not None and phase == CallPhase.AGENT:  # its changes are made again, like the agent's own
+            point.role = READ
         elif point is not None and phase in (CallPhase.ANSWER, CallPhase.FAILED) and "unknown" not in body:
             point.after, point.ended_at = files["at"] if files else 0, position
             point.left = (files or {}).get("left", ())

@@ -117,9 +117,9 @@ class Runner(NamedTuple):
         """Returns whether a Unix socket is the command's own."""
         return any(has_unix_socket(each, path) for each in self.processes())
 
-    def kill(self) -> None:
-        """Kills the command's processes."""
-        while alive := [each for each in self.processes() if _is_running(each)]:
+    def kill(self, spared: Sequence[int] = ()) -> None:
+        """Kills the command's processes, apart from some runners inside it and their commands."""
+        while alive := [each for each in self.processes() if _is_running(each) and not _is_in(each, spared)]:
             for each in alive:
                 try:
                     each.kill()
@@ -132,6 +132,12 @@ class Runner(NamedTuple):
 def runner_with_socket(runners: Sequence[Runner], port: int, status: str) -> int:
     """Returns the id of the runner whose command has a loopback socket, or 0."""
     return next((each.pid for each in runners if with_socket(each.processes(), port, status)), 0)
+
+
+def _is_in(process: psutil.Process, runners: Sequence[int]) -> bool:
+    with suppress(psutil.Error):
+        return bool(runners) and any(each.pid in runners for each in (process, *process.parents()))
+    return True
 
 
 def _is_running(process: psutil.Process) -> bool:

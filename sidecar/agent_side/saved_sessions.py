@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
 from bridge.calls.services.coding_agents import NEWEST, SavedSession, Session
+from sidecar.agent_side.writers import open_for_writing
 
 _HEAD_BYTES = 8192
 
@@ -47,3 +50,56 @@ def _files_of(session: Session) -> Iterator[Path]:
             head = file.read(_HEAD_BYTES)
         if not session.directory or mark in head:
             yield each
+
+
+def contents_of(root: str) -> dict[str, str]:
+    """Returns the digest of a file, or of each file in a directory, by the rest of its path."""
+    found = {}
+    for file in (Path(root), *Path(root).rglob("*")):
+        with suppress(OSError):
+            if file.is_file():
+                found[str(file).removeprefix(root)] = sha256(file.read_bytes()).hexdigest()
+    return found
+
+
+def digest_of(contents: Mapping[str, str]) -> str:
+    """Returns one digest for those, or "" if there are none."""
+    return sha256(ascii(sorted(contents.items())).encode()).hexdigest() if contents else ""
+
+
+def open_in(root: str) -> list[str]:
+    """Returns the paths in a session that are open for writing."""
+    paths = (str(Path(root).parent / each) for each in open_for_writing(Path(root).parent))
+    return [each for each in paths if each.startswith(root)]
+
+
+def _copy_of(root: str, home: str) -> Path:
+    """A coding agent could take a copy beside its session for the newest one."""
+    return Path(home, ".cache/dhp-sidecar/sessions", sha256(os.fsencode(root)).hexdigest()[:16], "turn")
+
+
+def keep_copy(root: str, home: str) -> None:
+    """Copies a session for ``set_back``, in place of the previous turn's copy."""
+    with suppress(OSError):
+        (copy := _copy_of(root, home)).parent.mkdir(0o700, parents=True, exist_ok=True)
+        shutil.rmtree(copy, ignore_errors=True)
+        shutil.copytree(root, copy, symlinks=True) if Path(root).is_dir() else shutil.copy2(root, copy)
+
+
+def set_back(sessions: Mapping[str, Sequence[str]], home: str, token: str) -> str:
+    """Sets sessions back from their second digests to their first. Returns the one that prevents it, or ""."""
+    now = {root: digest_of(contents_of(root)) for root in sessions}
+    changed = {root: each for root, each in sessions.items() if now[root] != each[0]}
+    for root, (first, last) in changed.items():
+        if now[root] != last or (first and digest_of(contents_of(str(_copy_of(root, home)))) != first):
+            return root
+    for root, (first, _) in changed.items():
+        try:
+            (copy := _copy_of(root, home)).parent.mkdir(0o700, parents=True, exist_ok=True)
+            if Path(root).exists():
+                shutil.move(root, copy.with_name(f"before-{token}"))
+            if first:
+                shutil.move(copy, root)
+        except OSError:
+            return root
+    return ""

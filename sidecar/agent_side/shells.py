@@ -17,12 +17,14 @@ from sidecar.hook.commands.channel import SOCKET
 from sidecar.util.users import User
 
 DIRECTORY = "DHP_COMMANDS"
-"""Tells a hook to start programs through the stand-in. The processes of a command lack it."""
+"""Tells a hook to start programs through the stand-in. A command that a model has ordered lacks it."""
+CHILD = "DHP_HOOK_CHILD"
+"""In any other command, it names a file. Programs go to the stand-in only once that file is there."""
 _USERS, _PASSED = "DHP_USERS_SHELL", "DHP_SHELL_PASSED"
 _NEED_PRIVILEGES = ("sudo", "doas", "newuidmap")
 
 _BASH_ENV = """\
-if [ -n "${{BASH_EXECUTION_STRING-}}" ] && [ "${{{passed}-}}" != "$$" ]; then
+if [ -n "${{BASH_EXECUTION_STRING-}}" ] && [ "${{{passed}-}}" != "$$" ] && [ -e "${{{child}-/}}" ]; then
     dhp_words=()
     if [ -r /proc/$$/cmdline ]; then
         while IFS= read -r -d '' dhp_word; do dhp_words+=("$dhp_word"); done < /proc/$$/cmdline
@@ -63,6 +65,14 @@ def privileged_program() -> str:
     return "" if is_free else next(filter(shutil.which, _NEED_PRIVILEGES), "")
 
 
+def set_intercepting(file: str, *, is_on: bool) -> None:
+    """Creates or removes the file that ``CHILD`` names."""
+    if is_on:
+        Path(file).touch()
+    else:
+        Path(file).unlink(missing_ok=True)
+
+
 class Shells(NamedTuple):
     """The files that stand for the shells. The directory above them decides who can reach them.
 
@@ -100,11 +110,14 @@ class Shells(NamedTuple):
     def _write(self, listener: Path, python: str) -> None:
         directory = Path(self.directory)
         stand_in = shlex.join([python, "-I", "-S", str(hook.STAND_IN), self.directory, "{}"])
-        for each, mode in ((directory, 0o755), (self._bin, 0o755), (self.coding_agents, 0o777)):
+        modes = {directory: 0o755, self._bin: 0o755, self.coding_agents: 0o777, directory / "children": 0o777}
+        for each, mode in modes.items():
             each.mkdir()
             each.chmod(mode)
         (directory / SOCKET).symlink_to(listener)
-        (directory / "bash_env").write_text(_BASH_ENV.format(passed=_PASSED, users=_USERS, stand_in=stand_in))
+        (directory / "bash_env").write_text(
+            _BASH_ENV.format(passed=_PASSED, child=CHILD, users=_USERS, stand_in=stand_in)
+        )
         (directory / "bash_env").chmod(0o644)
         for name, path in self.real.items():
             script, quoted = self._bin / name, shlex.quote(path)
@@ -135,7 +148,7 @@ class Shells(NamedTuple):
 
     def plain(self, env: Mapping[str, str]) -> dict[str, str | None]:
         """Returns the changes that give a command its own variables back. None removes one."""
-        found = dict[str, str | None].fromkeys([DIRECTORY, CODING_AGENT, _PASSED])
+        found = dict[str, str | None].fromkeys([DIRECTORY, CODING_AGENT, CHILD, _PASSED])
         for name in ("SHELL", "BASH_ENV"):
             found[f"{_USERS}_{name}"] = None
             if env.get(name, "").startswith(self.directory):
@@ -143,6 +156,13 @@ class Shells(NamedTuple):
         if str(self._bin) in (paths := env.get("PATH", "").split(":")):
             found["PATH"] = ":".join(each for each in paths if each != str(self._bin))
         return found
+
+    def dormant(self, env: Mapping[str, str]) -> dict[str, str | None]:
+        """Like ``plain``, for a command that may yet call a model. A build could store ``SHELL`` or ``PATH``."""
+        found = self.plain(env)
+        found[f"{_USERS}_BASH_ENV"] = found.get("BASH_ENV", env.get("BASH_ENV"))
+        found[CHILD] = f"{self.directory}/children/{os.urandom(8).hex()}"
+        return found | {DIRECTORY: self.directory, "BASH_ENV": f"{self.directory}/bash_env"}
 
     @staticmethod
     def passed(pid: int, env: Mapping[str, str]) -> dict[str, str]:

@@ -17,7 +17,7 @@ from sidecar.util import host
 from sidecar.util.files import opened
 
 RUN_VARIABLE, RELAY_VARIABLE = "DHP_HOOK_RUN", "DHP_STDIO_RELAY"
-CODING_AGENT_VARIABLE = "DHP_HOOK_PART"
+CODING_AGENT_VARIABLE, CHILD_VARIABLE = "DHP_HOOK_PART", "DHP_HOOK_CHILD"
 START_TICK_S = 0.05
 """The start of a process is known no better than this."""
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh", "fish"})
@@ -81,7 +81,8 @@ def is_busy(root: Path, since_s: float) -> bool:
     """
     for process in programs(root, since_s):
         with suppress(psutil.Error):
-            if CODING_AGENT_VARIABLE in process.environ():
+            env = process.environ()
+            if CODING_AGENT_VARIABLE in env or os.access(env.get(CHILD_VARIABLE, ""), os.F_OK):
                 continue
             if process.name() not in _SHELLS or process.status() == psutil.STATUS_RUNNING or process.children():
                 return True

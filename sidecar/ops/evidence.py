@@ -91,6 +91,7 @@ def effects(entries: Sequence[Entry]) -> list[Json]:
             CallPhase.REPLAYED,
             CallPhase.CHILD,
             CallPhase.EFFECT,
+            CallPhase.AGENT,
             CallPhase.FOLLOWED,
             CallPhase.UNUSED,
         ):

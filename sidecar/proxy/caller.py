@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -25,7 +25,7 @@ from sidecar.proxy.messages import (
 from sidecar.proxy.port import ProxyPort
 from sidecar.proxy.routes import Origin, Refusal
 from sidecar.records import Json
-from sidecar.runtime.agent_state.runs import caller_held
+from sidecar.runtime.agent_state.runs import Run, caller_held
 from sidecar.util.background import spawn
 
 ADDRESS_CHARACTERS_MAX = 300
@@ -48,6 +48,8 @@ class Caller:
             return request
         command, token = await self._own_command(), dict(request.headers).get("dhp-run", "")
         caller_held.set(None if command is None or command.may_serve_others else command.held)
+        if command is not None or commands.has_coding_agents or not token:
+            request = replace(request, on_model_call=self._note_model_call)
         if listener is ServerOwner.OTHER_COMMAND:
             await commands.note_request(server.port, command.token if command else token.removesuffix("?"))
         if command is not None and command.token and token.removesuffix("?") in ("", command.token):
@@ -68,6 +70,10 @@ class Caller:
                 await commands.coding_agents.note_work(env, runs[0])
             return with_header(request, "dhp-run", f"{env[CODING_AGENT]}?")
         return request
+
+    async def _note_model_call(self, runs: Sequence[Run], body: object) -> None:
+        if (commands := self._proxy.commands) is not None and (pid := await self.process_id()):
+            await commands.note_model_call(self._recorder, await self._own_command(), pid, runs, body)
 
     async def process_id(self) -> int | None:
         """Returns the id of its process, or None if that is not one of the agent's. Without a keeper it is 0."""

@@ -38,6 +38,10 @@ class LiveStep(Protocol):
 
     is_held: bool
 
+    def note_agent(self, *, withdraws: bool) -> None:
+        """Notes that the steps inside it are the agent's own. If it ``withdraws``, it is repeatable again."""
+        ...
+
     async def escalate(self, use: str) -> None:
         """Returns once the step is journalled as an effect, for this reason.
 
@@ -80,6 +84,7 @@ class Request:
         is_from_sidecar: the sidecar asks for itself, so the call is no step of any run.
         sharers: for a transaction, the tokens of all runs that have written in it.
         client_port: for an HTTP request, the local port of the process that makes it.
+        on_model_call: is given the possible runs and the parsed body if it is one, before it is matched.
     """
 
     target: str
@@ -97,6 +102,7 @@ class Request:
     members: Json = field(default_factory=dict)
     sharers: Sequence[str] = ()
     client_port: int = 0
+    on_model_call: Callable[[Sequence[Run], object], Awaitable[None]] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from typing import Protocol
 from bridge.admission import Fact, Use, Verb
 from bridge.calls.identity.attribution import RUN_HEADER, traces_of
 from bridge.calls.identity.headers import SESSION_HEADER
-from bridge.calls.services.apis import Api
+from bridge.calls.services.apis import MODELS, Api
 from bridge.jsontext import write
 from bridge.steps import warm_up
 from bridge.steps.history import History
@@ -158,7 +158,10 @@ class JournalRecorder:
                 await self._attribution.note_late_use(parsed.token)
             send = unattributed_send(self.steps.secrets, runs, parsed.token, call, parsed.request, send)
         parsed = parsed._replace(call=call, send=send)
-        if (run := await self._certain_run(origin, parsed)) is not None:
+        run = await self._certain_run(origin, parsed)
+        if call.api in MODELS and runs and parsed.request.on_model_call is not None:
+            await parsed.request.on_model_call(runs if run is None else [run], call.body)
+        if run is not None:
             await self._answer_step(run, parsed)
         elif runs and call.effect.guarded:
             await self._unattributed.answer(runs, parsed)

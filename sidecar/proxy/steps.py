@@ -68,7 +68,8 @@ class StepCall:
         self._own: Recording | None = None
         self._use, self.is_held = "", False  # why a step of this machine is not simply repeated or replayed
         self._is_of_job = False
-        self._orders = self._step.is_paid and not call.parent and env.config.records(COMMANDS)
+        self._is_agents = not call.parent or call.parent in driver.commands.agents
+        self._orders = self._step.is_paid and self._is_agents and env.config.records(COMMANDS)
         self.on_taken: Callable[[], None] = lambda: None
 
     async def answer(self) -> None:
@@ -81,7 +82,7 @@ class StepCall:
         overspent = ""
         if self._orders:
             self._driver.commands.note_model_call(self._journal)
-        if not self._call.parent:
+        if self._is_agents:
             await self._driver.commands.before_step(self._call.body if self._orders else None)
         self._run.learn_secrets_of_message()
         if self._config.stores_requests:
@@ -137,6 +138,15 @@ class StepCall:
         with self._driver.begin(self._step._replace(effect=Effect.ONCE, parent=self._own.call)) as pending:
             pending.tell(on.Escalating(pending.request, self._own))
             await self._follow(pending)
+
+    def note_agent(self, *, withdraws: bool) -> None:
+        """See ``LiveStep.note_agent``."""
+        assert self._own is not None
+        self._driver.commands.agents.add(self._own.call)
+        if withdraws:
+            self._own.effect = Effect.REPEATABLE
+        if self._workspace is not None:
+            self._workspace.note_agent(self._call)
 
     async def _prepare_files(self, files: CallFiles) -> None:
         """Does the slow work on the files before a recording is taken, so that a client's retry still finds it."""
@@ -333,9 +343,9 @@ class StepCall:
         miss = await self._miss(
             () if self._request.transport and prepare.may_send else prepare.near, may_send=prepare.may_send
         )
-        if prepare.may_send and not self._call.parent and self._own is None:
+        if prepare.may_send and self._is_agents and self._own is None:
             await self._driver.commands.journal_changes(self._journal)
-            if self._orders and self._driver.commands.may_be_bypassed:
+            if self._orders and self._driver.commands.may_be_bypassed and not self._call.parent:
                 await self._driver.commands.note_bypassed(self._journal, self._call.body)
         if self._call.child is not None and prepare.may_send:
             child = self._child = ChildCall(children, self._journal, self._call, self._request, self._send)

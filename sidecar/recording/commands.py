@@ -66,6 +66,8 @@ class RunCommands:
 
     Attributes:
         running: those that have processes.
+        shares_engine: the journal says that a coding agent has worked for this run or for another.
+        agents: the steps of those that call a model, and so are part of the agent.
         model_calls, steps: how many of each the agent has asked for.
         written: the paths that they have written, if there is no workspace.
         edits, servers: see ``Orders``; of all answers that have been read.
@@ -78,6 +80,8 @@ class RunCommands:
     def __init__(self, side: AgentSideClient) -> None:
         self._side = side
         self.running: set[RunningCommand] = set()
+        self.shares_engine = False
+        self.agents: set[int] = set()
         self.model_calls = self.steps = 0
         self._unread = self._maybe_unread = 0  # the calls that journal a shell whose order is not known
         self.may_be_bypassed = self.has_rewritten_more = False

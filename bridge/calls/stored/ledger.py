@@ -33,6 +33,8 @@ may hold a secret are encrypted together in ``sealed``.
 - ``exempt``: the ``uses`` that the gate has exempted, each as a rule, a verb and a target. About no call.
 - ``question``: a re-run waits for an operator, because the agent may still hold a question. About no call.
 - ``session``: a coding agent is about to use a session that it saves by itself. About no call.
+- ``agent``: the command calls a model, so steps inside it may be commands. With ``program``, a digest, it is a
+  coding agent, and it ``withdraws`` an ``effect`` that was only a write to its own files. See ``SessionFiles``.
 - ``mark``: a framework is about to use a session in a store that outlives its process; see ``sessions``. A
   ``doubt`` that is ``of`` such a session, or of a shared ``history``, asks for its review. Both are about no call.
 - ``memory``: a framework keeps a session in its process's memory. About no call, and needs no newer format.
@@ -114,6 +116,7 @@ GATE_FORMAT: Final = 10
 - a ``grant`` whose refresh token has been superseded;
 - a transaction that is open, marks its plain queries, or says how to tell that its database has lost it;
 - a secret that an operator has kept, although the task has made an unrecorded use;
+- an ``agent`` entry, and the commands inside that step;
 - an unrecorded use that such a reader takes for harmless.
 """
 
@@ -142,6 +145,7 @@ class CallPhase(StrEnum):
     EXEMPT = "exempt"
     QUESTION = "question"
     SESSION = "session"
+    AGENT = "agent"
     MARK = "mark"
     MEMORY = "memory"
     GRANT = "grant"
@@ -198,6 +202,7 @@ class CallLedger:
         unrecorded: the addresses to which the agent has had connections that are not recorded.
         outside: its other uses of that kind, by verb and object, each with whether it may have stored state.
         grants: the names of the OAuth grants that it has refreshed.
+        coding_agents: the ``program`` of each ``agent`` entry.
         rules: the gate's answer for each of ``outside``; see ``bridge.admission.as_journalled``.
         has_written: the agent itself has written such a file.
         has_lasting_session: its framework has used a session store that outlives the agent's process.
@@ -233,6 +238,7 @@ class CallLedger:
     has_gate_format: bool = False
     rules: dict[tuple[str, str], str | None] = field(default_factory=dict)
     grants: set[str] = field(default_factory=set, kw_only=True)
+    coding_agents: set[str] = field(default_factory=set, kw_only=True)
     _is_fork: bool = False
     _drift: tuple[int, str] = (0, "")  # the newest run, and its first miss in words
     _failed: set[str] = field(default_factory=set)  # the steps whose run has been given their failure
@@ -242,7 +248,7 @@ class CallLedger:
         """The task's spend."""
         return self.input_tokens + self.output_tokens
 
-    def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901
+    def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901, PLR0915
         """Applies the body of a ``call`` entry. An erased one has no phase and changes nothing.
 
         Raises:
@@ -259,6 +265,9 @@ class CallLedger:
             self._note_format(body["format"])
         elif phase == CallPhase.FORK:
             self._is_fork, self.is_copying = True, "copying" in body
+        elif phase == CallPhase.AGENT:
+            self.coding_agents.add(body.get("program", ""))
+            self.unsettled.pop(step if "withdraws" in body else "", None)
         elif "copied" in body:  # an effect of unknown outcome stops a fork only when it makes that call
             self.has_calls = True
             self.affected.update([body["target"]] if body.get("effect") in ("once", "idempotent") else ())

@@ -1,6 +1,9 @@
 """Sees a command's connections, signals and writes before they happen, through seccomp's user notifications.
 
 It needs Linux 5.5 on x86-64 or ARM64. It is no sandbox: a program that tries to can get past it.
+
+A process can have only one listener. So the observer of a command inside another connects to the outer one, which
+passes it the notifications of its own processes.
 """
 
 from __future__ import annotations
@@ -15,8 +18,8 @@ import stat
 import struct
 import sys
 
-from .channel import SOCKET
-from .processes import is_descendant
+from .channel import SOCKET, has_written, read
+from .processes import ancestors_of, is_descendant, note_signal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -62,10 +65,12 @@ _CALLS: dict[str, tuple[int, int | None, str, Any]] = {
     "sendmsg": (46, 211, "message", (1,)),
     "sendmmsg": (307, 269, "message", (1,)),
     "kill": (62, 129, "signal", (0, 1)),
+    "pidfd_send_signal": (424, 424, "signal_by_descriptor", (0, 1)),
     "mount": (165, 40, "mount", ()),
 }
 _MACHINES = {"x86_64": (0, 0xC000003E, 317), "aarch64": (1, 0xC00000B7, 277)}
 """The column in ``_CALLS``, the ``AUDIT_ARCH``, and the number of ``seccomp``."""
+_ACTIONS = {(arch, each[column]): each[2:] for column, arch, _ in _MACHINES.values() for each in _CALLS.values()}
 _IO_URING_SETUP, _X32 = 425, 0x40000000
 
 # From linux/seccomp.h, linux/filter.h and linux/prctl.h.
@@ -78,6 +83,8 @@ _NOTICE = struct.Struct("QIIiIQ6Q")
 
 _SIDECAR = os.path.abspath(SOCKET)
 """This module is imported in the socket's directory. A shell inside a command may reach a stand-in."""
+_OWN_FILES = f"{os.path.dirname(_SIDECAR)}/"
+_ADDRESS = "dhp-observer-{}"
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -101,7 +108,11 @@ def _filter(column: int, architecture: int) -> bytes:
     program += [(_IF_EQUAL, 0, 1, _IO_URING_SETUP), (_RETURN, 0, 0, _FAIL | errno.ENOSYS)]
     for name, (*numbers, action, places) in _CALLS.items():
         rule = [notify]
-        if places and (action == "open" or name in ("sendto", "kill")) and places[1] is not None:
+        if (
+            places
+            and (action == "open" or name in ("sendto", "kill", "pidfd_send_signal"))
+            and places[1] is not None
+        ):
             bits = _WRITING if action == "open" else 0xFFFFFFFF  # the flags, the address's length, the signal
             rule = [(_LOAD, 0, 0, 16 + 8 * places[1]), (_IF_ANY_BIT, 0, 1, bits), notify, allow]
         if (number := numbers[column]) is not None:
@@ -116,15 +127,17 @@ class Observer:
         places: says what a write to each path means; see ``bridge.steps.kinds.command.places``.
         proxy_port: the sidecar records the connections to it.
         parent: the process that would be the command's parent without the runner.
-        ask: returns once the sidecar has journalled a use of the world.
+        ask: returns once the sidecar has journalled a use of the world, and whether to report its like.
 
     Attributes:
         listener: the descriptor of the notifications, or -1.
     """
 
-    def __init__(self, places: dict[str, Any], proxy_port: int, parent: int, ask: Callable[..., None]) -> None:
+    def __init__(self, places: dict[str, Any], proxy_port: int, parent: int, ask: Callable[..., bool]) -> None:
         self._places, self._proxy_port, self._parent, self._ask = places, proxy_port, parent, ask
         self.listener = -1
+        self._outer: _socket.socket | None = None
+        self._inner: dict[int, int] = {}  # the connections to inner observers, by their runners
         self._asked: set[tuple[object, ...]] = set()
         self._written: dict[str, bool] = {}  # whether each path was there before
         self._scratch: set[str] = {*places["named"]}
@@ -147,40 +160,83 @@ class Observer:
             self.listener = _call("syscall", seccomp, _SET_FILTER, flags, header)
         return self.listener >= 0
 
-    def start(self) -> None:
+    def join(self, runner: int) -> bool:
+        """Like ``install``, inside the command of another runner."""
+        outer = _socket.socket(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
+        if not outer.connect_ex(f"\0{_ADDRESS.format(runner)}") and outer.recv(1):
+            self._outer, self.listener = outer, outer.fileno()
+        return self.listener >= 0
+
+    def start(self, *, may_nest: bool) -> None:
         """Begins to answer the notifications."""
-        if self.listener >= 0:
+        if self._outer is not None:
+            _thread.start_new_thread(self._serve_inside, ())
+        elif self.listener >= 0:
             _call("ioctl", self.listener, _SET_FLAGS, _WAKE_AT_ONCE)
-            _thread.start_new_thread(self._serve, ())
+            _thread.start_new_thread(self._serve, (may_nest,))
 
     def writes(self) -> dict[str, object]:
         """Returns the newest paths outside the saved files that the command has written, or removed."""
         written = [path for path, was_there in [*self._written.items()] if was_there or os.path.lexists(path)]
         return {"written": written, "has_more": self._has_more, "scratch": [*self._replaced.intersection(written)]}
 
-    def _serve(self) -> None:
+    def _serve(self, may_nest: bool) -> None:
         import select
 
-        column, architecture, _ = _MACHINES[os.uname().machine]
-        calls = {each[column]: each[2:] for each in _CALLS.values()}
-        poll = select.poll()
+        poll, server = select.poll(), _socket.socket(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
         poll.register(self.listener, select.POLLIN)
-        while poll.poll()[0][1] & select.POLLIN:
-            if _call("ioctl", self.listener, _RECEIVE, notice := ctypes.create_string_buffer(_NOTICE.size)):
-                continue
-            number, self._pid, _, call, arch, _, *arguments = _NOTICE.unpack(notice)
-            self._arguments, is_done = tuple(arguments), False
+        if may_nest:
             try:
-                action, places = calls[call if arch == architecture else -1]
-                is_done = getattr(self, f"_on_{action}")(*places)
-            except (OSError, LookupError, ValueError, struct.error):
-                if os.path.exists(f"/proc/{self._pid}/cwd") or not is_descendant(self._pid):
-                    self._use("unknown")
-            _call("ioctl", self.listener, _SEND, struct.pack("QqiI", number, 0, 0, 0 if is_done else _CONTINUE))
+                server.bind(f"\0{_ADDRESS.format(os.getpid())}")
+                server.listen()
+                poll.register(server, select.POLLIN)
+            except OSError:  # the inner commands then count as not observed
+                pass
+        while True:
+            for descriptor, events in poll.poll():
+                if descriptor == self.listener:
+                    if not events & select.POLLIN:
+                        return
+                    self._take_notice()
+                elif descriptor == server.fileno():
+                    inner = _socket.socket(fileno=_call("accept", descriptor, 0, 0))
+                    runner = inner.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED)
+                    if os.getpid() in ancestors_of(runner) and has_written(inner.fileno(), b"y"):
+                        poll.register(inner, select.POLLIN)
+                        self._inner[runner] = inner.detach()
+                    inner.close()
+                elif response := read(descriptor):
+                    _call("ioctl", self.listener, _SEND, response)
+                else:
+                    self._inner = {pid: each for pid, each in self._inner.items() if each != descriptor}
+                    poll.unregister(descriptor)
+                    os.close(descriptor)
+
+    def _take_notice(self) -> None:
+        if _call("ioctl", self.listener, _RECEIVE, notice := ctypes.create_string_buffer(_NOTICE.size)):
+            return
+        above = ancestors_of(_NOTICE.unpack(notice)[1]) if self._inner else ()
+        if not any(has_written(self._inner[each], notice.raw) for each in above if each in self._inner):
+            _call("ioctl", self.listener, _SEND, self._response(notice.raw))
+
+    def _serve_inside(self) -> None:
+        while notice := read(self.listener):
+            has_written(self.listener, self._response(notice))
+        os._exit(0)  # the command's calls fail from now on, which must not become its result
+
+    def _response(self, notice: bytes) -> bytes:
+        number, self._pid, _, call, architecture, _, *arguments = _NOTICE.unpack(notice)
+        self._arguments, is_done = tuple(arguments), False
+        try:
+            action, places = _ACTIONS[architecture, call]
+            is_done = getattr(self, f"_on_{action}")(*places)
+        except (OSError, LookupError, ValueError, struct.error):
+            if os.path.exists(f"/proc/{self._pid}/cwd") or not is_descendant(self._pid):
+                self._use("unknown")
+        return struct.pack("QqiI", number, 0, 0, 0 if is_done else _CONTINUE)
 
     def _use(self, use: str, *key: object, **members: object) -> None:
-        if (use, *key) not in self._asked:
-            self._ask(use, **members)
+        if (use, *key) not in self._asked and not self._ask(use, **members):
             self._asked.add((use, *key))
 
     # --- the caller's arguments -------------------------------------------------------------------------------
@@ -252,7 +308,7 @@ class Observer:
     def _write(self, path: str, *, starts_anew: bool = False) -> None:
         """Notes a write. With ``starts_anew``, repeating it leaves nothing of the first time."""
         places = self._places
-        if not path or re.fullmatch(places["ignored"], path):
+        if not path or path.startswith(_OWN_FILES) or re.fullmatch(places["ignored"], path):
             return
         is_inside = f"{path}/".startswith(f"{places['root']}/")
         if is_inside and places["saves"] and not self._is_excluded(path[len(places["root"]) + 1 :]):
@@ -263,7 +319,7 @@ class Observer:
                 self._scratch.add(path)
         if not (self._is_scratch(path) or re.fullmatch(places["caches"], path)):
             use = "unsaved" if is_inside or os.path.dirname(path) in places["temporary"] else "outside"
-            self._use(use, path=path)
+            self._use(use, path=path, pid=self._pid)
         self._written[path] = self._written.pop(path) if path in self._written else os.path.lexists(path)
         if len(self._written) > WRITES_MAX:
             self._has_more = True
@@ -298,7 +354,8 @@ class Observer:
         elif family == _socket.AF_UNIX:
             name = os.fsdecode(data[3:].partition(b"\0")[0])
             path = self._resolved(chr(data[2]) + name, follows=False) if data[2] else f"@{name}"
-            if path.startswith("@") or (os.path.exists(path) and path != _SIDECAR):
+            is_ours = path in (_SIDECAR, f"@{_ADDRESS.format(os.getpid())}")
+            if not is_ours and (path.startswith("@") or os.path.exists(path)):
                 self._use("socket", path, path=path)
         elif family not in (_socket.AF_UNSPEC, _socket.AF_NETLINK):
             self._use("unknown")
@@ -308,9 +365,18 @@ class Observer:
         pid = self._integer(position)
         if pid == os.getpid() or (pid and not is_descendant(abs(pid))):
             self._use("signal")
+        note_signal(self._pid, self._parent if pid == os.getpid() else pid, self._integer(number))
         if pid == os.getpid():
             os.kill(self._parent, self._integer(number))
         return pid == os.getpid()
+
+    def _on_signal_by_descriptor(self, position: int, number: int) -> None:
+        with open(f"/proc/{self._pid}/fdinfo/{self._integer(position)}") as file:
+            pid = int(re.findall(r"Pid:\s*(-?\d+)", file.read())[0])
+        if pid > 0:
+            if not is_descendant(pid):
+                self._use("signal")
+            note_signal(self._pid, pid, self._integer(number))
 
     def _on_mount(self) -> None:
         self._use("unknown")

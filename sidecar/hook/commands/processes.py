@@ -109,3 +109,31 @@ def is_descendant(pid: int) -> bool:
     except (OSError, IndexError):
         return True
     return pid > 1
+
+
+def ancestors_of(pid: int) -> list[int]:
+    """Returns those of a process or a thread, nearest first. It needs ``/proc``."""
+    found = []
+    try:
+        while (pid := int(_status(pid)[_PARENT])) > 1:
+            found.append(pid)
+    except (OSError, IndexError):
+        pass
+    return found
+
+
+def note_signal(sender: int, target: int, number: int) -> None:
+    """Stops the watch on the coding agents that a command signals; see ``proxy.commands.coding_agents``.
+
+    A launcher may only be passing on a signal from outside, unless it sends SIGKILL.
+    """
+    try:
+        watched = {*map(int, os.listdir("parts"))}
+        for pid in (each for each in watched if are_alive([each])):
+            is_hit = target in (pid, -1) or (target <= 0 and os.getpgid(pid) == (-target or os.getpgid(sender)))
+            if is_hit and not os.path.exists(f"/proc/{target}/task/{sender}"):
+                is_deliberate = number == signal.SIGKILL or not is_descendant(pid)
+                for each in watched.intersection([pid, *ancestors_of(pid) * is_deliberate]):
+                    os.unlink(f"parts/{each}")
+    except OSError:
+        pass

@@ -53,7 +53,7 @@ class Runner:
         self._channel, self._command, self._order, self._pipes = channel, command, order, pipes
         self._streams = Streams(taken, self._is_abandoned, is_muted=order["is_muted"])
         self._observer = observer.Observer(order["places"], order["proxy_port"], order["agent"][0], self._ask)
-        self._replies: SimpleQueue[str] = SimpleQueue()
+        self._replies: SimpleQueue[bool] = SimpleQueue()
         self._committed: SimpleQueue[None] = SimpleQueue()
         self._watched = [pipes.own, pipes.group, pipes.woken]
         self._to_group: list[int] = []  # signals that the group has got, and the stand-in has yet to report
@@ -78,7 +78,8 @@ class Runner:
             os._exit(0)
 
     def _is_abandoned(self) -> bool:
-        return not are_alive(self._order["agent"])
+        is_signalled = not os.path.exists(self._order.get("marker") or "/")  # the agent has ended its parent
+        return not (is_signalled or are_alive(self._order["agent"]))
 
     # --- the start --------------------------------------------------------------------------------------------
 
@@ -93,12 +94,16 @@ class Runner:
         kept = (self._channel.fileno(), *vars(pipes).values(), wakeup, self._observer.listener)
         close_all_but(*kept, *self._streams.descriptors)
         self._streams.start(self._on_output, lambda is_open: self._channel.send("t", is_open=is_open))
-        self._observer.start()
+        self._observer.start(may_nest=bool(self._order["variables"].get("DHP_HOOK_CHILD")))
         signal.pthread_sigmask(signal.SIG_SETMASK, {*mask} - {signal.SIGCHLD})
 
     def _fork(self, mask: set[int], started: SimpleQueue[int]) -> None:
         try:
-            is_observed = self._order["observes"] and self._observer.install()
+            is_observed = self._order["observes"] and (
+                self._observer.join(self._order["agent"][-1])
+                if self._order.get("marker")
+                else self._observer.install()
+            )
             self._ask("started", pid=os.getpid(), is_observed=is_observed)
             in_session, entered = os.pipe()
             if not (pid := os.fork()):
@@ -134,7 +139,7 @@ class Runner:
         while True:
             kind, members, _ = self._channel.receive()
             if kind == "y":
-                self._replies.put(kind)
+                self._replies.put(members.get("again", False))
             elif kind == "d":
                 self._committed.put(None)
                 if self._order["is_muted"]:  # the stand-in reads on
@@ -142,10 +147,10 @@ class Runner:
             else:
                 self._end(members.get("message", "dhp-sidecar has gone away, so the command was stopped"))
 
-    def _ask(self, use: str, **members: object) -> None:
-        """Returns once the command may go on. Otherwise the sidecar ends it."""
+    def _ask(self, use: str, **members: object) -> bool:
+        """Returns once the command may go on, and whether to ask again next time. Or the sidecar ends it."""
         self._channel.send("u", use=use, **members)
-        self._replies.get()
+        return self._replies.get()
 
     def _end(self, message: str) -> NoReturn:
         if self._pid:

@@ -10,7 +10,7 @@ const { guarded, wrap } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 
 const DIRECTORY = `${process.env.DHP_COMMANDS}/parts`;
-const IS_ENABLED = Boolean(process.env.DHP_COMMANDS) && !proxy.COMMAND;
+const IS_ENABLED = Boolean(process.env.DHP_COMMANDS);
 const SIGNALLED_MAX = 4096;
 const EXITING = 0x4; // PF_EXITING
 /** Positions in /proc/PID/stat after the name. */
@@ -40,6 +40,7 @@ function beforeSignal(target, signal) {
   if (signal === 0 || !Number.isInteger(target)) return;
   if (signalled.size > SIGNALLED_MAX) signalled.clear();
   const isForAll = [0, -1, -field(process.pid, GROUP)].includes(target);
+  if (proxy.COMMAND && (isForAll || target === process.pid)) return; // it may pass on its own death
   const all = () => (existsSync(DIRECTORY) ? readdirSync(DIRECTORY).map(Number) : []);
   for (const pid of isForAll ? all() : [childAbove(Math.abs(target))]) {
     if (field(pid, FLAGS) & EXITING) continue; // the signal comes too late to be the cause

@@ -2,14 +2,14 @@
 'use strict';
 
 const { createHash } = require('node:crypto');
-const { accessSync, closeSync, constants, openSync, readSync, statSync } = require('node:fs');
+const { accessSync, closeSync, constants, existsSync, openSync, readSync, statSync } = require('node:fs');
 const path = require('node:path');
 const background = require('./background.cjs');
 const proxy = require('./proxy.cjs');
 const reports = require('./reports.cjs');
 const runs = require('./runs.cjs');
 
-const { DHP_COMMANDS: DIRECTORY, DHP_RELAY_PYTHON: PYTHON } = process.env;
+const { DHP_COMMANDS: DIRECTORY, DHP_HOOK_CHILD: CHILD, DHP_RELAY_PYTHON: PYTHON } = process.env;
 const STAND_IN = path.join(__dirname, '..', 'commands', '__main__.py');
 const SHELLS = ['sh', 'bash', 'dash', 'zsh', 'ksh'];
 const EXECUTABLE = /^(7f454c46|2321|cffaedfe|cafebabe)/;
@@ -44,9 +44,10 @@ function changed(env) {
  * cannot be executed: the agent must get that error from Node. `words` has the program's name first.
  */
 function throughStandIn(program, words, env, directory) {
+  if (CHILD && !existsSync(CHILD)) return undefined;
   const [run, file] = [runs.current(), DIRECTORY && found(program, env, String(directory || '.'))];
   if (!file || file.startsWith(DIRECTORY) || env.DHP_STDIO_RELAY) return undefined;
-  if (!run && !SHELLS.includes(path.basename(file))) { // the sidecar can tell only whose script a shell has
+  if (!run && !CHILD && !SHELLS.includes(path.basename(file))) { // the sidecar can tell only whose script a shell has
     reports.report(null, 'started', path.basename(file), [], reports.callers());
     return undefined;
   }
@@ -59,7 +60,7 @@ function throughStandIn(program, words, env, directory) {
 /** Tells the sidecar that a run starts a program which cannot be recorded. */
 function noteUnrecorded(program) {
   const [run, query] = [runs.current(), new URLSearchParams({ program: path.basename(program) })];
-  if (run && DIRECTORY) proxy.askNow(`/.dhp/unrecorded?${query}`, run.token);
+  if (run && DIRECTORY && !CHILD) proxy.askNow(`/.dhp/unrecorded?${query}`, run.token);
 }
 
 module.exports = { isEnabled: Boolean(DIRECTORY), noteUnrecorded, throughStandIn };

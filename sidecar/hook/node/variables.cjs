@@ -122,10 +122,25 @@ function forChild(env) {
   return { ...changed, DHP_PROXY_HIDDEN: JSON.stringify(Object.fromEntries(listed)) };
 }
 
+/** @type {Record<string, string | undefined>} The sidecar's variables that lead a program's shells to the stand-in. */
+const shells = {};
+
+/**
+ * Returns those for a program that may be an engine for all tasks, if it has the user's own shell.
+ * @param {Record<string, string | undefined>} env
+ */
+function forEngine(env) {
+  const isSame = ['SHELL', 'BASH_ENV'].every((name) => !shells[name] || env[name] === shells[`DHP_USERS_SHELL_${name}`]);
+  if (!shells.BASH_ENV || !isSame || env.DHP_STDIO_RELAY || env.DHP_HOOK_COMMAND) return {};
+  const own = Object.keys(shells).map((name) => [name, env[name] ?? null]);
+  return { ...shells, DHP_PROXY_RESTORE: JSON.stringify(Object.fromEntries(own)) };
+}
+
 function install() {
   // The sidecar has pointed the providers' variables at its routes, which only agents without a hook need.
   const routed = Object.entries(JSON.parse(process.env.DHP_PROXY_RESTORE || '{}'));
   delete process.env.DHP_PROXY_RESTORE;
+  for (const [name] of routed) if (/^(SHELL|BASH_ENV|DHP_USERS_SHELL)/.test(name)) shells[name] = process.env[name];
   // A JVM prints its options, and a tool's output must be as it is alone.
   const { DHP_JVM_OPTION: option, JAVA_TOOL_OPTIONS: options } = process.env;
   if (option && options?.includes(option))
@@ -139,4 +154,4 @@ function install() {
   if (shown.length) guarded('NODE_USE_ENV_PROXY', renewAgents);
 }
 
-module.exports = { CERTIFICATE, install, forChild, addedCas };
+module.exports = { forEngine, CERTIFICATE, install, forChild, addedCas };

@@ -2,13 +2,14 @@
 
 One is watched while a file with its process id is in a shared directory. Its parent's hook removes that file
 before it signals the process, and otherwise reports a death by a signal before the program learns of it.
+The processes inside it that call the model are watched in the same way, because a launcher may hide their death.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -28,12 +29,21 @@ KILL_ROUNDS = 20
 
 @dataclass(eq=False, slots=True)
 class _Watched:
-    """Its ``marks`` are the values of ``CODING_AGENT`` and ``COMMAND``. ``runs`` are those that it serves."""
+    """Its ``marks`` are the values of ``CODING_AGENT`` and ``COMMAND``. ``runs`` are those that it serves.
+
+    Attributes:
+        inner: the process that calls its model, and the launchers above that.
+        interrupt: ends it, if it is a command.
+        is_observed: every signal that its processes send is seen.
+    """
 
     process: CodingAgentProcess
     side: AgentSideClient
     marks: tuple[str, str]
     runs: set[Run] = field(default_factory=set)
+    inner: list[CodingAgentProcess] = field(default_factory=list)
+    interrupt: Callable[[], Awaitable[None]] | None = None
+    is_observed: bool = False
 
 
 class CodingAgents:
@@ -55,19 +65,54 @@ class CodingAgents:
 
     async def watch(self, start: Start, token: str, run: Run | None) -> None:
         """Watches a program that is about to start with this value of ``CODING_AGENT``. Raises ``KeeperLost``."""
+        await self._watch(start.pid, (token, start.env.get(COMMAND, "")), run)
+
+    async def watch_child(
+        self, pid: int, run: Run, interrupt: Callable[[], Awaitable[None]], *, is_observed: bool
+    ) -> None:
+        """Watches the stand-in of a command that calls a model. Raises ``KeeperLost``."""
+        child = await self._watch(pid, ("", ""), run)
+        child.interrupt, child.is_observed = interrupt, is_observed
+
+    async def watch_caller(self, line: Sequence[int], run: Run, *, may_be_new: bool) -> None:
+        """Watches a process that calls a model for a run. Raises ``KeeperLost``.
+
+        Args:
+            line: that process and its ancestors.
+            run: is lost with it.
+            may_be_new: if none of them is watched, the last is an engine that was started outside a task.
+        """
+        child = next((self._watched[each] for each in line if each in self._watched), None)
+        if child is None and may_be_new:
+            child = await self._watch(line[-1], ("", ""), run)
+        if child is None:
+            return
+        self._serve(child, run)
+        if not child.inner or not await child.side.ask(child.inner[0].is_running):  # or else it is a sub-agent
+            await self._check_inner(child)
+            old, below = child.inner, line[: line.index(child.process.pid)]
+            child.inner = [CodingAgentProcess(each, self._directory) for each in below]
+            for each in {*old} - {*child.inner}:
+                await child.side.ask(each.forget)
+            for each in {*child.inner} - {*old}:
+                await child.side.ask_as_agent(each.watch)
+
+    async def forget(self, pid: int) -> None:
+        """Stops watching a process, if it is watched."""
+        if (child := self._watched.pop(pid, None)) is not None:
+            for each in (child.process, *child.inner):
+                await child.side.ask_or(None, each.forget)
+
+    async def _watch(self, new: int, marks: tuple[str, str], run: Run | None) -> _Watched:
         for pid, each in [*self._watched.items()]:
             each.runs = {run for run in each.runs if not run.detached.is_set()}
-            if not each.runs and not await each.side.ask_or(False, each.process.is_running):
-                self._watched.pop(pid, None)
-                await each.side.ask_or(None, each.process.forget)
-        child = _Watched(
-            CodingAgentProcess(start.pid, self._directory),
-            self._side.pinned(),
-            (token, start.env.get(COMMAND, "")),
-        )
+            if not (each.runs or each.interrupt) and not await each.side.ask_or(False, each.process.is_running):
+                await self.forget(pid)
+        child = _Watched(CodingAgentProcess(new, self._directory), self._side.pinned(), marks)
         if await self._side.ask_as_agent(child.process.watch):
-            self._watched[start.pid] = child
+            self._watched[new] = child
             self._serve(child, run)
+        return child
 
     def marks(self) -> dict[int, tuple[str, str]]:
         """Returns the marks of the watched coding agents, by process id."""
@@ -90,11 +135,25 @@ class CodingAgents:
             child.runs.add(run)
             run.check_coding_agents = partial(self._check, run)
 
+    async def note_child_ended(self, pid: int, status: int) -> None:
+        """Like ``note_ended``, for a command's end that its runner has seen."""
+        if (child := self._watched.get(pid)) is not None:
+            await self._check_inner(child)
+        await self.note_ended(pid, status)
+
+    async def _check_inner(self, child: _Watched) -> None:
+        """Finds a death that a launcher without the hook has hidden, as a shell does in a pipeline."""
+        for each in child.inner if child.is_observed else ():
+            if await child.side.ask_or(False, each.is_marked):
+                await self.note_ended(each.pid, await child.side.ask_or(0, each.final_status))
+
     async def note_ended(self, pid: int, status: int) -> None:
         """Gives up the runs of a coding agent that has been killed. ``status`` is negative for a signal."""
-        if not (number := killing_signal(status)) or (child := self._watched.pop(pid, None)) is None:
+        ended, number = CodingAgentProcess(pid, self._directory), killing_signal(status)
+        child = next((each for each in self._watched.values() if ended in (each.process, *each.inner)), None)
+        if not number or child is None or not await child.side.ask_or(False, child.process.is_marked):
             return
-        runs = [each for each in child.runs if not each.detached.is_set()]
+        runs, child.runs = [each for each in child.runs if not each.detached.is_set()], set()
         for run in runs:
             template = "task %s: its agent's CLI (process %d) was killed by signal %d"
             log.info(template, run.task, pid, number, extra={"task": run.task, "fence": 0})
@@ -106,6 +165,7 @@ class CodingAgents:
     async def _check(self, run: Run, *, awaits_report: bool = False) -> None:
         """See ``Run.check_coding_agents``."""
         for child in [each for each in self._watched.values() if run in each.runs]:
+            await self._check_inner(child)
             status = await child.side.ask_or(None, child.process.unreported_status, awaits_report=awaits_report)
             if status is not None:
                 await self.note_ended(child.process.pid, status)
@@ -113,7 +173,12 @@ class CodingAgents:
     async def _end_processes(self, child: _Watched, tokens: Collection[str]) -> None:
         """Kills what is left of a coding agent and its runs' commands, as the whole agent's death would."""
         side = child.side
-        await side.ask_or(None, child.process.forget)
+        if child.interrupt is not None:
+            await child.interrupt()
+        else:
+            for each in (child.process, *child.inner) if tokens else ():
+                await side.ask_or(None, each.kill)
+            await self.forget(child.process.pid)
         for _ in range(KILL_ROUNDS if tokens else 0):
             lost, spared = await self._runners(tokens)
             if not await side.ask_or(False, kill_remains, side.tree, child.marks[1], tokens, lost, spared):

@@ -15,28 +15,34 @@ from bridge.admission import Fact, Use, Verb
 from bridge.calls.identity.attribution import is_run_token
 from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.services.coding_agents import is_coding_agent, known_name
+from bridge.calls.services.own_files import offers_tools
 from bridge.steps.kinds.command import Identity
 from bridge.steps.orders import script_of, wrapper_paths
 from bridge.steps.warm_up import is_new_probe
 from sidecar.agent_side import files, leftovers
 from sidecar.agent_side.client import AgentSideClient, KeeperLost
+from sidecar.agent_side.coding_agents import lineage_of
 from sidecar.agent_side.commands import Ancestry, all_alive, ancestry_of, is_published_agent, runner_with_socket
 from sidecar.agent_side.processes import CODING_AGENT
 from sidecar.agent_side.shells import DIRECTORY, Shells
 from sidecar.config import Config
 from sidecar.errors import StoreError
 from sidecar.proxy.commands import saved_sessions
+from sidecar.proxy.commands.child_agents import ChildSession, InnerSession
 from sidecar.proxy.commands.coding_agents import CodingAgents
 from sidecar.proxy.commands.frames import Frames, Start
 from sidecar.proxy.commands.new_sessions import NewSessions
 from sidecar.proxy.commands.session import CommandSession, Plan
 from sidecar.proxy.envelope import Streams
 from sidecar.proxy.messages import Recorder
+from sidecar.recording.commands import note_unrecorded
 from sidecar.recording.journal import CallRefused, journal_unavailable
 from sidecar.resources import memory
 from sidecar.runtime.agent_state.runs import Run
 
 log = logging.getLogger(__name__)
+
+_LAUNCHER_WORDS = 64
 
 
 class Commands:
@@ -70,6 +76,7 @@ class Commands:
         """Returns the runners whose commands go on after their agent's death."""
         sessions = {*self._sessions}
         if spared := {each for each in sessions if await each.is_worth_finishing()}:
+            spared |= await _observers_of(spared)
             lost = [each for each in sessions - spared if await self.side.ask(each.processes.has_processes)]
             for each in spared:
                 each.note_lost(lost)
@@ -77,20 +84,53 @@ class Commands:
 
     async def _runners(self, tokens: Collection[str]) -> tuple[set[int], set[int]]:
         """Returns the runners of some lost runs' commands, and all the others, which go on."""
-        own = [each for each in self._sessions if each.token in tokens]
-        lost = {each.runner for each in own if not await each.is_worth_finishing()}
+        own = {each for each in self._sessions if each.token in tokens}
+        spared = {each for each in own if await each.is_worth_finishing()}
+        lost = {each.runner for each in own - spared - await _observers_of(spared)}
         return lost, {each.runner for each in self._sessions} - lost
+
+    def _innermost_first(self) -> list[CommandSession]:
+        return sorted(self._sessions, key=lambda each: not isinstance(each, InnerSession))
+
+    async def note_model_call(
+        self, recorder: Recorder, command: CommandSession | None, pid: int, runs: Sequence[Run], body: object
+    ) -> None:
+        """Makes a process that calls a model for one of some runs part of the agent, if a server has started it.
+
+        Raises:
+            CallRefused, StoreError, KeeperLost: the call must not be sent.
+        """
+        if recorder.is_server(pid) or not (command is None or isinstance(command, ChildSession)):
+            return
+        name, is_marked, line = await self.side.ask(lineage_of, pid)
+        server = next((at for at, each in enumerate(line) if recorder.is_server(each)), 0)
+        is_engine = bool(server) and offers_tools(body)
+        for run in runs:
+            commands = recorder.steps.commands(run)
+            if command is not None:
+                await command.note_work(run, has_tools=offers_tools(body), caller=line)
+            else:
+                await self.coding_agents.watch_caller(line[:server], run, may_be_new=is_engine and not is_marked)
+            if not is_engine or run.journal is None:
+                continue
+            if command is None and not (is_marked and commands.may_be_bypassed):  # the run has not started it
+                commands.may_be_bypassed = True
+                await recorder.note_use(run.token, Use(Verb.STARTED, name, [Fact.ENGINE]))
+            if len(runs) > 1 and not commands.shares_engine:
+                commands.shares_engine = True
+                reason = f"{name} serves several tasks, and the commands that it runs for this one are not known"
+                await note_unrecorded(recorder.steps.journal(run), reason)
 
     async def with_socket(self, port: int, status: str) -> CommandSession | None:
         """Returns the command that has a loopback socket."""
-        if not (sessions := {each.runner: each for each in self._sessions if each.runner}):
+        if not (sessions := {each.runner: each for each in self._innermost_first() if each.runner}):
             return None
         runners = [each.processes for each in sessions.values()]
         return sessions.get(await self.side.ask_or(0, runner_with_socket, runners, port, status))
 
     async def with_path(self, path: str) -> CommandSession | None:
         """Returns the command that serves a Unix socket."""
-        for each in [*self._sessions]:
+        for each in self._innermost_first():
             if await self.side.ask(each.processes.serves_path, path):
                 return each
         return None
@@ -116,24 +156,39 @@ class Commands:
         start = Start.of(first.members)
         try:
             ancestry = await self._ancestry(start)
-            agent = ancestry.pids
-            if any(each.runner in agent for each in self._sessions):  # it is part of a command
-                frames.send("p", variables=self.shells.plain(start.env))
-                return
-            plan = await self._plan(recorder, start, ancestry) if agent else self.shells.plain(start.env)
+            agent, path = ancestry.pids, start.env.get("PATH", "")
+            program = await self.side.ask(files.real_program, start.arguments[0], start.directory, path)
+            start = start._replace(real_program=program)
+            around = next((each for each in self._innermost_first() if each.runner in agent), None)
+            outer = around if isinstance(around, ChildSession) and around.is_agent else None
+            plan: Plan | Mapping[str, str | None] = self.shells.plain(start.env)
+            if outer is not None:
+                plan = await self._inner_plan(recorder, start, agent, outer)
+            elif agent and around is None:
+                plan = await self._plan(recorder, start, ancestry)
         except (CallRefused, StoreError) as error:
             refusal = error if isinstance(error, CallRefused) else journal_unavailable(str(error))
             if refusal.reason == "fenced":
                 await recorder.note_refused([start.token], COMMANDS, refusal.reason)
             frames.send("e", message=f"dhp-sidecar refused this command: {refusal.message}")
             return
-        if await self.is_agent_dead():  # it could run unrecorded, or be killed with its orphaned parent
+        session: CommandSession | None = None
+        if isinstance(plan, Plan):
+            arguments = self._config, recorder, frames, start, plan, self
+            if outer is not None:
+                session = InnerSession(outer, *arguments)
+            else:
+                session = (
+                    CommandSession(*arguments) if plan.order else ChildSession(self.coding_agents, *arguments)
+                )
+        # It could run unrecorded, or be killed with its orphaned parent.
+        if await session.is_orphaned() if session else around is None and await self.is_agent_dead():
             log.info("a command is not started, because its agent has died")
             await frames.receive()
-        elif not isinstance(plan, Plan):
+        elif session is None:
             frames.send("p", variables=plan)
         else:
-            self._sessions.add(session := CommandSession(self._config, recorder, frames, start, plan, self))
+            self._sessions.add(session)
             try:
                 await session.serve()
             finally:
@@ -142,15 +197,10 @@ class Commands:
     async def _plan(self, recorder: Recorder, start: Start, ancestry: Ancestry) -> Plan | Mapping[str, str | None]:
         """Returns how to record a command, or the variables with which a program that is none is started."""
         shells, env, steps, ask = self.shells, start.env, recorder.steps, self.side.ask
-        program = await ask(files.real_program, start.arguments[0], start.directory, env.get("PATH", ""))
-        start = start._replace(real_program=program)
+        program = start.real_program
         hint = start.token.removesuffix("?") or env.get(CODING_AGENT, "")
         is_of_coder = CODING_AGENT in env or ancestry.is_of_coding_agent
-        orders = {
-            run: order
-            for run in recorder.runs_of(start.token)
-            if (order := await steps.commands(run).order_of(steps.journal(run), start.arguments))
-        }
+        orders = await _orders(recorder, start.token, start)
         runs = recorder.runs_of(hint)
         if not orders and is_coding_agent(start.resolved_arguments):
             self.has_coding_agents = True
@@ -185,6 +235,36 @@ class Commands:
         if known is not None and not await self._records(recorder, known):
             await _note_unrecorded(recorder, known.token, start)
             return shells.plain(env)
+        plan = await self._recorded(recorder, start, orders, orderer, is_of_coder=is_of_coder)
+        return plan._replace(agent=ancestry.pids, has_no_run=is_over)
+
+    async def _inner_plan(
+        self, recorder: Recorder, start: Start, ancestors: list[int], outer: ChildSession
+    ) -> Plan | Mapping[str, str | None]:
+        """Like ``_plan``, inside a command that calls a model. What the model has not ordered is part of that."""
+        hint = "" if outer.may_serve_others else outer.token
+        words = start.arguments  # a launcher such as nice may precede the shell
+        shell = next((at for at in reversed(range(len(words[:_LAUNCHER_WORDS]))) if script_of(words[at:])), 0)
+        start = start._replace(arguments=words[shell:], token="")
+        if not (orders := await _orders(recorder, hint, start)):
+            return self.shells.passed(start.pid, start.env)
+        if (orderer := _orderer(orders, hint, start.directory)) is not None:
+            await outer.note_work(orderer, has_tools=True)
+        plan = await self._recorded(recorder, start, orders, orderer, is_of_coder=True)
+        agent = ancestors[: ancestors.index(outer.runner) + 1]
+        marker = str(self.shells.coding_agents / str(outer.stand_in))
+        return plan._replace(agent=agent, parent=outer.call * (plan.token == outer.token), marker=marker)
+
+    async def _recorded(
+        self,
+        recorder: Recorder,
+        start: Start,
+        orders: Mapping[Run, str],
+        orderer: Run | None,
+        *,
+        is_of_coder: bool,
+    ) -> Plan:
+        env, steps, ask = start.env, recorder.steps, self.side.ask
         order = orders[orderer] if orderer is not None else next(iter(orders.values()), "")
         recorded = order
         if orderer is not None:
@@ -195,9 +275,9 @@ class Commands:
         identity = _identity(start, recorded, absent, directory, is_of_coder=is_of_coder)
         named = await ask(files.resolved, named) if named else []
         temporary = await ask(leftovers.temporary_directories, env.get("TMPDIR", ""))
-        return Plan(
-            token, identity, order, named, temporary, ancestry.pids, shells.plain(env), self.observes, is_over
-        )
+        variables = self.shells.plain(env) if order else self.shells.dormant(env)
+        token = orderer.token if orderer is not None else start.token
+        return Plan(token, identity, order, named, temporary, (), variables, self.observes, has_no_run=False)
 
     async def _note_coding_agent(self, recorder: Recorder, run: Run, start: Start, *facts: Fact) -> None:
         """Gives the gate the start of a coding agent. Raises as ``_note_unrecorded``."""
@@ -215,6 +295,24 @@ class Commands:
         """Whether a run's commands are steps. They always are if it has a recording of one."""
         driver = await recorder.steps.of(recorder.steps.journal(run))
         return COMMANDS in driver.history.targets or driver.facts.policy.sends
+
+
+async def _orders(recorder: Recorder, token: str, start: Start) -> dict[Run, str]:
+    """Returns the runs whose models have ordered a command, each with its text."""
+    steps = recorder.steps
+    return {
+        run: order
+        for run in recorder.runs_of(token)
+        if (order := await steps.commands(run).order_of(steps.journal(run), start.arguments))
+    }
+
+
+async def _observers_of(spared: set[CommandSession]) -> set[ChildSession]:
+    """Kills the lost programs around some commands that go on. Returns them, because their runners must stay."""
+    found = {each.outer for each in spared if isinstance(each, InnerSession)} - spared
+    for each in found:
+        await each.interrupt()
+    return found
 
 
 async def _note_unrecorded(recorder: Recorder, token: str, start: Start, *facts: Fact) -> None:

@@ -83,6 +83,8 @@ class Plan(NamedTuple):
         agent: the processes whose death abandons it.
         variables: the changes to its environment.
         has_no_run: the run that has started it is over. It is no step, but another run may have asked for it.
+        parent: the step of the program that starts it, or 0.
+        marker: the file that says that the agent has not signalled that program, or "".
     """
 
     token: str
@@ -94,6 +96,8 @@ class Plan(NamedTuple):
     variables: Mapping[str, str | None]
     observes: bool
     has_no_run: bool
+    parent: int = 0
+    marker: str = ""
 
 
 class Service(Protocol):
@@ -152,6 +156,7 @@ class CommandSession:
         self._prompt_step = 0
         self._awaits_kill = self._is_gone = False
         self._asking = asyncio.Lock()
+        self._asks_again = False  # the answer to the last use holds only for its path
         self._busy: tuple[float, float] | None = None  # its CPU time when it was last seen at work, and when
         self._has_ended = self._is_stopped = self._is_released = self._has_left_processes = False
 
@@ -174,7 +179,16 @@ class CommandSession:
         )
         headers, body = [(RUN_HEADER, plan.token)] if plan.token else [], command.body_of(plan.identity)
         request = Request(
-            COMMANDS, "POST", "/", "", headers, body, self._hung_up, identify=identify, transport=self
+            COMMANDS,
+            "POST",
+            "/",
+            "",
+            headers,
+            body,
+            self._hung_up,
+            identify=identify,
+            transport=self,
+            parent=plan.parent,
         )
         try:
             try:
@@ -245,6 +259,10 @@ class CommandSession:
     async def _is_abandoned(self) -> bool:
         return not await self._side.ask_or(False, all_alive, self._plan.agent)
 
+    async def is_orphaned(self) -> bool:
+        """Returns whether it must not start, because it would be killed with what is left of its agent."""
+        return await self._service.is_agent_dead()
+
     async def is_worth_finishing(self) -> bool:
         """Returns whether the command goes on for a re-run if its run is lost.
 
@@ -257,11 +275,14 @@ class CommandSession:
         if self._answered.is_set() or self._is_talked_to or self.callers:
             return False
         commands = self._recorder.steps.commands(journal.run)
-        if commands.model_calls != self._model_calls and not self._uses:
+        if commands.model_calls > self._model_calls and not self._uses:
             return False
         if (used_s := await self._side.ask_or(None, self.processes.server_cpu_s)) is None:
             return True
-        return commands.steps == self._steps and not self._is_idle(used_s)  # a server, or the tests of one
+        return self._is_waited_for() and not self._is_idle(used_s)  # a server, or the tests of one
+
+    def _is_waited_for(self) -> bool:
+        return self._journal is not None and self._recorder.steps.commands(self._journal.run).steps == self._steps
 
     def _is_idle(self, used_s: float) -> bool:
         """Whether the command has used next to no CPU time for ``IDLE_S``, in which this is asked often."""
@@ -283,12 +304,13 @@ class CommandSession:
         """Lets the runner go on once a use is journalled, or ends the command."""
         if use["use"] == "started":
             self.runner, self._is_observed = use["pid"], use["is_observed"]
-            if await self._service.is_agent_dead():  # the runner was not known in time to be spared
+            if await self.is_orphaned():  # the runner was not known in time to be spared
                 self.runner, self._is_stopped = 0, True
                 return
-            self._service.observes &= self._is_observed
+            self._service.observes &= self._is_observed or bool(self._plan.marker)
+        self._asks_again = False
         if await self._allows(use):
-            self._frames.send("y")
+            self._frames.send("y", again=self._asks_again)
 
     async def _allows(self, use: Json) -> bool:
         try:
@@ -384,7 +406,7 @@ class CommandSession:
         self._frames.send(
             "g", agent=plan.agent, variables=plan.variables, observes=plan.observes, places=places,
             bytes_max=self._config.record.answer_bytes_max, is_muted=self._is_muted,
-            proxy_port=self._service.proxy_port,
+            proxy_port=self._service.proxy_port, marker=plan.marker,
         )  # fmt: skip
 
     @asynccontextmanager
@@ -413,6 +435,7 @@ class CommandSession:
         except KeeperLost:
             raise UpstreamFailed("the command was interrupted", sent=True) from None
         self._has_left_processes = result.is_running and not is_abandoned
+        self._note_result(result)
         await self._note_costs(result)
         await memory.reserve(memory.ANSWER_COPIES * len(self._output))
         body, self._output = result.body(bytes(self._output) + content), bytearray()
@@ -422,6 +445,9 @@ class CommandSession:
         is_large = len(body) > self._config.record.answer_bytes_max
         headers += [(OMITTED_HEADER, "its output is larger than record.answer_bytes_max")] * is_large
         yield Response(HTTPStatus.OK, headers, single_chunk(body))
+
+    def _note_result(self, result: Result) -> None:
+        """Is told of the live or the replayed result."""
 
     async def _note_costs(self, result: Result) -> None:
         """Tells the gate what would keep a re-run from simply replaying this command; see ``command.reuse``."""
@@ -621,6 +647,7 @@ class CommandSession:
             )
         else:
             result, output, _ = Result.parse(body)
+            self._note_result(result)
             self._frames.send("a", output, **result._asdict(), shown=self._progress.shown)
             if (await self._replies.get()).kind != "k" and not self._awaits_kill:
                 raise ConnectionResetError("the command's stand-in is gone")

@@ -60,6 +60,10 @@ class CallFiles(Protocol):
         """Counts a call as open."""
         ...
 
+    def note_agent(self, call: Call) -> None:
+        """Stops counting a command as open, because it is part of the agent."""
+        ...
+
     async def before_match(self, call: Call, recorded: int, unused: Callable[[int], bool]) -> None:
         """Brings the files to the state that they had when a recorded call was made, if that is safe."""
         ...

@@ -46,12 +46,13 @@ class RunFiles:
         self.lock = asyncio.Lock()
         self._following: tuple[TaskFiles, FileReplay] | None = None
         self._began_s = time.time()
-        self._open_calls = 0
+        self._open: set[int] = set()  # the identities of the open calls
         self._asked: set[int] = set()  # the identities of the open model calls that have their snapshots
         self._tools: dict[
             int, tuple[int, frozenset[str]]
         ] = {}  # of open tools: the snapshot, and what it left out
         self._left_count = 0  # of the paths that ``newly_left`` has covered
+        self._agents: set[int] = set()  # those of the open commands that are part of the agent
         self._has_let_go = False
         self._reflogs: dict[str, int] = {}  # before the oldest open call
 
@@ -81,14 +82,20 @@ class RunFiles:
     @contextmanager
     def during(self, call: Call) -> Iterator[None]:
         """See ``CallFiles.during``."""
-        counts = role_of(call) != READ  # a read may stream for ever
-        self._open_calls += counts
+        if role_of(call) != READ:  # a read may stream for ever
+            self._open.add(id(call))
         try:
             yield
         finally:
-            self._open_calls -= counts
+            self._open.discard(id(call))
             self._asked.discard(id(call))
+            self._agents.discard(id(call))
             self._tools.pop(id(call), None)
+
+    def note_agent(self, call: Call) -> None:
+        """See ``CallFiles.note_agent``."""
+        self._agents.add(id(call))
+        self._open.discard(id(call))
 
     async def root(self) -> str:
         """See ``CallFiles.root``."""
@@ -134,16 +141,16 @@ class RunFiles:
     async def undoing(self) -> AsyncIterator[None]:
         """See ``CallFiles.undoing``."""
         async with self.held() as (files, _):
-            before, was_alone = await files.scan(), self._open_calls == 1
+            before, was_alone = await files.scan(), len(self._open) == 1
         yield
         async with self.held() as (files, replay):
-            if was_alone and self._open_calls == 1:
+            if was_alone and len(self._open) == 1:
                 current = await files.scan()
                 await files.restore(current, before, self._journal.history, replay.at, base=current)
 
     def let_go(self) -> None:
         """See ``CallFiles.let_go``."""
-        if self._following is not None and not self.lock.locked() and self._open_calls == len(self._asked):
+        if self._following is not None and not self.lock.locked() and self._open | self._agents == self._asked:
             self._has_let_go = True
             self._following[0].unlock()
 
@@ -295,7 +302,7 @@ class RunFiles:
             self._journal.doubt(f"{call.label} may have changed files, and no snapshot was taken after it")
 
     def _overlaps(self, call: Call) -> bool:
-        return self._open_calls > (role_of(call) != READ)
+        return len(self._open) > (role_of(call) != READ)
 
     async def _is_busy(self, files: TaskFiles, paths: Collection[str]) -> bool:
         """Returns whether a tool may be in the middle of its changes to some paths."""

@@ -275,4 +275,6 @@ if sys.argv[2:]:  # the control, without a sidecar
     work(Path(sys.argv[2]).read_text(), os.environ["WORK"])
 elif __name__ == "__main__":
     note("start")
+    if engine := os.environ.get("ENGINE"):
+        KEPT[engine] = subprocess.Popen([engine], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     ThreadingHTTPServer(("127.0.0.1", 0), Agent).serve_forever()

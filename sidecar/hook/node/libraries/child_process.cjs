@@ -41,7 +41,8 @@ function environmentOf(given, trust, words) {
   }
   const [env, run] = [{ ...variables.forChild(given) }, runs.current()];
   if (run) env.DHP_HOOK_COMMAND ||= proxy.COMMAND ?? randomBytes(8).toString('hex');
-  if (!run || !trust || env[VARIABLE]) return env;
+  if (!run) return { ...env, ...variables.forEngine(env) };
+  if (!trust || env[VARIABLE]) return env;
   const values = fresh.header(run, '', Buffer.from(words.join('\0')), '', false);
   if (values || !proxy.COMMAND) run.draws?.flush(); // the child's calls may depend on them
   const description = [

@@ -142,7 +142,8 @@ def install() -> None:
     later = [] if not runs.IS_COMMAND else [WORK] if description else [VALUES, WORK]
     runs.at_first_message.append(lambda: patching.on_import(*later))
     patching.on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))
+    patching.on_import(SIGNALS)
     if not runs.IS_COMMAND:
         patching.on_import(SESSIONS)
-        patching.on_import(MAIL, SIGNALS, SOCKETS, NATIVE, DATABASES)
+        patching.on_import(MAIL, SOCKETS, NATIVE, DATABASES)
         patching.on_import(DATABASES_ON_SOCKETS if variables.HOOK["DHP_PROXY_HOSTS"] == "*" else {})

@@ -24,7 +24,7 @@ HOOK = {
     name: os.environ.get(name, "")
     for name in (
         "DHP_PROXY", "DHP_PROXY_HOSTS", "DHP_PROXY_EXCEPT", "DHP_PROXY_OFFLINE", "DHP_PROXY_STRICT",
-        "DHP_RELAY_PYTHON", "DHP_COMMANDS",
+        "DHP_RELAY_PYTHON", "DHP_COMMANDS", "DHP_HOOK_CHILD",
     )
 }  # fmt: skip
 """The hook's own variables. A test may have cleared the environment by the time that they are needed."""
@@ -33,6 +33,8 @@ at_start: "dict[str, list[Any]]" = {}
 """The value of ``HIDDEN`` when this process started."""
 hash_seed: "dict[str, str]" = {}
 """The sidecar's hash seed. It is secret, so only the agent's own Python processes get it."""
+shells: "dict[str, str]" = {}
+"""The sidecar's variables that lead a program's shells to the stand-in."""
 native: "dict[str, str]" = {}
 """The sidecar's values in this process's real environment."""
 putenv_values: "dict[str, str | None]" = {}
@@ -60,6 +62,8 @@ def show_users_values() -> None:
         hash_seed.update(PYTHONHASHSEED=env.pop("PYTHONHASHSEED"), DHP_HOOK_SEED="1")
     # The sidecar has pointed the providers' variables at its routes, which only agents without a hook need.
     for name, value in parse(env.pop("DHP_PROXY_RESTORE", "") or "{}").items():
+        if name.startswith(("SHELL", "BASH_ENV", "DHP_USERS_SHELL")) and name in env:
+            shells[name] = env[name]
         env.pop(name, None) if value is None else env.update({name: value})
     # A JVM prints its options, and a tool's output must be as it is alone.
     if (option := env.pop("DHP_JVM_OPTION", "")) and (options := env.pop("JAVA_TOOL_OPTIONS", None)) not in (

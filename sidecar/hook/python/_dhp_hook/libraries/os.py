@@ -90,7 +90,7 @@ def patch_signals(module: "Any") -> None:
         return
 
     def send(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
-        if runs.has_served() and len(args) == 2 and isinstance(args[0], int) and args[1]:
+        if (runs.IS_COMMAND or runs.has_served()) and len(args) == 2 and isinstance(args[0], int) and args[1]:
             with harmless:
                 lazy.coding_agents.before_signal(args[0] if original.__name__ == "kill" else -args[0])
         return original(*args, **kwargs)
@@ -102,7 +102,7 @@ def patch_signals(module: "Any") -> None:
     @wrap(module, "waitpid")
     def wait(original: "Function", *args: "Any", **kwargs: "Any") -> "Any":
         pid, status = result = original(*args, **kwargs)
-        if status and runs.has_served() and (os.WIFEXITED(status) or os.WIFSIGNALED(status)):
+        if status and (runs.IS_COMMAND or runs.has_served()) and (os.WIFEXITED(status) or os.WIFSIGNALED(status)):
             with harmless:
                 lazy.coding_agents.after_wait(pid, os.waitstatus_to_exitcode(status))
         return result

@@ -23,6 +23,8 @@ def before_signal(target: int) -> None:
     """Notes that this process is about to signal a process, or with a negative number a group."""
     if len(_signalled) > SIGNALLED_MAX:
         _signalled.clear()
+    if runs.IS_COMMAND and abs(target) in (0, 1, os.getpid(), os.getpgrp()):  # it may pass on its own death
+        return
     if target in (0, -1, -os.getpgrp()):
         children = [*map(int, os.listdir(_DIRECTORY))] if os.path.isdir(_DIRECTORY) else []
     else:

@@ -11,7 +11,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-_DIRECTORY = variables.HOOK["DHP_COMMANDS"]
+_DIRECTORY, _CHILD = variables.HOOK["DHP_COMMANDS"], variables.HOOK["DHP_HOOK_CHILD"]
 _STAND_IN = os.path.abspath(f"{__file__}/../../../../commands/__main__.py")
 _SHELLS = ("sh", "bash", "dash", "zsh", "ksh")
 _EXECUTABLE = (b"\x7fELF", b"#!", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
@@ -29,13 +29,13 @@ def token() -> str:
 
 def report_draws() -> None:
     """Sends the run's drawn values to the sidecar, because a command may depend on them."""
-    if _DIRECTORY and (run := runs.current()) is not None and run.drawn is not None:
+    if _DIRECTORY and not _CHILD and (run := runs.current()) is not None and run.drawn is not None:
         run.drawn.flush()
 
 
 def note_unrecorded(program: Any) -> None:
     """Tells the sidecar that a run starts a program which cannot be recorded."""
-    if (run := token()) and not run.startswith("fn"):
+    if not _CHILD and (run := token()) and not run.startswith("fn"):
         lazy.proxy.notify("unrecorded", "program", os.path.basename(os.fsdecode(program)), run)
 
 
@@ -50,18 +50,18 @@ def through_stand_in(program: Any, arguments: Any, env: Any, directory: Any = No
         env: its variables, or None if it inherits them.
         directory: its working directory, or None.
     """
-    if not _DIRECTORY or (run := token()).startswith("fn"):
+    if not _DIRECTORY or (run := token()).startswith("fn") or (_CHILD and not os.path.exists(_CHILD)):
         return None
     words = [*map(os.fsdecode, arguments)]
     own = variables.inherited() if env is None else {os.fsdecode(n): os.fsdecode(v) for n, v in env.items()}
     path = _found(os.fsdecode(program), own, os.fsdecode(directory or "."))
     if not (path and words) or path.startswith(_DIRECTORY) or "DHP_STDIO_RELAY" in own:
         return None
-    if not (run or os.path.basename(path) in _SHELLS):  # the sidecar can tell only whose script a shell has
+    if not (run or _CHILD or os.path.basename(path) in _SHELLS):  # the sidecar knows only whose a script is
         if runs.has_served():
             lazy.changes.note_program(path)
         return None
-    if runs.current() is not None and lazy.changes.note_program(path):
+    if runs.current() is not None and not _CHILD and lazy.changes.note_program(path):
         return None
     import json
 

@@ -57,11 +57,24 @@ def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[st
     added: dict[str, str] = _hook_first(env) | lazy.children.network_variables(env, function)
     if run is None and "PYTHONHASHSEED" not in env and _is_python(arguments):  # a worker or a reloader
         added |= variables.hash_seed
+    if run is None and not waits and _can_lead_shells(env):  # it may be an engine that serves all tasks
+        import json
+
+        added |= variables.shells | {
+            "DHP_PROXY_RESTORE": json.dumps({name: env.get(name) for name in variables.shells})
+        }
     if run is not None and runs.COMMAND not in env:
         added[runs.COMMAND] = os.urandom(8).hex()
     if run is not None and not serves and runs.VARIABLE not in env:
         added[runs.VARIABLE] = description_of(run, arguments, waits=waits)
     return added
+
+
+def _can_lead_shells(env: Any) -> bool:
+    """Whether a program has the user's own shell, for which the sidecar's variables stand."""
+    ours = variables.shells
+    is_same = all(env.get(each) == ours.get(f"DHP_USERS_SHELL_{each}") for each in {"SHELL", "BASH_ENV"} & {*ours})
+    return bool(ours) and is_same and "DHP_STDIO_RELAY" not in env and runs.COMMAND not in env
 
 
 def _is_python(arguments: Any) -> bool:
@@ -79,6 +92,7 @@ def environment_of(original: Any, arguments: object, *, serves: bool, waits: boo
             original is None
             and runs.current() is None
             and not _hook_first(os.environ)
+            and (waits or not variables.shells)
             and not (variables.hash_seed and _is_python(arguments))
         ):
             return None

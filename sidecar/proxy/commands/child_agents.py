@@ -1,0 +1,264 @@
+"""A program that the agent has started, and that turns out to call a model.
+
+It stays one observed step, so it is replayed whole if it has finished, and needs a review if it is interrupted
+after an effect of its own. Otherwise a re-run starts it again, and replays the calls and commands inside it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+from bridge.admission import Fact, Use, Verb
+from bridge.calls.services.coding_agents import name_of, program_of
+from bridge.calls.services.own_files import names_of, own_directory, session_root
+from bridge.calls.stored.commands import Result
+from bridge.calls.stored.ledger import GATE_FORMAT, CallPhase
+from bridge.steps.kinds.command import is_declared
+from bridge.steps.orders import names_session, script_of
+from bridge.workspace.tree import escaped, unescaped
+from sidecar.agent_side.coding_agents import programs_of
+from sidecar.agent_side.shells import CHILD, set_intercepting
+from sidecar.errors import StoreError
+from sidecar.proxy.commands.coding_agents import CodingAgents
+from sidecar.proxy.commands.saved_sessions import SessionFiles
+from sidecar.proxy.commands.session import POLL_S, CommandSession
+from sidecar.recording.commands import note_unrecorded
+from sidecar.recording.journal import CallJournal, CallRefused
+from sidecar.records import Json
+from sidecar.runtime.agent_state.runs import Run, caller_held
+
+
+class ChildSession(CommandSession):
+    """A command that no model has ordered. The further arguments are those of ``CommandSession``.
+
+    Attributes:
+        is_agent: it has called a model, so the commands that the model orders are steps.
+        stand_in: the id of that process.
+        inner: those of them that have processes.
+        written, has_written_more: the paths outside the snapshots that they have written.
+    """
+
+    def __init__(self, watcher: CodingAgents, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.is_agent = self.has_written_more = self._is_watched = self._is_in_dialogue = False
+        self.inner: set[InnerSession] = set()
+        self.written: list[str] = []
+        start, self._watcher, self.stand_in = self._start, watcher, self._start.pid
+        programs = [program_of(each) for each in (start.arguments, start.resolved_arguments)]
+        self._name, self._names, self._writers = name_of(programs[0])[:80], names_of(programs), set[int]()
+        self._key = sha256(ascii([programs[1], script_of(start.arguments)]).encode()).hexdigest()[:16]
+        self._has_tools = False  # its model has, so it is a coding agent and its own files are no effects
+        self._doubtful_uses = 0  # among ``_uses``, the write to those files before that was known
+        self._first_writes: dict[bool, str] = {}  # by whether a coding agent may repeat it
+        self._served: set[tuple[str, bool]] = set()
+        self._sessions: SessionFiles | None = None
+
+    async def serve(self) -> None:
+        """See ``CommandSession.serve``."""
+        try:
+            await super().serve()
+        finally:
+            await self._watcher.forget(self.stand_in)
+            if self.is_agent:
+                await self._side.ask_or(None, set_intercepting, self._plan.variables[CHILD] or "", is_on=False)
+
+    # --- becoming part of the agent ---------------------------------------------------------------------------
+
+    async def note_work(self, run: Run, *, has_tools: bool, caller: Sequence[int] = ()) -> None:
+        """Notes that it calls a model or starts an ordered command for a run. See ``watch_caller``.
+
+        Raises:
+            CallRefused, StoreError, KeeperLost: it must not go on.
+        """
+        if self._is_muted or not self.call or (self._has_ended and not self._is_released):
+            return
+        async with self._asking:
+            if not self.is_agent:
+                await self._side.ask_as_agent(set_intercepting, self._plan.variables[CHILD] or "", is_on=True)
+                await self._watch(run)
+                self.is_agent = self._is_outside = True  # a run only for its files would use up its recordings
+            await self._watcher.watch_caller(caller, run, may_be_new=False)
+            self._has_tools |= has_tools
+            if (run.token, self._has_tools) not in self._served:
+                await self._announce(run)
+                self._served.add((run.token, self._has_tools))
+            if caller and run.token == self.token:
+                self._model_calls += 1
+            if self._sessions is not None and not self._has_ended:
+                await self._sessions.commit()
+
+    async def _watch(self, run: Run) -> None:
+        if not (self._signalled or self._is_watched):
+            self._is_watched = True
+            await self._watcher.watch_child(self.stand_in, run, self.interrupt, is_observed=self._is_observed)
+
+    async def _announce(self, run: Run) -> None:
+        """Commits the ``agent`` entry. A run that has not started the program has no step for it."""
+        journal, is_own = self._recorder.steps.journal(run), run.token == self.token and not self._is_released
+        if run.journal is None:
+            return
+        entry: Json = {"phase": CallPhase.AGENT, "call": self.call * is_own}
+        entry |= {"program": self._key} if self._has_tools else {}
+        if withdraws := self._has_tools and self._uses == self._doubtful_uses > 0:
+            entry["withdraws"], self._uses, self._doubtful_uses = True, 0, 0
+        journal.require_format(GATE_FORMAT)
+        await journal.committed(journal.append(entry))
+        if is_own and self._step is not None:
+            self._step.note_agent(withdraws=withdraws)
+        elif self._has_tools and self._uses:  # the observer reports each use only once
+            await note_unrecorded(journal, f"{self._name} works for it, and has effects that are not recorded")
+        self._is_in_dialogue |= self._is_talked_to
+        if self._has_tools and not is_own:
+            await self._recorder.note_use(run.token, Use(Verb.STARTED, self._name, [Fact.ENGINE]))
+
+    # --- its uses of the world --------------------------------------------------------------------------------
+
+    async def _begin(self, journal: CallJournal) -> None:
+        """Applies what earlier runs have found out about the program, before it starts."""
+        if journal.ledger is not None and self._key in journal.ledger.coding_agents:
+            self._has_tools = True
+            await self._watch(journal.run)
+        arguments = self._start.arguments
+        if self._config.saves_files and names_session(script_of(arguments).split() or arguments):
+            self._sessions = SessionFiles(journal, self.call, self._start.env.get("HOME", "/"), self._side)
+            caller_held.set(self.held)
+            await self._sessions.rewind()
+
+    async def _effect_of(self, use: Json) -> str:
+        if use["use"] == "started" and self._journal is not None:
+            await self._begin(self._journal)
+        if use["use"] not in ("outside", "unsaved") or self._is_muted:
+            return await super()._effect_of(use)
+        path = use["path"]
+        if not self.is_agent and (pid := use.get("pid")) and pid not in self._writers:  # below a wrapper
+            self._writers.add(pid)
+            self._names |= names_of(await self._side.ask(programs_of, pid))
+        if f"{path}/".startswith(f"{self._root}/"):
+            self._first_writes.setdefault(True, path)
+            return await super()._effect_of(use)
+        if self._has_tools and any(each.files and each.files.contains(path) for each in self._working_for()):
+            self._asks_again = True
+            return ""
+        if not (directory := own_directory(path, self._names, self._start.env, self._temporary)):
+            self._first_writes.setdefault(False, path)
+            return await super()._effect_of(use)
+        self._first_writes.setdefault(True, path)
+        self._asks_again = self._is_outside = True
+        if self._sessions is not None and not self._has_ended and (root := session_root(path, directory)):
+            await self._sessions.before_write(root, path)
+        if self._has_tools:
+            await self._recorder.note_use(self.token, Use(Verb.WROTE, directory, [Fact.UNORDERED]))
+        elif not self._doubtful_uses and (text := await super()._effect_of(use)):
+            self._doubtful_uses = 1
+            return text
+        return ""
+
+    def _working_for(self) -> list[Run]:
+        runs = self._recorder.runs_of("")
+        return [each for each in runs if (each.token, True) in self._served and each.is_wanted]
+
+    async def _escalate(self, use: str) -> None:
+        await super()._escalate(use)
+        for run in self._working_for():
+            if self._is_released or run.token != self.token:
+                await note_unrecorded(self._recorder.steps.journal(run), f"{self._name} works for it, and {use}")
+
+    async def _note_costs(self, result: Result) -> None:
+        await super()._note_costs(result)
+        if self._has_tools and (self._is_released or (self._is_in_dialogue and result.input.get("bytes"))):
+            await self._recorder.note_use(self.token, Use(Verb.STARTED, self._name, [Fact.ENGINE]))
+
+    # --- its end ----------------------------------------------------------------------------------------------
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether its processes are being killed."""
+        return self._is_stopped
+
+    def _is_waited_for(self) -> bool:
+        return self.is_agent or super()._is_waited_for()
+
+    async def interrupt(self) -> None:
+        """Kills the program. Its runner stays to observe the commands that are finished for a re-run."""
+        self._is_stopped = True
+        await self._kill()
+
+    async def _kill(self) -> None:
+        spared = [each.runner for each in [*self.inner] if await each.is_worth_finishing()]
+        await self._side.ask_or(None, self.processes.kill, spared)
+
+    async def _must_end(self) -> bool:
+        if not self.may_serve_others and any(each.held.is_set() for each in self.inner):
+            self.held.set()
+        return await super()._must_end()
+
+    async def _end(self) -> Json:
+        end = await super()._end()
+        if self.is_agent and self._uses:
+            await self._recorder.note_use(self.token, Use(Verb.STARTED, self._name, [Fact.OWN_EFFECT]))
+        if not (self.is_agent or self._has_tools) or self._is_released:
+            return end
+        if end:
+            await self._watcher.note_child_ended(self.stand_in, end["status"])
+        if not end or self._is_stopped:
+            await self.interrupt()
+            await self._guard_unsaved_writes()
+        if self._sessions is not None:
+            with suppress(CallRefused, StoreError, ConnectionError):  # a re-run then finds them changed
+                await self._sessions.commit()
+        while self._is_stopped and any(each.is_open for each in self.inner):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+        has_more = end.get("has_more", False) or self.has_written_more
+        return end and end | {"written": [*end.get("written", ()), *self.written], "has_more": has_more}
+
+    async def _guard_unsaved_writes(self) -> None:
+        """Without a workspace, a command's writes are no effects. A killed script must not repeat them unasked."""
+        paths = [path for is_own, path in self._first_writes.items() if not (is_own and self._has_tools)]
+        is_harmless = is_declared(self._plan.identity.text, self._config.record.rules().repeatable)
+        if paths and self._journal is not None and not (self._config.saves_files or self._uses or is_harmless):
+            with suppress(CallRefused, StoreError):
+                await note_unrecorded(self._journal, f"{self._name} has written {escaped(paths[0])}")
+
+    async def release(self, *, is_question: bool) -> None:
+        """See ``RunningCommand.release``. A coding agent waits between its turns, and stays observed."""
+        await super().release(is_question=is_question and not self._has_tools)
+
+
+class InnerSession(CommandSession):
+    """A command that such a program starts on its model's order."""
+
+    def __init__(self, outer: ChildSession, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.outer = outer
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it has begun, and its outcome is not journalled yet."""
+        return bool(self.runner) and not self._answered.is_set()
+
+    async def serve(self) -> None:
+        """See ``CommandSession.serve``."""
+        self.outer.inner.add(self)
+        caller_held.set(None if self.outer.may_serve_others else self.outer.held)
+        try:
+            await super().serve()
+        finally:
+            self.outer.inner.remove(self)
+
+    async def is_worth_finishing(self) -> bool:
+        """See ``CommandSession.is_worth_finishing``. A program that is finished keeps all of its commands."""
+        return await self.outer.is_worth_finishing() or await super().is_worth_finishing()
+
+    async def is_orphaned(self) -> bool:
+        """See ``CommandSession.is_orphaned``."""
+        outer = self.outer
+        return outer.is_interrupted or (await super().is_orphaned() and not await outer.is_worth_finishing())
+
+    def _note_result(self, result: Result) -> None:
+        self.outer.written += [str(Path(self._root, unescaped(each[0]))) for each in result.left]
+        self.outer.has_written_more |= result.has_more

@@ -1,0 +1,46 @@
+"""A coding agent that no list names: ``cli.py URL [--resume] [--plain] STEP...``, or a JSON list a line without steps.
+
+The model orders each step, except that ``!TEXT`` is the program's own script, and ``@FILE`` waits for a file.
+"""
+
+import json
+import os
+import subprocess
+import sys
+import time
+import urllib.request
+from pathlib import Path
+
+url, *words = sys.argv[1:]
+HOME = Path.home() / ".scribe"
+SESSION = HOME / "0b2a901e-2b6f-4c56-bba2-d0da546936e9.json"
+
+
+def turn(steps):
+    messages = json.loads(SESSION.read_text()) if "--resume" in words and SESSION.exists() else []
+    for step in steps:
+        if step.startswith("!"):
+            subprocess.run(step[1:], shell=True, check=False)
+        elif step.startswith("@"):
+            with (HOME / "pids").open("a") as file:
+                file.write(f"{os.getpid()}\n")
+            while not Path(step[1:]).exists():
+                time.sleep(0.01)
+        else:
+            messages.append({"role": "user", "content": step})
+            body = {"model": "m", "messages": messages, "tools": [{"name": "sh"}] * ("--plain" not in words)}
+            request = urllib.request.Request(url, json.dumps(body).encode(), {"X-Request-Id": json.dumps(step)})
+            urllib.request.urlopen(request).read()
+            if step:
+                done = subprocess.run(["bash", "-c", step], capture_output=True, text=True, check=False, input="")
+                messages.append({"role": "tool", "content": done.stdout + done.stderr})
+                SESSION.write_text(json.dumps(messages))
+    os.write(1, f"{len(messages)} messages\n".encode())
+
+
+HOME.mkdir(exist_ok=True)
+with (HOME / "history").open("a") as history:
+    history.write("started\n")
+given = [each for each in words if not each.startswith("--")]
+for each in [given] if given else map(json.loads, sys.stdin):
+    turn(each)
