@@ -1,4 +1,4 @@
-"""A coding agent that no list names: ``cli.py URL [--resume] [--plain] STEP...``, or a JSON list a line without steps.
+"""A coding agent that no list names: ``cli.py URL [--resume] [--plain] STEP...``. Without steps, it reads lists.
 
 The model orders each step, except that ``!TEXT`` is the program's own script, and ``@FILE`` waits for a file.
 """

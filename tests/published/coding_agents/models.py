@@ -95,6 +95,8 @@ def _chunks(completion):
     deltas = [choice["message"], *({"tool_calls": [each]} for each in calls)]
     for each in (*({"delta": each} for each in deltas), {"delta": {}, "finish_reason": choice["finish_reason"]}):
         chunk = {**completion, "object": "chat.completion.chunk", "choices": [{"index": 0, **each}]}
+        if each["delta"]:
+            del chunk["usage"]
         yield f"data: {json.dumps(chunk)}\n\n"
     yield "data: [DONE]\n\n"
 
@@ -113,6 +115,10 @@ def _responses(answer):
     response = {"id": f"resp_{answer.id}", "object": "response"}
     usage = {"input_tokens": 1, "output_tokens": 1, "total_tokens": 2}
     yield _event("response.created", response=response)
+    yield _event("response.output_item.added", output_index=0, item={**items[0], "content": []})
+    yield _event(
+        "response.output_text.delta", output_index=0, content_index=0, item_id=items[0]["id"], delta=answer.text
+    )
     for index, item in enumerate(items):
         yield _event("response.output_item.done", output_index=index, item=item)
     yield _event(

@@ -117,6 +117,13 @@ async def qwen(prompt, directory):
     return await output_of_cli(["--yolo", "--auth-type", "openai"], prompt, directory)
 
 
+async def unlisted(prompt, directory):
+    resume = ["--continue"] * bool(session())
+    output = await output_of_cli([*sys.argv[4:], prompt, *resume], "", directory)
+    session("newest")
+    return output
+
+
 class Executor(AgentExecutor):
     async def execute(self, context, event_queue):
         task = new_task_from_user_message(context.message)
