@@ -6,7 +6,6 @@ from tests.matrix import matrix
 from tests.published import coding_agents, isolation
 from tests.published.coding_agents import resumed
 from tests.published.coding_agents.catalog import AGENTS
-from tests.published.coding_agents.kills import INNER_PROCESS
 
 WITH_CLI = [name for name, each in AGENTS.items() if each.cli]
 
@@ -17,8 +16,6 @@ def faults(directory, name, *options):
     assert rows
     if name == "qwen" and {fault for each in rows for fault in each["faults"]} == {"a commit is displaced"}:
         pytest.xfail("a re-run writes Qwen Code's git note again, and the spare one stays in refs/dhp-sidecar")
-    if name == "qwen" and [each["faults"] for each in rows] == [[INNER_PROCESS]]:
-        pytest.xfail(INNER_PROCESS)
     return [each for each in rows if each["faults"]]
 
 

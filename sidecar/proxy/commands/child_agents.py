@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import sha256
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -49,12 +50,13 @@ class ChildSession(CommandSession):
         self.inner: set[InnerSession] = set()
         self.written: list[str] = []
         start, self._watcher, self.stand_in = self._start, watcher, self._start.pid
-        programs = [program_of(each) for each in (start.arguments, start.resolved_arguments)]
+        programs = self._programs = [program_of(each) for each in (start.arguments, start.resolved_arguments)]
         self._name, self._names, self._writers = name_of(programs[0])[:80], names_of(programs), set[int]()
         self._key = sha256(ascii([programs[1], script_of(start.arguments)]).encode()).hexdigest()[:16]
         self._has_tools = False  # its model has, so it is a coding agent and its own files are no effects
         self._doubtful_uses = 0  # among ``_uses``, the write to those files before that was known
         self._first_writes: dict[bool, str] = {}  # by whether a coding agent may repeat it
+        self._directories: set[str] = set()  # that hold those files
         self._served: set[tuple[str, bool]] = set()
         self._sessions: SessionFiles | None = None
 
@@ -79,6 +81,7 @@ class ChildSession(CommandSession):
             return
         async with self._asking:
             if not self.is_agent:
+                await self._settle_names(caller)
                 await self._side.ask_as_agent(set_intercepting, self._plan.variables[CHILD] or "", is_on=True)
                 await self._watch(run)
                 self.is_agent = self._is_outside = True  # a run only for its files would use up its recordings
@@ -91,6 +94,18 @@ class ChildSession(CommandSession):
                 self._model_calls += 1
             if self._sessions is not None and not self._has_ended:
                 await self._sessions.commit()
+
+    async def _settle_names(self, caller: Sequence[int]) -> None:
+        """Keeps only the names of the model's caller. A wrapper's other programs have had effects."""
+        self._names = names_of(self._programs)
+        for pid in takewhile(lambda each: each != self.runner, caller):
+            self._names |= names_of(await self._side.ask(programs_of, pid))
+        if not all(map(self._own_directory, self._directories)):
+            self._doubtful_uses = 0
+
+    def _own_directory(self, path: str) -> str:
+        found = own_directory(path, self._names, self._start.env, self._temporary)
+        return "" if f"{self._root}/".startswith(f"{found}/") else found
 
     async def _watch(self, run: Run) -> None:
         if not (self._signalled or self._is_watched):
@@ -144,10 +159,11 @@ class ChildSession(CommandSession):
         if self._has_tools and any(each.files and each.files.contains(path) for each in self._working_for()):
             self._asks_again = True
             return ""
-        if not (directory := own_directory(path, self._names, self._start.env, self._temporary)):
+        if not (directory := self._own_directory(path)):
             self._first_writes.setdefault(False, path)
             return await super()._effect_of(use)
         self._first_writes.setdefault(True, path)
+        self._directories.add(directory)
         self._asks_again = self._is_outside = True
         if self._sessions is not None and not self._has_ended and (root := session_root(path, directory)):
             await self._sessions.before_write(root, path)
@@ -179,6 +195,11 @@ class ChildSession(CommandSession):
     def is_interrupted(self) -> bool:
         """Whether its processes are being killed."""
         return self._is_stopped
+
+    def note_prompt(self, prompt: object, answer: int) -> None:
+        """See ``RunningCommand.note_prompt``. Its own prompts do not make it a background job."""
+        if not self.is_agent:
+            super().note_prompt(prompt, answer)
 
     def _is_waited_for(self) -> bool:
         return self.is_agent or super()._is_waited_for()

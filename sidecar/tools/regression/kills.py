@@ -61,8 +61,7 @@ _HEADINGS = ("killed during", "paid again", "effects repeated", "reviews", "resu
 _UNOBSERVED = "The task was not observed by the hook, so this is no proof: it may have used other servers."
 _ONE_TURN = "Not tried: a kill between turns. For that, test a later task of a conversation."
 _IN_COMMAND = (
-    "Not tried: a kill of only the command that calls a model, because the test replays that command whole. The "
-    "agent would see it fail."
+    "Not tried: a kill of only the command that calls a model, because the test replays that command whole."
 )
 _CHILD = (
     "make the agent exit when that process dies, so that the task runs again; or call the model in the agent's "

@@ -14,7 +14,15 @@ const note = (what, members) =>
 const pool = {};
 let runs = 0;
 
+let engine = process.env.ENGINE && spawn(process.env.ENGINE);
+
 const ways = {
+  kept: (program, { line }) =>
+    new Promise((resolve) => {
+      if (!engine || engine.exitCode !== null || engine.signalCode) engine = spawn(program);
+      engine.stdout.once('data', (answer) => resolve([String(answer)]));
+      engine.stdin.write(`${line}\n`);
+    }),
   posted: async (url) => [(await fetch(url, { method: 'POST', body: 'x' })).status],
   pooled(port, { way }) {
     pool[port] ??= (way === 'tls' ? connectSecurely : connect)({ host: '127.0.0.1', port, rejectUnauthorized: false });

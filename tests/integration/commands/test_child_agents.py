@@ -144,6 +144,17 @@ async def test_without_a_workspace_a_killed_script_does_not_write_twice(bench, s
     assert ((await bench.review())["reason"], bench.count("ledger")) == ("unknown_effect", 1)
 
 
+@matrix
+async def test_the_files_of_another_program_in_its_wrapper_are_an_effect(bench, scribe):
+    await bench.start()
+    other = program(bench, "todo", f"#!{sys.executable}\nopen('{scribe.home.parent}/.todo', 'a').write('x')")
+    await bench.send({"sh": f"{other}; {shlex.join(scribe.line('', scribe.wait))}"})
+
+    os.kill(await scribe.waiting(), signal.SIGKILL)
+
+    assert (await bench.review())["reason"] == "unknown_effect"
+
+
 @pytest.mark.parametrize("killer", ["agent", *(pytest.param(each, marks=matrix) for each in ("group", "script"))])
 async def test_a_kill_by_the_agent_stays_its_answer(bench, scribe, killer):
     await bench.start()
@@ -179,10 +190,11 @@ async def test_its_session_is_set_back_unless_another_program_has_written_it(ben
 
 @pytest.mark.parametrize("victim", ["agent", pytest.param("engine", marks=matrix)])
 @pytest.mark.parametrize("start", ["boot", pytest.param("task", marks=matrix)])
-async def test_the_commands_of_an_engine_for_all_tasks_are_recorded(bench, scribe, start, victim):
+@pytest.mark.parametrize("agent", [PYTHON, pytest.param(NODE, marks=matrix)], ids=["python", "node"])
+async def test_the_commands_of_an_engine_for_all_tasks_are_recorded(bench, scribe, agent, start, victim):
     step = {"sh": scribe.engine(), "how": "kept"}
     bench.before += [f"ENGINE={step['sh']}"] * (start == "boot")
-    await bench.start()
+    await bench.start(agent=agent)
     await bench.send(step | {"line": '["true"]'})
     await bench.results()
     await bench.send(step | {"line": json.dumps([scribe.edit, scribe.push, "", scribe.wait])})

@@ -26,7 +26,6 @@ from tests.published.syscalls import Trace
 VICTIMS = ("agent", "cli", "all", "host")
 """The agent's process; only its CLI child; the sidecar too; or these and every file of their host."""
 SLOW_STEPS = ("test", "commit", "issue", "push")
-INNER_PROCESS = "its task fails if only the inner process of its CLI is killed"
 DEADLINE_S = 90
 _RESTING = {*FINAL, "review", "suspended"}
 _POLL_S = 0.03
@@ -157,8 +156,6 @@ class Rig:
         done = self._served.test_kills(task, "--kills", count, "--secret-key-file", self._directory / "key")
         (self._directory / "tested").write_text(done.stdout + done.stderr)
         faults = [f"test --kill exits with {done.returncode}:\n{done.stdout}{done.stderr}"] * bool(done.returncode)
-        if "cause: the task does not run again if only" in done.stdout and ": 1 cost something" in done.stdout:
-            faults = [INNER_PROCESS]
         has_changed = before != (len(job.paid), job.counts(), job.faults(answer))
         return done.returncode, faults + ["test --kill has changed the world"] * has_changed
 

@@ -228,7 +228,7 @@ def control(agent, command, directory):
 
 
 def main(name, victim, directory, *points):
-    agent, directory = UNLISTED[name], Path(directory)
+    agent, directory = (AGENTS | UNLISTED)[name], Path(directory)
     command = agent.install()
     isolation.enter()
     directory.mkdir(parents=True, exist_ok=True)

@@ -2,11 +2,11 @@
 
 import pytest
 
-from bridge.workspace.history import MODEL, TOOL
-from bridge.workspace.turns import changes_at, edits_of, has_writing_command
 from bridge.calls.identity.keys import COMMANDS
 from bridge.workspace.authors import comes_back
 from bridge.workspace.displaced import Change, Displaced, left_alone
+from bridge.workspace.history import MODEL, TOOL
+from bridge.workspace.turns import changes_at, edits_of, has_writing_command
 from tests.unit.bridge.workspace.journals import Journal, tree
 
 
