@@ -34,6 +34,17 @@ from sidecar.records import Json
 from sidecar.runtime.agent_state.runs import Run, caller_held
 
 
+def _key_of(programs: Sequence[str], script: str = "") -> str:
+    return sha256(ascii([*programs[-1:], script]).encode()).hexdigest()[:16]
+
+
+def note_engine(journal: CallJournal, programs: Sequence[str]) -> None:
+    """Journals an engine that no task has started, because a re-run may start it. Raises ``CallRefused``."""
+    if journal.ledger is None or _key_of(programs) not in journal.ledger.coding_agents:
+        journal.require_format(GATE_FORMAT)
+        journal.append({"phase": CallPhase.AGENT, "call": 0, "program": _key_of(programs)})
+
+
 class ChildSession(CommandSession):
     """A command that no model has ordered. The further arguments are those of ``CommandSession``.
 
@@ -52,7 +63,7 @@ class ChildSession(CommandSession):
         start, self._watcher, self.stand_in = self._start, watcher, self._start.pid
         programs = self._programs = [program_of(each) for each in (start.arguments, start.resolved_arguments)]
         self._name, self._names, self._writers = name_of(programs[0])[:80], names_of(programs), set[int]()
-        self._key = sha256(ascii([programs[1], script_of(start.arguments)]).encode()).hexdigest()[:16]
+        self._key = _key_of(programs, script_of(start.arguments))
         self._has_tools = False  # its model has, so it is a coding agent and its own files are no effects
         self._doubtful_uses = 0  # among ``_uses``, the write to those files before that was known
         self._first_writes: dict[bool, str] = {}  # by whether a coding agent may repeat it
@@ -65,7 +76,10 @@ class ChildSession(CommandSession):
         try:
             await super().serve()
         finally:
-            await self._watcher.forget(self.stand_in)
+            if self._is_released:
+                self._watcher.leave_to_hook(self.stand_in)
+            else:
+                await self._watcher.forget(self.stand_in)
             if self.is_agent:
                 await self._side.ask_or(None, set_intercepting, self._plan.variables[CHILD] or "", is_on=False)
 
@@ -133,11 +147,14 @@ class ChildSession(CommandSession):
 
     # --- its uses of the world --------------------------------------------------------------------------------
 
-    async def _begin(self, journal: CallJournal) -> None:
-        """Applies what earlier runs have found out about the program, before it starts."""
-        if journal.ledger is not None and self._key in journal.ledger.coding_agents:
+    async def _recognize(self, key: str) -> None:
+        if (journal := self._journal) and journal.ledger is not None and key in journal.ledger.coding_agents:
             self._has_tools = True
             await self._watch(journal.run)
+
+    async def _begin(self, journal: CallJournal) -> None:
+        """Applies what earlier runs have found out about the program, before it starts."""
+        await self._recognize(self._key)
         arguments = self._start.arguments
         if self._config.saves_files and names_session(script_of(arguments).split() or arguments):
             self._sessions = SessionFiles(journal, self.call, self._start.env.get("HOME", "/"), self._side)
@@ -152,7 +169,8 @@ class ChildSession(CommandSession):
         path = use["path"]
         if not self.is_agent and (pid := use.get("pid")) and pid not in self._writers:  # below a wrapper
             self._writers.add(pid)
-            self._names |= names_of(await self._side.ask(programs_of, pid))
+            self._names |= names_of(programs := await self._side.ask(programs_of, pid))
+            await self._recognize(_key_of(programs))
         if f"{path}/".startswith(f"{self._root}/"):
             self._first_writes.setdefault(True, path)
             return await super()._effect_of(use)

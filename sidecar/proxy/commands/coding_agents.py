@@ -97,6 +97,11 @@ class CodingAgents:
             for each in {*child.inner} - {*old}:
                 await child.side.ask_as_agent(each.watch)
 
+    def leave_to_hook(self, pid: int) -> None:
+        """Notes that a command has ended after its turn. Only its parent's hook can report how."""
+        if (child := self._watched.get(pid)) is not None:
+            child.interrupt = None
+
     async def forget(self, pid: int) -> None:
         """Stops watching a process, if it is watched."""
         if (child := self._watched.pop(pid, None)) is not None:

@@ -10,7 +10,7 @@ A frame is a line with a letter and a JSON object, and then ``size`` bytes.
 | ``w``: the agent will signal it; ``s``: early output of its recording | |
 | ``a``: the recorded result and output | ``k``: received; the sidecar answers ``d`` |
 | ``g``: run it | ``o``: output; ``t``: input is open or closed; ``n``: the agent has signalled it |
-| ``y``: go on | after ``u``: it is about to use something |
+| ``y``: go on, and perhaps ask ``again`` | after ``u``: it is about to use something |
 | ``d``: committed | after ``r``: its end. Then ``l``: late output; or ``m``: a muted run is over |
 
 The connection ends with the command's last process.

@@ -21,14 +21,14 @@ from bridge.steps.orders import script_of, wrapper_paths
 from bridge.steps.warm_up import is_new_probe
 from sidecar.agent_side import files, leftovers
 from sidecar.agent_side.client import AgentSideClient, KeeperLost
-from sidecar.agent_side.coding_agents import lineage_of
+from sidecar.agent_side.coding_agents import lineage_of, programs_of
 from sidecar.agent_side.commands import Ancestry, all_alive, ancestry_of, is_published_agent, runner_with_socket
 from sidecar.agent_side.processes import CODING_AGENT
-from sidecar.agent_side.shells import DIRECTORY, Shells
+from sidecar.agent_side.shells import CHILD, DIRECTORY, Shells
 from sidecar.config import Config
 from sidecar.errors import StoreError
 from sidecar.proxy.commands import saved_sessions
-from sidecar.proxy.commands.child_agents import ChildSession, InnerSession
+from sidecar.proxy.commands.child_agents import ChildSession, InnerSession, note_engine
 from sidecar.proxy.commands.coding_agents import CodingAgents
 from sidecar.proxy.commands.frames import Frames, Start
 from sidecar.proxy.commands.new_sessions import NewSessions
@@ -115,6 +115,7 @@ class Commands:
                 continue
             if command is None and not (is_marked and commands.may_be_bypassed):  # the run has not started it
                 commands.may_be_bypassed = True
+                note_engine(recorder.steps.journal(run), await self.side.ask(programs_of, pid))
                 await recorder.note_use(run.token, Use(Verb.STARTED, name, [Fact.ENGINE]))
             if len(runs) > 1 and not commands.shares_engine:
                 commands.shares_engine = True
@@ -177,10 +178,10 @@ class Commands:
             arguments = self._config, recorder, frames, start, plan, self
             if outer is not None:
                 session = InnerSession(outer, *arguments)
+            elif plan.variables[CHILD]:
+                session = ChildSession(self.coding_agents, *arguments)
             else:
-                session = (
-                    CommandSession(*arguments) if plan.order else ChildSession(self.coding_agents, *arguments)
-                )
+                session = CommandSession(*arguments)
         # It could run unrecorded, or be killed with its orphaned parent.
         if await session.is_orphaned() if session else around is None and await self.is_agent_dead():
             log.info("a command is not started, because its agent has died")
@@ -275,7 +276,7 @@ class Commands:
         identity = _identity(start, recorded, absent, directory, is_of_coder=is_of_coder)
         named = await ask(files.resolved, named) if named else []
         temporary = await ask(leftovers.temporary_directories, env.get("TMPDIR", ""))
-        variables = self.shells.plain(env) if order else self.shells.dormant(env)
+        variables = self.shells.plain(env) if order or "DHP_PROXY" not in env else self.shells.dormant(env)
         token = orderer.token if orderer is not None else start.token
         return Plan(token, identity, order, named, temporary, (), variables, self.observes, has_no_run=False)
 

@@ -74,7 +74,8 @@ def _can_lead_shells(env: Any) -> bool:
     """Whether a program has the user's own shell, for which the sidecar's variables stand."""
     ours = variables.shells
     is_same = all(env.get(each) == ours.get(f"DHP_USERS_SHELL_{each}") for each in {"SHELL", "BASH_ENV"} & {*ours})
-    return bool(ours) and is_same and "DHP_STDIO_RELAY" not in env and runs.COMMAND not in env
+    is_free = "DHP_STDIO_RELAY" not in env and runs.COMMAND not in env
+    return bool(ours) and is_same and is_free and not lazy.commands.token()
 
 
 def _is_python(arguments: Any) -> bool:
@@ -92,7 +93,7 @@ def environment_of(original: Any, arguments: object, *, serves: bool, waits: boo
             original is None
             and runs.current() is None
             and not _hook_first(os.environ)
-            and (waits or not variables.shells)
+            and (waits or not _can_lead_shells(os.environ))
             and not (variables.hash_seed and _is_python(arguments))
         ):
             return None
@@ -126,7 +127,7 @@ def options_of(function: Function, command: Any, options: dict[str, Any], *, ser
 
 def prepare_execv(original: Function, /, *args: Any) -> Call:
     """For ``os.execv``."""
-    env = environment_of(None, args[1:], serves=False)
+    env = environment_of(None, args[1:], serves=False, waits=runs.current() is None)  # it starts no engine
     if len(args) == 2 and (line := _stand_in(os.path.abspath(args[0]), args[1], env)):
         args = (line[0], line)
     return (original, args) if env is None or len(args) != 2 else (os.execve, (*args, env))
