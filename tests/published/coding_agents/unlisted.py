@@ -37,12 +37,8 @@ def _node(pins, name):
 
 
 def _codex_a2a():
-    return [
-        "env",
-        f"CODEX_CLI_BIN={node_modules(PINS / 'codex')}/.bin/codex",
-        _script("codex_a2a", "codex-a2a"),
-        "serve",
-    ]
+    serve = 'CODEX_WORKSPACE_ROOT=$WORKSPACE CODEX_CLI_BIN=$1 exec "$0" serve'
+    return ["sh", "-c", serve, _script("codex_a2a", "codex-a2a"), node_modules(PINS / "codex") / ".bin" / "codex"]
 
 
 def _a2acode(engine):
@@ -153,7 +149,6 @@ ADAPTERS = {
             "A2A_PUBLIC_URL": "http://127.0.0.1:{port}",
             "A2A_STATIC_AUTH_CREDENTIALS": '[{{"id": "a","scheme":"bearer","token":"key","principal":"ada"}}]',
             "A2A_DATABASE_URL": "sqlite+aiosqlite:///:memory:",
-            "CODEX_WORKSPACE_ROOT": "{tmp}/../work/repository",
             "CODEX_MODEL": "gpt-5",
         },
     ),
