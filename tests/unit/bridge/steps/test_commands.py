@@ -10,6 +10,7 @@ from bridge.calls.log import CallLog
 from bridge.calls.stored.commands import Result, ending, result_in
 from bridge.calls.stored.ledger import content_members
 from bridge.forks.retries import RetryCopy
+from bridge.step_kinds import StepKind
 from bridge.steps import inputs as on
 from bridge.steps.kinds import command
 from bridge.steps.kinds.catalog import kind_of
@@ -18,7 +19,7 @@ from bridge.steps.machine import EFFECT_WAIT_MS
 from bridge.workspace.authors import COMMAND_SLACK_NS, alive_until
 from bridge.workspace.tree import Exclusions
 from tests.unit.bridge.forks import test_copies
-from tests.unit.bridge.steps.transcripts import CUT, Task, effect
+from tests.unit.bridge.steps.transcripts import CUT, Task, effect, read
 from tests.unit.bridge.workspace.journals import Journal
 
 
@@ -199,3 +200,12 @@ def test_a_retry_runs_a_failed_command_again_and_the_list_of_calls_has_its_statu
     assert [history.may_replay(history.find(call(each))) for each in ("push", "test")] == [True, False]
     rows = CallLog(test_copies.numbered(task.drafts), lambda *_: None).rows
     assert [(each.is_effect, each.as_json()["exit_status"]) for each in rows] == [(True, 0), (False, 1)]
+
+
+def test_an_interrupted_background_command_starts_again_before_the_model_call_that_followed_it():
+    task = Task()
+    task.send(step("serve"))
+    task.make(read("model", kind=StepKind.MODEL))
+    task.rerun()
+    task.feed(on.Requested(request := on.Request(step("serve"))))
+    assert request in task.verdicts
