@@ -54,6 +54,10 @@ _CODEX: Final = SessionStore(
     "CODEX_HOME", ".codex", "sessions/*/*/*/rollout-*-{id}.jsonl", "sessions/*/*/*/rollout-*.jsonl",
     resumes=["resume"], continues=["--last"], moves=["--cd", "-C"],
 )  # fmt: skip
+_GEMINI: Final = SessionStore(
+    "GEMINI_CLI_HOME", ".", ".gemini/tmp/*/chats/session-*-{id:.8}.jsonl", "",
+    resumes=["--resume", "-r"], continues=[],
+)  # fmt: skip
 _PI: Final = SessionStore(
     "PI_CODING_AGENT_DIR", ".pi/agent", "sessions/*/*_{id}.jsonl", "sessions/*/*.jsonl",
     resumes=["--session"], continues=["--continue", "-c"],
@@ -62,7 +66,7 @@ _PI: Final = SessionStore(
 AGENTS: Final = (
     CodingAgent(["claude"], "@anthropic-ai/claude-", _CLAUDE),
     CodingAgent(["codex", "codex.js"], "@openai/codex", _CODEX),
-    CodingAgent(["gemini", "gemini-cli-a2a-server"], "@google/gemini-cli"),
+    CodingAgent(["gemini", "gemini-cli-a2a-server"], "@google/gemini-cli", _GEMINI),
     CodingAgent(["opencode", ".opencode"], "opencode-ai/"),
     CodingAgent(["pi-coding-agent"], "/pi-coding-agent/", _PI),  # other programs are called pi too
     CodingAgent(["qwen"], "@qwen-code/qwen-code"),

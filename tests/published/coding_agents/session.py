@@ -36,6 +36,11 @@ OWN_PROCESSES = ["unshare", "--pid", "--fork", "--mount-proc"]
 """The model orders a kill by a process id, which must not reach a process outside the session."""
 
 
+def moments(steps):
+    """Returns a turn's steps, with those of its sub-agent."""
+    return [*steps, *["count", "counted"] * ("delegate" in steps)]
+
+
 class Kill(NamedTuple):
     """Kills the ``agent`` or its ``cli`` while the model orders a step, or some time after that."""
 
@@ -50,7 +55,7 @@ class Kill(NamedTuple):
 
     @classmethod
     def draw(cls, random, steps):
-        step = random.choice([*steps, *["count", "counted"] * ("delegate" in steps)])
+        step = random.choice(moments(steps))
         is_later = step != steps[-1] and random.random() < 2 / 3
         return cls(random.choice(["agent", "cli"]), step, is_later * (1 + int(600 * random.random() ** 2)))
 
@@ -165,7 +170,7 @@ def main():
             session, model.seen = Session(given, command, directory, model), []
             with session.served:
                 for turn, (prompt, steps) in enumerate([*TURNS.items()][: given.turns], 1):
-                    chosen = next((each for each in given.at if each.step in steps), None)
+                    chosen = next((each for each in given.at if each.step in moments(steps)), None)
                     kill = Kill.draw(random, steps) if lacks_kills() else chosen
                     rows.append(row := session.turn(turn, prompt, kill))
                     file.write_text("".join(f"{json.dumps(each)}\n" for each in rows))

@@ -27,7 +27,8 @@ ROLLOUTS = "sessions/*/*/*/rollout-*"
         ("codex exec --cd /w/c resume --last", HOME, Session(NEWEST, "/h/.codex", f"{ROLLOUTS}.jsonl", "/w/c")),
         ("claude --resume ../../*", HOME, None),
         (f"claude --resume {ID}", {}, None),
-        (f"gemini --resume {ID}", HOME, None),
+        (f"qwen --resume {ID}", HOME, None),
+        (f"gemini --resume {ID}", HOME, Session(ID, "/h/.", ".gemini/tmp/*/chats/session-*-01a2c34d.jsonl")),
         (f"other --resume {ID}", HOME, None),
     ],
 )
