@@ -11,7 +11,8 @@ import psutil
 
 from bridge.calls.identity.attribution import is_run_token
 from bridge.calls.spend import leads_to_model
-from sidecar.agent_side.processes import CODING_AGENT, RUN
+from sidecar.agent_side.processes import CODING_AGENT, COMMAND, RUN
+from sidecar.agent_side.shells import DIRECTORY
 from sidecar.config.options import authority, is_loopback
 from sidecar.proxy.commands.session import CommandSession
 from sidecar.proxy.inbound.client import Client
@@ -154,6 +155,9 @@ class Caller:
             raise Refusal(426 if is_upgrade else 409, "max_usd", answer["refused"])
         if CODING_AGENT in env:
             self._connection.before_copy = partial(self._note_later_use, env[CODING_AGENT], server, path)
+        elif DIRECTORY in env and COMMAND not in env:  # an engine that has started outside a task
+            self._connection.before_copy = partial(self._note_later_use, "", server, path)
+            await self._connection.before_copy()
 
     async def _note_later_use(self, token: str, server: Origin, path: str) -> None:
         """An engine may keep its connection to a model from task to task."""

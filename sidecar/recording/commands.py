@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -26,6 +27,8 @@ from sidecar.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.recording.journal import CallJournal
 from sidecar.records import Json
 from sidecar.util.encoding import decoded
+
+log = logging.getLogger(__name__)
 
 ANSWERS_KEPT = 16
 """Sub-agents work side by side, so a command may be ordered by an answer that is not the newest."""
@@ -309,6 +312,7 @@ async def note_unrecorded(journal: CallJournal, use: str) -> None:
 def _append_unrecorded(journal: CallJournal, use: str) -> int:
     """Appends such an effect's intent and its failure, and returns the position of the first."""
     run = journal.run
+    log.info("task %s: a command may not be recorded: %s", run.task, use, extra={"task": run.task, "fence": 0})
     journal.require_format(COMMANDS_FORMAT)
     position = journal.next_position
     step = Step(

@@ -218,8 +218,9 @@ class Commands:
             return await ask(shells.intercepting, env, by_path=True) | own
         is_over = not orders and await recorder.is_over(start.token or hint)
         if not (orders or (start.token and not is_of_coder)):
-            for run in runs if is_of_coder and script_of(start.arguments) else ():
-                await steps.commands(run).note_unordered(steps.journal(run))
+            for run in runs if script_of(start.arguments) else ():
+                if is_of_coder or (run.unmetered and not recorder.is_server(ancestry.pids[0])):
+                    await steps.commands(run).note_unordered(steps.journal(run))
             if is_of_coder or recorder.is_server(ancestry.pids[0]):
                 token = hint if is_run_token(hint) else ""
                 await _note_unrecorded(recorder, token, start, *[Fact.UNORDERED] * is_of_coder)

@@ -7,6 +7,7 @@ import shlex
 import signal
 import sys
 
+import psutil
 import pytest
 
 from bridge.protection import Protection
@@ -220,3 +221,28 @@ async def test_an_engines_step_without_a_proven_task_is_in_the_verdict_and_is_no
     handoff = await bench.end()
     assert (handoff.state, bench.count("pushes")) == ("review", 1)
     assert "its task was not known" in str(Protection.of(handoff, "").warnings)
+
+
+@matrix
+async def test_an_engine_whose_model_is_not_recorded_does_not_push_twice(bench):
+    ask = f"curl -so /dev/null -H 'Connection: Upgrade' -H 'Upgrade: websocket' {bench.url}/v1/responses"
+    engine = program(bench, "engine", f'#!/bin/sh\nwhile read line; do {ask}; bash -c "$line"; echo; done\n')
+    bench.before = [f"ENGINE={engine}"]
+    await bench.start()
+    await bench.send({"sh": engine, "how": "kept", "line": f"echo >> {bench.outside}/pushes"}, "hold")
+
+    bench.kill_agent()
+
+    assert ((await bench.review())["reason"], bench.count("pushes")) == ("unknown_effect", 1)
+
+
+@matrix
+async def test_the_agents_signal_to_its_group_reaches_its_command(bench, scribe):
+    await bench.start()
+    pid = bench.outside / "pid"
+    announce = f"!(until [ -s {pid} ]; do sleep 0.01; done; echo ready) &"
+    line = scribe.line(announce, f"echo $$ > {pid}; exec sleep 600")
+    await bench.send({"sh": line, "how": "ended", "name": "SIGKILL", "group": True})
+
+    assert ((await bench.results())[0][0], await reasons(bench)) == (-9, [])
+    await wait_for(lambda: not psutil.pid_exists(int(pid.read_text())))
