@@ -36,7 +36,7 @@ def test_a_list_of_words_and_a_block_of_code_are_orders_and_half_an_argument_is_
 
     assert "ls -la" in orders('{"command": ["bash", "-lc", "ls -la"]}').calls
     assert "git log" in orders('{"command": ["git", "log"]}').calls
-    assert orders("Next:\n```bash\nls -la\n```") == ([], ["ls -la"])
+    assert orders("Next:\n```bash\nls -la\n```")[:2] == ([], ["ls -la"])
     assert orders('{"cmd": "\\q", "command": "rm -rf /tm').calls == []
 
 
