@@ -113,8 +113,8 @@ class Commands:
                 await self.coding_agents.watch_caller(line[:server], run, may_be_new=is_engine and not is_marked)
             if not is_engine or run.journal is None:
                 continue
-            if command is None and not (is_marked and commands.may_be_bypassed):  # the run has not started it
-                commands.may_be_bypassed = True
+            commands.may_be_bypassed |= command is None
+            if command is None and not is_marked:  # otherwise the gate has judged its start
                 note_engine(recorder.steps.journal(run), await self.side.ask(programs_of, pid))
                 await recorder.note_use(run.token, Use(Verb.STARTED, name, [Fact.ENGINE]))
             if len(runs) > 1 and not commands.shares_engine:
