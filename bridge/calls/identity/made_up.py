@@ -54,6 +54,15 @@ PROMPTS: Final = (
 )
 """The same for other texts."""
 
+_SKILL_LISTS: Final = (
+    (
+        r'(?<=<available_skills>\\n  <skill>)((?:[^"\\]|\\.)*?)(?=</skill>\\n</available_skills>)',
+        r"</skill>\n  <skill>",
+    ),
+    (r"(?<=agent skill by name \(Available: )([\w', .:-]+)", ", "),
+    (r'(?<="enum": \[)("[\w.:-]+"(?:, "[\w.:-]+")*)(?=\], "description": "The name of the skill)', ", "),
+)
+"""In JSON text: each list, and what separates its items."""
 _ROUTING = re.compile(r"(.+-)?(affinity|routing-hint)(-id|-key)?|x-claude-code-.+")
 _SESSION = re.compile(r"(.+[-_])?(session|conv|conversation|thread|task|turn|message|user_prompt)[-_]id")
 _CONVERSATION: Final = ("system", "messages", "contents", "input", "content", "parts", "tool_calls", "text")
@@ -96,10 +105,24 @@ def plain_body(body: Any, *, is_stateless: bool) -> tuple[Any, list[str]]:
         return body, []
     renaming = _Renaming()
     if "contents" in object_at(body, "request"):  # Gemini Code Assist
-        plain = _without_sessions(body | {"request": renaming.part(steady_body(Api.GEMINI, body["request"]))})
+        request = _with_sorted_skills(steady_body(Api.GEMINI, body["request"]))
+        plain = _without_sessions(body | {"request": renaming.part(request)})
     else:
+        body = _with_sorted_skills(body)
         plain = renaming.part(_without_sessions(body) if is_stateless else body)
     return plain, [*renaming.handles]
+
+
+def _with_sorted_skills(body: Json) -> Json:
+    """Gemini CLI lists its skills in the order in which it happens to have read their files."""
+    if "<available_skills>" not in str(body.get("systemInstruction")):
+        return body
+    text = json.dumps({name: body[name] for name in ("systemInstruction", "tools") if name in body})
+    for pattern, joint in _SKILL_LISTS:
+        pieces = re.split(pattern, text)
+        pieces[1::2] = [joint.join(sorted(each.split(joint))) for each in pieces[1::2]]
+        text = "".join(pieces)
+    return {**body, **json.loads(text)}
 
 
 def _without_sessions(members: Json) -> Json:
