@@ -82,7 +82,7 @@ class SecretSearch:
             return self._text(value, name)
         if isinstance(value, dict):
             return {key: self._walk(each, key) for key, each in value.items()}
-        if isinstance(value, list) and value and not isinstance(value[0], float):  # a vector is long
+        if isinstance(value, list) and {*map(type, value)} not in ({float}, {float, int}):  # a vector is long
             return [self._walk(each, name) for each in value]
         return None if type(value) is int and is_certain_member(name, b"%d" % value) else value
 

@@ -42,6 +42,7 @@ _NAMED: Final = tuple(
         (PASSWORD, b"mysql", rb"mysql\w{0,8}\b[^\n|;]{0,300}? -p" + _VALUE),
         (TOKEN, b"token secret key",
          _TOKEN_NAME + rb"""\\*["']?(?: is |\ {0,3}[=:]\ {0,3})\\*["']?(?=\S{0,50}\d)([\w+/.~-]{12,}=*)"""),
+        (TOKEN, b"secret_key", rb"""secret_key\ ?[=:]\ ?\\*["']([^\s"'\\{]{32,200})\\*["']"""),  # Django's
         (TOKEN, b"--token --secret --api-key", rb"--(?:token|secret|api-key) ([\w+/.~-]{8,}=*)"),
         (TOKEN, b"authorization", rb"""authorization\\*["']?[:=] ?\\*["']?(?:basic|token) ([\w+/.~-]{8,}=*)"""),
         (TOKEN, b"hooks",
@@ -162,9 +163,18 @@ _NAME_OR_LABEL = re.compile(
 )
 _EXPRESSION = re.compile(
     rb"[A-Za-z_$][\w$]*(?:\??\.[A-Za-z_]\w*)+(?<!\d\d)|[a-z_][a-z\d_.]+(?:[A-Z][a-z]+)*[(\[].*"
+    rb"|[A-Za-z_][\w.]*\("  # a call whose arguments are on the next line
     rb"|\w*[a-z](?:Token|Key|Credential)[A-Za-z]*"  # a type
 )
-_SETTING = re.compile(rb"(?:\w[:=]\ {0,3}|\n[\w.-]+\ +=\ +| -p|--\w+ )\Z")
+_RANDOM = re.compile(rb"(?:[\w.]*?\d[A-Za-z]){2}")
+"""A name in a program seldom has digits inside two of its words."""
+_LINE_BEGINS: Final = rb"(?:\n|\\n)(?:\ *\d+\t|\S+:\d+:|[+-])?"  # also in the output of cat -n, grep -n and diff
+_ENV_LINE = re.compile(_LINE_BEGINS + rb"""(?:export\ |\ *-\ )?[A-Z][A-Z\d_]*=\\*["']?\Z""")
+_TO_FILL_IN = re.compile(
+    rb"(?i)[$<{\[(`%].*|.*(?:your|[\W_]here|\$[{(]|\{\w+\}).*|.{1,3}|tiger"
+    rb"|(?:my|db|api|user|test|pass(?:w(?:or)?d|phrase)?|pwd?|secret|token|key|[\W_])++"
+)
+_SETTING = re.compile(rb"(?:\w[:=]\ {0,3}|%b[\w.-]+\ +=\ +| -p|--\w+ )\Z" % _LINE_BEGINS)
 _SETTING_ENDS = re.compile(rb"""[\ \t]*(?:[\r\n#]|\\[rn]|\Z)|["'&]""")
 
 
@@ -179,14 +189,22 @@ def _is_certain(text: bytes, start: int, end: int) -> bool:
     value, before = text[start:end], b"\n" + text[max(0, start - 80) : start]
     if b"\n" in value:  # the quote before it has closed a text
         return False
+    if _is_literal(before, value, text[end : end + 80]) and not _TO_FILL_IN.fullmatch(value):
+        return not COMMON.fullmatch(value)
     if before.endswith((b'"', b"'")) or text[end : end + 1] == b"@":
         return not _is_placeholder(value)
-    if _is_placeholder(value) or _EXPRESSION.fullmatch(value[:200]):
+    if _is_placeholder(value) or (_EXPRESSION.fullmatch(value[:200]) and not _RANDOM.match(value[:200])):
         return False
     if not _WORDS.fullmatch(value) or len(value) >= _WORD_MAX:
         return True
     is_in_command = re.search(rb"(?:\w[=:]| -p)\Z", before) and text[end : end + 1] in (b" ", b";")
     return bool(is_in_command or (_SETTING.search(before) and _SETTING_ENDS.match(text, end)))
+
+
+def _is_literal(before: bytes, value: bytes, after: bytes) -> bool:
+    """Returns whether a value cannot be a program's name or expression: in a URL, a ``.env`` file or YAML."""
+    is_yaml = before.endswith(b": ") and re.fullmatch(rb"\w+(?:-\w+)+", value) and _SETTING_ENDS.match(after)
+    return bool(after.startswith(b"@") or _ENV_LINE.search(before) or is_yaml)
 
 
 def _is_placeholder(value: bytes) -> bool:

@@ -43,6 +43,10 @@ def test_a_request_loses_a_secret_also_before_its_name_and_in_base64():
     assert cleaned | {"b": None} == {"a": "use [redacted]", "b": None, "c": [0.5], "pin": None}
 
 
+def test_a_row_that_begins_with_a_number_is_searched():
+    assert SecretSearch().without([[1.5, LINE]]) == [[1.5, "db_pass: [redacted]\n"]]
+
+
 def test_a_secret_that_is_cut_within_a_character_fails_no_call():
     assert SecretSearch().without([json.dumps(["db_pass=1" + "密" * 100])]) == ["[redacted]"]
 

@@ -14,6 +14,11 @@ SECRETS = [
     ("[db]\npassword = {}\n", "swordfish"), ("PGPASSWORD={} psql", "swordfish"), ("mysql -p{} shop", "swordfish"),
     ("curl -u ann:{} localhost", "swordfish"), ("The password is {}.", "hunter2"), ("DB_PASS='{}'", "open sesame"),
     ("-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----", "MIIEvQIBADANBgkq"),
+    ("VAULT_TOKEN={}\n", "hvs.CAESIJ9xYabcdefXyz"), ("token: {}\n", "MTk4NjIyMjQ4.Cl2FMQ.ZnCjm1XVW7vRze"),
+    ("A=1\nDB_PASSWORD={}\n", "k9(Xm2pQ7"), ("     2\texport DB_PASSWORD={}\n", "Summer.Rain"),
+    ('+DB_PASSWORD="{}"\n', "xK{mPq|zRt"), ("    - DB_PASSWORD={}\n", "super-secret-horse"),
+    ("postgres://app:{}@db", "super-secret-horse"), ("  password: {}\n", "super-secret-horse"),
+    ("a.ini:3:password = {}\n", "swordfish"), ("SECRET_KEY = '{}'", "django-insecure-a8#f$k2(x9z@l!m3^q"),
 ]  # fmt: skip
 ORDINARY = [
     "password = sha256(text)\n", "password = form.password1\n",
@@ -22,6 +27,10 @@ ORDINARY = [
     "Enter your password: then press the button.", 'labels = {password: "Enter your password"}',
     "    token: AttributeEventToken\n", "postgres://user:password@localhost/db", "password: ${DB_PASSWORD}\n",
     "Sets the 'Cookie:' header of it.\nIt's done.", "const password = await read();", "  password: hashed,\n",
+    "DB_PASSWORD=your-password-here\n", "DB_PASSWORD=$(cat file)\n", 'DB_PASSWORD="${OTHER:-}"\n',
+    "    MAIL_PASSWORD=options.password,\n", 'f"postgres://{user}:{password}@db"', "mysql://me:db_password@db",
+    "token = oauth2Client.accessToken\n", "password = base64.b64decode(text)\n", "DB_PASSWORD=postgres\n",
+    "    client_credentials=a2a_pb2.ClientCredentialsOAuthFlow(\n", "sqlite://:passphrase@/file",
 ]  # fmt: skip
 
 
