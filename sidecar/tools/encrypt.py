@@ -24,7 +24,10 @@ _OF_POSTGRES = "the WAL and its archives, and the tables' old rows until VACUUM 
 def encrypt_store(config: Config) -> None:
     """Encrypts the configured store, and says on standard error where clear copies may remain."""
     _check_peers_are_known(config)
+    is_new = not (config.store.remote or config.store_path.exists())
     asyncio.run(turn_on(config))
+    if is_new:
+        click.echo(f"{config.store_path} is a new, empty store; if you meant another, give --store", err=True)
     had_content = _seal_rest(config.store.url)
     click.echo(f"the store's content is encrypted; {KEEP_THE_KEY}", err=True)
     if had_content:

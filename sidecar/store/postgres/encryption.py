@@ -60,10 +60,11 @@ UPDATE {SCHEMA}.schema_version SET version_num = version_num || '{REVISION_ENDS}
 WHERE strpos(version_num, '{REVISION_ENDS}') = 0 RETURNING 1
 """)
 _ANY_TASK = Statement(f"SELECT 1 FROM {SCHEMA}.handoffs UNION ALL SELECT 1 FROM {SCHEMA}.inbox LIMIT 1")
-# The oldest open task and the newest task show a key file that is ahead of a rotation, or behind it.
+# The oldest task, the oldest open one and the newest show a key file that is ahead of a rotation, or behind it.
 _SAMPLES = Statement(f"""
-SELECT body FROM {SCHEMA}.entries WHERE seq = 1
-AND handoff = (SELECT min(id + 0) FROM {SCHEMA}.handoffs WHERE phase < 2 AND tip_seq > 0)
+SELECT body FROM {SCHEMA}.entries WHERE seq = 1 AND handoff IN (
+    (SELECT min(id) FROM {SCHEMA}.handoffs WHERE NOT purged AND tip_seq > 0),
+    (SELECT min(id + 0) FROM {SCHEMA}.handoffs WHERE phase < 2 AND tip_seq > 0))
 UNION ALL (SELECT body FROM {SCHEMA}.entries ORDER BY handoff DESC, seq DESC LIMIT 1)
 """)
 _ROWS = Statement(f"SELECT sum(tip_seq + 1) FROM {SCHEMA}.handoffs WHERE NOT purged")

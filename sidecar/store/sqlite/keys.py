@@ -9,9 +9,10 @@ from sidecar.store.sealing import KEY_USED, check_keys, current_key
 from sidecar.store.sqlite.schema import OPEN, SEQ_BITS
 
 _USED = f"SELECT substr(name, {len(KEY_USED) + 1}) FROM meta WHERE name GLOB '{KEY_USED}*'"  # noqa: S608
-# The oldest open task and the newest task show a key file that is ahead of a rotation, or behind it.
+# The oldest task, the oldest open one and the newest show a key file that is ahead of a rotation, or behind it.
 _SAMPLES = f"""
 SELECT body FROM entries WHERE position IN (
+    ((SELECT min(id) FROM handoffs WHERE NOT purged AND tip_seq > 0 AND task != '{MEMBERS}') << {SEQ_BITS}) + 1,
     ((SELECT min(+id) FROM handoffs WHERE {OPEN} AND tip_seq > 0 AND task != '{MEMBERS}') << {SEQ_BITS}) + 1,
     (SELECT max(position) FROM entries))
 """  # noqa: S608
@@ -31,7 +32,7 @@ def unlock(connection: sqlite3.Connection) -> bool:
 
 
 def unlock_for_writing(connection: sqlite3.Connection) -> None:
-    """Like ``unlock``, but demands the keys that open tasks need, and notes the current one."""
+    """Like ``unlock``, but demands the keys that its tasks need, and notes the current one."""
     if used := keys_used(connection):
         check_keys(used, (body for (body,) in connection.execute(_SAMPLES)))
         connection.execute("INSERT OR IGNORE INTO meta VALUES (?, '')", (current_key(),))

@@ -149,7 +149,7 @@ async def test_migrate_seals_a_store_and_survives_a_kill(stage, url, key_file):
 async def test_the_store_decides_and_a_copy_stays_encrypted(stage, key_file, postgres_url):
     url, key = f"sqlite:///{stage.directory}/dhp-sidecar/journal.db", ("--secret-key-file", key_file)
     assert "--secret-key-file" in (await commands.command("migrate", "--encrypt-content", "--store", url)).err
-    await succeeds("migrate", "--encrypt-content", "--store", url, *key)
+    assert "new, empty store" in (await succeeds("migrate", "--encrypt-content", "--store", url, *key)).err
     sidecar, task = await marked_task(stage, url, *key)
     assert marks(stored(stage)) == set()
     await stop(sidecar)
@@ -182,6 +182,29 @@ async def test_a_worker_that_was_idle_cannot_write_in_clear(postgres_url, key_fi
         with pytest.raises(Exception, match="has been encrypted"):
             worker.dispatch(store, "job")
     assert query(postgres_url, "SELECT count(*) FROM dhp.entries") == [(0,)]
+
+
+@pytest.mark.matrix
+async def test_an_old_key_is_needed_until_its_finished_tasks_are_gone(stage, url, key_file):
+    """A conversation would otherwise go on without its earlier turns."""
+    agent, tasks = stage.agent("long"), []
+    for keys in (key_file.read_text(), NEW_KEY + key_file.read_text()):
+        key_file.write_text(keys)
+        content_keys.use_file(str(key_file))
+        sidecar = stage.sidecar(agent, encrypt_content=True, secret_key_file=key_file)
+        await stage.ready(sidecar)
+        await (sent := stage.send(sidecar, "steps=1")).ended()
+        tasks.append(sent.task_id)
+        await stop(sidecar)
+    (new := stage.directory / "new").write_text(NEW_KEY)
+    early = stage.sidecar(agent, secret_key_file=new)
+    await wait_for(lambda: not early.alive)
+    assert "encrypted with key" in early.log.read_text()
+
+    await stage.restart(sidecar)
+    options = "--store", url, "--secret-key-file", key_file, "--control-port", sidecar.control.rpartition(":")[2]
+    await succeeds("erase", tasks[0], "--yes", *options)
+    await stage.ready(stage.sidecar(agent, secret_key_file=new))
 
 
 @pytest.mark.matrix
