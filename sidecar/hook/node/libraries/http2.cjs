@@ -25,6 +25,7 @@ const trust = require('../trust.cjs');
 /** @typedef {{ run: any, token: any, own: http2.ClientHttp2Stream }} Origin `own` is the client's end of a stream. */
 
 const TWO_WAY = /grpc|connect\+|eventstream/i;
+const ONE_JSON = /\/json\s*(;|$)/; // not jsonl or json-seq
 const OF_CONNECTION = /^(:|(connection|keep-alive|transfer-encoding)$)/;
 const BODY_BYTES_MAX = 64 << 20;
 const { setImmediate: later } = globalThis; // fake timers may replace it
@@ -116,7 +117,7 @@ function bridge(route, connect) {
   /** @param {Stream} stream @param {Headers} head @param {Origin} origin */
   async function serve(stream, head, origin) {
     const type = `${head['content-type']}`;
-    const length = Number(head['content-length'] ?? (origin.own.writableEnded || /\/json/.test(type) ? 0 : Infinity));
+    const length = Number(head['content-length'] ?? (origin.own.writableEnded || ONE_JSON.test(type) ? 0 : Infinity));
     const isWhole = length <= BODY_BYTES_MAX && !TWO_WAY.test(type) && !head.te && !head.expect;
     await connected;
     const first = spare;

@@ -36,6 +36,7 @@ const USES = {
   },
   refused: () => once(connect(closed), 'connect').catch((error) => error.code),
   grpc: () => talk(post('/grpc', { 'content-type': 'application/grpc', te: 'trailers' })),
+  lines: () => talk(post('/echo', { 'content-type': 'application/jsonl' })),
   open: () => talk(post('/echo')),
 };
 

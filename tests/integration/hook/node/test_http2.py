@@ -14,7 +14,7 @@ from tests.published.harness import Served
 HERE = Path(__file__).parent
 CALLS = {
     "get": 1, "parallel": 3, "large": 1, "empty": 1, "reset": 1, "cut": 1, "draining": 1, "closing": 1,
-    "refused": 0, "grpc": 0, "open": 0,
+    "refused": 0, "grpc": 0, "open": 0, "lines": 0,
 }  # fmt: skip
 
 
