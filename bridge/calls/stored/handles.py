@@ -32,6 +32,13 @@ def replacements(used: Sequence[Sequence[Any]], handles: Sequence[str]) -> dict[
     return {old: new.get(number, "") for number, old in used if new.get(number) != old}
 
 
+def has_other_role(old: Collection[str], plain_body: Mapping[str, Any]) -> bool:
+    """Returns whether a request names an old handle's number as something else, such as a product's ``pid``."""
+    pattern = uses_of([each for each in old if each.isdecimal()])
+    slots = _slots([*plain_body.values()], (), is_argument=False)
+    return any(pattern.search(f"{key}={holder[key]}") for _, (holder, key) in slots)
+
+
 def renamed(new: Mapping[str, str], content_type: str, answer: bytes) -> bytes | None:
     """Returns a decoded answer with other handles, or None if it may have an old one in an unknown role."""
     if "amazon.eventstream" in content_type.lower() or not (answer and all(new.values())):

@@ -9,6 +9,7 @@ from bridge.calls.identity.keys import Call
 from bridge.calls.stored import handles
 from bridge.calls.stored.ledger import content_members, content_of
 from bridge.calls.stored.storage import echoed_content, echoed_headers
+from bridge.jsontext import object_at
 from bridge.steps.model import Ending
 from sidecar.config.recording import ANSWER_BYTES_LIMIT
 from sidecar.proxy.messages import Response, UpstreamFailed, single_chunk, without
@@ -22,6 +23,8 @@ def with_handles(call: Call, stored: Json) -> Json | None:
     """Returns a stored answer with the handles of a new request, or None if they cannot be put in."""
     if not (new := handles.replacements(stored.get("handles", ()), call.handles)):
         return stored
+    if handles.has_other_role(new, object_at(call.content, "body")):
+        return None
     headers = dict(stored["headers"])
     plain = decoded(content_of(stored), headers.get("content-encoding", ""), ANSWER_BYTES_LIMIT) or b""
     if (content := handles.renamed(new, headers.get("content-type", ""), plain)) is None:

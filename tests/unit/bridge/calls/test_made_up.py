@@ -200,3 +200,12 @@ def test_an_answer_stores_the_handles_that_it_uses():
 @pytest.mark.parametrize("event", [{"text": "Pay 41."}, {"args": {"amount": 41}}, {"text": "kill 41 && pay 41"}])
 def test_an_answer_is_not_replayed_if_a_number_may_or_may_not_be_an_old_handle(event):
     assert handles.renamed({"41": "57"}, STREAM, stream(event)) is None
+
+
+@pytest.mark.parametrize("agent", [codex, gemini, code_assist])
+def test_an_old_handle_may_also_be_a_number_of_the_task(agent):
+    number = made_up(1)[3]
+    for facts in ({}, {"name": f"Delete the product with pid {number}."}, {"pid": number}):
+        old, new = (call(*agent(seed, **FACTS | facts)) for seed in (1, 2))
+        assert handles.has_other_role(old.handles, new.content["body"]) == bool(facts)
+    assert not handles.has_other_role(["41"], {"input": [{"type": "reasoning", "text": "Stop pid 41."}]})
