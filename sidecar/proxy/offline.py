@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import NoReturn
 
 from bridge.calls.identity.keys import Call
+from bridge.calls.services.apis import MODELS
 from bridge.forks.regression import Comparison
 from bridge.step_kinds import StepKind
 from bridge.steps.kinds.value import Report
@@ -64,6 +65,8 @@ class OfflineRecorder(JournalRecorder):
             self._turn_away(call, "it belongs to no task")
         if not self._env.config.records(call.target):
             self._turn_away(call, "its host is in --record-except")
+        if call.api in MODELS and request.on_model_call is not None:
+            await request.on_model_call([run], call.body)
         journal = self.steps.journal(run)
         with ExitStack() as choosing:
             await self._choosing.acquire()
