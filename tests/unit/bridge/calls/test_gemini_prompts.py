@@ -9,7 +9,7 @@ def plain(skills, listing="└───a\n", memory=""):
         "description": f"Activates a specialized agent skill by name (Available: {', '.join(map(repr, skills))}).",
         "name": {"enum": [*skills], "description": "The name of the skill to activate."},
     }
-    context = f"<session_context>\nThis is the Gemini CLI. We are here.\n\n/work/\n{listing}\n{memory}"
+    context = f"<session_context>\nThis is the Gemini CLI. We are here.\n\n/shop/\n{listing}\n{memory}"
     body = {
         "systemInstruction": {"parts": [{"text": f"<available_skills>\n{blocks}</available_skills>"}]},
         "tools": [tool],
