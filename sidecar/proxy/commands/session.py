@@ -22,6 +22,7 @@ from bridge.calls.stored.commands import Result, result_in
 from bridge.calls.stored.ledger import CallPhase, content_of, step_of
 from bridge.steps.kinds import command
 from bridge.steps.kinds.command import PROCESSES, Identity, Reuse, Situation
+from bridge.steps.model import Outcome
 from bridge.steps.records import Recording
 from bridge.workspace.tree import escaped
 from sidecar.agent_side import leftovers
@@ -589,9 +590,20 @@ class CommandSession:
                 extra={"task": task, "fence": owned.handoff.fence.n if owned else 0},
             )  # fmt: skip
         if action is Reuse.DISCARD:
+            await self._forget_failed_calls(journal, recording, result)
             return reason
         commands.note_begun(self._plan.order, is_replayed=True)
         return ""
+
+    async def _forget_failed_calls(self, journal: CallJournal, recording: Recording, result: Result) -> None:
+        """Has a command try its failed calls again, if they may have failed because its server was killed."""
+        if not result.servers:
+            return
+        history = (await self._recorder.steps.of(journal)).history
+        failed = (each for each in history.unused.values() if each.parent == recording.call and not each.answer_at)
+        history.outdate(
+            [each.call for each in failed if each.outcome is Outcome.FAILED or not each.effect.guarded]
+        )
 
     async def _situation(self, journal: CallJournal, recording: Recording, result: Result) -> Situation:
         run, steps, call = journal.run, self._recorder.steps, recording.call

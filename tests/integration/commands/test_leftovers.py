@@ -119,3 +119,15 @@ async def test_a_command_that_has_lost_its_server_with_the_agent_runs_again(benc
     await wait_for(lambda: bench.sidecar.logged("restarting it"))
 
     assert [each[1] for each in await bench.results()] == ["", "200"]
+
+
+@pytest.mark.matrix
+async def test_its_calls_that_failed_without_that_server_are_not_replayed(bench):
+    await bench.start()
+    get = f"curl -s -o /dev/null -w '%{{http_code}}' 127.0.0.1:{(port := free_port())}"
+    await bench.send(server(port), {"sh": f"touch inside; until [ -e ../go ]; do sleep 0.01; done; {get}; {get}"})
+    await wait_for((bench.files / "inside").exists)
+    bench.kill_agent()
+    await wait_for(lambda: bench.sidecar.logged("restarting it"))
+
+    assert [each[1] for each in await bench.results()] == ["", "200200"]
