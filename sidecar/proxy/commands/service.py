@@ -20,6 +20,7 @@ from bridge.steps.kinds.command import Identity
 from bridge.steps.orders import script_of, wrapper_paths
 from bridge.steps.warm_up import is_new_probe
 from sidecar.agent_side import files, leftovers
+from sidecar.agent_side.cli_hooks import has_hooks
 from sidecar.agent_side.client import AgentSideClient, KeeperLost
 from sidecar.agent_side.coding_agents import lineage_of, programs_of
 from sidecar.agent_side.commands import Ancestry, all_alive, ancestry_of, is_published_agent, runner_with_socket
@@ -284,13 +285,15 @@ class Commands:
     async def _note_coding_agent(self, recorder: Recorder, run: Run, start: Start, *facts: Fact) -> None:
         """Gives the gate the start of a coding agent. Raises as ``_note_unrecorded``."""
         run.coding_directory = start.directory
+        name = known_name(start.resolved_arguments)
+        if await self.side.ask_as_agent(has_hooks, name, start.arguments, start.directory, start.env):
+            await _note(recorder, run.token, Use(Verb.STARTED, f"{name}-hooks"))
         if not self._config.saves_files:
             await _note_unrecorded(recorder, run.token, start, *facts)
             return
         if not await self._new_sessions.covers(recorder.steps.journal(run), start, self.side.pid):
             use = Use(Verb.STARTED, "a coding agent with a saved session", [Fact.PUBLISHED])
-            if refusal := (await recorder.note_use(run.token, use)).get("refused"):
-                raise CallRefused("not_recorded", refusal)
+            await _note(recorder, run.token, use)
         await _note_unrecorded(recorder, run.token, start, *facts, Fact.NEW_SESSION)
 
     async def _records(self, recorder: Recorder, run: Run) -> bool:
@@ -324,7 +327,11 @@ async def _note_unrecorded(recorder: Recorder, token: str, start: Start, *facts:
         CallRefused: the run is a rehearsal.
     """
     name = known_name(start.resolved_arguments) or Path(start.arguments[0]).name
-    if refusal := (await recorder.note_use(token, Use(Verb.STARTED, name, facts))).get("refused"):
+    await _note(recorder, token, Use(Verb.STARTED, name, facts))
+
+
+async def _note(recorder: Recorder, token: str, use: Use) -> None:
+    if refusal := (await recorder.note_use(token, use)).get("refused"):
         raise CallRefused("not_recorded", refusal)
 
 

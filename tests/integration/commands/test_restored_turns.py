@@ -45,3 +45,12 @@ async def test_no_turn_is_added_again_to_a_saved_session(bench):
     verdict, notices = await converse(bench, "--continue")
 
     assert (verdict, RESTORED in notices) == ("protected_except", False)
+
+
+@pytest.mark.matrix
+async def test_a_turn_is_not_replayed_if_its_cli_has_hooks(bench):
+    (bench.files / ".claude").mkdir()
+    (bench.files / ".claude/settings.json").write_text('{"hooks": {"Stop": [{"hooks": [{"command": "notify"}]}]}}')
+    verdict, notices = await converse(bench)
+
+    assert (verdict, RESTORED in notices) == ("protected_except", False)
