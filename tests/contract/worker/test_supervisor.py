@@ -6,6 +6,7 @@ import json
 import sqlite3
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from sqlalchemy import event
 
 from sidecar.config.paths import WORKER_FILE
 from sidecar.store.sqlite.blocking import SqliteMonitor
+from sidecar.store.sqlite.connection import connect
 from sidecar.supervisor.command import main
 from sidecar.supervisor.starter import WorkerLauncher
 from sidecar.supervisor.watch import OrphanMonitor
@@ -174,7 +176,7 @@ def test_running_handoffs_add_no_cost_to_a_scan(where: Path, supervisor: Supervi
     event.listen(engine, "before_cursor_execute", lambda *events: settled.append(events[2]))
     work = claim(worker, dispatch(worker, "count"), "w1")
     assert supervisor.twice() == []
-    with sqlite3.connect(where / WORKER_FILE) as file:
+    with closing(connect(where / WORKER_FILE, readonly=True)) as file:
         plans = {
             row[3]
             for statement in {*settled}
