@@ -50,17 +50,15 @@ class RequirementExchange:
     async def exchange(self, again: bool) -> bool:
         """Updates the peers that may differ, or all if ``again``. Returns whether this host has caught up."""
         started, now = self._started(), asyncio.get_running_loop().time()
-        peers = {
-            link.peer.identity.session: link
-            for link in self._links()
-            if link.connected and link.peer is not None and not link.is_self
-        }
+        peers = self._connected()
         self._sent = {session: sent for session, sent in self._sent.items() if session in peers}
         due = {each for each in peers if again or self._sent.get(each) != self._requirement.declarations}
         if peers and not self._votes and now - self._polled_at > POLL_VOTER_S:
             self._polled_at = now
             due.add(random.choice([*peers]))  # noqa: S311 - spreads the load
         await asyncio.gather(*(self._exchange_with(each, peers[each]) for each in due))
+        # If the start has ended meanwhile with these peers, a request must not wait for a silent one again.
+        started = started or (self._started() and self._connected().keys() == peers.keys())
         self._synced = self._synced or (started and (not peers or any(each in self._sent for each in peers)))
         return self._synced
 
@@ -68,6 +66,13 @@ class RequirementExchange:
         """Answers a peer's ``PEER_REQUEST``."""
         self._add(payload)
         return msgspec.msgpack.encode(self._requirement.declarations)
+
+    def _connected(self) -> dict[str, PeerLink]:
+        return {
+            link.peer.identity.session: link
+            for link in self._links()
+            if link.connected and link.peer is not None and not link.is_self
+        }
 
     async def _exchange_with(self, session: str, link: PeerLink) -> None:
         sent = self._requirement.declarations
