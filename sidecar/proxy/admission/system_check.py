@@ -208,6 +208,9 @@ class SystemCheck:
     def _unexplained(self, found: Findings) -> Iterator[Use]:
         uses = [(each, self._use_of(each)) for each in found.writes if not each.path.startswith(self._store)]
         needed = self._needed_evidence(has_other_writes=any(use is None and each.evidence for each, use in uses))
+        if self._running.total() and not self._claims.keys().isdisjoint(found.open_files):
+            # A commit raises the counters before its database changes, while a step's target writes its files.
+            needed = max(needed, Evidence.LIBRARY)
         for write, use in uses:
             if use is not None:
                 yield use if write.evidence >= needed else use.having(Fact.UNCOUNTED)
