@@ -33,8 +33,8 @@ venv: $(READY) ## only the environment, .venv
 prepare: $(READY) ## install and build now what the slow suites would on first use; ARGS="images packages" suffices for CI
 	@nice -n 19 $(BIN)/python -m tests.prepare $(ARGS)
 
-bench: $(READY) ## measure on this machine, beside the direct agent; ARGS=--quick takes a minute
-	@$(BIN)/python -m benchmarks $(ARGS)
+bench: $(READY) ## measure on this machine, beside the direct agent; ARGS=--quick takes a minute, ARGS="--against COMMIT" ten
+	@$(BIN)/python -m benchmarks$(if $(filter --against%,$(ARGS)),.compare) $(ARGS)
 
 chaos: $(READY) ## a minute of dying hosts under twenty clients, judged; ARGS="--net --minutes 30 --seed 7"
 	@$(BIN)/dhp-sidecar chaos $(ARGS)

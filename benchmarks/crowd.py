@@ -19,13 +19,11 @@ import os
 import sys
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, cast
 
 import httptools
-import httpx
 import orjson
 import psutil
 import uvloop
@@ -33,15 +31,14 @@ from a2a.helpers import new_task_from_user_message
 from a2a.server.agent_execution import RequestContext
 from a2a.server.events import EventQueue
 from a2a.server.tasks import TaskUpdater
-from a2a.types import Part
 
 from benchmarks.load import MARK, Stream, connect, send_body
+from benchmarks.rows.work.tokens import CALLS, write
 from benchmarks.stand import MB, Agent, Sidecar, Stand, cpu_s, resident, server_cpu_s, standing
 from sidecar.testing.processes import Process, free_port, wait_for
 from sidecar.tools.demo import serving
 
 TOKEN_S = 1 / 50
-CALLS = 2
 GROWTH_MAX = 1.2
 WAYS = ("alone", "sidecar", "killed")
 COMMAND = (sys.executable, "-m", "benchmarks.crowd")
@@ -117,44 +114,22 @@ class Writer(serving.Cancelable):
     """Streams the model's answers as one artifact."""
 
     def __init__(self, task: Task) -> None:
-        self._tokens, self._chunk = task
-        self._url = f"{os.environ['OPENAI_BASE_URL']}/chat/completions"
-        self._tls = httpx.create_ssl_context()
+        self._task = task
 
     async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
         assert context.message is not None
         print(json.dumps({"began": time.monotonic(), "name": context.get_user_input()}), flush=True)
         await event_queue.enqueue_event(new_task_from_user_message(context.message))
         updater = TaskUpdater(event_queue, context.task_id or "", context.context_id or "")
-        # A pool that hundreds of tasks share may close a connection that it has just given to a request.
-        async with httpx.AsyncClient(timeout=600, verify=self._tls) as web:
-            await self._write(web, context.get_user_input(), updater)
+        await write(updater, context.get_user_input(), *self._task)
         await updater.complete()
-
-    async def _write(self, web: httpx.AsyncClient, order: str, updater: TaskUpdater) -> None:
-        messages, begun = [{"role": "user", "content": order}], False
-        for _ in range(CALLS):
-            tokens = []
-            async for token in self._ask(web, messages):
-                tokens.append(token)
-                if len(tokens) % self._chunk == 0:
-                    await updater.add_artifact([Part(text="".join(tokens[-self._chunk :]))], "text", append=begun)
-                    begun = True
-            messages += ({"role": "assistant", "content": "".join(tokens)}, {"role": "user", "content": "Go on."})
-
-    async def _ask(self, web: httpx.AsyncClient, messages: list[dict[str, str]]) -> AsyncIterator[str]:
-        request = {"model": "m", "messages": messages, "stream": True, "max_tokens": self._tokens}
-        async with web.stream("POST", self._url, json=request) as response:
-            async for line in response.raise_for_status().aiter_lines():
-                if line.startswith("data: {") and (delta := json.loads(line[6:])["choices"][0]["delta"]):
-                    yield delta["content"]
 
 
 class Client(Stream):
     """One task's stream. It keeps what arrives, and parses it after the run."""
 
-    def __init__(self, url: str, name: str) -> None:
-        super().__init__(url, send_body("SendStreamingMessage", name, name))
+    def __init__(self, url: str, name: str, text: str = "") -> None:
+        super().__init__(url, send_body("SendStreamingMessage", text or name, name))
         self.name, self.text = name, ""
         self.shown: list[tuple[float, str]] = []
         self.ended_at = 0.0

@@ -11,7 +11,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import shlex
+import subprocess
+import sys
+import tempfile
 import uuid
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -22,15 +26,40 @@ import httpx
 import psutil
 import uvloop
 
-from benchmarks.compare import HERE, sidecar, start
 from benchmarks.load import TERMINAL, closed_loop, send_body
 from benchmarks.ratios import CLIENTS, TEXT
+from benchmarks.rows.rig import ROOT
 from sidecar.testing.processes import free_port
 
 ALONE, READ, NO_READ = "SDK agent alone", "SDK agent, sidecar", "SDK agent, sidecar, no read"
 BEFORE, NOW = "canned agent, other checkout", "canned agent, no read"
 STREAMS_EVERYTHING = {"DHP_SIDECAR_AGENT__STREAMS_EVERYTHING": "true"}
 TARGETS = ((READ, ALONE, 0.7), (NO_READ, ALONE, 0.85), (NOW, BEFORE, 1.3))
+
+
+def start(stack: ExitStack, checkout: Path, *arguments: str, **variables: str) -> psutil.Process:
+    process = subprocess.Popen(
+        [sys.executable, *arguments], cwd=checkout, env=os.environ | variables, stderr=subprocess.DEVNULL
+    )
+    stack.callback(process.wait)
+    stack.callback(process.kill)
+    return psutil.Process(process.pid)
+
+
+async def sidecar(stack: ExitStack, checkout: Path, agent: str, **variables: str) -> tuple[psutil.Process, str]:
+    directory, port, control = stack.enter_context(tempfile.TemporaryDirectory()), free_port(), free_port()
+    options = f"--agent {agent} --port {port} --control-port {control} --store sqlite:///{directory}/store.db"
+    process = start(
+        stack, checkout, "-c", "from sidecar.cli import main; main()", "run", *options.split(), **variables
+    )
+    async with httpx.AsyncClient(trust_env=False) as web, asyncio.timeout(60):
+        while True:
+            try:
+                if (await web.get(f"http://127.0.0.1:{control}/readyz")).is_success:
+                    return process, f"http://127.0.0.1:{port}/rpc"
+            except httpx.TransportError:
+                pass
+            await asyncio.sleep(0.1)
 
 
 class Way(NamedTuple):
@@ -44,7 +73,7 @@ class Way(NamedTuple):
 async def agent(stack: ExitStack, arguments: str) -> tuple[Way, str]:
     """Starts an agent, and returns it with its base URL."""
     port = free_port()
-    process, base = start(stack, HERE, *shlex.split(arguments), "--port", str(port)), f"http://127.0.0.1:{port}"
+    process, base = start(stack, ROOT, *shlex.split(arguments), "--port", str(port)), f"http://127.0.0.1:{port}"
     return Way(await rpc_url(base), process), base
 
 
@@ -96,10 +125,10 @@ async def main() -> None:
     with ExitStack() as stack:
         ways = {
             ALONE: (await agent(stack, given.sdk_agent))[0],
-            READ: await deploy(stack, given.sdk_agent, HERE),
-            NO_READ: await deploy(stack, given.sdk_agent, HERE, **STREAMS_EVERYTHING),
+            READ: await deploy(stack, given.sdk_agent, ROOT),
+            NO_READ: await deploy(stack, given.sdk_agent, ROOT, **STREAMS_EVERYTHING),
             BEFORE: await deploy(stack, canned, given.other),
-            NOW: await deploy(stack, canned, HERE, **STREAMS_EVERYTHING),
+            NOW: await deploy(stack, canned, ROOT, **STREAMS_EVERYTHING),
         }
         warm_up, *rounds = [
             {name: await measure(way, given.seconds) for name, way in ways.items()}

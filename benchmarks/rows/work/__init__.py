@@ -1,0 +1,1 @@
+"""The code that runs in the measured agent. It imports nothing of the product, whose commit varies."""
