@@ -16,6 +16,7 @@ from typing import Any
 import orjson
 
 from bridge.errors import NotCanonical
+from bridge.incremental import Array, Item, digest_of
 from bridge.jsontext import STORED_DEPTH_MAX, levels
 
 _PLAIN_TYPES = frozenset({dict, list, str, int, bool, type(None)})
@@ -39,6 +40,28 @@ def canonical(value: Any) -> bytes:
         return parts[0].encode()
     except UnicodeEncodeError as error:
         raise NotCanonical(f"lone surrogate ({error.reason})") from None
+
+
+def canonical_digest(value: Any) -> str:
+    """Returns the SHA-256 of ``canonical(value)``. Of an ``Array``, it encodes and hashes only what is new."""
+    _write(value, parts := _PartsWithArrays(), STORED_DEPTH_MAX)
+    try:
+        return digest_of([*parts.finished, "".join(parts)], _encoded)
+    except UnicodeEncodeError as error:
+        raise NotCanonical(f"lone surrogate ({error.reason})") from None
+
+
+class _PartsWithArrays(list[str]):
+    finished: tuple[str | Array, ...] = ()
+
+
+def _encoded(items: list[Item]) -> list[bytes]:
+    new = [each for each in items if not each.canonical]
+    values = [each.value for each in new]
+    texts = canonical_items(values) if len(new) >= _LONG_ARRAY else map(canonical, values)
+    for item, text in zip(new, texts, strict=True):
+        item.canonical = bytes(memoryview(text))  # orjson's buffer is far larger than its text
+    return [each.canonical for each in items]
 
 
 def canonical_items(values: list[Any]) -> Iterator[bytes]:
@@ -85,6 +108,10 @@ def _write(value: Any, parts: list[str], depth: int) -> None:
 
 
 def _write_array(value: Sequence[Any], parts: list[str], depth: int) -> None:
+    if isinstance(value, Array) and isinstance(parts, _PartsWithArrays):
+        parts.finished += ("".join(parts) + "[", value)
+        parts[:] = ["]"]
+        return
     # Fast path for arrays of one scalar type: a call per item would take seconds for millions of numbers.
     scalar = _SCALARS.get(type(value[0])) if value else None
     if scalar is not None and len(set(map(type, value))) == 1:

@@ -61,11 +61,12 @@ class LongDecimal(float):
     text: str
 
 
-def parse(data: bytes | bytearray | memoryview | str) -> Any:
+def parse(data: bytes | bytearray | memoryview | str, *, within: int = 0) -> Any:
     """Parses one JSON text from an external source.
 
     Args:
         data: UTF-8 bytes, or text.
+        within: the levels of nesting around it, if it is part of a larger text.
 
     Returns:
         dict, list, str, int, float, bool or None.
@@ -74,7 +75,7 @@ def parse(data: bytes | bytearray | memoryview | str) -> Any:
         MalformedJson: not JSON (RFC 8259), empty, NaN or Infinity, a number beyond a double's range, a lone
             surrogate, or more than ``DEPTH_MAX`` levels of nesting.
     """
-    return _parse(data, DEPTH_MAX)
+    return _parse(data, DEPTH_MAX - within)
 
 
 def parse_request(body: bytes | bytearray) -> Any:

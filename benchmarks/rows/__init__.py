@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 MODULES = (
+    "calls",
     "tokens",
 )  # fmt: skip
 

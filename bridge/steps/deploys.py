@@ -10,14 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from hashlib import sha256
 from math import inf
 from typing import Final
 
 from bridge.calls.identity import instructions
 from bridge.calls.identity.fresh import masked
 from bridge.calls.identity.keys import Call, key_without_fresh
-from bridge.canonical import canonical
+from bridge.canonical import canonical_digest
 from bridge.jsontext import Json
 from bridge.steps.history import History
 from bridge.steps.model import Outcome, Step
@@ -33,7 +32,7 @@ def version_of(code: str, card: Json | None) -> str:
 
 
 def _digest(value: object) -> str:
-    return sha256(canonical(value)).hexdigest()[:_DIGEST_LENGTH]
+    return canonical_digest(value)[:_DIGEST_LENGTH]
 
 
 def _bare(call: Call) -> Call:
@@ -73,8 +72,9 @@ class Deploys:
         if not self._version:
             return {}
         texts = [*call.fresh.varying, *call.fresh.id_texts()]
-        own = _digest(masked(instructions.split(call.content["body"])[1], texts))
-        return {"deploy": {"version": self._version, "key": key_without_fresh(_bare(call)), "instructions": own}}
+        rest, found = instructions.split(call.content["body"])
+        key = key_without_fresh(replace(call, content=call.content | {"body": rest}))
+        return {"deploy": {"version": self._version, "key": key, "instructions": _digest(masked(found, texts))}}
 
     def take_outdated(self) -> Json:
         """Returns the member with which the next intent journals what ``outdate`` has done."""

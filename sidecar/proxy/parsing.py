@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -15,8 +16,9 @@ from bridge.calls.identity.keys import Call, CallContext, describe
 from bridge.calls.identity.principals import issued_principals
 from bridge.calls.services.apis import Api
 from bridge.errors import MalformedJson
-from bridge.jsontext import object_at, parse
+from bridge.jsontext import Json, object_at, parse
 from sidecar.config import Config
+from sidecar.proxy.conversations import Conversations
 from sidecar.proxy.messages import (
     FUNCTION_TOKEN,
     OWN_HEADERS,
@@ -27,11 +29,14 @@ from sidecar.proxy.messages import (
     forward,
     without,
 )
+from sidecar.resources import memory
 from sidecar.util.caches import BoundedDict
 from sidecar.util.encoding import decoded
 
 REMEMBERED_MAX = 10_000
 """How many issued tokens, and how many MCP servers' tool lists, are kept."""
+CONVERSATIONS_SHARE, SWEEP_S = 8, 1.0
+"""Parsed conversations take at most an eighth of the memory budget, and outlast their runs by this long."""
 
 
 class ParsedCall(NamedTuple):
@@ -61,14 +66,20 @@ class ParsedCall(NamedTuple):
 
 
 class CallParser:
-    """Identifies requests. It learns from answers which caller a token names, and which MCP tools only read."""
+    """Identifies requests. It learns from answers which caller a token names, and which MCP tools only read.
 
-    def __init__(self, config: Config, digest_keys: Sequence[bytes]) -> None:
+    Args:
+        is_active: returns whether the run with a token, or for "" any run, may make further calls.
+    """
+
+    def __init__(self, config: Config, digest_keys: Sequence[bytes], is_active: Callable[[str], bool]) -> None:
         self._config, self._digest_keys, self._rules = config, digest_keys, config.record.rules()
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
         self.principals = BoundedDict[str, str](REMEMBERED_MAX)
         self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
         self._listed_live = BoundedDict[str, set[str]](REMEMBERED_MAX)
+        self._conversations, self._is_active = Conversations(), is_active
+        self._sweep: asyncio.TimerHandle | None = None
 
     def parse(self, request: Request, send: Send, reply: Reply) -> ParsedCall:
         """Returns a request with all that is read from it."""
@@ -94,13 +105,27 @@ class CallParser:
             call = request.identify(context)
         else:
             call = describe(
-                request.target, request.method, request.path, headers, content, rules=self._rules, context=context
-            )
+                request.target, request.method, request.path, headers, content, rules=self._rules, context=context,
+                parsed=self._conversation(token, content),
+            )  # fmt: skip
         call = replace(call, parent=request.parent) if request.parent else call
         request = replace(request, headers=without(request.headers, *OWN_HEADERS))
         if call.api in (Api.CREDENTIAL, Api.CODE_EXCHANGE) or object_at(call.body).get("method") == "tools/list":
             reply = partial(self._learning, call, request, reply)
         return ParsedCall(call, request, headers, content, token, function, send, reply)
+
+    def _conversation(self, token: str, content: bytes) -> Json | None:
+        body = self._conversations.parse(token, content, memory.budget.limit // CONVERSATIONS_SHARE)
+        if self._sweep is None:
+            self._sweep_later()
+        return body
+
+    def _sweep_later(self) -> None:
+        def sweep() -> None:
+            self._conversations.keep(lambda token: self._is_active(token) and not memory.budget.contended)
+            self._sweep_later()
+
+        self._sweep = asyncio.get_running_loop().call_later(SWEEP_S, sweep) if self._conversations.size else None
 
     async def _learning(self, call: Call, request: Request, reply: Reply, response: Response) -> None:
         """Passes an answer on, and stores the facts in it that later calls need."""

@@ -79,7 +79,7 @@ class JournalRecorder:
     ) -> None:  # fmt: skip
         self._env, self._lease, self._store, self._attribution = env, lease, store, attribution
         children = self._children = Children(env.config.children, sender.cancel_child)
-        self._parser = CallParser(env.config, digest_keys)
+        self._parser = CallParser(env.config, digest_keys, self._is_active)
         self._shared = Exchanges(
             link, env.observer, env.config.record.answer_bytes_max, children, shares_key=env.config.shares_key
         )
@@ -387,6 +387,9 @@ class JournalRecorder:
     async def note_refused(self, tokens: Sequence[str], target: str, reason: str) -> None:
         """See ``Attribution.note_refused_effect``."""
         await self._attribution.note_refused_effect(tokens, target, reason)
+
+    def _is_active(self, token: str) -> bool:
+        return any(token in ("", each.token) for each in self._attribution.runs_of(token))
 
     def _run_of(self, token: str) -> Run | None:
         return next((each for each in self._attribution.runs_of(token) if each.token == token), None)

@@ -11,6 +11,7 @@ from http import HTTPStatus
 from bridge.calls import drift
 from bridge.calls.identity.keys import COMMANDS, Effect, differences, outline
 from bridge.calls.spend import is_paid_for, job_of, model_of
+from bridge.calls.stored.deltas import Text
 from bridge.calls.stored.ledger import step_of
 from bridge.calls.stored.requests import StoredRequest
 from bridge.calls.stored.storage import fits_request
@@ -330,7 +331,9 @@ class StepCall:
         old = (await self._journal.requests()).get(nearest.call)
         ignored = [*self._history.varying, *call.fresh.varying]
         words = transaction.in_words(object_at(call.body), paths) if call.kind is StepKind.SQL else ""
-        words = words or drift.in_words(old, self._stored_request(), call.api, paths, ignored)
+        if not words:
+            new = stored[0]._replace(text=str(stored[1] or "")) if (stored := self._stored_request()) else None
+            words = drift.in_words(old, new, call.api, paths, ignored)
         return f"{call.label} is not as in {step}: {words}"
 
     # --- live calls -------------------------------------------------------------------------------------------
@@ -395,14 +398,14 @@ class StepCall:
             intent |= {"api": call.api} | ({"model": model_of(call)} if self._step.is_paid else {})
         if (stored := self._stored_request()) is not None:
             limits = config.record.answer_bytes_max, config.journal.task_bytes_max
-            intent["request"] = self._journal.request_member(stored, *limits)
+            intent["request"] = self._journal.request_member(*stored, *limits)
         intent |= self._request.members
         return intent | driver.deploys.take_outdated() | (self._files or {}) | {"outline": outline(call)}
 
-    def _stored_request(self) -> StoredRequest | None:
+    def _stored_request(self) -> tuple[StoredRequest, Text | None] | None:
         if not (self._is_own and self._config.stores_requests):
             return None
         data = self._content if self._call.body is None else self._request.body
-        return self._run.requests.redacted(
+        return self._run.requests.in_blocks(
             self._call, self._request.path, self._headers, data, self._run.secrets.without
         )

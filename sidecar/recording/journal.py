@@ -12,6 +12,7 @@ from http import HTTPStatus
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.children import Progress
 from bridge.calls.spend import Spend, unmetered
+from bridge.calls.stored.deltas import Text
 from bridge.calls.stored.ledger import (
     FORMAT,
     FORMAT_ENTRY,
@@ -244,11 +245,13 @@ class CallJournal:
             return self.require_format(STEPS_FORMAT) or position
         return self.require_format() or position if needs_format_2(call, intent) else position
 
-    def request_member(self, request: StoredRequest, bytes_max: int, task_bytes_max: int) -> Json:
+    def request_member(
+        self, request: StoredRequest, text: Text | None, bytes_max: int, task_bytes_max: int
+    ) -> Json:
         """Returns the ``request`` member for the next entry. Requests stop at half of a task's size limit."""
         room = task_bytes_max // 2 - self._writable().handoff.output if task_bytes_max else bytes_max
         return self.run.requests.member(
-            self.next_position, request, max(0, min(room, bytes_max) // _CHARACTER_BYTES)
+            self.next_position, request, max(0, min(room, bytes_max) // _CHARACTER_BYTES), text
         )
 
     def require_format(self, number: int = FORMAT) -> int:

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODELS
+from bridge.incremental import Log, mapped
 from bridge.jsontext import Json, object_at
 
 VALUES_AT_EACH_END: Final = 8
@@ -94,7 +95,7 @@ class Frames:
             edges = [0, *(at for span in spans for at in span[:2]), len(text)]
             return [text[a:b] for a, b in zip(edges[::2], edges[1::2], strict=True)]
 
-        body = _Conversation(mask).changed(call.content["body"])
+        body = _Conversation(mask, self._commands_in, results).changed(call.content["body"])
         return replace(call, content=call.content | {"body": body}), results
 
     def members(self, results: Sequence[Result]) -> Json:
@@ -139,17 +140,20 @@ class Frames:
 
 
 class _Conversation:
-    """Walks through a request, and pairs each tool result with the arguments of the calls that it may answer."""
+    """Walks through a request, and pairs each tool result with the arguments of the calls that it may answer.
 
-    def __init__(self, change: Callable[[object, Sequence[str]], object]) -> None:
-        self._change = change
-        self._calls: list[tuple[object, object, str]] = []  # the id, name and arguments of the newest calls
-        self._is_answered = False
+    ``key`` and ``log`` are those of ``change``; see ``incremental.mapped``.
+    """
+
+    def __init__(self, change: Callable[[object, Sequence[str]], object], key: object, log: Log) -> None:
+        self._change, self._key, self._log = change, (Frames, key), log
+        self._calls: list[tuple[object, object, str]] = []  # the id, name and arguments of each
+        self._rounds = [0, 0]  # the number of calls before each round of results
 
     def changed(self, value: Any) -> Any:
         """Returns a part of the request with each result changed."""
         if isinstance(value, list):
-            return [*map(self.changed, value)]
+            return mapped(value, self._key, self.changed, self._log, self._calls, self._rounds)
         if not isinstance(value, dict):
             return value
         kind = str(value.get("type"))
@@ -164,17 +168,17 @@ class _Conversation:
         return value | {name: self.changed(value[name]) for name in _NESTED if name in value}
 
     def _note_call(self, outer: Json, call: Json) -> None:
-        if self._is_answered:
-            self._calls, self._is_answered = [], False
         given = next((call[name] for name in ("arguments", "args", "input", "action") if name in call), "")
         arguments = given if isinstance(given, str) else json.dumps(given)
         self._calls.append((_id_of(call) or _id_of(outer), call.get("name"), arguments))
 
     def _result(self, result: Json) -> Json:
-        self._is_answered, own = True, _id_of(result)
+        if self._rounds[-1] != len(self._calls):
+            self._rounds.append(len(self._calls))
+        newest, own = self._calls[self._rounds[-2] :], _id_of(result)
         # Calls without ids cannot be told apart, so a result may be that of any with its tool's name.
         arguments = [
-            each for key, name, each in self._calls if (key == own if key else result.get("name", name) == name)
+            each for key, name, each in newest if (key == own if key else result.get("name", name) == name)
         ]
         return result | {name: self._change(result[name], arguments) for name in _OUTPUTS if name in result}
 

@@ -13,6 +13,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from bridge.errors import MalformedJson
+from bridge.incremental import mapped
 from bridge.jsontext import Json, object_at, parse
 
 FRESH_HEADER: Final = "dhp-fresh"
@@ -83,12 +84,13 @@ def masked(value: object, texts: Iterable[str]) -> object:
     """Returns a JSON value with a placeholder for each of the texts, also where a number is written as one."""
     known = set(texts)
     longest_first = sorted(known, key=lambda each: (-len(each), each))
+    key = masked, *longest_first
 
     def mask(each: object) -> object:
         if isinstance(each, dict):
             return {name: mask(member) for name, member in each.items()}
         if isinstance(each, list | tuple):
-            return [mask(item) for item in each]
+            return mapped(each, key, mask)
         if not isinstance(each, str):
             return _MASK if type(each) in (int, float) and repr(each) in known else each
         for text in longest_first:

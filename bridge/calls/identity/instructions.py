@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from bridge.incremental import selected
 from bridge.jsontext import object_at
 
 MEMBERS: Final = ("system", "instructions", "systemInstruction", "system_instruction", "preamble", "system_prompt")
@@ -27,8 +28,8 @@ def split(body: object) -> tuple[object, list[Any]]:
         if name in MEMBERS:
             found.append(value)
         elif name in _CONVERSATIONS and isinstance(value, list):
-            found += [each for each in value if _is_instruction(each)]
-            rest[name] = [each for each in value if not _is_instruction(each)]
+            found += selected(value, _is_instruction)
+            rest[name] = selected(value, _is_no_instruction)
         elif name in _WRAPPERS:
             rest[name], inner = split(value)
             found += inner
@@ -39,6 +40,10 @@ def split(body: object) -> tuple[object, list[Any]]:
 
 def _is_instruction(message: object) -> bool:
     return str(object_at(message).get("role")).lower() in ROLES
+
+
+def _is_no_instruction(message: object) -> bool:
+    return not _is_instruction(message)
 
 
 def predecessor(old: Mapping[str, object], new: object) -> str | None:

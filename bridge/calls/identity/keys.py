@@ -29,8 +29,9 @@ from bridge.calls.identity.principals import principal_of
 from bridge.calls.identity.volatile import steady_body, steady_headers
 from bridge.calls.services.apis import EXEMPTIONS, MODELS, UNJOURNALLED, Api, classify, is_mcp_list, is_stateless
 from bridge.calls.services.children import ChildMessage, subscribed_task
-from bridge.canonical import canonical, canonical_items
+from bridge.canonical import canonical_digest, canonical_items
 from bridge.errors import MalformedJson
+from bridge.incremental import Array, mapped
 from bridge.jsontext import Json, object_at, parse
 from bridge.step_kinds import StepKind, kind_of_target
 
@@ -245,6 +246,7 @@ def describe(  # noqa: PLR0913
     *,
     rules: CallRules,
     context: CallContext = _NO_CONTEXT,
+    parsed: Json | None = None,
 ) -> Call:
     """Identifies a request.
 
@@ -256,9 +258,10 @@ def describe(  # noqa: PLR0913
         data: the body, decompressed.
         rules: the operator's declarations.
         context: see ``CallContext``.
+        parsed: the value of ``data``, if the caller has it.
     """
     described = partial(_described, target, method, path, headers, data, rules=rules, context=context)
-    call = described(parsed_body(data, headers.get("content-type", "")))
+    call = described(parsed or parsed_body(data, headers.get("content-type", "")))
     if call.body is not None or (body := parse_leniently(data)) is None:
         return call
     lenient = described(body)
@@ -304,7 +307,7 @@ def _described(  # noqa: PLR0913
     # An id in a tool's arguments may name another customer, so the operator's masks cover only prompts.
     if rules.masks and of_model and not is_effect:
         content["body"] = _masked(content["body"], rules.masks)
-    if of_model and not is_effect and _ADK_QUOTE.encode() in data and isinstance(body, dict) and "tools" in body:
+    if of_model and not is_effect and isinstance(body, dict) and "tools" in body and _ADK_QUOTE.encode() in data:
         content["body"] = content["body"] | {"tools": _without_adopted(content["body"]["tools"])}
     if content["body"] is not keyed:
         masked_key = _digest(content)
@@ -514,7 +517,7 @@ def _masked(value: object, masks: Sequence[re.Pattern[str]]) -> object:
     if isinstance(value, dict):
         return {name: _masked(each, masks) for name, each in value.items()}
     if isinstance(value, list):
-        return [_masked(each, masks) for each in value]
+        return mapped(value, (_masked, *masks), lambda each: _masked(each, masks))
     if isinstance(value, str):
         for mask in masks:
             value = mask.sub("\0", value)
@@ -527,7 +530,7 @@ def _without_adopted(tools: object) -> object:
     A remote agent's tool has an empty description until the process first calls it, and then quotes its card's.
     """
     if isinstance(tools, list):
-        return [*map(_without_adopted, tools)]
+        return mapped(tools, _without_adopted, _without_adopted)
     if not isinstance(tools, dict):
         return tools
     is_adopted = _ADOPTED.fullmatch(str(tools.get("description")))
@@ -537,7 +540,7 @@ def _without_adopted(tools: object) -> object:
 
 
 def _digest(value: object, length: int = 32) -> str:
-    return sha256(canonical(value)).hexdigest()[:length]
+    return canonical_digest(value)[:length]
 
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -567,11 +570,13 @@ def _outline(value: object, nodes: int, secrets: Sequence[str]) -> object:
     if not isinstance(value, dict | list) or not 0 < len(value) <= nodes:
         return _digest(value, 6)
     if isinstance(value, list) and len(value) > _OUTLINE_ITEMS:
+        if isinstance(value, Array):
+            return [*mapped(value, leaf_digest, leaf_digest)]
         return [sha256(each).hexdigest()[:6] for each in canonical_items(value)]
     children = value.values() if isinstance(value, dict) else value
     share = (nodes - len(value)) // max(1, sum(isinstance(each, dict | list) for each in children))
     if isinstance(value, list):
-        return [_outline(each, share, secrets) for each in value]
+        return [*mapped(value, (_outline, share, *secrets), lambda each: _outline(each, share, secrets))]
     if any(len(name) > _NAME_MAX or any(each in name for each in secrets) for name in value):  # it is data
         return _digest(value, 6)
     return {name: _outline(each, share, secrets) for name, each in value.items()}

@@ -16,6 +16,7 @@ from typing import Any, Final
 from bridge.calls.content.streams import events_of
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODELS
+from bridge.incremental import mapped
 
 VALUES_MAX: Final = 2048
 """A request with more values matches only as it is."""
@@ -76,7 +77,15 @@ class LocalOutput:
                     at = end
             return "".join(pieces) + text[at:]
 
-        body = _in_output(call.content["body"], mask, is_output=False)
+        def walk(value: Any, is_output: bool) -> Any:
+            if isinstance(value, list):
+                key = LocalOutput, keeps_names, is_output
+                return mapped(value, key, lambda each: walk(each, is_output), values, names)
+            if isinstance(value, dict):
+                return _with_members(value, walk, is_output=is_output)
+            return mask(value) if is_output and isinstance(value, str) else value
+
+        body = walk(call.content["body"], False)
         if not 0 < len(values) <= VALUES_MAX:
             return call, []
         return replace(call, content=call.content | {"body": body}), values
@@ -89,12 +98,8 @@ class LocalOutput:
         return self._spans[digest]
 
 
-def _in_output(value: Any, change: Callable[[str], str], *, is_output: bool) -> Any:
-    """Returns a request's body with each string of tool output changed."""
-    if isinstance(value, list):
-        return [_in_output(each, change, is_output=is_output) for each in value]
-    if not isinstance(value, dict):
-        return change(value) if is_output and isinstance(value, str) else value
+def _with_members(value: dict[str, Any], change: Callable[[Any, bool], Any], *, is_output: bool) -> Any:
+    """Returns an object of a request with its members changed. ``change`` is told which are tool output."""
     kind = str(value.get("type"))
     holds_output = (
         value.get("role") in ("tool", "function") or kind == "tool_result" or kind.endswith("call_output")
@@ -103,7 +108,7 @@ def _in_output(value: Any, change: Callable[[str], str], *, is_output: bool) -> 
     return {
         name: each
         if name in ("args", "arguments", "toolUse", "tools") or (name == "input" and kind.endswith("tool_use"))
-        else _in_output(each, change, is_output=is_output or name in outputs)
+        else change(each, is_output or name in outputs)
         for name, each in sorted(value.items())
     }
 

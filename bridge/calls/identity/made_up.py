@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from bridge.calls.identity.volatile import refers_to_stored_items, steady_body
 from bridge.calls.services.apis import Api
+from bridge.incremental import mapped
 from bridge.jsontext import Json, object_at
 
 _FILE: Final = r"/[^\n]{1,4096}?[/-](?P<session>[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12})/"
@@ -142,7 +143,7 @@ class _Renaming:
 
     def part(self, value: Any) -> Any:
         if isinstance(value, list):
-            return [*map(self.part, value)]
+            return mapped(value, _Renaming, self.part, self.handles, self._calls)
         if not isinstance(value, dict):
             return self._data(value, PROMPTS)
         kind = str(value.get("type"))

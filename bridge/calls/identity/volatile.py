@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Final
 
 from bridge.calls.services.apis import Api
+from bridge.incremental import mapped, selected
 from bridge.jsontext import Json, object_at
 
 MEMBERS: Final = {
@@ -70,7 +72,7 @@ def steady_body(api: Api, body: Any) -> Any:
         body = _without(body, *path.split("."))
     drops_ids = api is Api.OPENAI_RESPONSES and not refers_to_stored_items(body)
     return body | {
-        name: [_steady_message(each, drops_id=drops_ids) for each in body[name]]
+        name: mapped(body[name], (_steady_message, drops_ids), partial(_steady_message, drops_id=drops_ids))
         for name in ("messages", "input", "contents")
         if isinstance(body.get(name), list)
     }
@@ -85,10 +87,11 @@ def _without(value: Json, name: str, *rest: str) -> Json:
 def refers_to_stored_items(body: Json) -> bool:
     """Whether the provider has a part of the conversation, so that an item's id may stand for content."""
     items = body["input"] if isinstance(body.get("input"), list) else ()
-    return bool(body.get("previous_response_id") or body.get("conversation")) or any(
-        (object_at(each).get("type") or "item_reference") == "item_reference" and "role" not in object_at(each)
-        for each in items
-    )
+    return bool(body.get("previous_response_id") or body.get("conversation") or selected(items, _is_reference))
+
+
+def _is_reference(item: object) -> bool:
+    return (object_at(item).get("type") or "item_reference") == "item_reference" and "role" not in object_at(item)
 
 
 def _steady_message(message: Any, *, drops_id: bool) -> Any:

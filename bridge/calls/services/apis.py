@@ -10,11 +10,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
+from itertools import chain
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from bridge.calls.services import aws
 from bridge.calls.services.graphql import only_queries
+from bridge.incremental import mapped
 from bridge.jsontext import object_at, objects_in
 
 
@@ -543,12 +545,19 @@ def _model_acts(body: Mapping[str, Any]) -> bool:
 
 def _inline_tools(body: Mapping[str, Any]) -> Iterator[object]:
     """Yields the tools that OpenAI's input items and Anthropic's content blocks add during a conversation."""
-    for item in objects_in(body.get("input") or body.get("messages")):
-        if item.get("type") in ("additional_tools", "tool_search_output"):
-            yield from objects_in(item.get("tools"))
-        for block in objects_in(item.get("content")):
-            if block.get("type") == "tool_addition" and "definition" in object_at(block, "tool"):
-                yield block["tool"]["definition"]
+    items = body.get("input") or body.get("messages")
+    return chain.from_iterable(mapped(items, _added_tools, _added_tools) if isinstance(items, list) else ())
+
+
+def _added_tools(value: object) -> tuple[object, ...]:
+    item = object_at(value)
+    listed = (
+        objects_in(item.get("tools")) if item.get("type") in ("additional_tools", "tool_search_output") else ()
+    )
+    added = (
+        object_at(each, "tool") for each in objects_in(item.get("content")) if each.get("type") == "tool_addition"
+    )
+    return *listed, *(each["definition"] for each in added if "definition" in each)
 
 
 def _are_harmless(tools: object) -> bool:

@@ -8,12 +8,14 @@ again after text before it was inserted or dropped.
 from __future__ import annotations
 
 import re
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
 from itertools import accumulate
 from typing import Any, Final, NamedTuple
+
+from bridge.incremental import equal_run
 
 Delta = Sequence[Any]
 
@@ -26,17 +28,37 @@ _CHANGED_PIECES: Final = 3
 """A text that a later one holds except for this many pieces is no longer worth remembering."""
 
 
-class _Index(NamedTuple):
-    """The pieces of one text: their digests, their offsets, and the first piece with each digest.
+class Text:
+    """A text in blocks, each with its ``text_digest``. A block that is known need not be cut into pieces again."""
 
-    Attributes:
-        blocks: the digests of its stretches of equal length, by which a text with the same start is found.
-    """
+    def __init__(self, blocks: list[str], digests: list[bytes], digest: str) -> None:
+        self._blocks, self.digests, self.digest = blocks, digests, digest
+        self.offsets = [0, *accumulate(map(len, blocks))]
+
+    @classmethod
+    def of(cls, text: str) -> Text:
+        """Returns a text in blocks of equal length."""
+        blocks = [text[at : at + _BLOCK] for at in range(0, len(text), _BLOCK)]
+        return cls(blocks, [*map(text_digest, blocks)], sha256(text.encode()).hexdigest())
+
+    def __str__(self) -> str:
+        return "".join(self._blocks)
+
+    def between(self, start: int, end: int) -> str:
+        """Returns a slice."""
+        first = bisect_right(self.offsets, start) - 1
+        joined = "".join(self._blocks[first : bisect_left(self.offsets, end)])
+        return joined[start - self.offsets[first] : end - self.offsets[first]]
+
+
+class _Index(NamedTuple):
+    """The pieces of one text: their digests, their offsets, and the first piece with each digest."""
 
     digests: list[bytes]
     offsets: list[int]
     first: dict[bytes, int]
-    blocks: list[bytes]
+    block_digests: list[bytes]
+    block_offsets: list[int]
 
 
 class DeltaWriter:
@@ -45,47 +67,65 @@ class DeltaWriter:
     def __init__(self) -> None:
         self._known: OrderedDict[int, _Index] = OrderedDict()
 
-    def encode(self, position: int, text: str, new_max: int) -> Delta | None:
+    def encode(self, position: int, whole: str | Text, new_max: int) -> Delta | None:
         """Returns the delta to store at a position, or None if more than ``new_max`` characters are new."""
-        blocks = [_digest(text[at : at + _BLOCK]) for at in range(0, len(text) - _BLOCK + 1, _BLOCK)]
-        shared, source = self._shared_start(blocks)
+        text = Text.of(whole) if isinstance(whole, str) else whole
         digests, offsets = list[bytes](), [0]
         spans: list[list[int]] = []  # position, first piece, end; position 0 is this text
-        used: dict[int, set[int]] = {}
-        if shared:
-            digests, offsets = self._known[source].digests[:shared], self._known[source].offsets[: shared + 1]
-            spans, used = [[source, 0, shared]], {source: {*range(shared)}}
-        pieces = _PIECE.findall(text, offsets[-1])
-        digests += map(_digest, pieces)
-        offsets += accumulate(map(len, pieces), initial=offsets.pop())
-        first = dict(zip(reversed(digests), reversed(range(len(digests))), strict=True))
-        for number, digest in enumerate(digests[shared:], shared):
-            source, at = self._find(digest, spans[-1] if spans else None) or (0, number)
-            used.setdefault(source, set()).add(at)
-            if spans and (spans[-1][0], spans[-1][2]) == (source, at):
-                spans[-1][2] += 1
+
+        def add(source: int, start: int, end: int) -> None:
+            if spans and (spans[-1][0], spans[-1][2]) == (source, start):
+                spans[-1][2] = end
             else:
-                spans.append([source, at, at + 1])
-        if sum(offsets[at + 1] - offsets[at] for at in used.pop(0, ())) > new_max:
+                spans.append([source, start, end])
+
+        def cut(until: int) -> None:
+            for piece in _PIECE.findall(text.between(offsets[-1], until)):
+                digest = text_digest(piece)
+                source, at = self._find(digest, spans[-1] if spans else None) or (0, len(digests))
+                add(source, at, at + 1)
+                digests.append(digest)
+                offsets.append(offsets[-1] + len(piece))
+
+        for source, start, end, shift in self._shared(text) if text.offsets[-1] > _BLOCK else ():
+            known = self._known[source]
+            cut(known.offsets[start] + shift)
+            add(source, start, end)
+            digests += known.digests[start:end]
+            ends = known.offsets[start + 1 : end + 1]
+            offsets += [each + shift for each in ends] if shift else ends
+        cut(text.offsets[-1])
+        if sum(offsets[end] - offsets[start] for source, start, end in spans if not source) > new_max:
             return None
         delta = [
             [source, self._known[source].offsets[start], self._known[source].offsets[end]]
             if source
-            else text[offsets[start] : offsets[end]]
+            else text.between(offsets[start], offsets[end])
             for source, start, end in spans
         ]
-        self._remember(position, _Index(digests, offsets, first, blocks), used)
+        self._remember(
+            position, _Index(digests, offsets, _first_places(digests), text.digests, text.offsets), spans
+        )
         return delta
 
-    def _shared_start(self, blocks: list[bytes]) -> tuple[int, int]:
-        """Returns the most pieces with which a known text begins as this one does, and that text's position."""
-        found = [(0, 0)]
-        for position, known in self._known.items():
-            pairs = enumerate(zip(blocks, known.blocks, strict=False))
-            equal = next((at for at, (new, old) in pairs if new != old), min(len(blocks), len(known.blocks)))
-            # The character after a piece decides where it ends, so that must be equal too.
-            found.append((bisect_left(known.offsets, equal * _BLOCK) - 1, position))
-        return max(found)
+    def _shared(self, text: Text) -> Iterator[tuple[int, int, int, int]]:
+        """Yields the spans of the most similar known text that lie in equal blocks, and how far each has moved."""
+        wanted = {*text.digests}
+        counts = [(len(wanted.intersection(each.block_digests)), at) for at, each in self._known.items()]
+        if not counts:
+            return
+        known = self._known[source := max(counts)[1]]
+        places, at = _first_places(known.block_digests), 0
+        while at < len(text.digests):
+            size = 1
+            if (there := places.get(text.digests[at])) is not None:
+                size = equal_run(known.block_digests, there, text.digests, at)
+                low, high = known.block_offsets[there], known.block_offsets[there + size]
+                # The character after a piece decides where it ends, so that must be equal too.
+                start, end = bisect_left(known.offsets, low), bisect_left(known.offsets, high) - 1
+                if start < end:
+                    yield source, start, end, text.offsets[at] - low
+            at += size
 
     def _find(self, digest: bytes, last: Sequence[int] | None) -> tuple[int, int] | None:
         """Returns a known piece with this digest: the one that continues the last span, or else the newest."""
@@ -94,9 +134,13 @@ class DeltaWriter:
         found = ((at, each.first[digest]) for at, each in reversed(self._known.items()) if digest in each.first)
         return next(found, None)
 
-    def _remember(self, position: int, index: _Index, used: Mapping[int, set[int]]) -> None:
-        for source, numbers in used.items():
-            if len(self._known[source].first) - len(numbers) <= _CHANGED_PIECES:
+    def _remember(self, position: int, index: _Index, spans: list[list[int]]) -> None:
+        used: dict[int, tuple[int, int]] = {}  # by text, how many of its pieces, and the end of the last
+        for source, start, end in sorted(spans):
+            count, last = used.get(source, (0, 0))
+            used[source] = count + max(0, end - max(start, last)), max(end, last)
+        for source, (count, _) in used.items():
+            if source and len(self._known[source].first) - count <= _CHANGED_PIECES:
                 del self._known[source]
         if len(index.digests) > 1:
             self._known[position] = index
@@ -105,7 +149,12 @@ class DeltaWriter:
             pieces -= len(self._known.popitem(last=False)[1].digests)
 
 
-def _digest(text: str) -> bytes:
+def _first_places(digests: list[bytes]) -> dict[bytes, int]:
+    return dict(zip(reversed(digests), reversed(range(len(digests))), strict=True))
+
+
+def text_digest(text: str) -> bytes:
+    """Returns the digest of a piece or a block."""
     return sha256(text.encode()).digest()[:16]
 
 

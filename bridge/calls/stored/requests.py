@@ -19,9 +19,11 @@ from bridge.calls.identity.keys import Call, multipart_fields
 from bridge.calls.identity.made_up import plain_body, plain_headers
 from bridge.calls.identity.volatile import steady_body, steady_headers
 from bridge.calls.services.apis import MODELS, Api
-from bridge.calls.stored.deltas import Delta, DeltaWriter, text_at
+from bridge.calls.stored.deltas import Delta, DeltaWriter, Text, text_at
 from bridge.calls.stored.storage import asks_for_secret
+from bridge.calls.stored.texts import redacted_text
 from bridge.errors import MalformedJson
+from bridge.incremental import equal_start
 from bridge.jsontext import Json, parse, write
 
 _SECRETS_KEPT: Final = 64
@@ -115,6 +117,13 @@ class RequestWriter:
             data: its body, decompressed.
             hide: leaves further secrets out.
         """
+        request, text = self.in_blocks(call, path, headers, data, hide)
+        return request._replace(text=str(text or ""))
+
+    def in_blocks(
+        self, call: Call, path: str, headers: Mapping[str, str], data: bytes, hide: Hide
+    ) -> tuple[StoredRequest, Text | None]:
+        """Like ``redacted``, with the text apart. That saves ``member`` the passes over all of it."""
         of_model = call.api in MODELS
         secrets = self.note_secrets(call, path, headers)
 
@@ -124,26 +133,26 @@ class RequestWriter:
         line = clean(f"{call.label.partition(' ')[0]} {call.target}{redacted_address(path, of_model=of_model)}")
         request = StoredRequest(line, {name: clean(value) for name, value in sorted(call.headers.items())})
         if data and asks_for_secret(call, headers):
-            return request._replace(omitted="it goes to a store of secrets")
+            return request._replace(omitted="it goes to a store of secrets"), None
         body = multipart_fields(data, headers.get("content-type", "")) if call.body is None else call.body
         if call.private and isinstance(body, dict):
             body = {name: value for name, value in body.items() if name not in call.private}
         try:
-            text = without_secrets(
-                hide(data.decode()).encode() if body is None else write(hide(without_ids(body))),
-                secrets,
-                self._clean,
-            ).decode()
+            if body is None:
+                text = Text.of(without_secrets(hide(data.decode()).encode(), secrets, self._clean).decode())
+            else:
+                text = redacted_text(hide(without_ids(body)), secrets, self._clean)
         except UnicodeDecodeError:
-            return request._replace(omitted=f"it is {len(data):,} bytes that are not text")
-        return request._replace(text=text)
+            return request._replace(omitted=f"it is {len(data):,} bytes that are not text"), None
+        return request, text
 
-    def member(self, position: int, request: StoredRequest, new_max: int) -> Json:
+    def member(self, position: int, request: StoredRequest, new_max: int, text: Text | None = None) -> Json:
         """Returns the ``request`` member for the entry at a position, with at most ``new_max`` new characters."""
         head = {"line": request.line, "headers": request.headers}
-        if request.omitted or (delta := self._deltas.encode(position, request.text, new_max)) is None:
+        text = text or Text.of(request.text)
+        if request.omitted or (delta := self._deltas.encode(position, text, new_max)) is None:
             return head | {"omitted": request.omitted or "it is too large for the journal"}
-        return head | {"body": delta, "digest": _digest(request.text)}
+        return head | {"body": delta, "digest": text.digest[:16]}
 
 
 class StoredRequests:
@@ -231,13 +240,8 @@ def _lines(value: object, *, is_text: bool) -> list[str]:
 
 def _equal_ends(old: list[Any], new: list[Any]) -> tuple[int, int]:
     """Returns how many items are equal at the start of two lists, and how many of the others at their end."""
-    start = _equal_start(old, new)
-    return start, _equal_start(old[start:][::-1], new[start:][::-1])
-
-
-def _equal_start(old: list[Any], new: list[Any]) -> int:
-    pairs = enumerate(zip(old, new, strict=False))
-    return next((at for at, (one, other) in pairs if one != other), min(len(old), len(new)))
+    start = equal_start(old, new)
+    return start, equal_start(old[start:][::-1], new[start:][::-1])
 
 
 def _diff_lines(old: list[str], new: list[str]) -> Iterator[str]:

@@ -40,7 +40,7 @@ async def read_body(
             await memory.reserve(size)
         else:
             body = b"".join(parts)
-            await memory.reserve(_cost(body))
+            await memory.reserve(parsing_cost(body))
             return body
     if files is None:
         text = f"the request is larger than {bytes_max:,} bytes; raise front.request_bytes_max"
@@ -63,7 +63,7 @@ async def read_body(
     return f"sha256:{digest.hexdigest()}".encode()
 
 
-def _cost(body: bytes) -> int:
+def parsing_cost(body: bytes) -> int:
     """Estimates the memory for parsing a body. Scanning all of a large one would take as long as parsing it."""
     step = len(body) // SAMPLES
     if step <= SAMPLE_BYTES:
