@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 MODULES = (
     "calls",
+    "coding",
     "tokens",
 )  # fmt: skip
 
