@@ -4,6 +4,8 @@ Each model call's intent has a member ``deploy``: the agent's ``version``, the `
 instructions, and a digest of the ``instructions``. A recording of another version answers a call with the same
 key, but only up to the task's last effect or question. The first such call beyond that goes to the model, and its
 intent lists the ``outdated`` recordings, which no run is given any more.
+
+Release 0.4.0 knows no made-up values. If it may take the task over, ``key`` has them, and ``renamed`` does not.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from typing import Final
 from bridge.calls.identity import instructions
 from bridge.calls.identity.fresh import masked
 from bridge.calls.identity.keys import Call, key_without_fresh
+from bridge.calls.stored.storage import needs_renaming
 from bridge.canonical import canonical_digest
 from bridge.jsontext import Json
 from bridge.steps.history import History
@@ -39,6 +42,14 @@ def _bare(call: Call) -> Call:
     return replace(call, content=call.content | {"body": instructions.split(call.content["body"])[0]})
 
 
+def with_older_key(intent: Json, call: Call) -> Json:
+    """Returns a call's intent with the ``key`` that release 0.4.0 would look for."""
+    if "deploy" not in intent or call.unrenamed is None or needs_renaming(call, intent):
+        return intent
+    keys = {"key": key_without_fresh(_bare(call.unrenamed)), "renamed": intent["deploy"]["key"]}
+    return intent | {"deploy": intent["deploy"] | keys}
+
+
 class Deploys:
     """The model calls that other versions of the agent have made in one task.
 
@@ -58,7 +69,7 @@ class Deploys:
         earlier = [each for each in history.unused.values() if not each.replaced and each.run != history.run]
         for each in earlier:
             if each.deploy:
-                self._alike.setdefault(each.deploy["key"], []).append(each)
+                self._alike.setdefault(each.deploy.get("renamed", each.deploy["key"]), []).append(each)
         self.has_happened = any(map(self._is_of_other_version, earlier))
         effects = (each.call for each in earlier if each.effect and each.outcome not in _NOT_MADE)
         # A rehearsal repeats a task that has ended.

@@ -19,6 +19,7 @@ from bridge.jsontext import object_at
 from bridge.step_kinds import StepKind
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
+from bridge.steps.deploys import with_older_key
 from bridge.steps.kinds import model, transaction
 from bridge.steps.kinds.catalog import KINDS, kind_of
 from bridge.steps.machine import explained
@@ -394,6 +395,7 @@ class StepCall:
             intent |= driver.deploys.members(
                 driver.frames.without_values(driver.local_output.without_values(call)[0])[0]
             )
+            intent = with_older_key(intent, call)
         if self._is_own:
             intent |= {"api": call.api} | ({"model": model_of(call)} if self._step.is_paid else {})
         if (stored := self._stored_request()) is not None:

@@ -16,6 +16,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
+from bridge.calls.identity import listings
 from bridge.calls.identity.volatile import refers_to_stored_items, steady_body
 from bridge.calls.services.apis import Api
 from bridge.incremental import mapped
@@ -50,8 +51,6 @@ PROMPTS: Final = (
     r"</tool_uses><duration_ms>(\d+)</duration_ms></usage>\n</task-notification>",
     r"\A<command_sessions>running (?P<jobs>\d+(?:,? ?\d++)*+)",  # Codex
     r"\A<session_context>\nThis is the Gemini CLI\. .*\nToday's date is (.{1,60}) \(formatted according to",
-    # Its listing has the names that no snapshot has, such as .venv, and each of those pushes another one out.
-    r"\A<session_context>\nThis is the Gemini CLI\. (?:.*\n){1,40}?/.*/\n((?:[├└│ ].*\n)+)",
 )
 """The same for other texts."""
 
@@ -74,7 +73,8 @@ _ARGUMENTS: Final = ("function", "arguments", "args", "input")
 _OUTPUTS: Final = ("content", "output", "response")
 _ITEM_NOTES: Final = "internal_chat_message_metadata_passthrough"  # Codex
 WORD_START: Final = r"(?:(?<![A-Za-z\d])|(?<=\\[nt]))"
-_LABEL: Final = r"(?i:pg?id|session.id|kill(?: -\w{1,7})?|ps -p)\W{1,8}"
+JOB_COMMAND: Final = r"kill(?: -\w{1,7})?|ps -p"
+_LABEL: Final = rf"(?i:pg?id|session.id|{JOB_COMMAND})\W{{1,8}}"
 
 
 def uses_of(handles: Collection[str]) -> re.Pattern[str]:
@@ -145,7 +145,7 @@ class _Renaming:
         if isinstance(value, list):
             return mapped(value, _Renaming, self.part, self.handles, self._calls)
         if not isinstance(value, dict):
-            return self._data(value, PROMPTS)
+            return self._data(listings.keyed(value) if isinstance(value, str) else value, PROMPTS)
         kind = str(value.get("type"))
         is_whole = kind in ("additional_tools", "agent_message", "tool_search_output")
         dropped = (_ITEM_NOTES, "id") if is_whole else (_ITEM_NOTES,)

@@ -12,12 +12,20 @@ from itertools import accumulate
 from typing import Any
 
 from bridge.calls.content.streams import decoded, events_of
-from bridge.calls.identity.made_up import WORD_START, is_reasoning, uses_of
+from bridge.calls.identity.made_up import JOB_COMMAND, WORD_START, is_reasoning, uses_of
 
 _Slot = tuple[Any, Any]
 """An object or a list, and the key of a value in it."""
 _LINE = re.compile(rb"(?m)^(data: ?|)(\{[^\r\n]*)")
 _NOT_WRITTEN = re.compile(r"(.+_)?id|model.*|created.*|tools|instructions|reasoning.*|.*[sS]ignature")
+_ARGUMENTS = ("args", "input", "arguments")
+_JOB_USES = {
+    "run_shell_command": rf"(?:\b|\\n)(?:{JOB_COMMAND})\W{{1,8}}\d+",
+    "read_background_output": r"\bpid\W{1,8}\d+",
+    "write_stdin": r"\bsession_id\W{1,8}\d+",
+    "exec": r"\bwrite_stdin\([^()]{0,200}?session_id\W{1,8}\d+",
+}
+"""By the names of tools, the places in their arguments where a number is a job's."""
 
 
 def used_in(handles: Sequence[str], content_type: str, answer: bytes) -> list[tuple[int, str]]:
@@ -32,11 +40,30 @@ def replacements(used: Sequence[Sequence[Any]], handles: Sequence[str]) -> dict[
     return {old: new.get(number, "") for number, old in used if new.get(number) != old}
 
 
-def has_other_role(old: Collection[str], plain_body: Mapping[str, Any]) -> bool:
-    """Returns whether a request names an old handle's number as something else, such as a product's ``pid``."""
-    pattern = uses_of([each for each in old if each.isdecimal()])
-    slots = _slots([*plain_body.values()], (), is_argument=False)
-    return any(pattern.search(f"{key}={holder[key]}") for _, (holder, key) in slots)
+def has_other_role(old: Collection[str], plain_body: Mapping[str, Any], content_type: str, answer: bytes) -> bool:
+    """Returns whether an answer may mean something else by an old handle's number, such as a product's ``pid``.
+
+    In a tool call, the number must be where that tool takes a job. In other text, the request must not have it.
+    """
+    numbers, events = [each for each in old if each.isdecimal()], events_of(content_type.lower(), answer)
+    for holder, key in [*_calls(events)]:
+        rest = re.sub(_JOB_USES.get(holder["name"], ""), "", json.dumps(holder.pop(key)))
+        if _occurring(numbers, [[([rest], 0)]]):
+            return True
+    asked = [slot for _, slot in _slots([*plain_body.values()], (), is_argument=False)]
+    if _occurring(_occurring(numbers, _texts(events)), [[each] for each in asked]):
+        return True
+    pattern = uses_of(numbers)
+    return any(pattern.search(f"{key}={holder[key]}") for holder, key in asked)
+
+
+def _calls(value: object) -> Iterator[_Slot]:
+    """Yields the arguments of each whole tool call."""
+    if isinstance(value, dict) and isinstance(value.get("name"), str):
+        yield from ((value, key) for key in _ARGUMENTS if key in value)
+    elif isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _calls(each)
 
 
 def renamed(new: Mapping[str, str], content_type: str, answer: bytes) -> bytes | None:
@@ -97,8 +124,6 @@ def _slots(holder: Any, place: tuple[str, ...], *, is_argument: bool) -> Iterato
         if not is_argument and _NOT_WRITTEN.fullmatch(name):
             continue
         if isinstance(value, dict | list):
-            yield from _slots(
-                value, (*place, name), is_argument=is_argument or name in ("args", "input", "arguments")
-            )
+            yield from _slots(value, (*place, name), is_argument=is_argument or name in _ARGUMENTS)
         elif is_argument or isinstance(value, str):
             yield object() if is_argument else (*place, name), (holder, key)

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from bridge.calls.content.answers import request_ids, with_ids
+from bridge.calls.identity import listings
 from bridge.calls.identity.credentials import holds_secret, is_secret_header, secrets_of
 from bridge.calls.identity.headers import IDEMPOTENCY_KEYS, REQUEST_IDS, SESSION_HEADER
 from bridge.calls.identity.keys import Call, caller_keys_after
@@ -94,6 +95,8 @@ def stored_answer(  # noqa: PLR0913
         public["lacks_only_cookies"] = True
     if used := used_in(call.handles, dict(headers).get("content-type", ""), decoded):
         public["handles"] = used
+    if any(rests := listings.rests(call.body)):
+        public["listings"] = rests
     if ids := request_ids(call.body):
         public["request_ids"] = ids
     if keys := caller_keys_after(call, (value for name, value in headers if name == "set-cookie")):

@@ -207,5 +207,21 @@ def test_an_old_handle_may_also_be_a_number_of_the_task(agent):
     number = made_up(1)[3]
     for facts in ({}, {"name": f"Delete the product with pid {number}."}, {"pid": number}):
         old, new = (call(*agent(seed, **FACTS | facts)) for seed in (1, 2))
-        assert handles.has_other_role(old.handles, new.content["body"]) == bool(facts)
-    assert not handles.has_other_role(["41"], {"input": [{"type": "reasoning", "text": "Stop pid 41."}]})
+        assert handles.has_other_role(old.handles, new.content["body"], "", b"") == bool(facts)
+    assert not handles.has_other_role(["41"], {"input": [{"type": "reasoning", "text": "Stop pid 41."}]}, "", b"")
+
+
+@pytest.mark.parametrize(("asked", "part", "is_job"), [
+    ("41 lines", {"name": "run_shell_command", "args": {"command": "ls\nkill -- -41"}}, True),
+    ("", {"name": "read_background_output", "args": {"pid": 41}}, True),
+    ("", {"name": "write_stdin", "arguments": '{"session_id": 41}'}, True),
+    ("", {"name": "exec", "input": 'tools.write_stdin({chars: "q", session_id: 41})'}, True),
+    ("", {"text": "It runs with PID 41."}, True),
+    ("Find product 41.", {"text": "It has pid 41."}, False),
+    ("", {"name": "delete_product", "args": {"pid": 41}}, False),
+    ("", {"name": "run_shell_command", "args": {"command": "curl shop/delete?pid=41"}}, False),
+    ("", {"name": "write_file", "args": {"content": "Kill 41 dragons."}}, False),
+    ("", {"name": "exec", "input": "tools.log_out({session_id: 41})"}, False),
+])  # fmt: skip
+def test_a_number_that_may_equal_an_old_handle_by_chance_is_not_renamed(asked, part, is_job):
+    assert handles.has_other_role(["41"], {"input": asked}, STREAM, stream({"parts": [part]})) != is_job

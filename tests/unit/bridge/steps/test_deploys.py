@@ -7,7 +7,7 @@ import pytest
 from bridge.calls.identity import instructions
 from bridge.calls.identity.keys import CallRules, describe
 from bridge.journal import Kind
-from bridge.steps.deploys import Deploys, version_of
+from bridge.steps.deploys import Deploys, version_of, with_older_key
 from bridge.steps.history import History
 from bridge.steps.kinds import http, model
 from tests.unit.bridge.forks.test_copies import Task, call
@@ -43,7 +43,8 @@ def ask(text, address="/chat/completions", headers=(), **more):
 
 class Deployed(Task):
     def asked(self, request, version="one", run=1, **more):
-        return self.made(request, run=run, **Deploys(History(run), version).members(request), **more)
+        members = with_older_key(Deploys(History(run), version).members(request), request)
+        return self.made(request, run=run, **members, **more)
 
     def rerun(self, version="two", run=2):
         self.history = History(run)
@@ -132,3 +133,17 @@ def test_the_steps_after_the_last_effect_are_outdated_for_every_later_run_and_fo
 def test_an_edit_is_traced_to_one_of_several_instructions_only_if_that_is_clear(old, new, found):
     bodies = {str(at): each and APIS["/messages"](each) for at, each in enumerate(old)}
     assert instructions.predecessor(bodies, APIS["/messages"](new)) == (found and str(found))
+
+
+def test_a_renamed_call_also_has_the_key_of_release_0_4_0():
+    def asking(text, call_id):
+        calls = [{"id": call_id, "function": {"arguments": "{}"}}]
+        return ask("", messages=[{"role": "system", "content": text}, {"tool_calls": calls}])
+
+    task, old, members = Deployed(), asking("old", "a"), Deploys(History(1), "one").members
+    first = task.asked(old)
+    task.made(call())
+    task.rerun()
+    assert task.kept(asking("new", "b")) == [first]
+    looked_for = members(asking("new", "a").unrenamed)["deploy"]["key"]
+    assert with_older_key(members(old), old)["deploy"]["key"] == looked_for
