@@ -6,8 +6,8 @@ An a2a-sdk agent makes two model calls for each task, and streams their tokens o
 alone, with a sidecar that has default options, and with a sidecar and one SIGKILL when half of all tokens have
 reached the clients. Each token carries the time at which the model sent it.
 
-The exit status is 1 if an output differs from what the model sent, if a call is paid twice, or if the sidecar's
-CPU time, its memory or the recovery grows more than 1.2 times as fast as the number of tasks.
+The exit status is 1 if an output differs from what the model sent, if a call is paid twice, if the lease lapses,
+or if the sidecar's CPU time, its memory or the recovery grows more than 1.2 times as fast as the number of tasks.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import NamedTuple, cast
 
 import httptools
+import httpx
 import orjson
 import psutil
 import uvloop
@@ -43,6 +44,7 @@ GROWTH_MAX = 1.2
 WAYS = ("alone", "sidecar", "killed")
 COMMAND = (sys.executable, "-m", "benchmarks.crowd")
 RUN_S = 900
+PROBE_S = 0.25
 
 
 class Task(NamedTuple):
@@ -170,6 +172,8 @@ class Result:
     peak_mb: float = 0
     sent_again_s: float = 0
     recovered_s: float = 0
+    lapses: int = 0
+    slowest_health_s: float = 0
 
 
 def start(stand: Stand, way: str, task: Task, store: str) -> tuple[Process, Process, str]:
@@ -218,6 +222,15 @@ def recovery_s(front: Process, clients: list[Client], killed_at: float) -> tuple
     return max(again.values()) - killed_at, max(resumed) - killed_at
 
 
+async def probe_health(front: Process, result: Result) -> None:
+    """Asks as a kubelet does, on a new connection each time, until cancelled."""
+    async with httpx.AsyncClient(timeout=RUN_S, headers={"connection": "close"}) as web:
+        while True:
+            answer = await web.get(front.probe)
+            result.slowest_health_s = max(result.slowest_health_s, answer.elapsed.total_seconds())
+            await asyncio.sleep(PROBE_S)
+
+
 async def measure(way: str, tasks: int, task: Task, *, postgres: bool = False) -> Result:
     """Runs so many tasks at once, with new processes and a new store."""
     async with standing() as stand:
@@ -237,6 +250,7 @@ async def measure(way: str, tasks: int, task: Task, *, postgres: bool = False) -
         before, began = spent(), time.monotonic()
         clients = [Client(url, f"task-{number}") for number in range(tasks)]
         await asyncio.gather(*(connect(url, each) for each in clients))
+        probing = asyncio.create_task(probe_health(front, result))
 
         def is_over() -> bool:
             result.peak_mb = max(result.peak_mb, resident(front) / MB)
@@ -249,6 +263,8 @@ async def measure(way: str, tasks: int, task: Task, *, postgres: bool = False) -
             killed_at = time.monotonic()
             agent.kill()
         await wait_for(is_over, RUN_S, "all streams end")
+        assert probing.cancel(), probing.exception()
+        result.lapses = int(await stand.counted(front, "lapses")) if isinstance(front, Sidecar) else 0
         result.wall_s = max(each.ended_at for each in clients) - began
         result.agent_cpu_s += sum(agent_of(front).cpu_times()[:2])
         all_s, load_s, result.sidecar_cpu_s, result.postgres_cpu_s = (
@@ -282,6 +298,7 @@ def describe(way: str, tasks: int, got: Result) -> str:
         lines.append(
             f"sidecar: CPU {got.sidecar_cpu_s:.2f} s{postgres}, {got.idle_mb:.0f} to {got.peak_mb:.0f} MiB"
         )
+        lines.append(f"lease lapsed {got.lapses} times; slowest health answer {got.slowest_health_s:.2f} s")
     if way == "killed":
         lines.append(f"all sent again after {got.sent_again_s:.1f} s, all recovered after {got.recovered_s:.1f} s")
     else:
@@ -331,7 +348,7 @@ def main() -> int:
         for way in given.ways:
             got = results[way, tasks] = uvloop.run(measure(way, tasks, task, postgres=given.postgres))
             print(describe(way, tasks, got), flush=True)
-            met &= (got.whole, got.paid_again) == (tasks, 0)
+            met &= (got.whole, got.paid_again, got.lapses) == (tasks, 0, 0)
     if min(given.tasks) < max(given.tasks):
         met &= grows_in_step(results, min(given.tasks), max(given.tasks))
     return 0 if met else 1

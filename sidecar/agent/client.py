@@ -25,7 +25,6 @@ from bridge.a2a.protocol.faults import REFUSALS
 from sidecar.agent.address import HOPS_MAX, REDIRECTS, AgentAddress, CardView, Redirects
 from sidecar.agent.dialects import Request
 from sidecar.agent.headers import query_for, request_headers, response_headers
-from sidecar.agent.pacing import ReadPacer
 from sidecar.agent.responses import FAULTS, decode, excerpt, run_end_for_error
 from sidecar.config import Config
 from sidecar.config.secret_files import read_authorization
@@ -41,6 +40,7 @@ from sidecar.resources.limits import (
     deadlines_paused,
     extend_deadlines,
 )
+from sidecar.resources.pacing import ReadPacer
 from sidecar.responses import CALLER, AgentResponse
 from sidecar.util.host import set_tcp_options
 

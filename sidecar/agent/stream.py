@@ -18,7 +18,6 @@ import aiohttp
 from sidecar.agent.binding import RunEndCallback
 from sidecar.agent.client import encoding_problem, failure_of
 from sidecar.agent.dialects import WireFormat, run_decoder
-from sidecar.agent.pacing import ReadPacer
 from sidecar.agent.responses import FAULTS, excerpt, run_end_for_error
 from sidecar.agent.sse import BodyParser
 from sidecar.config.options import is_loopback
@@ -26,6 +25,7 @@ from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.resources.limits import SizeLimits
+from sidecar.resources.pacing import ReadPacer, take_turn
 
 T = TypeVar("T")
 
@@ -194,7 +194,7 @@ class StreamRun(Run):
         while True:
             broken: RunEnd | None = None
             try:
-                chunk = await content.readany()
+                chunk = await _read_in_turn(content)
             except FAULTS as fault:
                 if self._closed:
                     raise Closed from None
@@ -224,11 +224,18 @@ class StreamRun(Run):
             if broken is not None or not chunk:
                 self._ended = broken or RunEnd(EndKind.CLEAN)
                 return
-            await self._await_turn(content, len(chunk))
+            await self._await_interval(content, len(chunk))
 
-    async def _await_turn(self, content: aiohttp.StreamReader, size: int) -> None:
+    async def _await_interval(self, content: aiohttp.StreamReader, size: int) -> None:
         if not (content.is_eof() or memory.current().urgent):  # a timeout would take the wait for silence
             await self._pacer.after_read(id(self), size)
+
+
+async def _read_in_turn(content: aiohttp.StreamReader) -> bytes:
+    chunk = await content.readany()
+    if not memory.current().urgent:  # a timeout would take the wait for silence
+        await take_turn()
+    return chunk
 
 
 def _peer_is_alive(response: aiohttp.ClientResponse) -> bool:

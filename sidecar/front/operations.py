@@ -36,6 +36,7 @@ from sidecar.front.quotas import UNLIMITED, Quota
 from sidecar.ports import TaskService
 from sidecar.records import AcceptedMessage, Caller, Frame, Json, ListQuery, SendCall, Use
 from sidecar.resources import memory
+from sidecar.resources.pacing import take_turn
 from sidecar.telemetry.requests import request_notes
 
 # -----------------------------------------------------------------------------------------------------------------
@@ -421,6 +422,7 @@ class Operations:
 
     async def _send_first(self, call: SendCall, quota: Quota) -> AcceptedMessage:
         """Sends a task's first message if the caller may run another task."""
+        await take_turn()
         await memory.budget.admit()
         if quota.full:
             await quota.recount(self._tasks.running)

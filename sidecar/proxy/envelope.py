@@ -41,6 +41,7 @@ class Envelope:
         upgrade: the protocol that the agent wants to switch to, or "". An offer of HTTP/2 or TLS is ignored.
         upload: yields the body, if ``Request.body`` does not hold it.
         closes: the agent's connection ends with this call, because the upstream's does.
+        is_batched: a chunk of the answer may hold several of the upstream's events.
         switched: the connection to the upstream, once that has agreed to the upgrade, and the bytes that came
             with its head.
     """
@@ -54,7 +55,7 @@ class Envelope:
         upgrade = self.by_name.get("upgrade", "")
         self.upgrade = upgrade if _UPGRADES.match(upgrade) else ""
         self.upload: Callable[[], AsyncIterator[bytes]] | None = None
-        self.closes = False
+        self.closes = self.is_batched = False
         self.switched: tuple[Streams, bytes] | None = None
 
     @property

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hmac
 import logging
-import socket
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
@@ -42,12 +41,13 @@ from sidecar.proxy.messages import (
 )
 from sidecar.proxy.outbound.dialer import Dialer
 from sidecar.proxy.outbound.trust import Trust
-from sidecar.proxy.outbound.upstream import UpstreamClient
+from sidecar.proxy.outbound.upstream import BUSY_ANSWERS, UpstreamClient
 from sidecar.proxy.port import ProxyPort
 from sidecar.proxy.routes import DIRECT, Destination, Origin, Refusal, refuse_web_pages, split_target
 from sidecar.resources import memory
+from sidecar.resources.pacing import ReadPacer, take_turn
 from sidecar.util.background import cancel_and_wait, finishes_before, spawn
-from sidecar.util.unix_sockets import serve_at
+from sidecar.util.unix_sockets import BACKLOG, serve_at
 
 log = logging.getLogger(__name__)
 
@@ -61,6 +61,7 @@ class ProxyServer(ProxyPort):
 
     def __init__(self, config: Config, env: Mapping[str, str], side: AgentSideClient | None = None) -> None:
         super().__init__(config, env, side)
+        self.pacer = ReadPacer(BUSY_ANSWERS)
         self._connections: set[asyncio.Task[None]] = set()
         self._limits = ClientLimits(config.front.connections_max, config.front.body_timeout_s)
 
@@ -69,9 +70,7 @@ class ProxyServer(ProxyPort):
         stdio = StdioServers(recorder)
         record, accept = self.record, partial(self._accept, partial(self._serve_calls, recorder, stdio))
         await self.may_serve.wait()
-        servers = [
-            await asyncio.start_server(accept, sock=self._listener, backlog=socket.SOMAXCONN, limit=READ_BYTES)
-        ]
+        servers = [await asyncio.start_server(accept, sock=self._listener, backlog=BACKLOG, limit=READ_BYTES)]
         if self._stand_ins is not None:
             accept = partial(self._accept, partial(self._serve_command, recorder))
             servers.append(await serve_at(self._stand_ins, accept))
@@ -117,7 +116,7 @@ class _Session:
     ) -> None:
         self._proxy, self._routes, self._connection, self._recorder = proxy, proxy.routes, connection, recorder
         self._tunnel: Origin | None = None
-        self._upstream = UpstreamClient()
+        self._upstream = UpstreamClient(proxy.pacer)
         processes = proxy.processes if proxy.private else None
         self._client = Client(connection.ends, proxy.dialer, proxy.credentials, processes, proxy.default_cas)
         self._caller = Caller(proxy, recorder, connection, self._client)
@@ -354,6 +353,7 @@ class _Session:
             raise Refusal(502, "proxy_not_connected", str(error)) from None
 
     async def _call(self, method: str, destination: Destination, envelope: Envelope, dialer: Dialer) -> None:
+        await take_turn()
         proxy, connection, origin = self._proxy, self._connection, destination.origin
         request = Request(
             destination.target, method, destination.path, destination.url, envelope.request_headers, b"",

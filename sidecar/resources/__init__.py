@@ -1,1 +1,1 @@
-"""Limits on the process's resources: the memory budget, and the sizes of an agent's answers and events."""
+"""Limits on the process's resources: the memory budget, the event loop's time, and the sizes of answers."""

@@ -15,6 +15,9 @@ from sidecar.errors import ConfigError
 from sidecar.util import host
 from sidecar.util.files import opened
 
+BACKLOG = 4096
+"""``socket.SOMAXCONN`` is 128 in portable builds of Python, so a crowd of the agent's calls would fail."""
+
 
 def listen_at(path: Path) -> socket.socket:
     """Listens at a path, for every user who can enter its directory.
@@ -34,7 +37,7 @@ def listen_at(path: Path) -> socket.socket:
             if not path.is_symlink() and not probe.connect_ex(str(directory / path.name)):
                 raise ConfigError(f"another sidecar listens at {path}", "give each its own --attach directory")
             partial = directory / secrets.token_hex(6)
-            listener = socket.create_server(str(partial), family=socket.AF_UNIX, backlog=socket.SOMAXCONN)
+            listener = socket.create_server(str(partial), family=socket.AF_UNIX, backlog=BACKLOG)
             _open_to_all(partial)
             partial.replace(directory / path.name)
     except OSError as error:
@@ -48,7 +51,7 @@ async def serve_at(
 ) -> asyncio.Server:
     """Serves a socket from ``listen_at``. Its name leads through a closed descriptor, and must not be used."""
     options: dict[str, Any] = {"cleanup_socket": False} if sys.version_info >= (3, 13) else {}
-    return await asyncio.start_unix_server(accept, sock=listener, backlog=socket.SOMAXCONN, **options)
+    return await asyncio.start_unix_server(accept, sock=listener, backlog=BACKLOG, **options)
 
 
 def _open_to_all(path: Path) -> None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 import ssl
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
 from http.client import responses
 from typing import cast
@@ -144,7 +145,9 @@ class Connection:
             return
         async for chunk in response.body:
             if chunk and self._method != b"HEAD" and response.status not in (204, 304):
-                await self._send(h11.Data(chunk))
+                # Some clients take each chunk for one event.
+                parts = _events(chunk) if envelope.is_batched else (chunk,)
+                await self._write(b"".join([self._http.send(h11.Data(each)) for each in parts]))
         # An agent that has all the bytes of a content-length may have hung up already, and needs no more.
         if last_chunk := self._http.send(h11.EndOfMessage()):
             await self._write(last_chunk)
@@ -234,6 +237,16 @@ class Connection:
             await self._writer.drain()
         except OSError as error:  # a TLS error is no ConnectionError
             raise ConnectionResetError("the agent has closed the connection") from error
+
+
+def _events(batch: bytes) -> Iterator[bytes]:
+    """Splits server-sent events after each blank line."""
+    start = 0
+    for found in re.finditer(rb"\n\r?\n", batch):
+        yield batch[start : found.end()]
+        start = found.end()
+    if start < len(batch):
+        yield batch[start:]
 
 
 def _head(status: int, headers: Headers) -> h11.Response:

@@ -18,11 +18,15 @@ from sidecar.proxy.messages import Request, Response, UpstreamFailed
 from sidecar.proxy.outbound.dialer import READ_BYTES, Dialer, UserProxy
 from sidecar.proxy.outbound.trust import Trust
 from sidecar.proxy.routes import Origin, Refusal, split_target
+from sidecar.resources.pacing import DENSE_BYTES, ReadPacer, take_turn
 from sidecar.util.background import cancel_and_wait, spawn
 
 KEEP_ALIVE_S = 4.0
 """Below the 5 s after which uvicorn and Node close an idle connection, so that no request races that close."""
 HEAD_BYTES_MAX = 256 << 10
+BUSY_ANSWERS = 16
+"""Streamed answers are read in batches while so many are busy. Unlike A2A events, their tokens cost no commit."""
+_LAST_CHUNK = b"0\r\n\r\n"
 
 _Server = tuple[Origin, Trust, UserProxy | None]
 """An upstream, how it was verified, and the proxy through which it was reached."""
@@ -37,7 +41,6 @@ class _Link:
         self.expiry: asyncio.Task[None] | None = None
         self.used_at: float | None = None
         self.was_reset = False
-        self._reads = 0
 
     def write(self, *events: h11.Event) -> None:
         if self.writer.is_closing():
@@ -65,22 +68,51 @@ class _Link:
         raise ConnectionResetError("the server has closed the connection")
 
     async def body(self, name: str) -> AsyncIterator[bytes]:
-        reads = -1
         try:
             while isinstance(event := await self._next_event(), h11.Data):
-                # Streams take turns. If each worked off its backlog at once, hundreds would hold up the lease.
-                if reads == self._reads:
-                    await asyncio.sleep(0)
-                reads = self._reads
+                await take_turn()
                 yield bytes(event.data)
         except (OSError, h11.RemoteProtocolError) as error:
-            text = f"the upstream {name} cut its answer off: {type(error).__name__}"
-            raise UpstreamFailed(text, sent=True, was_reset=self.was_reset) from None
+            raise self._cut_off(name, error) from None
+
+    async def batches(self, name: str, pacer: ReadPacer) -> AsyncIterator[bytes]:
+        """Like ``body``, but joins the chunks that have come, and waits for more while many streams are busy."""
+        batch, wait_s = bytearray(), 0.0
+        try:
+            while not isinstance(event := self.http.next_event(), h11.EndOfMessage):
+                if isinstance(event, h11.Data):
+                    batch += event.data
+                    continue
+                if batch:
+                    yield bytes(batch)
+                    wait_s = pacer.note_read(id(self), len(batch))
+                    batch.clear()
+                self.http.receive_data(await self._read_for(wait_s) or await self._read())
+                await take_turn()
+        except (OSError, h11.RemoteProtocolError) as error:
+            yield bytes(batch)
+            raise self._cut_off(name, error) from None
+        yield bytes(batch)
+
+    def _cut_off(self, name: str, error: Exception) -> UpstreamFailed:
+        text = f"the upstream {name} cut its answer off: {type(error).__name__}"
+        return UpstreamFailed(text, sent=True, was_reset=self.was_reset)
+
+    async def _read_for(self, wait_s: float) -> bytes:
+        """Returns what arrives within a time, or until the body ends. The next read repeats a failure."""
+        data = b""
+        if wait_s:
+            with suppress(OSError):  # which includes TimeoutError
+                async with asyncio.timeout(wait_s):
+                    while (
+                        len(data) < DENSE_BYTES and not data.endswith(_LAST_CHUNK) and (more := await self._read())
+                    ):
+                        data += more
+        return data
 
     async def _next_event(self) -> object:
         while (event := self.http.next_event()) is h11.NEED_DATA:
             self.http.receive_data(await self._read())
-            self._reads += 1
         return event
 
     async def _read(self) -> bytes:
@@ -108,7 +140,8 @@ class UpstreamClient:
             server closes that, so that the client connects again, and fails there if the server is gone.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, pacer: ReadPacer | None = None) -> None:
+        self._pacer = pacer or ReadPacer()
         self._idle: dict[_Link, _Server] = {}
         self.on_closed: Callable[[], None] | None = None
 
@@ -163,7 +196,9 @@ class UpstreamClient:
             if answer.status_code == HTTPStatus.SWITCHING_PROTOCOLS:
                 envelope.switched = (link.reader, link.writer), link.http.trailing_data[0]
             envelope.closes = self.on_closed is not None and _is_last(answer)
-            yield Response(answer.status_code, envelope.answered(answer), link.body(request.target))
+            envelope.is_batched = request.method == "POST" and _streams_events(answer)
+            body = link.batches(request.target, self._pacer) if envelope.is_batched else link.body(request.target)
+            yield Response(answer.status_code, envelope.answered(answer), body)
         finally:
             self._release(server, link)
             await cancel_and_wait(uploading)
@@ -212,3 +247,14 @@ def _is_last(answer: h11.Response | h11.InformationalResponse) -> bool:
     """Whether the server closes the connection after an answer."""
     options = b",".join(value for name, value in answer.headers if name == b"connection")
     return answer.http_version < b"1.1" or b"close" in options.lower()
+
+
+def _streams_events(answer: h11.Response | h11.InformationalResponse) -> bool:
+    """Whether an answer is a plain stream of server-sent events, whose chunks can be joined and split again."""
+    headers = dict(answer.headers)
+    is_plain = b"transfer-encoding" in headers and b"content-encoding" not in headers
+    return (
+        answer.status_code == HTTPStatus.OK
+        and is_plain
+        and b"text/event-stream" in headers.get(b"content-type", b"")
+    )

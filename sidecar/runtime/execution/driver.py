@@ -23,6 +23,7 @@ from bridge.run.state import AT_REST, Facts, Run, RunPhase
 from sidecar.errors import FilesInDoubt, StoreError
 from sidecar.ports import EntryReader
 from sidecar.resources import memory
+from sidecar.resources.pacing import take_turn
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.endings import RunFinisher
@@ -221,6 +222,7 @@ class RunDriver:
 
     async def _work(self) -> None:
         worker, operation = self._worker, None
+        await take_turn()
         with memory.Reservation(accepted=True):  # a stream holds it from one operation to the next
             while self._next is not None:
                 operation, self._current, self._next = self._next, self._next, None

@@ -88,13 +88,14 @@ class LeaseRenewer:
                 self._tick.cancel()
 
     async def _renew_once(self, pause: float) -> None:
+        due = self._env.clock.monotonic() + pause  # a slow renewal has used up part of the term that it gave
         try:
             if not self._lease.superseded:
                 await self._renew()
         except Exception as error:
             self._on_failure(error)
             log.exception("renewing this sidecar's session lease failed; will retry")
-        await wait_for_event(self._wakeup, pause)
+        await wait_for_event(self._wakeup, max(pause / 10, due - self._env.clock.monotonic()))
         self._wakeup.clear()
 
     def _expect(self, pause: float) -> None:

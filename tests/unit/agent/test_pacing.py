@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from sidecar.agent import pacing
-from sidecar.agent.pacing import BUSY_STREAMS, DENSE_BYTES, ReadPacer
+from sidecar.resources import pacing
+from sidecar.resources.pacing import BUSY_STREAMS, DENSE_BYTES, ReadPacer
 
 
 async def read(pacer, stream, size=100):
