@@ -14,9 +14,9 @@ from weakref import WeakKeyDictionary
 # answers never wait here. They still need the loop, so a sidecar that is stuck loses its lease.
 
 
-ITERATION_S = 0.02
+ITERATION_S = 0.1
 """After a longer iteration, the next one has half as many turns."""
-TURNS_MAX = 16
+TURNS_MIN, TURNS_MAX = 4, 32
 
 
 class _Turns:
@@ -34,7 +34,7 @@ class _Turns:
 
     def _next_iteration(self, loop: asyncio.AbstractEventLoop, began: float) -> None:
         is_slow = loop.time() - began > ITERATION_S
-        self._quota = max(1, self._quota // 2) if is_slow else min(TURNS_MAX, self._quota + 1)
+        self._quota = max(TURNS_MIN, self._quota // 2) if is_slow else min(TURNS_MAX, self._quota + 1)
         self._taken = self._quota if self._waiting else 0  # newcomers must not overtake those who are woken now
         for _ in range(min(self._quota, len(self._waiting))):
             _wake(self._waiting.popleft())

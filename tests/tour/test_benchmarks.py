@@ -9,11 +9,13 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from benchmarks import crowd, database, page, stand
+from benchmarks import compare, crowd, database, page, stand
 from benchmarks.__main__ import ONE_HOST, arguments, measure, run
 from benchmarks.budgets import BUDGETS
 from benchmarks.figures import Figures
 from benchmarks.plots import bars
+from benchmarks.rows import MODULES, Control, Cost, Row
+from benchmarks.rows.rig import Rig, RunRig
 from benchmarks.scale import SMOKE
 from tests.integration.support import forking
 from tests.matrix import matrix
@@ -144,3 +146,27 @@ async def test_a_crowd_recovers_whole_from_a_kill_and_pays_nothing_again() -> No
     got = await crowd.measure("killed", 3, crowd.Task(tokens=50, chunk=1))
     assert (got.whole, got.paid_again) == (3, 0)
     assert 0 < got.sent_again_s < got.recovered_s
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(each, marks=[pytest.mark.matrix] * (each != "tokens")) for each in MODULES]
+)
+async def test_each_row_is_measured_beside_its_control(name, monkeypatch):
+    monkeypatch.setattr(Rig, "is_smoke", True)
+    results = await compare.measure([name], {compare.TREE: RunRig}, 1)
+    assert results
+    for [(control, costs)] in results.values():
+        assert min(*control, *costs[compare.TREE]) > 0
+
+
+@pytest.mark.parametrize(("cpu_s", "is_slower"), [((1.2, 1.3, 1.15), True), ((1.2, 1.3, 1.0), False)])
+def test_a_row_is_slower_only_if_every_round_says_so(cpu_s, is_slower):
+    rounds = [(Control(2, 1), {compare.COMMIT: Cost(4, 1), compare.TREE: Cost(6, each)}) for each in cpu_s]
+    table = compare.table({Row("work", 2): rounds}, [compare.COMMIT, compare.TREE])
+    assert "| 0.50 | 2.00 (2.00 to 2.00) | 3.00 (3.00 to 3.00) | 1.20 " in table
+    assert ("SLOWER" in table) == is_slower
+
+
+def test_an_unknown_commit_is_refused(tmp_path):
+    with pytest.raises(SystemExit, match="cannot read commit no-such-commit"):
+        compare.export("no-such-commit", tmp_path)

@@ -26,6 +26,8 @@ KEEP_ALIVE_S = 4.0
 HEAD_BYTES_MAX = 256 << 10
 BUSY_ANSWERS = 16
 """Streamed answers are read in batches while so many are busy. Unlike A2A events, their tokens cost no commit."""
+SHORT_CHUNKS = 4
+"""So many chunks take no turn, because an error's body is read with a time limit."""
 _LAST_CHUNK = b"0\r\n\r\n"
 
 _Server = tuple[Origin, Trust, UserProxy | None]
@@ -68,9 +70,11 @@ class _Link:
         raise ConnectionResetError("the server has closed the connection")
 
     async def body(self, name: str) -> AsyncIterator[bytes]:
+        chunks = 0
         try:
             while isinstance(event := await self._next_event(), h11.Data):
-                await take_turn()
+                if (chunks := chunks + 1) > SHORT_CHUNKS:
+                    await take_turn()
                 yield bytes(event.data)
         except (OSError, h11.RemoteProtocolError) as error:
             raise self._cut_off(name, error) from None

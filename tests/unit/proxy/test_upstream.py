@@ -31,8 +31,9 @@ async def test_streams_with_a_backlog_take_turns() -> None:
         async for chunk in link.body("model"):
             passed.extend(chunk)
 
-    await asyncio.gather(*[pass_on(await answering(chunks(text) + END)) for text in (b"abc", b"123")])
-    assert passed == b"a1b2c3"
+    await asyncio.gather(*[pass_on(await answering(chunks(text) + END)) for text in (b"a" * 100, b"1" * 100)])
+    assert len(passed) == 200
+    assert b"a1" * 50 in passed
 
 
 async def test_a_reset_after_the_end_loses_nothing() -> None:

@@ -1,0 +1,78 @@
+"""Bulk work takes turns, and only many trickling streams wait for their next read."""
+
+import asyncio
+
+import pytest
+
+from sidecar.resources import pacing
+from sidecar.resources.pacing import BUSY_STREAMS, DENSE_BYTES, ReadPacer
+
+
+async def read(pacer, stream, size=100):
+    reading = asyncio.ensure_future(pacer.after_read(stream, size))
+    await asyncio.sleep(0)
+    return reading
+
+
+@pytest.fixture
+async def almost_busy(monkeypatch):
+    monkeypatch.setattr(pacing, "INTERVAL_S", 3600)
+    pacer = ReadPacer()
+    for stream in [*range(1, BUSY_STREAMS)] * 10:
+        assert (await read(pacer, stream)).done()
+    return pacer
+
+
+async def test_a_busy_stream_waits_until_it_ends_and_a_dense_one_never_does(almost_busy):
+    waiting = await read(almost_busy, BUSY_STREAMS)
+    assert (await read(almost_busy, 1, DENSE_BYTES)).done()
+    assert not waiting.done()
+    almost_busy.wake(BUSY_STREAMS)
+    await waiting
+
+
+async def test_the_interval_ends_every_wait():
+    pacer = ReadPacer()
+    async with asyncio.timeout(30):
+        assert await asyncio.gather(*(pacer.after_read(each, 100) for each in range(20))) == [None] * 20
+
+
+async def test_the_interval_grows_with_the_streams_up_to_its_limit(monkeypatch):
+    monkeypatch.setattr(pacing, "INTERVAL_S", 3600)
+    monkeypatch.setattr(pacing, "INTERVAL_MAX_S", 9000)
+    monkeypatch.setattr(pacing, "READS_PER_S", 0.01)
+    pacer, waits = ReadPacer(), []
+    for streams in (50, 500, 5, 5):
+        waits.append([pacer.note_read(each, 100) for each in range(streams)][-1])
+        pacer._tick()
+    assert waits == pytest.approx([3600, 5000, 9000, 3600], abs=100)
+
+
+async def work_in_turn(done, number):
+    await pacing.take_turn()
+    done.append(number)
+
+
+@pytest.mark.parametrize(("iteration_s", "most"), [(3600, pacing.TURNS_MAX), (-1, pacing.TURNS_MIN)])
+async def test_a_crowd_keeps_its_order_and_lets_other_work_pass(monkeypatch, iteration_s, most):
+    monkeypatch.setattr(pacing, "ITERATION_S", iteration_s)
+    done, counts = [], []
+    crowd = [asyncio.create_task(work_in_turn(done, each)) for each in range(500)]
+    while len(done) < len(crowd):
+        if len(crowd) < 700:
+            crowd.append(asyncio.create_task(work_in_turn(done, len(crowd))))
+        before = len(done)
+        await asyncio.sleep(0)
+        counts.append(len(done) - before)
+    assert done == sorted(done)
+    assert (max(counts), max(counts[5:])) == (pacing.TURNS_MAX, most)
+
+
+async def test_cancelled_work_holds_up_no_other():
+    done = []
+    crowd = [asyncio.create_task(work_in_turn(done, each)) for each in range(200)]
+    await asyncio.sleep(0)
+    for each in crowd[:-1]:
+        each.cancel()
+    await crowd[-1]
+    assert done[-1] == 199
