@@ -31,6 +31,11 @@ class SecretSearch:
         self._searched: dict[int, str | None] = {}  # each prompt repeats the earlier ones
         self._last_bytes = 0
 
+    @property
+    def known(self) -> frozenset[bytes]:
+        """The secrets that have been found, in all their spellings."""
+        return self._known
+
     def has_much_new(self, request: bytes) -> bool:
         """Returns whether a request is far longer than the one before it, which it probably repeats."""
         before, self._last_bytes = self._last_bytes, len(request)

@@ -103,6 +103,11 @@ def find(text: bytes) -> Iterator[tuple[int, int, str]]:
         at = end
 
 
+def signs_in(lowered: bytes) -> list[bytes]:
+    """Returns some words of a text in lower case. ``find`` finds nothing in a part that has none of them."""
+    return [each for each in _SIGNS if each in lowered]
+
+
 def _kind(before: bytes) -> str:
     if before.endswith(b"private key-----"):
         return PRIVATE_KEY

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bridge.calls.identity.detector import hidden, is_certain_member, is_distinct, spellings
+from bridge.calls.identity.detector import hidden, is_certain_member, is_distinct, signs_in, spellings
 from bridge.calls.stored.requests import StoredRequest
 
 SECRETS = [
@@ -56,3 +56,7 @@ def test_only_a_rare_secret_is_hidden_without_its_name():
 
 def test_an_exported_request_is_hidden_in_each_part():
     assert StoredRequest("ab", {"c": "d"}, "efg").hidden(len)[:3] == (2, 1, 3)
+
+
+def test_the_signs_of_a_text_are_the_words_that_a_pattern_needs():
+    assert (signs_in(b"two teas"), signs_in(b"a token for shipping")) == ([], [b"token", b"pin"])
