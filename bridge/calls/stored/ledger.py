@@ -115,6 +115,7 @@ GATE_FORMAT: Final = 10
 - a model call whose loose keys leave out made-up values, and the ``handles`` of its answer;
 - a ``grant`` whose refresh token has been superseded;
 - a transaction that is open, marks its plain queries, or says how to tell that its database has lost it;
+- a series of reads;
 - a secret that an operator has kept, although the task has made an unrecorded use;
 - an ``agent`` entry, and the commands inside that step;
 - an unrecorded use that such a reader takes for harmless.

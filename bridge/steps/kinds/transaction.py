@@ -1,7 +1,7 @@
 """A database transaction. One that has written is a step: its intent holds its rows, and precedes its COMMIT.
 
 Any other transaction that has ended is a *read*. Reads are journalled in batches, as ``reads`` entries, and no run
-need make them again.
+need make them again. Queries outside a transaction are stored as a *series*, in which each row is a read.
 
 An *open* transaction is journalled like a read, in pieces, before each step that may depend on its rows. If a kill
 ends it, a re-run gets those rows only if it had neither written nor locked. Otherwise it *runs again*.
@@ -18,6 +18,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from hashlib import sha256
+from itertools import chain, cycle
 from math import inf
 from typing import Any, Final, NamedTuple
 
@@ -160,6 +161,14 @@ def stored_read(read: Mapping[str, Any]) -> Json:
     """Returns a read as it is journalled. Results that no run is given again are kept only as digests."""
     rows = [[key, _digest(result)] for key, result, *_ in read["rows"]] if read.get("runs_again") else read["rows"]
     return {name: value for name, value in read.items() if name != "shown"} | {"rows": rows}
+
+
+def _reads_in(piece: Mapping[str, Any]) -> list[Json]:
+    """Returns a journalled piece, or one for each row of a series."""
+    members = {name: value for name, value in piece.items() if name != "is_series"}
+    if "is_series" not in piece:
+        return [members]
+    return [members | {"id": f"{piece['id']}.{at}", "rows": [row]} for at, row in enumerate(piece["rows"])]
 
 
 def _digest(result: str) -> str:
@@ -313,7 +322,7 @@ class Transactions:
             found.began = start.began if start else (position, 0)
 
     def _apply_reads(self, position: int, body: Mapping[str, Any], *, is_own: bool) -> None:
-        for number, each in enumerate(_rows_in(body) or ()):
+        for number, each in enumerate(chain.from_iterable(map(_reads_in, _rows_in(body) or ()))):
             piece = Transaction(**each, position=position, began=(position, number))
             start = self._reads.get(piece.id) or replace(piece, rows=[])
             assert start.rows is not None
@@ -428,9 +437,9 @@ class Transactions:
         """Returns in words which statement has another result than before it was rolled back, or ""."""
         aborted = [each for each, recording in self._earlier.items() if recording.outcome is Outcome.FAILED]
         for each in (*self._rolled_back, *aborted):
-            for old, new, shown in zip(
-                (each.rows or ())[piece["at"] :], piece["rows"], piece["shown"], strict=False
-            ):
+            rows = each.rows or []
+            olds = cycle(rows[:1]) if "is_series" in piece else rows[piece["at"] :]
+            for old, new, shown in zip(olds, piece["rows"], piece["shown"], strict=False):
                 if old[0] == new[0] and _digest(old[1]) != _digest(new[1]):
                     return OTHER_ROWS.format(label_of(shown))
         return ""

@@ -97,6 +97,7 @@ class RunDatabases {
 
   /** Has the reads journalled, before anything that may depend on them. It blocks, but not for a commit. */
   flush() {
+    if (!this.#reads.length && !this.open.size) return;
     const numbered = [...this.#reads.splice(0), ...[...this.open].map((share) => [share.number, share.nextPiece()])];
     const reads = numbered.sort(([one], [other]) => one - other).map(([, read]) => read).filter(Boolean);
     this.open.clear();

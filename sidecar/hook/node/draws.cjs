@@ -264,10 +264,13 @@ class Draws {
   /** Reports the draws that an output may depend on. */
   beforeOutput(output) {
     if (this.#tries >= TRIES_MAX) return; // the run has ended
+    // The answer to a poll comes here for each recent run.
+    const hasNews = this.clocks.size || this.values.size || this.secrets.length || output.isQuestion;
+    if (!hasNews && !(this.ids.size && output.taskIds.some((id) => this.ids.has(id)))) return;
     for (const [id, key] of [...this.ids].filter(([each]) => output.hasOnlyAsAddress(each))) {
       this.ids.delete(id);
       if (!this.#reported.has(key)) this.values.delete(key);
-      else if (output.namesTask(id)) this.note(key, null); // a second task must not get the same id
+      else if (output.taskIds.includes(id)) this.note(key, null); // a second task must not get the same id
     }
     const unsent = this.secrets.filter((each) => !each.isReported);
     const [secrets] = unsent.length ? occurrences.secretsIn(unsent, output.content, '', Buffer.alloc(0)) : [{}];

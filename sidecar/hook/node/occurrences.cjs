@@ -22,6 +22,7 @@ function contentsOf(value) {
 class Output {
   #text;
   #content;
+  #taskIds;
 
   constructor(data) {
     this.#text = typeof data === 'string' ? data : Buffer.from(data.buffer, data.byteOffset, data.length).toString();
@@ -49,9 +50,9 @@ class Output {
     return this.#text.includes(id) && !this.content.includes(id.slice(0, 6));
   }
 
-  /** Whether such an id is that of a task or its context. */
-  namesTask(id) {
-    return ['id', 'taskId', 'contextId'].some((name) => this.#text.includes(`"${name}":"${id}"`));
+  /** The ids that may be those of a task or its context. */
+  get taskIds() {
+    return (this.#taskIds ??= [...this.#text.matchAll(/"(?:id|taskId|contextId)":"([^"]*)"/g)].map(([, id]) => id));
   }
 }
 

@@ -8,7 +8,7 @@ JSON. A request has an ``op``, the run's ``token``, the database's ``target`` an
 |---|---|---|
 | ``open`` | a server's ``database``, ``is_new``, ``restored_ms`` | ``passes``; or ``database``, ``replays`` |
 | ``checked`` | the value ``found`` for the ``query`` in the last answer, and its ``facts`` | ``replays`` |
-| ``reads`` | their ``statements``; ``reads``, each with fields of ``Transaction`` | |
+| ``reads`` | their ``statements``; ``reads``, each with fields of ``Transaction``, and maybe ``is_series`` | |
 | ``next`` | see ``RunTransactions.next`` | ``result``, ``held`` and ``open``; ``aside``; or ``replays`` |
 | ``end`` | ``held``, ``commits`` | ``is``: ``read``, ``write`` or null; a write's ``keys`` |
 | ``stale`` | the ``open`` transaction whose rows have changed, ``summary`` | a refusal; see ``run_again`` |
@@ -28,7 +28,7 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from http import HTTPStatus
@@ -64,7 +64,7 @@ from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_revie
 from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.agent_state.runs import POLL_S
-from sidecar.util import host
+from sidecar.util import host, row_search
 from sidecar.util.background import spawn
 
 CHECKS_MAX, CHECK_PAUSE_S = 100, 0.1
@@ -118,19 +118,23 @@ class RunTransactions:
             body = {"phase": CallPhase.READS, "call": 0, "run": self._run.number, **members}
             self._journal.append(body, may_wait=True)
 
-    async def rows_member(self, rows: object, target: str, request: Json) -> Json:
-        """Returns the member for some rows, or {}. They stop at half of a task's size limit, as requests do."""
+    async def rows_member(self, rows: object, pieces: Sequence[Json], request: Json) -> Json:
+        """Returns the member for some rows, or {}. They stop at half of a task's size limit, as requests do.
+
+        ``pieces`` are the transactions that they belong to, each with its ``target`` and its ``rows``.
+        """
         limit, owned = self._config.journal.task_bytes_max, self._run.journal
         if owned is None:
             return {}
         room = min(limit // 2 - owned.handoff.output if limit else inf, 2 * self._config.record.answer_bytes_max)
         if rows is None or 2 * len(write(rows)) > room:
-            await self._journal.note_unrecorded(target)
+            await self._journal.note_unrecorded(pieces[0]["target"])
             return {}
         secrets = [*self._run.requests.secrets, *Fresh.parse(request.get("fresh", "")).secret_bytes()]
-        if self._run.secrets.finds_in(rows) and self._config.shares_key:
+        results = [row[1] for each in pieces for row in each["rows"]]
+        if row_search.has_secret(self._run.secrets, results) and self._config.shares_key:
             return {"secret_rows": rows}
-        return transaction.rows_member(rows, request["statements"], secrets)
+        return transaction.rows_member(rows, [*dict.fromkeys(request["statements"])], secrets)
 
     def target_for(self, target: str) -> str:
         """Returns a database's target in the recordings. A test may run in another directory than its task."""
@@ -197,7 +201,7 @@ class RunTransactions:
         reads = [
             {"id": f"{batch}.{at}"} | transaction.stored_read(each) for at, each in enumerate(request["reads"])
         ]
-        self._append(await self.rows_member(reads, reads[0]["target"], request))
+        self._append(await self.rows_member(reads, reads, request))
         for each in request["reads"]:
             self.compare(each)
 
@@ -438,7 +442,7 @@ class _Commit:
         members: Json = {"transaction": {name: asked[name] for name in fields if name in asked}}
         members |= transaction.statement_member(asked["summary"])
         if mode == "live" and run is not None:
-            members |= await run.rows_member(asked["rows"], asked["target"], asked)
+            members |= await run.rows_member(asked["rows"], [asked], asked)
             run.compare({"at": 0, "rows": asked["rows"] or (), "shown": asked["statements"]})
         identify = partial(transaction.identify, asked, repeatable=self._config.record.rules().repeatable)
         request = Request(

@@ -68,6 +68,25 @@ async def test_a_committed_transaction_is_replayed_and_an_open_one_runs_again(ta
     assert not [each for each in entries if b"'bob'" in each or b"'tea'" in each]
 
 
+@both
+async def test_many_queries_outside_a_transaction_are_replayed_in_their_order(tasks, database):
+    await tasks.start()
+    seen = tasks.run(database, ORDER, "" if database.is_file else "db.autocommit = True", """
+        result = [balance() for _ in range(3)]
+        db.execute("UPDATE accounts SET balance = 90")
+        db.commit()
+        result += [balance() for _ in range(3)]
+        order("tea")
+        hold()
+        result += [balance()]
+    """)  # fmt: skip
+    await tasks.holding(seen)
+    database.query("UPDATE accounts SET balance = 7")
+    tasks.kill()
+
+    assert (await tasks.result(seen), database.items) == ("[100, 100, 100, 90, 90, 90, 7]", ["tea"])
+
+
 @pytest.mark.matrix
 async def test_rows_that_may_hold_a_secret_are_encrypted_and_replayed(tasks, file):
     file.query("CREATE TABLE users AS SELECT 'ann' AS name, 'hunter-two' AS password_hash")

@@ -82,6 +82,7 @@ class Run:
         self.seconds: dict[float, bool] = {}
         self.ticks: dict[float, None] = {}
         self.own_ids: dict[str, None] = {}
+        self._indexed: set[str] = set()
         self.is_command = False
         self.previous: Run | None = None
         self.drawn: Any = None
@@ -107,6 +108,16 @@ class Run:
             for old in list(table)[: -VALUES_MAX // 2]:
                 if old not in self.sent:
                     table.pop(old, None)
+
+    def index_ids(self, ids: "set[str]") -> None:
+        """Sets the reported ids by which ``with_ids`` finds it. One of them may yet turn out to name its task."""
+        if _by_id is not None:
+            for each in self._indexed - ids:
+                if _by_id.get(each) is self:
+                    _by_id.pop(each, None)
+            for each in ids - self._indexed:
+                _by_id[each] = self
+            self._indexed = ids
 
     def fetch_ids(self) -> None:
         """Fetches the ids and draws of earlier runs. Without them an effect diverges, which is safe. It blocks."""
@@ -175,7 +186,9 @@ inherited: "list[Run]" = []
 before_fork = [""]
 """In a forked child, which may be about to become a program: the doubtful token of the run that has forked it."""
 _known: "Any" = None
+_by_id: "Any" = None
 _recent: "list[Run]" = []  # a run goes on with its next message
+_with_news: "set[str]" = set()
 
 
 def current() -> "Run | None":
@@ -187,6 +200,29 @@ def known() -> "list[Run]":
     """Returns the runs whose messages this process has received."""
     with lock:
         return [*_known.values()] if _known else []
+
+
+def note_news(token: str) -> None:
+    """Notes that a run has just kept a draw or a read for its next report."""
+    if _known is not None:
+        _with_news.add(token)
+
+
+def with_news() -> "list[Run]":
+    """Returns the known runs that have something to report."""
+    found = []
+    with lock:
+        for token in _with_news.copy():
+            _with_news.discard(token)  # first, because ``note_news`` takes no lock
+            if (run := _known.get(token)) and any(each and each.has_news for each in (run.drawn, run.databases)):
+                _with_news.add(token)
+                found.append(run)
+    return found
+
+
+def with_ids(ids: "set[str]") -> "list[Run]":
+    """Returns the known runs that have lately reported one of some ids, which have no hyphens."""
+    return [*filter(None, map(_by_id.get, ids))]
 
 
 def has_served() -> bool:
@@ -203,6 +239,8 @@ def of_call() -> "Run | None":
 
 def is_in_doubt() -> bool:
     """Returns whether the calling code may be working for another run than the one that it has inherited."""
+    if not work.get().starts:
+        return False
     with Harmless("a call's task may not be known"):
         return any(each.may_serve_others() for each in work.get().starts)
     return True
@@ -279,20 +317,22 @@ def after_fork() -> None:
 
 def of_message(token: "str | None", rerun: "str | None", after: "str | None" = None) -> "Run | None":
     """Returns the run that a request's ``DHP-Run``, ``DHP-Rerun`` and ``DHP-After`` headers describe."""
-    global _known  # noqa: PLW0603 - importing weakref at the start would slow every process down
+    global _known, _by_id
     if type(token) is not str or len(token) > 128 or not (token.isascii() and token.isalnum()):
         return None
     from weakref import WeakValueDictionary
 
     with lock:
         if is_first := _known is None:
-            _known = WeakValueDictionary()
+            _by_id, _known = WeakValueDictionary(), WeakValueDictionary()
         run: Run | None = _known.get(token)
         if run is None:
             run = _known[token] = Run(token)
             if (previous := _known.get(after)) not in (None, run):
                 run.previous, previous.previous = previous, None
             _recent[:] = [*_recent[1 - RECENT_MAX :], run]
+            if len(_with_news) > len(_known):
+                with_news()  # it drops the runs that are gone
     if is_first:
         _of_process.run, _of_process.starts = None, ()
         with Harmless("the calls of this process may not be protected"):

@@ -92,6 +92,19 @@ def test_reads_that_are_used_dropped_own_or_before_the_runs_start_are_not_given(
     assert history.begins_at(from_turn=False) == 9
 
 
+def test_each_row_of_a_series_is_a_read_that_is_used_by_itself():
+    rows = [[key, str(at), "query"] for at, key in enumerate("abaa")]
+    series = piece(1, rows=rows, is_series=True, is_open=False)
+    recorded, _ = loaded(series, reads(2, "a"), reads(3, run=2, used=["t.2"]))
+    assert (results(recorded, "b"), results(recorded, "a")) == (["1"], ["0", "3", "0"])
+
+
+def test_each_row_of_a_series_is_compared_with_the_start_of_a_rolled_back_transaction():
+    recorded, _ = loaded(piece(1, "q1", "q2", runs_again=True))
+    rows = [row(each, 2) for each in ("q0", "q2", "q1")]
+    assert "SQL c" in recorded.other_rows({"at": 0, "is_series": True, "rows": rows, "shown": "abc"})
+
+
 def test_a_new_write_outdates_the_reads_that_no_connection_holds():
     recorded, _ = loaded(reads(1, "a", "b"))
     ask(recorded, "a")

@@ -9,6 +9,8 @@ import json
 import os
 from _thread import RLock
 from contextlib import suppress
+from itertools import count, groupby
+from operator import itemgetter
 
 from .. import lazy, proxy, runs
 from ..loops import Connection, finish
@@ -16,12 +18,22 @@ from ..patching import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from typing import Any
 
+    Read = tuple[int, "tuple[Database, int] | None", Any, str]
+    """A number, and then None and a piece; or the ``place``, the row and the text of a query by itself."""
+
 BATCH_BYTES_MAX = 1 << 20
+ROW_BYTES = 100
+"""About what a statement takes besides its result."""
 IDLE_MAX = 4
+SHOWN_MAX = 2000
+numbers = count()
+"""Transactions are numbered as they begin."""
 
 _UNAVAILABLE = "a statement was not run, because dhp-sidecar does not answer"
+_encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
 _idle: dict[int, list[Channel]] = {}
 """By process, because a forked child must not use its parent's."""
 
@@ -82,7 +94,7 @@ class Channel:
     def tell(self, request: dict[str, Any]) -> None:
         """Sends a request."""
         with suppress(OSError):  # the next read finds the connection closed
-            self._connection.write(json.dumps(request, ensure_ascii=False).encode(errors="replace") + b"\n")
+            self._connection.write(_encode(request).encode(errors="replace") + b"\n")
 
     async def answer(self) -> dict[str, Any]:
         """Returns the next answer, or raises the sidecar's refusal."""
@@ -131,7 +143,8 @@ class RunDatabases:
         self.unstored: set[str] = set()
         self.open: dict[Any, None] = {}
         self.bypasses: set[object] = set()
-        self._reads: list[tuple[int, dict[str, Any]]] = []
+        self._reads: list[Read] = []
+        self._flushes = 0  # those under way
 
     @classmethod
     def of(cls, run: runs.Run) -> RunDatabases:
@@ -147,28 +160,58 @@ class RunDatabases:
         return result
 
     def note_read(self, number: int, read: dict[str, Any], size: int) -> None:
-        """Keeps a transaction that wrote nothing for the next ``flush``. They are numbered as they begin."""
-        self._reads.append((number, read))
+        """Keeps a transaction that wrote nothing for the next ``flush``."""
+        self._reads.append((number, None, read, ""))
+        runs.note_news(self._token)
         self._size += size
+
+    def note_query(self, number: int, place: tuple[Database, int], row: tuple[str, ...], shown: str) -> None:
+        """Likewise for a query outside a transaction. ``place`` has its database, and ``writes`` at its start."""
+        self._reads.append((number, place, row, shown))
+        runs.note_news(self._token)
+        self._size += len(row[1]) + ROW_BYTES
+        if self._size >= BATCH_BYTES_MAX:
+            self.flush()
+
+    @property
+    def has_news(self) -> bool:
+        """Whether the sidecar may lack some of its reads."""
+        return bool(self._reads or self.open or self._flushes)
 
     def flush(self, *, only_if_full: bool = False) -> None:
         """Has the reads journalled, before anything that may depend on them. It blocks, but not for a commit."""
-        if only_if_full and self._size < BATCH_BYTES_MAX:
+        if not self.has_news or (only_if_full and self._size < BATCH_BYTES_MAX):
             return
         with self._lock:  # another thread's call must not overtake these reads
-            reads, self._size = self._reads[:], 0
-            del self._reads[: len(reads)]
-            for share in [*self.open]:
-                self.open.pop(share, None)
-                reads += [(share.number, piece)] if (piece := share.next_piece()) else []
-            pieces = [each for _, each in sorted(reads, key=lambda each: each[0])]
+            self._flushes += 1
             try:
-                if pieces:
-                    with Channel.take(is_async=False) as channel:
-                        request = {"op": "reads", "token": self._token, "reads": pieces}
-                        channel.tell(
-                            request | {"statements": [*{each for piece in pieces for each in piece["shown"]}]}
-                        )
-                        finish(channel.answer())
-            except RuntimeError:  # they run again, and the sidecar keeps them from seeing the run's own writes
-                pass
+                self._send_reads()
+            finally:
+                self._flushes -= 1
+
+    def _send_reads(self) -> None:
+        reads, self._size = self._reads[:], 0
+        del self._reads[: len(reads)]
+        for share in [*self.open]:
+            self.open.pop(share, None)
+            reads += [(share.number, None, piece, "")] if (piece := share.next_piece()) else []
+        if pieces := [*_pieces(reads)]:
+            statements = [*{each for piece in pieces for each in piece["shown"]}]
+            # After an error they run again, and the sidecar keeps them from seeing the run's own writes.
+            with suppress(RuntimeError), Channel.take(is_async=False) as channel:
+                channel.tell({"op": "reads", "token": self._token, "reads": pieces, "statements": statements})
+                finish(channel.answer())
+
+
+def _pieces(reads: list[Read]) -> Iterator[dict[str, Any]]:
+    """Yields reads in the order in which they began. Queries that follow each other become one series."""
+    for place, group in groupby(sorted(reads, key=itemgetter(0)), itemgetter(1)):
+        _, _, items, shown = zip(*group)
+        if place is None:
+            yield from items
+        else:
+            database, after = place
+            yield {
+                "target": database.target, "database": database.identity, "after": after, "at": 0,
+                "is_series": True, "rows": items, "shown": [each[:SHOWN_MAX] for each in shown],
+            }  # fmt: skip

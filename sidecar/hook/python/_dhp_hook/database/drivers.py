@@ -17,7 +17,23 @@ if TYPE_CHECKING:
 
 ROWS_BYTES_MAX = 4 << 20
 """Of one transaction."""
-_PLAIN = frozenset((int, str, float, bool, type(None)))
+PLAIN = frozenset((int, str, float, bool, type(None)))
+
+
+def _encoder(*, sort_keys: bool) -> Callable[[Any], str]:
+    """Returns a function like ``json.dumps``, which takes longer to set itself up than to encode a row."""
+    usual, probe = json.JSONEncoder(sort_keys=sort_keys), {"b": ("\xe9", float("inf")), "a": None}
+    with suppress(Exception):  # that module is private, and may change
+        native = __import__("_json")
+        chunks = native.make_encoder(
+            None, usual.default, native.encode_basestring_ascii, None, ": ", ", ", sort_keys, False, True
+        )
+        if "".join(chunks(probe, 0)) == usual.encode(probe):
+            return lambda value: "".join(chunks(value, 0))
+    return usual.encode
+
+
+to_json, to_sorted_json = _encoder(sort_keys=False), _encoder(sort_keys=True)
 
 
 class Driver:
@@ -119,14 +135,14 @@ def plain(value: Any) -> Any:
     Raises:
         values.Unsupported: there is none.
     """
-    return value if type(value) in _PLAIN else values.written(value)
+    return value if type(value) in PLAIN else values.written(value)
 
 
 def plain_rows(rows: Any) -> list[Any]:
     """Like ``plain``, for rows that may come back as lists. It gives up on those that are too large."""
     found, size = [], 0
     for row in rows:
-        is_plain = _PLAIN.issuperset(map(type, row))
+        is_plain = PLAIN.issuperset(map(type, row))
         size += len(repr(row)) if is_plain else 0
         found.append([*row] if is_plain else [*map(plain, row)])
         if (size := size if is_plain else size + len(repr(found[-1]))) > ROWS_BYTES_MAX:
@@ -190,7 +206,7 @@ def described_parameters(operation: Operation) -> Any:
     """Returns a statement's parameters as JSON, or a text that equals no recording."""
     try:
         given = operation.parameters()
-        if type(given) in (tuple, list) and _PLAIN.issuperset(map(type, given)):
+        if type(given) in (tuple, list) and PLAIN.issuperset(map(type, given)):
             return [*given]
         return values.described(given)
     except Exception as error:
@@ -202,11 +218,15 @@ def described_parameters(operation: Operation) -> Any:
 def stored(members: Callable[[], dict[str, Any]]) -> str:
     """Returns a statement's outcome as it is stored, or "" if it cannot be."""
     try:
-        return json.dumps(members())
+        return to_json(members())
     except Exception as error:
-        reason = str(error) if isinstance(error, values.Unsupported) else type(error).__name__
-        log_once(f"the result of a statement cannot be recorded ({reason}), so a re-run may need a review")
-        return ""
+        return _not_stored(error)
+
+
+def _not_stored(error: Exception) -> str:
+    reason = str(error) if isinstance(error, values.Unsupported) else type(error).__name__
+    log_once(f"the result of a statement cannot be recorded ({reason}), so a re-run may need a review")
+    return ""
 
 
 def stored_failure(driver: Driver, error: Exception) -> str:
@@ -217,7 +237,10 @@ def stored_failure(driver: Driver, error: Exception) -> str:
 
 def outcome_of(operation: Operation, value: Any) -> str:
     """Like ``stored``, for the value that a statement has returned."""
-    return stored(lambda: {"result": operation.result(value)})
+    try:
+        return f'{{"result": {to_json(operation.result(value))}}}'
+    except Exception as error:
+        return _not_stored(error)
 
 
 def failure_in(driver: Driver, outcome: dict[str, Any]) -> Any:

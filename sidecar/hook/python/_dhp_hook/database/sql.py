@@ -77,6 +77,7 @@ class Statement(NamedTuple):
         locks: it takes a lock that a query would not.
         ensures: it inserts only rows that are missing.
         bare: the text without its comments, or "" if it has none.
+        only_selects: it is a query that leaves its connection as it is.
     """
 
     kind: str
@@ -90,6 +91,7 @@ class Statement(NamedTuple):
     locks: bool = False
     ensures: bool = False
     bare: str = ""
+    only_selects: bool = False
 
     @property
     def is_query(self) -> bool:
@@ -121,7 +123,9 @@ def parse(text: str, is_postgres: bool) -> Statement:
 def _parse(text: str, is_postgres: bool) -> Statement:
     found = _combined(text, is_postgres)
     bare = _without_comments(text, is_postgres) if "--" in text or "/*" in text else ""
-    return found._replace(locks=bool(_TAKES_LOCK.search(found.shown.lower())), bare=bare)
+    found = found._replace(locks=bool(_TAKES_LOCK.search(found.shown.lower())), bare=bare)
+    does_more = found.tables or found.settings or found.setting or "create" in found.words
+    return found._replace(only_selects=found.is_query and not does_more)
 
 
 def _without_comments(text: str, is_postgres: bool) -> str:

@@ -6,25 +6,23 @@ import json
 import re
 from contextlib import suppress
 from hashlib import sha256
-from itertools import count
 
 from .. import runs
 from ..drawn import fresh
 from ..patching import Refused
 from . import sql
-from .databases import Channel, Database, report
+from .databases import ROW_BYTES, SHOWN_MAX, Channel, Database, numbers, report
 from .drivers import ROWS_BYTES_MAX, Driver, Operation
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-SHOWN_MAX = 2000
-_TIME = re.compile(r"(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d\.\d{6})")
+_TIME = re.compile(r"\.(?<=(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d)\.)(\d{6})")
+"""It begins at the point, because a search for one character is fast."""
 _VALUES = json.JSONDecoder(parse_int="#{}".format, parse_float="#{}".format, parse_constant="#{}".format)
 """The sidecar's JSON has no room for every number."""
 _VERBS = frozenset(("alter", "create", "drop", "truncate"))
-_numbers = count()
 
 
 def key_of(text: str) -> str:
@@ -33,7 +31,7 @@ def key_of(text: str) -> str:
 
 
 def _value_of(text: str) -> Any:
-    return _VALUES.decode(text) if len(text) <= SHOWN_MAX else key_of(text)
+    return _VALUES.raw_decode(text)[0] if len(text) <= SHOWN_MAX else key_of(text)
 
 
 class Entry:
@@ -76,7 +74,7 @@ class Share:
 
     def __init__(self, run: runs.Run, database: Database, *, is_open: bool = False) -> None:
         self.run, self.database, self.after, self.is_open = run, database, run.databases.writes, is_open
-        self.number, self._id, self.continues = next(_numbers), runs.ORIGINALS[0](8).hex(), ""
+        self.number, self._id, self.continues = next(numbers), runs.ORIGINALS[0](8).hex(), ""
         self.entries: list[Entry] = []
         self.replayed_keys: list[str] | None = None
         self.held = self.size = self._journalled = 0
@@ -108,7 +106,7 @@ class Share:
         kind = entry.statement.kind
         self.writes |= kind in (sql.WRITE, sql.SCRIPT, sql.STREAM_IN)
         self.may_write |= kind == sql.MAY_WRITE
-        self.size += len(entry.result) + 100
+        self.size += len(entry.result) + ROW_BYTES
         self.is_whole &= bool(entry.result) and self.size <= ROWS_BYTES_MAX
         if self.is_whole or (self.writes and self.size <= 16 * ROWS_BYTES_MAX) or not self.entries:
             entry.result = entry.result if self.is_whole else ""
@@ -117,6 +115,7 @@ class Share:
             self._is_doubtful = self._is_doubtful or runs.is_in_doubt()
             self.is_live |= not entry.is_query
             self.run.databases.open[self] = None
+            runs.note_news(self.run.token)
 
     def go_live(self) -> None:
         """Ends its replay. If the recorded transaction was open, this one takes its place in the journal."""
@@ -126,12 +125,13 @@ class Share:
 
     def _rows(self, entries: list[Entry]) -> list[list[str]]:
         """Returns the key and the result of each statement. Its ids follow the result on further lines."""
-        aliases = self.run.databases.aliases
-        return [
-            [each.key, "\n".join((each.result, *(aliases.get(id_) or id_ for id_ in each.ids)))]
-            + ["query"] * each.is_query
-            for each in entries
-        ]
+        aliases, rows = self.run.databases.aliases, []
+        for each in entries:
+            result = each.result
+            for own in each.ids:
+                result += f"\n{aliases.get(own) or own}"
+            rows.append([each.key, result, "query"] if each.is_query else [each.key, result])
+        return rows
 
     def commit_request(self, mode: str, identifier: dict[str, str]) -> dict[str, Any]:
         """Returns the request to commit it. ``identifier`` is from ``postgres.transaction_id``."""
@@ -140,7 +140,7 @@ class Share:
         first = next((each for each in entries if each.statement.kind != sql.READ), entries[0])
         text = "\n".join(each.text for each in entries)
         # SQLAlchemy writes a time field by field, without its zone. The hook knows a reading by its ISO form.
-        times = (f"{day}T{time}".removesuffix(".000000") for day, time in {*_TIME.findall(text)})
+        times = ("{}T{}.{}".format(*each).removesuffix(".000000") for each in {*_TIME.findall(text)})
         text += "".join(f"\n{each} {each}+00:00" for each in times)
         text += "".join(f"\n{id_}" for each in entries for id_ in each.ids)
         has_older = any(each.older for each in entries)

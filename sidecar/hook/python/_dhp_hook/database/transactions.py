@@ -17,7 +17,7 @@ from .. import runs
 from ..loops import finish
 from ..uses import reports, sockets
 from . import postgres, sql, timings
-from .databases import Channel, Database, RunDatabases, refusal, report
+from .databases import ROW_BYTES, Channel, Database, RunDatabases, numbers, refusal, report
 from .drivers import (
     ROWS_BYTES_MAX,
     Driver,
@@ -31,6 +31,8 @@ from .drivers import (
     own_query,
     stored,
     stored_failure,
+    to_json,
+    to_sorted_json,
 )
 from .statements import Entry, Share, key_of
 
@@ -130,8 +132,22 @@ class Link:
             self._note_idle(statement)
         elif self._passed and kind not in (sql.COMMIT, sql.ROLLBACK):
             await self._add_passed(operation)
+        if statement.only_selects and run is not None and (database := self._only_recording(run, statement)):
+            entry = self._entry(run, statement, operation)
+            if is_open or operation.begins:
+                if not ((share := self._share(run, database)).held or share.continues):
+                    return await self._live(share, entry, operation)
+            elif not (entry.ids or runs.is_in_doubt()):
+                return await self._query_alone(run, database, entry, operation)
         if kind in (sql.COMMIT, sql.ROLLBACK) or (kind == sql.RELEASE and statement.name == self._outermost):
             return await self.end(operation, operation.run, commits=kind != sql.ROLLBACK)
+        return await self._execute_checked(run, statement, operation, is_open=is_open)
+
+    async def _execute_checked(
+        self, run: runs.Run | None, statement: sql.Statement, operation: Operation, *, is_open: bool
+    ) -> Any:
+        """Runs a statement that may change its connection, or that an earlier run may have a bearing on."""
+        kind = statement.kind
         self._has_locks |= statement.locks or kind in (sql.WRITE, sql.SCRIPT) or "create" in statement.words
         if statement.setting:
             self._note_setting(statement, operation)
@@ -159,6 +175,15 @@ class Link:
         if is_open:
             return await self._live(share, entry, operation)
         return await self._live_alone(share, entry, operation)
+
+    def _only_recording(self, run: runs.Run, statement: sql.Statement) -> Database | None:
+        """Returns the database if no replay has a bearing on a query, which then needs none of the checks."""
+        if (known := run.databases) is None or known.aliases or known.unstored or _aliases or self._lost:
+            return None
+        if opens_cache.get() or (statement.bare and run.rerun) or not self.impure.isdisjoint(statement.words):
+            return None
+        database: Database | None = known.opened.get(self._key)
+        return None if database is None or database.replays else database
 
     def _is_exempt_setup(self, database: Database) -> bool:
         """Returns whether a library is opening its cache, and reports that to the gate."""
@@ -281,12 +306,12 @@ class Link:
         bare = (
             statement.bare and sql.parse(operation.text, self._is_postgres).bare
         )  # its ids may have been swapped
-        described = {"text": bare or operation.text, "parameters": described_parameters(operation)}
-        described["settings"] = {**self._settings, **self._local_settings}
-        if not statement.words.isdisjoint(_emptied.get(self._target, ())):
+        given, settings = described_parameters(operation), {**self._settings, **self._local_settings}
+        described = {"text": bare or operation.text, "parameters": given, "settings": settings}
+        if _emptied and not statement.words.isdisjoint(_emptied.get(self._target, ())):
             described["emptied_by"] = _PROCESS
-        text = json.dumps(described, sort_keys=bool(self._settings))
-        ids = [each for each in _UUID.findall(text) if each in run.texts] if run.texts else []
+        text = to_sorted_json(described) if self._settings else to_json(described)
+        ids = [each for each in _UUID.findall(text) if each in run.texts] if "-" in text else []
         for each in ids:
             text = text.replace(each, "?")
         return Entry(statement, operation, text, ids)
@@ -333,15 +358,30 @@ class Link:
         share.has_changed |= operation.changes() != changes  # with RETURNING, only once its rows have been read
         if failure is None:
             share.add(entry)
-            seen = share.run.databases.as_seen(entry.result)
-            return value if seen == entry.result else operation.restore(json.loads(seen)["result"])
-        entry.result = stored(
-            lambda: {"raised": operation.written(failure), "ends": not operation.in_transaction()}
-        )
+            return _as_seen(share.run, entry, operation, value) if share.run.databases.aliases else value
+        entry.result = _raised(operation, failure)
         share.add(entry)
         if not operation.in_transaction() and self._shares.pop(share.run.token, None) is not None:
             share.note_read(commits=False)  # the error has rolled it back
         raise failure
+
+    async def _query_alone(self, run: runs.Run, database: Database, entry: Entry, operation: Operation) -> Any:
+        """Does what ``_live_alone`` does for a query, without the cost of a ``Share``."""
+        number, place, mark = next(numbers), (database, run.databases.writes), ["query"]
+        try:
+            with runs.inside_store():
+                value = await operation.run()
+        except Exception as failure:
+            entry.result, mark = _raised(operation, failure), []
+            raise
+        else:
+            entry.result = outcome_of(operation, value)
+            return _as_seen(run, entry, operation, value) if run.databases.aliases else value
+        finally:
+            if entry.result and len(entry.result) + ROW_BYTES <= ROWS_BYTES_MAX:
+                run.databases.note_query(number, place, (entry.key, entry.result, *mark), entry.statement.shown)
+            else:
+                report(run, self._target)
 
     async def _live_alone(self, share: Share, entry: Entry, operation: Operation) -> Any:
         """Runs a statement that commits by itself. A write gets a transaction, so its rows precede its commit."""
@@ -627,6 +667,15 @@ class Link:
         if driver.in_transaction():
             await own_query(driver, "ROLLBACK")
             await own_query(driver, f'SAVEPOINT "{self._outermost}"' if self._outermost else "BEGIN")
+
+
+def _as_seen(run: runs.Run, entry: Entry, operation: Operation, value: Any) -> Any:
+    seen = run.databases.as_seen(entry.result)
+    return value if seen == entry.result else operation.restore(json.loads(seen)["result"])
+
+
+def _raised(operation: Operation, failure: Exception) -> str:
+    return stored(lambda: {"raised": operation.written(failure), "ends": not operation.in_transaction()})
 
 
 async def _nothing() -> None:

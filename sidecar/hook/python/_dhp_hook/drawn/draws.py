@@ -165,6 +165,7 @@ class Draws:
         """Keeps a new draw for the next report."""
         with self._lock:
             (self.clocks if is_clock else self.values)[key], self._tries = value, 0
+        runs.note_news(self._run.token)
 
     def generator(self, frame: "Any", make: "Callable[[int], Any]", *, is_own: bool = True) -> "Any":
         """Returns the generator for one pseudo-random draw. Its seed is the drawn value."""
@@ -244,7 +245,7 @@ class Draws:
         occurrences = lazy.occurrences if self.secrets or (varying and self.sources) else None
         secrets, texts = occurrences.secrets_in(self.secrets, text, headers, body) if occurrences else ({}, [])
         reached = occurrences.sources_of(self.sources, varying) if occurrences else {}
-        if len(json.dumps(self._report())) > HEADER_BYTES_MAX:
+        if (self.clocks or self.values) and len(json.dumps(self._report())) > HEADER_BYTES_MAX:
             self.flush()
         report = self._report(**secrets, reached=reached, left=self._left_in(text))
         if len(json.dumps([report, texts])) > 2 * HEADER_BYTES_MAX:  # these draws are not replayed
@@ -259,16 +260,23 @@ class Draws:
         found = lazy.occurrences.in_question(previous, previous.drawn.sources, text)
         return dict([each for each in found.items() if each[0] not in previous.sent][:LEFT_MAX])
 
+    @property
+    def has_news(self) -> bool:
+        """Whether it has draws that the sidecar has not confirmed."""
+        return bool(self.clocks or self.values or not all(each.is_reported for each in self.secrets[:]))
+
     def before_output(self, output: "Any") -> None:
         """Reports the draws that an ``occurrences.Output`` may depend on."""
         if self._tries >= TRIES_MAX:  # the run has ended
+            return
+        if not (self.has_news or self.ids or output.is_question):
             return
         occurrences = lazy.occurrences
         with self._lock:
             for each in [*filter(output.has_only_as_address, self.ids)]:
                 if (key := self.ids.pop(each)) not in self._reported:
                     self.values.pop(key, None)
-                elif output.names_task(each):  # a second task must not get the same id
+                elif each.replace("-", "") in output.task_ids:  # a second task must not get the same id
                     self.note(key, None)
         unsent = [each for each in self.secrets if not each.is_reported]
         secrets = occurrences.secrets_in(unsent, output.content, "", b"")[0] if unsent else {}
@@ -284,8 +292,10 @@ class Draws:
         with self._lock:
             if (report := self._report(**secrets or {})) and "follows" not in self._ask(report):
                 return False
-            self.clocks, self.values, self.ids = {}, {}, dict([*self.ids.items()][-IDS_KEPT:])
+            self.ids = dict([*self.ids.items()][-IDS_KEPT:])
             self._reported = {*self.ids.values()}
+            self._run.index_ids({each.replace("-", "") for each in self.ids})
+            self.clocks, self.values = {}, {}  # last, because ``has_news`` takes no lock
         return True
 
     def _report(self, **more: "Any") -> "dict[str, Any]":
@@ -333,6 +343,7 @@ def drawn_secret(run: runs.Run, frame: "Any", kind: str, draw: "Callable[[Any], 
     if not is_id:
         draws.secrets.append(lazy.occurrences.Secret(found[0] if found else key, entropy, result, frame))
         del draws.secrets[:-REPEATS_MAX]
+        runs.note_news(run.token)
     elif not found:
         draws.note(key, entropy)
     return [result]

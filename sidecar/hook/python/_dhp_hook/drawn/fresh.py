@@ -14,7 +14,11 @@ if TYPE_CHECKING:
 HEADER_BYTES_MAX = 24_000
 BODY_BYTES_MAX = 16 << 20
 _TOO_SHORT = "-"
-_DIGITS = "0123456789"
+_DIGITS, _DECIMAL, _HEX = (
+    bytes(48 if each in b"0123456789" + more else 32 for each in range(256))
+    for more in (b"", b".", b"abcdefABCDEF")
+)
+"""Each of these tables turns its characters into zeros, and all others into spaces."""
 _FEW_TEXTS = 16
 _BLOCK, _BLOCKS_KEPT = 8192, 512
 _blocks: dict[str, str] = {}
@@ -144,24 +148,21 @@ def _unescaped(text: str) -> str:
     return "".join(blocks)
 
 
-def _runs_of(characters: str, text: str, shortest: int) -> set[str]:
-    """Returns the runs of these ASCII characters with at least this length. A pattern with a set is far slower."""
+def _runs_of(table: bytes, text: str, shortest: int) -> set[str]:
+    """Returns the runs of a table's characters with at least this length. A pattern with a set is far slower."""
     import re
 
-    table = bytes(48 if chr(each) in characters else 32 for each in range(256))
     marks = text.encode("ascii", "replace").translate(table)
     return {text[found.start() : found.end()] for found in re.finditer(b"0" * shortest + b"0*", marks)}
 
 
 def ids_in(text: str, ids: list[tuple[str, str]]) -> dict[str, str]:
-    digits = " ".join(_runs_of(_DIGITS + "abcdefABCDEF", text, 6)).lower() if ids else ""
+    digits = " ".join(_runs_of(_HEX, text, 6)).lower() if ids else ""
     return {key: each for key, each in reversed(ids) if each[:6] in digits or each[-8:] in digits}
 
 
 def _texts_in(text: str, texts: list[tuple[str, str]]) -> tuple[list[str], str]:
     """Returns the texts that occur whole and outside a longer one, newest first, and the text without them."""
-    import re
-
     lengths = [len(longest) for _, longest in texts if longest.isdigit()]
     if len(lengths) > _FEW_TEXTS:  # one pass rules most of them out
         digits = _runs_of(_DIGITS, text, min(lengths)) | {""}
@@ -170,11 +171,24 @@ def _texts_in(text: str, texts: list[tuple[str, str]]) -> tuple[list[str], str]:
     candidates = [each for each, longest in reversed(texts) if longest in digits]
     found = set()
     for each in sorted(candidates, key=len, reverse=True):
-        if each in text:
-            text, count = re.subn(rf"(?<![0-9])(?<![0-9]:){re.escape(each)}(?!:?[0-9])", "\0", text)
-            if count:
-                found.add(each)
+        if each in text and len(pieces := _split_at_whole(text, each)) > 1:
+            text = "\0".join(pieces)
+            found.add(each)
     return [each for each in candidates if each in found], text
+
+
+def _split_at_whole(text: str, part: str) -> list[str]:
+    """Splits a text where a part is not inside a longer number or time. A pattern for each part would be slow."""
+    import re
+
+    begins, ends = re.compile(r"(?<![0-9])(?<![0-9]:)").match, re.compile(r"(?!:?[0-9])").match
+    pieces, start, at = [], 0, text.find(part)
+    while at >= 0:
+        if begins(text, at) and ends(text, at + len(part)):
+            pieces.append(text[start:at])
+            start = at + len(part)
+        at = text.find(part, max(start, at + 1))
+    return [*pieces, text[start:]]
 
 
 def _numbers_in(text: str, seconds: list[tuple[float, bool]]) -> list[str]:
@@ -189,7 +203,7 @@ def _numbers_in(text: str, seconds: list[tuple[float, bool]]) -> list[str]:
         return []
     precise, own = sorted(each for each, _ in seconds), sorted(each for each, library in seconds if not library)
     found = {}
-    numbers = " ".join(_runs_of(_DIGITS + ".", text, 10))
+    numbers = " ".join(_runs_of(_DECIMAL, text, 10))
     for number in set(re.findall(r"(?<![0-9.])[0-9]{10}(?:[0-9]{3}){0,3}(?:\.[0-9]+)?(?![0-9])", numbers)):
         value, step = seconds_of(number)
         readings = precise if step <= 1e-3 else own

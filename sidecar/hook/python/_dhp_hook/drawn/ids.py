@@ -219,7 +219,7 @@ def _server_id(run: runs.Run, frame: Any, new: str) -> str:
     stored = {each for name, each in (run.recorded or {}).items() if name.startswith("stored a2a:")}
     if not stored.isdisjoint(stored_tasks.copy()):  # the store is one in which the hook can hide the old task
         old = (run.recorded or {}).get(f"stored {key}", old)
-    is_in_use = any(old in each.texts for each in runs.known())
+    is_in_use = old != new and any(old in each.texts for each in runs.known())
     if old in stored_tasks and not is_in_use:
         replaced_tasks.add(old)
     return run.server_ids.setdefault(key, new if is_in_use else old)

@@ -25,6 +25,7 @@ CUT_BYTES_MAX = 64
 WINDOW = 4
 """Single characters of one line occur where this many of them follow each other."""
 _QUESTION = re.compile(r"input[-_]required", re.IGNORECASE)
+_TASK_ID = re.compile(r'"(?:id|taskId|contextId)": ?"([^"]*)"')
 _CONTENT = ("parts", "metadata")
 
 
@@ -41,7 +42,7 @@ class Output:
     @cached_property
     def is_question(self) -> bool:
         """Whether it asks the client something."""
-        return _QUESTION.search(self._text) is not None
+        return "required" in self._text.lower() and _QUESTION.search(self._text) is not None
 
     @cached_property
     def content(self) -> str:
@@ -58,10 +59,10 @@ class Output:
         forms = text, text.replace("-", "")
         return any(each in self._text for each in forms) and not any(each[:6] in self.content for each in forms)
 
-    def names_task(self, text: str) -> bool:
-        """Whether such an id is that of a task or its context."""
-        forms = "|".join(map(re.escape, (text, text.replace("-", ""))))
-        return re.search(rf'"(id|taskId|contextId)": ?"({forms})"', self._text) is not None
+    @cached_property
+    def task_ids(self) -> set[str]:
+        """The ids that may be those of a task or its context, without their hyphens."""
+        return {each.replace("-", "") for each in _TASK_ID.findall(self._text)}
 
 
 def _contents(value: Any) -> Iterator[Any]:

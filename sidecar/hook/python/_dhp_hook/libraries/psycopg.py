@@ -64,7 +64,11 @@ def _text(data: Any) -> str | None:
 
 def _stored(result: Any) -> list[Any]:
     fields = range(result.nfields)
-    columns = [[_text(result.fname(at)), *(getattr(result, name)(at) for name in _COLUMN[1:])] for at in fields]
+    columns = [
+        (_text(result.fname(at)), result.ftype(at), result.fmod(at), result.fsize(at), result.fformat(at),
+         result.ftable(at), result.ftablecol(at))
+        for at in fields
+    ]  # fmt: skip
     rows = ([_text(result.get_value(row, at)) for at in fields] for row in range(result.ntuples))
     head = int(result.status), _text(result.command_status), result.command_tuples
     return [*head, columns, drivers.plain_rows(rows)]
@@ -135,7 +139,7 @@ def _refuse_array(value: Any) -> None:
 
 
 def _is_data(given: Any) -> bool:
-    return all(type(each) in (int, str, float, bool, type(None)) for each in given)
+    return drivers.PLAIN.issuperset(map(type, given))
 
 
 class _Undo(_Driver, drivers.Undo):
@@ -162,7 +166,7 @@ def _patch(owner: Any, name: str, replacement: Function, *, is_async: bool) -> N
 
 
 async def _execute(original: Function, cursor: Any, query: Any, *args: Any, **options: Any) -> Any:
-    driver, is_many = _Driver(cursor._conn), original.__name__ == "executemany"
+    is_many = original.__name__ == "executemany"
     link, name, operation = _link_of(cursor._conn), "params_seq" if is_many else "params", None
     if link is not None and len(args) + (name in options) in ((1,) if is_many else (0, 1)):
         args = (args[0] if args else options.pop(name, None),)
@@ -176,7 +180,7 @@ async def _execute(original: Function, cursor: Any, query: Any, *args: Any, **op
         writes = statement.kind in (sql.WRITE, sql.SCRIPT)
         bypassed.note_unrecorded(statement.shown, " ".join(statement.tables), writes=writes, is_open=False)
     if operation is None:
-        return await driver.settled(original(cursor, query, *args, **options))
+        return await _Driver(cursor._conn).settled(original(cursor, query, *args, **options))
     return await _call(cursor._conn, link, link.execute(operation))
 
 

@@ -7,7 +7,7 @@ import re
 import sys
 from collections import deque
 from contextlib import closing, suppress
-from itertools import islice
+from itertools import islice, repeat
 from weakref import proxy
 
 from .. import lazy, runs
@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 
 _native: Any = __import__("_sqlite3")
 _Connection, _Cursor = _native.Connection, _native.Cursor
+_description, _rowcount, _lastrowid = (
+    each.__get__ for each in (_Cursor.description, _Cursor.rowcount, _Cursor.lastrowid)
+)
 _BEGINS = ("insert", "update", "delete", "replace")
 _LEGACY = getattr(_native, "LEGACY_TRANSACTION_CONTROL", -1)
 _COUNTING = " -- dhp-sidecar"
@@ -49,9 +52,10 @@ class _Driver(drivers.Driver):
             self.connection._dhp_own_query = ""
 
     def changes(self) -> int:
-        with suppress(_native.ProgrammingError):
+        try:
             return int(self.connection.total_changes)
-        return 0
+        except _native.ProgrammingError:
+            return 0
 
     async def _are_elsewhere(self, tables: set[str]) -> bool:
         """Whether writes to these tables leave the main file alone. Only a temporary trigger can cross files."""
@@ -102,12 +106,13 @@ class _Result:
 
 
 class _Operation(_Driver, drivers.Operation):
-    def __init__(self, cursor: Any, method: Function, text: str, *given: Any) -> None:
+    def __init__(self, cursor: Any, method: Function, text: str, given: tuple[Any, ...]) -> None:
         connection = self.connection = cursor.connection
         self.cursor, self.method, self.text, self.given = cursor, method, text, given
         self._verb = sql.parse(text, False).shown[:7].lower()
-        is_legacy = getattr(connection, "autocommit", _LEGACY) == _LEGACY and method is not _Cursor.executescript
-        self.begins = self._verb.startswith(_BEGINS) and is_legacy and connection.isolation_level is not None
+        if self._verb.startswith(_BEGINS) and method is not _Cursor.executescript:
+            is_legacy = getattr(connection, "autocommit", _LEGACY) == _LEGACY
+            self.begins = is_legacy and connection.isolation_level is not None
 
     def parameters(self) -> Any:
         given = self.given[0] if self.given else ()
@@ -122,29 +127,25 @@ class _Operation(_Driver, drivers.Operation):
 
     def result(self, value: Any) -> Any:
         """Reads the rows ahead. The connection's last row id is this statement's only if it has inserted."""
-        factory, rows, size, rest = value.row_factory, [], 0, None
+        factory, rows, size, rest, are_plain = value.row_factory, [], 0, None, True
         value.row_factory = None
         try:
             while size <= drivers.ROWS_BYTES_MAX and (row := _Cursor.fetchone(value)) is not None:
                 rows.append(row)
                 size += len(repr(row))
+                are_plain = are_plain and drivers.PLAIN.issuperset(map(type, row))
         except Exception as error:
             rest = error
         finally:
             value.row_factory = factory
-        counts = _Cursor.rowcount.__get__(value), _Cursor.lastrowid.__get__(value)
-        description = _Cursor.description.__get__(value)
+        description, rowcount, lastrowid = _description(value), _rowcount(value), _lastrowid(value)
         if value is self.cursor:
-            value._dhp = _Result(description, *counts, rows, rest or size > drivers.ROWS_BYTES_MAX)
+            value._dhp = _Result(description, rowcount, lastrowid, rows, rest or size > drivers.ROWS_BYTES_MAX)
         if rest is not None or size > drivers.ROWS_BYTES_MAX:
             raise values.Unsupported("a row raised an error" if rest else "its rows are too large")
-        lastrowid = counts[1] if self._verb.startswith(("insert", "replace", "with")) else None
-        return [
-            description and [each[0] for each in description],
-            counts[0],
-            lastrowid,
-            drivers.plain_rows(rows),
-        ]
+        lastrowid = lastrowid if self._verb.startswith(("insert", "replace", "with")) else None
+        names = description and [each[0] for each in description]
+        return [names, rowcount, lastrowid, rows if are_plain else drivers.plain_rows(rows)]
 
     async def run_aside(self) -> Any:
         return self.result(self.method(_Cursor(self.connection), self.text, *self.given))
@@ -159,7 +160,7 @@ class _Operation(_Driver, drivers.Operation):
         if names:  # ``sqlite3.Row`` takes them from the native cursor
             columns = ", ".join('NULL AS "{}"'.format(each.replace('"', '""')) for each in names)
             _Cursor.execute(self.cursor, f"SELECT {columns} WHERE 0")
-        description = _Cursor.description.__get__(self.cursor)
+        description = _description(self.cursor)
         lastrowid = self.cursor.lastrowid if lastrowid is None else lastrowid
         self.cursor._dhp = _Result(description, rowcount, lastrowid, map(tuple, values.read(rows)))
         return self.cursor
@@ -184,13 +185,13 @@ class Cursor(_Cursor):  # type: ignore[misc, valid-type]
     description, rowcount, lastrowid = map(_recorded, ("description", "rowcount", "lastrowid"))
 
     def execute(self, text: Any, /, *given: Any) -> Any:
-        return _execute(self, _Cursor.execute, text, *given)
+        return _execute(self, _Cursor.execute, text, given)
 
     def executemany(self, text: Any, given: Any, /) -> Any:
         is_recorded = (
             drivers.current_run() and getattr(self.connection, "_dhp", None) and hasattr(given, "__iter__")
         )
-        return _execute(self, _Cursor.executemany, text, drivers.listed(given) if is_recorded else given)
+        return _execute(self, _Cursor.executemany, text, (drivers.listed(given) if is_recorded else given,))
 
     def executescript(self, text: Any, /) -> Any:
         if getattr(self.connection, "autocommit", _LEGACY) == _LEGACY and type(text) is str:
@@ -222,7 +223,13 @@ class Cursor(_Cursor):  # type: ignore[misc, valid-type]
         return [*islice(_rows(self), size)]
 
     def fetchall(self) -> Any:
-        return _Cursor.fetchall(self) if self._dhp is None else [*_rows(self)]
+        if (result := self._dhp) is None:
+            return _Cursor.fetchall(self)
+        if result.rest or self.row_factory is not None:
+            return [*_rows(self)]
+        rows = [*result.rows]
+        result.rows.clear()
+        return rows + _Cursor.fetchall(self)  # it has no more, but raises the error for a closed cursor
 
     def close(self) -> None:
         _Cursor.close(self)
@@ -231,13 +238,11 @@ class Cursor(_Cursor):  # type: ignore[misc, valid-type]
 
 
 def _rows(cursor: Any) -> Any:
-    """Yields a cursor's rows as the native methods do, past any ``__next__`` of a subclass."""
-    with suppress(StopIteration):
-        while True:
-            yield Cursor.__next__(cursor)
+    """Iterates over a cursor's rows as the native methods do, past any ``__next__`` of a subclass."""
+    return map(Cursor.__next__, repeat(cursor))
 
 
-def _execute(cursor: Any, method: Function, text: Any, *given: Any) -> Any:
+def _execute(cursor: Any, method: Function, text: Any, given: tuple[Any, ...] = ()) -> Any:
     cursor._dhp, link = None, getattr(cursor.connection, "_dhp", None)
     if link is None or type(text) is not str or len(given) > 1:
         return method(cursor, text, *given)
@@ -247,7 +252,7 @@ def _execute(cursor: Any, method: Function, text: Any, *given: Any) -> Any:
         cursor.connection._dhp_has_served = True
         with suppress(Exception):
             link.blocking(_Driver(cursor.connection).query(f"PRAGMA shrink_memory{_COUNTING}"))
-    return link.blocking(link.execute(_Operation(cursor, method, text, *given)))
+    return link.blocking(link.execute(_Operation(cursor, method, text, given)))
 
 
 def _end(connection: Any, method: Function, *args: Any, commits: bool = True) -> Any:
@@ -292,7 +297,7 @@ class Connection(_Connection):  # type: ignore[misc, valid-type]
         return _Connection.cursor(self, factory)
 
     def execute(self, text: Any, /, *given: Any) -> Any:
-        return Connection.cursor(self).execute(text, *given)
+        return _execute(_Connection.cursor(self, Cursor), _Cursor.execute, text, given)
 
     def executemany(self, text: Any, given: Any, /) -> Any:
         return Connection.cursor(self).executemany(text, given)

@@ -23,9 +23,9 @@ _FILES = {
 }  # fmt: skip
 """By event, the position of the argument that names the program or the file."""
 _TEMPORARY = ("tempfile.mkstemp", "tempfile.mkdtemp")
-_EVENTS = frozenset((*_PROGRAMS, *_FILES, *_TEMPORARY))
 _SOCKETS = frozenset(("socket.connect", "socket.sendto", "socket.sendmsg"))
 """They are for ``sockets``. A second audit hook would slow every event down."""
+_EVENTS = frozenset((*_PROGRAMS, *_FILES, *_TEMPORARY, *_SOCKETS))
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
 _watching: list[bool] = []
@@ -43,14 +43,16 @@ def watch() -> None:
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if event in _EVENTS and (answers := reports.current()) is not None:
+    if event not in _EVENTS or (answers := reports.current()) is None:
+        return
+    if event not in _SOCKETS:
         try:
             _inspect(answers, event, arguments)
         except Refused:
             raise
         except Exception as error:  # it would fail the agent's own operation
             log_once(f"a change to files cannot be inspected: {type(error).__name__}")
-    elif event in _SOCKETS and reports.current() is not None and not runs.IS_COMMAND:
+    elif not runs.IS_COMMAND:
         with lazy.sockets.harmless:
             lazy.sockets.on_audit(event, *arguments)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from _socket import SOCK_STREAM
+from _weakrefset import WeakSet
 
 from .. import proxy, runs
 from ..patching import Harmless, Refused
@@ -16,18 +17,23 @@ if TYPE_CHECKING:
 harmless = Harmless("a connection may be missing from its task's journal")
 _served: set[object] = set()
 """The local addresses of the connections that this process has accepted."""
+_accepted: WeakSet[Any] = WeakSet()
+"""Their sockets, so that a streamed response costs no system calls. TLS wraps one in another object."""
 
 
 def note_accepted(connection: Any) -> None:
     """Notes a connection of this process's own server."""
-    try:  # noqa: SIM105
+    try:
         _served.add(proxy.Socket.getsockname(connection))
+        _accepted.add(connection)
     except (OSError, TypeError):
         pass
 
 
 def before_write(connection: Any) -> None:
     """Reports the peer of a socket that the current run is about to write to."""
+    if type(connection).__module__ == "socket" and connection in _accepted:
+        return
     try:
         peer = connection.getpeername()
         if _is_foreign(peer) and connection.getsockname() not in _served:

@@ -41,6 +41,7 @@ _CLIENTS = ("asyncpg", "psycopg", "sqlalchemy", "sqlmodel", "tortoise")
 """A task that begins in one of these makes one call for its starter, such as a shielded commit."""
 _WAITING = {"gather", "wait", "wait_for", "as_completed", "to_thread", "map", "sleep"}
 """Functions of the standard library that wait for what they start."""
+_SPAWNING = {"create_task", "_spawn", "start_soon", "start"}
 _CALLBACKS = {("asyncio.events", "_run"), ("asyncio.tasks", "callback")}
 """An event loop runs these for code that is no longer on the stack, such as ``run_coroutine_threadsafe``."""
 _STANDARD_LIBRARY = os.path.dirname(os.__file__)
@@ -162,24 +163,26 @@ def starts_with(start: Start | None) -> tuple[Start, ...]:
 
 def _is_started_for_one_run() -> bool:
     frame = caller()
-    while frame is not None and (_is_plumbing(frame) or _is_task_group(frame)):
-        if _is_task_group(frame):
+    while frame is not None:
+        code, module = frame.f_code, _module(frame)  # each read of ``f_code`` is an audit event
+        if code.co_name in _SPAWNING and _is_task_group(frame):
             return not _adds_to_foreign_group(frame)
-        if frame.f_code.co_name in _WAITING or _module(frame) == "socketserver":
+        if not (_is_standard(code.co_filename) or frame.f_globals.get("__package__") in PACKAGES):
+            return _is_framework(frame)
+        if code.co_name in _WAITING or module == "socketserver":
             return True
-        if (_module(frame), frame.f_code.co_name) in _CALLBACKS:
+        if (module, code.co_name) in _CALLBACKS:
             return False
-        if frame.f_code.co_name in ("run", "run_until_complete") and _module(frame).startswith("asyncio."):
+        if code.co_name in ("run", "run_until_complete") and module.startswith("asyncio."):
             if sys.modules["asyncio"]._get_running_loop() is not None:  # a callback, for which uvloop has no frame
                 return False
             return not runs.work.get().starts  # a worker's loop may be in this task, off its thread's stack
         frame = frame.f_back
-    return frame is not None and _is_framework(frame)
+    return False
 
 
 def _is_task_group(frame: Any) -> bool:
-    is_method = frame.f_code.co_name in ("create_task", "_spawn", "start_soon", "start")
-    return is_method and _module(frame).startswith(("asyncio.taskgroups", "anyio."))
+    return frame.f_code.co_name in _SPAWNING and _module(frame).startswith(("asyncio.taskgroups", "anyio."))
 
 
 def _adds_to_foreign_group(frame: Any) -> bool:
@@ -208,8 +211,12 @@ def _is_library(frame: Any) -> bool:
 
 def _is_plumbing(frame: Any) -> bool:
     """Whether a frame is the hook's or the standard library's."""
-    is_standard = frame.f_code.co_filename.startswith((_STANDARD_LIBRARY, "<frozen")) and not _is_library(frame)
-    return bool(is_standard or frame.f_globals.get("__package__") in PACKAGES)
+    return _is_standard(frame.f_code.co_filename) or frame.f_globals.get("__package__") in PACKAGES
+
+
+@functools.lru_cache(maxsize=1024)
+def _is_standard(file: str) -> bool:
+    return file.startswith((_STANDARD_LIBRARY, "<frozen")) and "-packages/" not in file
 
 
 @functools.lru_cache(maxsize=1024)
@@ -251,11 +258,16 @@ def _frames_of_task(task: ref[Any], ident: int) -> list[Any]:
     return frames
 
 
+def _values_in(frame: Any) -> Iterator[object]:
+    """Reads a frame's variables only if they are asked for. Most tasks are a framework's."""
+    yield from locals_of(frame).values()
+
+
 def patch_loop(kind: Any) -> None:
     @wrap(kind, "create_task")
     def create_task(original: Function, loop: Any, coro: Any, **kwargs: Any) -> Any:
         frame = coro.cr_frame if runs.current() and type(coro) is CoroutineType else None
-        if frame is None or (start := start_of(frame.f_code, locals_of(frame).values())) is None:
+        if frame is None or (start := start_of(frame.f_code, _values_in(frame))) is None:
             return original(loop, coro, **kwargs)
         task = _call_within(start, original, loop, coro, **kwargs)
         with _harmless:

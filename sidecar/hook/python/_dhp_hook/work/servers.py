@@ -71,6 +71,11 @@ async def serve_asgi(app: Function, scope: Any, receive: Any, send: Any, *rest: 
         return await app(scope, receive, send_after_draws if runs.has_served() else send, *rest)
 
 
+def _runs_behind(output: Any) -> list[runs.Run]:
+    """Returns the runs for which the answer to a poll may need a report. A question may show a library's draws."""
+    return runs.known() if output.is_question else [*runs.with_news(), *runs.with_ids(output.task_ids)]
+
+
 def before_output(run: runs.Run | None, data: Any) -> None:
     """Reports draws before a part of a response is written, so that they precede it in the journal.
 
@@ -82,7 +87,7 @@ def before_output(run: runs.Run | None, data: Any) -> None:
     if is_bytes and data and (data[:5], data[-4:]) != (b"HTTP/", b"\r\n\r\n"):  # a head shows nothing
         with Harmless("the values behind an output may not be replayed"):
             output = lazy.occurrences.Output(data)
-            for each in [run] if run else runs.known():
+            for each in [run] if run else _runs_behind(output):
                 if each.databases is not None:
                     each.databases.flush()
                 if each.drawn is not None:
