@@ -15,6 +15,7 @@ from typing import NamedTuple
 MODULES = (
     "calls",
     "coding",
+    "databases",
     "tokens",
 )  # fmt: skip
 
