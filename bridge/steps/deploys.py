@@ -69,7 +69,7 @@ class Deploys:
         earlier = [each for each in history.unused.values() if not each.replaced and each.run != history.run]
         for each in earlier:
             if each.deploy:
-                self._alike.setdefault(each.deploy.get("renamed", each.deploy["key"]), []).append(each)
+                self._alike.setdefault(each.deploy.get("renamed") or each.deploy["key"], []).append(each)
         self.has_happened = any(map(self._is_of_other_version, earlier))
         effects = (each.call for each in earlier if each.effect and each.outcome not in _NOT_MADE)
         # A rehearsal repeats a task that has ended.
