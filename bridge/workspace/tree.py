@@ -57,7 +57,7 @@ def is_directory(node: Node | None) -> bool:
 
 def changes(old: Tree, new: Tree) -> dict[str, Node | None]:
     """Returns the changes that turn one tree into another."""
-    if old is new:
+    if old is new or old == new:
         return {}
     others = compress(new.items(), map(is_not, map(old.get, new), new.values()))  # scans share unchanged nodes
     found: dict[str, Node | None] = {path: node for path, node in others if old.get(path) != node}

@@ -380,13 +380,14 @@ def socket_directory(directory: Path, descriptor: int) -> str:
 # Memory.
 
 
-_M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8  # of glibc's malloc.h
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8  # of glibc's malloc.h
 
 
 def tune_allocator(large_bytes: int) -> None:
     """Makes glibc return blocks of ``large_bytes`` or more as soon as they are freed."""
     if not PORTABLE and hasattr(_LIBC, "mallopt"):
         _LIBC.mallopt(_M_MMAP_THRESHOLD, large_bytes)
+        _LIBC.mallopt(_M_TRIM_THRESHOLD, 4 * large_bytes)  # or each copy of a prompt gets new pages
         _LIBC.mallopt(_M_ARENA_MAX, 1)  # otherwise each thread's arena keeps its peak size
 
 

@@ -41,7 +41,7 @@ RECENT_MAX = 256
 WATCHED_MIN = 2_000
 """A tree with fewer paths is checked whole in each scan."""
 SETTLED_MIN = 500
-"""Fewer files are checked again in less time than it takes to see whether a process has one of them open."""
+"""Fewer paths are checked again in less time than it takes to see whether a process has one of them open."""
 CLOCK_TICK_NS = 20_000_000
 COARSE_TICK_NS = 2_000_000_000
 """A file that was changed within a tick of a scan may change again and keep its times, so it is read again."""
@@ -133,6 +133,8 @@ class Directory:
         self._watcher: Watcher | None = None
         self._may_watch = True
         self._settled: dict[str, _Settled] = {}  # with a directory, it has all below it
+        self._skipped: dict[str, _Settled] = {}  # those of them that this scan has reached
+        self._merged: tuple[dict[str, _Settled], dict[str, Node]] = {}, {}  # the last scan's, and their nodes
         self._newly_settled: list[str] = []
         self._unsaved: set[str] = set()
         self._recent: dict[str, Signature] = {}
@@ -313,12 +315,13 @@ class Directory:
     def _walk_all(self) -> tuple[dict[str, Node], dict[str, Node], int]:
         """Returns the unchanged nodes, the files that must be read, and the size of both."""
         tree, stale = dict[str, Node](), dict[str, Node]()
-        self.was_torn, self._recent, self.excluded = False, {}, {}
+        self.was_torn, self._recent, self.excluded, self._skipped = False, {}, {}, {}
         self._follow_root()
         self.times = {"": os.fstat(self._fd).st_mtime_ns}
         self._take_events()
         try:
-            return tree, stale, self._walk(self._fd, "", tree, stale)
+            size = self._walk(self._fd, "", tree, stale)
+            return self._skipped_nodes() | tree, stale, size
         finally:
             self._unsettle_files_in_use()
 
@@ -383,7 +386,7 @@ class Directory:
         elif stat.S_ISDIR(info.st_mode):
             if (settled := self._settled.get(prefix := f"{path}/")) is not None and settled.inode == info.st_ino:
                 tree[path], self.times[path] = Node(info.st_mode), info.st_mtime_ns
-                self._add_settled(settled, tree)
+                self._skip(prefix)
                 return settled.size
             self._settled.pop(prefix, None)
             with opened(name, _DIRECTORY, dir_fd=fd) as inner:
@@ -463,14 +466,24 @@ class Directory:
             self._settled[prefix] = _Settled(inode, listing, others, times, excluded, below, size)
             self._newly_settled.append(prefix)
 
-    def _add_settled(self, settled: _Settled, tree: dict[str, Node]) -> None:
-        tree.update(settled.listing.nodes)
+    def _skip(self, prefix: str) -> None:
+        settled = self._skipped[prefix] = self._settled[prefix]
         if settled.listing.others:
-            tree.update(settled.others)
             self.times.update(settled.times)
             self.excluded.update(settled.excluded)
             for each in settled.subdirectories:
-                self._add_settled(self._settled[each], tree)
+                self._skip(each)
+
+    def _skipped_nodes(self) -> dict[str, Node]:
+        """Returns the nodes in the skipped directories. Most of those were skipped by the last scan too."""
+        before, nodes = self._merged
+        for gone in (each for prefix, each in before.items() if self._skipped.get(prefix) is not each):
+            for path in gone.listing.nodes | gone.others:
+                del nodes[path]
+        for new in (each for prefix, each in self._skipped.items() if before.get(prefix) is not each):
+            nodes |= new.listing.nodes | new.others
+        self._merged = self._skipped, nodes
+        return nodes
 
     def _unsettle(self, prefix: str) -> None:
         while prefix:
@@ -480,7 +493,7 @@ class Directory:
     def _unsettle_files_in_use(self) -> None:
         """A file that is opened later has an event, so only the directories of this scan need the check."""
         new, self._newly_settled = {each: self._settled[each].listing for each in self._newly_settled}, []
-        if self._watcher is None or sum(len(each.files) for each in new.values()) < SETTLED_MIN:
+        if self._watcher is None or sum(len(each.names) for each in new.values()) < SETTLED_MIN:
             for prefix in new:
                 self._unsettle(prefix)
         else:

@@ -54,6 +54,7 @@ def main(directory: str, about: str, path: str, *arguments: str) -> NoReturn:
         env=command.env, input_file=_input_file(),
     )  # fmt: skip
     hide_arguments(len(arguments) + 2)
+    __import__(f"{__package__}.runner")  # this takes about as long as the sidecar needs to answer
     taken = bytearray()  # input that was read for a comparison
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
     while True:
