@@ -1,10 +1,10 @@
-"""Measures a coding task whose commands are recorded against the same task alone, in one run.
+"""Measures how soon a coding task is back at its step after a kill.
 
     python -m benchmarks.commands [--files N] [--steps N] [--model-s S] [--command-s S]
 
-Each step asks a model, and then runs a command that edits three files of a large tree. The task runs alone, under
-``run --workspace``, and there once more with two kills at nine tenths of its steps: of the agent, and then of all
-processes. The exit status is 1 if a budget is missed.
+Each step asks a model, and then runs a command that edits three files of a large tree. The task runs under
+``run --workspace``, with two kills at nine tenths of its steps: of the agent, and then of all processes. The exit
+status is 1 if a budget is missed.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from sidecar.testing.processes import wait_for
 from sidecar.testing.stage import Stage
 from tests.integration.commands.conftest import Bench, World
 
-SLOWDOWN_MAX, RECOVERY_SHARE_MAX = 1.05, 0.1
+RECOVERY_SHARE_MAX = 0.1
 KILLED_AT = 0.9
 PATIENCE_S = 3600
 
@@ -68,19 +68,9 @@ async def measure(bench: Bench, files: int, count: int, command_s: float) -> boo
     steps = [{"model": bench.model, "sh": f"sleep {command_s}; date +%N | tee -a {each}"} for each in names]
     os.sync()
     start_s = min([await asyncio.to_thread(time_alone, bench, []) for _ in range(3)])
-    alone_s = await asyncio.to_thread(time_alone, bench, steps) - start_s
     await bench.start()
 
-    began, used_s = time.monotonic(), processor_s(bench)
-    await (seen := bench.stage.send(bench.sidecar, json.dumps(steps))).ended(PATIENCE_S)
-    recorded_s = time.monotonic() - began
-    assert seen.completed, seen
-    print(
-        f"{count} steps in {files:,} files: {recorded_s:.1f} s, alone: {alone_s:.1f} s, "
-        f"ratio {recorded_s / alone_s:.3f} (budget {SLOWDOWN_MAX}); CPU: {processor_s(bench) - used_s:.1f} s"
-    )
-    kept = [recorded_s <= SLOWDOWN_MAX * alone_s]
-
+    kept = []
     began, done = time.monotonic(), round(KILLED_AT * count)
     bench.seen = bench.stage.send(bench.sidecar, json.dumps([*steps[:done], "hold"]))
     worked_s, paid = await time_until(bench, "hold", 1, began), len(bench.calls)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import json
 import os
 import sys
 import tempfile
@@ -28,10 +29,11 @@ from a2a.server.events import EventQueue
 from a2a.server.tasks import TaskUpdater
 from a2a.types import Part
 
-from benchmarks.conversation import COMMAND as MODEL_COMMAND
-from sidecar.testing.processes import Process, SidecarProcess, free_port
+from benchmarks.rows.work import calls
+from sidecar.testing.processes import SidecarProcess, free_port
 from sidecar.testing.stage import Stage
 from sidecar.tools.demo import serving
+from tests.integration.support.raw_agent import Exchange, RawAgent
 
 RATIO_MAX, WINDOW, ASK = 12, 20, "Ask me."
 COMMAND = (sys.executable, "-m", "benchmarks.restoring")
@@ -57,6 +59,11 @@ class Chat(serving.Cancelable):
         await end(updater.new_agent_message([Part(text=str(len(messages) // 2))]))
 
 
+async def answer_at_once(exchange: Exchange) -> None:
+    message = {"role": "assistant", "content": calls.answer(len(exchange.rpc["messages"]))}
+    await exchange.answer(json.dumps({"choices": [{"message": message}]}).encode())
+
+
 async def say(stage: Stage, sidecar: SidecarProcess, text: str, ids: dict[str, str]) -> int:
     """Returns how many turns the agent knows. Adds the task to ``ids`` if it waits for an answer."""
     message = {"messageId": str(uuid4()), "role": "ROLE_USER", "parts": [{"text": text}], **ids}
@@ -66,15 +73,13 @@ async def say(stage: Stage, sidecar: SidecarProcess, text: str, ids: dict[str, s
 
 
 async def measure(directory: Path, rounds: int, long: int, text: str) -> list[dict[int, float]]:
-    async with Stage(directory) as stage:
-        port, samples = free_port(), []
-        url = f"http://127.0.0.1:{port}/v1"
-        model = Process("model", [*MODEL_COMMAND, "--serve", "model", "--port", str(port)], {}, directory, url)
+    async with RawAgent(answer_at_once, port=(port := free_port())), Stage(directory) as stage:
+        url, samples = f"http://127.0.0.1:{port}/v1", []
         options = {"port": str(free_port()), "control_port": str(free_port()), "store": stage.store_url}
         options |= {"record_port": "0", "grpc_port": "0", "record__directory": str(directory / "record")}
         agent = [*COMMAND, "--serve", "--port", str(free_port())]
         sidecar = SidecarProcess("sidecar", options, directory, env={"OPENAI_BASE_URL": url}, command=agent)
-        stage.processes += (model, sidecar)
+        stage.processes.append(sidecar)
         await stage.ready()
         for number in range(rounds):
             ids = {turns: {"contextId": f"{number}-{turns}"} for turns in (1, long // 10, long)}

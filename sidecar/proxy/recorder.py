@@ -6,6 +6,7 @@ and sent (``exchange``). ``unknown_origin`` takes an effect that several runs ma
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
@@ -99,15 +100,16 @@ class JournalRecorder:
 
     async def handle(self, request: Request, send: Send, reply: Reply) -> None:
         """Answers one call; see ``Recorder.handle``."""
+        look = await self.gate.system.begin_look(request)
         parsed = self._parser.parse(request, send, reply)
         try:
-            await self._admit(parsed)
+            await self._admit(parsed, look)
         except CallRefused as refusal:
             await self._refuse(refusal, parsed)
         except StoreError as error:
             await self._refuse(journal_unavailable(str(error)), parsed)
 
-    async def _admit(self, parsed: ParsedCall) -> None:
+    async def _admit(self, parsed: ParsedCall, look: asyncio.Task[None] | None) -> None:
         """Decides whether a call is a step, belongs to another step, or is exempt."""
         if self._lease.superseded:
             raise fenced()
@@ -124,7 +126,7 @@ class JournalRecorder:
         elif call.is_optional:
             await self._answer_listing(parsed)
         else:
-            parsed = parsed._replace(send=await self.gate.system.before_step(call, parsed.send))
+            parsed = parsed._replace(send=await self.gate.system.before_step(call, parsed.send, look))
             await self._answer(parsed)
 
     async def _answer(self, parsed: ParsedCall) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
 
@@ -74,7 +73,7 @@ class SecretSearch:
         pieces, whole = defaultdict[object, list[str]](list), set[tuple[str, str]]()
         for line, event in lines:
             place = (*_INDEX.findall(line),)
-            for name, text in _texts(event):
+            for name, text in _texts(event, "", []):
                 if name in STREAMED or name.startswith("reasoning"):
                     pieces[name, place].append(text)
                 else:
@@ -116,6 +115,8 @@ class SecretSearch:
             secret = text[start:end]
             if is_distinct(secret) and secret not in self._known and len(self._known) < _KNOWN_MAX:
                 self._known, self._searched = self._known | spellings(secret), {}
+        if not (spans or self._known):
+            return text
         text = redact(hidden(text, spans), self._known)
         for secret in self._known if name == "label" else ():  # a label may be cut within a secret
             if (start := text.rfind(secret[:_CUT_MIN])) >= 0 and secret.startswith(text[start:]):
@@ -128,12 +129,17 @@ def _event(line: bytes) -> object:
     return parsed(data) if data.startswith(b"{") else None
 
 
-def _texts(value: object, name: str = "") -> Iterator[tuple[str, str]]:
-    if isinstance(value, str):
-        yield name, value
-    elif isinstance(value, dict):
+def _texts(value: object, name: str, found: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Adds the texts in a value to a list, each with its member's name."""
+    if type(value) is dict:
         for key, each in value.items():
-            yield from _texts(each, key)
-    elif isinstance(value, list):
+            if type(each) is str:
+                found.append((key, each))
+            elif type(each) in (dict, list):
+                _texts(each, key, found)
+    elif type(value) is list:
         for each in value:
-            yield from _texts(each, name)
+            _texts(each, name, found)
+    elif type(value) is str:
+        found.append((name, value))
+    return found

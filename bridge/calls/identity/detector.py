@@ -64,6 +64,8 @@ _SIGNS: Final = (
     b"credential", b"jwt", b"cookie", b"cv", b"pin", b"sig", b"bearer", b"eyj", *_ISSUERS,
 )  # fmt: skip
 """Each pattern needs one of these. Most short texts and much data have none, and are not searched."""
+_SIGN, _SHORT = re.compile(b"|".join(map(re.escape, _SIGNS))), 200
+"""On a short text, one pattern is quicker than a search for each."""
 _NO_VALUE = re.compile(
     rb"(?is)\[redacted.*|[*x.#_-]+|null|none|nil|true|false|str|string|\?|%s|\$\{?[A-Za-z_]+\}?|\$\d|[<{]+[^\d]*[>}]*"
     rb"|%\(.*|[a-z_.]+[(\[].*|(?:self|this|os|process|args|config|settings)\.[\w.]+"
@@ -79,7 +81,7 @@ DISTINCT_MIN: Final = 8
 def find(text: bytes) -> Iterator[tuple[int, int, str]]:
     """Yields the start, the end and the kind of each secret in a text, in order."""
     lowered = text.lower()
-    if not any(each in lowered for each in _SIGNS):
+    if not (_SIGN.search(lowered) if len(text) < _SHORT else any(each in lowered for each in _SIGNS)):
         return
     issued = _ISSUED.finditer(text) if any(each in lowered for each in _ISSUERS) else ()
     spans = [(*each.span(each.lastindex or 0), TOKEN) for each in issued]

@@ -34,6 +34,7 @@ log = logging.getLogger(__name__)
 
 PAUSE_S, CPU_SHARE = 0.1, 0.005
 """The least pause between two looks that no step has asked for, and the share of one core that they may take."""
+LONG_BYTES = 16 << 10
 REPORTS_MAX, SERVERS_MAX = 20_000, 64
 REPORT_LASTS_S = 1.0
 """For how long a report explains a change although its run is not at work."""
@@ -114,10 +115,18 @@ class SystemCheck:
         if self._servers:
             await asyncio.shield(self._start_look())
 
-    async def before_step(self, call: Call, send: Send) -> Send:
+    async def begin_look(self, request: Request) -> asyncio.Task[None] | None:
+        """Has the keeper look while a long request is parsed. Returns that look, for ``before_step``."""
+        if not self._servers or request.identify is not None or len(request.body) < LONG_BYTES:
+            return None
+        look = self._start_look()
+        await asyncio.sleep(0)
+        return look
+
+    async def before_step(self, call: Call, send: Send, begun: asyncio.Task[None] | None = None) -> Send:
         """Looks, and returns a ``send`` that looks again at the answer if the target may write local files."""
         if call.kind is not StepKind.SQL:  # each commit to SQLite would cause a search of the directories
-            await self.look()
+            await (self.look() if begun is None else asyncio.shield(begun))
         is_local_effect = bool(call.effect) and call.target.startswith(_LOOPBACK)
         if not (self._servers and (is_local_effect or call.kind in _LOCAL_KINDS)):
             return send
