@@ -16,7 +16,7 @@ def outcome(directory, mode, *clients):
     return isolation.output_of(credentials.__name__, directory, mode, *clients)
 
 
-@pytest.mark.parametrize("mode", matrix(["alone", "same"], ci=["same"]))
+@pytest.mark.parametrize("mode", matrix(["alone", "same", "standby"], ci=["same"]))
 def test_a_new_sidecar_takes_a_renewed_credential_for_the_same_caller(tmp_path, mode):
     assert outcome(tmp_path, mode, *CLIENTS) == {"state": "completed", "effects": CLIENTS}
 

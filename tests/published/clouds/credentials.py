@@ -1,8 +1,9 @@
 """Kills an agent and its sidecar after some effects, whose credentials are then new. Prints the outcome as JSON.
 
-    python -m tests.published.clouds.credentials DIRECTORY alone|same|other|unproven CLIENT ...
+    python -m tests.published.clouds.credentials DIRECTORY alone|same|standby|other|unproven CLIENT ...
 
 With ``other`` the issuers then name another principal, and with ``unproven`` they never name one.
+With ``standby``, a second sidecar on the same Postgres, with an agent and a home of its own, takes over.
 """
 
 import json
@@ -11,12 +12,13 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from urllib.parse import parse_qsl
 
 import psutil
 
+from sidecar.testing.postgres import PostgresServer
 from sidecar.testing.processes import free_port
 from tests.frameworks.environments import python_of
 from tests.published import isolation
@@ -102,7 +104,8 @@ def kill_and_rerun(served, task, mode):
         Cloud.principal = "bob"
         (served.home / "refresh").write_text("bob")
     Cloud.may_answer.set()
-    served.start()
+    if mode != "standby":
+        served.start()
     deadline = time.monotonic() + DEADLINE_S
     while (state := served.handoff(task).state) not in ("completed", "failed", "review"):
         assert time.monotonic() < deadline, served.log()
@@ -119,9 +122,17 @@ def main(directory, mode, clients):
     request = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": params}
     if mode == "alone":
         Cloud.may_answer.set()
-    with Providers(directory, Cloud, HOSTS) as cloud, Server(Cloud) as metadata:
+    with Providers(directory, Cloud, HOSTS) as cloud, Server(Cloud) as metadata, ExitStack() as stack:
+        shared = {}
+        if mode == "standby":
+            (directory / "key").write_text(secrets.token_hex(32))
+            store = stack.enter_context(PostgresServer({"fsync": "off"})).create_database()
+            shared = {"store": store, "options": ["--secret-key-file", directory / "key"]}
+            env = cloud.env | set_up(directory / "standby/home", metadata.url)
+            (directory / "standby/home/pod").write_text("second pod")
+            stack.enter_context(Served(command, directory / "standby", sidecar=True, env=env, **shared)).ready()
         env = cloud.env | set_up(directory / "home", metadata.url)
-        with Served(command, directory, sidecar=mode != "alone", env=env) as served:
+        with Served(command, directory, sidecar=mode != "alone", env=env, **shared) as served:
             answer = served.ready().web.post(f"{served.url}/rpc", json=request, headers={"A2A-Version": "1.0"})
             task = answer.json()["result"]["task"]
             state = task["status"]["state"] if mode == "alone" else kill_and_rerun(served, task["id"], mode)

@@ -72,7 +72,8 @@ class Rig:
 
     job_type = Job
 
-    def __init__(self, agent, command, directory, *, victim, conversations, asks_review=False):
+    def __init__(self, agent, command, directory, *, victim, conversations, asks_review=False, before=()):
+        self._before = before
         self._options = ["--unrecorded", "review"] * asks_review
         self._agent, self._command, self._directory = agent, command, directory
         self._victim, self._conversations = victim, conversations
@@ -112,7 +113,7 @@ class Rig:
         options = ["--workspace", self._workspace, "--secret-key-file", self._directory / "key", *self._options]
         return Served(
             self._command, self._directory, sidecar=True, env=env, options=options, store=self._store,
-            cwd=self._directory / "tmp",
+            cwd=self._directory / "tmp", before=self._before,
         )  # fmt: skip
 
     def trial(self, point=None, tested=0):

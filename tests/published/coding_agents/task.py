@@ -18,6 +18,7 @@ FILES = {
     "docs/guide.md": "# Guide\n",
     "test.sh": f'began=$(date +%N)\n{" ".join(PAUSE)}\ngrep -q hello hello.txt && echo "passed, seed $began"\n',
 }
+_STATE = {".git", ".codex-a2a"}  # that adapter keeps its database in the workspace
 RESULT = {**FILES, "hello.txt": "hello\n", "NOTES.md": "# Notes\nFixed the greeting.\n"}
 NAME = re.compile(r"job-\d{4}")
 _HASH = re.compile(r"HEAD is ([0-9a-f]{40})")
@@ -113,10 +114,10 @@ class Job:
     def faults(self, shown):
         """Returns what is wrong with a finished job. ``shown`` is the task as its client gets it."""
         head = self._git("rev-parse", "HEAD")
-        paths = [each for each in self.workspace.rglob("*") if each.is_file() and ".git" not in each.parts]
+        paths = [each for each in self.workspace.rglob("*") if each.is_file() and not _STATE & {*each.parts}]
         checks = {
             "the files differ": {str(p.relative_to(self.workspace)): p.read_text() for p in paths} == RESULT,
-            "changes are not committed": not self._git("status", "--porcelain"),
+            "changes are not committed": not self._git("status", "--porcelain", "--", ":!.codex-a2a"),
             "the remote has another commit": self._git("-C", self._remote, "rev-parse", "main") == head,
             "the issue names another commit": all(head in each for each in self.issues),
             "the answer is missing or names another commit": any(a in shown and head in a for a in self.answers),

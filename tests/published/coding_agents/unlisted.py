@@ -3,7 +3,7 @@
     python -m tests.published.coding_agents.unlisted NAME VICTIM DIRECTORY [POINT...]
 
 It prints a row for each point, as JSON. The victim ``cli`` is the process that calls the model, and ``none`` is
-the control without a sidecar.
+the control without a sidecar. A victim may end in a key of ``USERS``, as in ``cli:ordinary``.
 """
 
 import json
@@ -22,6 +22,7 @@ from tests.published.coding_agents.catalog import AGENTS, Agent, executor
 from tests.published.coding_agents.kills import Point, Rig, Tracker, _matching
 from tests.published.coding_agents.models import Answer, Model
 from tests.published.coding_agents.resumed import ResumingRig
+from tests.published.coding_agents.session import ORDINARY_USER
 from tests.published.coding_agents.task import Job
 from tests.published.harness import Served
 from tests.published.pythons import PINS
@@ -148,12 +149,12 @@ ADAPTERS = {
             "A2A_PORT": "{port}",
             "A2A_PUBLIC_URL": "http://127.0.0.1:{port}",
             "A2A_STATIC_AUTH_CREDENTIALS": '[{{"id": "a","scheme":"bearer","token":"key","principal":"ada"}}]',
-            "A2A_DATABASE_URL": "sqlite+aiosqlite:///:memory:",
             "CODEX_MODEL": "gpt-5",
         },
     ),
 }
 UNLISTED = CLIS | ADAPTERS
+USERS = {"": [], "ordinary": ORDINARY_USER, "confined": [*ORDINARY_USER, "setpriv", "--no-new-privs"]}
 
 
 def _request(agent, served, method, params):
@@ -229,8 +230,9 @@ def main(name, victim, directory, *points):
     directory.mkdir(parents=True, exist_ok=True)
     if victim == "none":
         return control(agent, command, directory)
+    victim, _, user = victim.partition(":")
     with (SecondTurnRig if "SESSIONS" in agent.env else UnlistedRig)(
-        agent, command, directory, victim=victim, conversations=1
+        agent, command, directory, victim=victim, conversations=1, before=USERS[user]
     ) as rig:
         return [row for each in points for row in rig.trial(None if each == "clean" else Point.parse(each))]
 

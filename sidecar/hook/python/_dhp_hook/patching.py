@@ -19,6 +19,8 @@ _SUBPACKAGES = ("database", "drawn", "encoding", "libraries", "network", "progra
 PACKAGES = (__package__, *(f"{__package__}.{each}" for each in _SUBPACKAGES))
 """Those of the hook's own frames."""
 _CLIENTS = ("aiohttp.patch_connector", "aiohttp.patch_writer", "http_client.", "httpcore.")
+_A2A_STORE = "a2a.server.tasks.database_task_store"
+"""Stands for all of that SDK's database modules, since its releases add further ones."""
 _OPTIMIZED, _COROUTINE = 0x1, 0x80
 _Builtin, _Function, _Frame = type(len), type(lambda: None), type(sys._getframe())
 _logged: "set[str]" = set()
@@ -292,6 +294,8 @@ class _Finder:
     def find_spec(self, name: str, path: "Any" = None, target: "Any" = None) -> "Any":
         if name in before_import:
             before_import.pop(name)()
+        if name.startswith("a2a.server.") and ".database" in name and _A2A_STORE in self.patches:
+            self.patches[name] = self.patches[_A2A_STORE]
         if name not in self.patches or (search := (get_ident(), name)) in self._searching:
             return None
         self._searching.add(search)  # other import hooks also ask every finder

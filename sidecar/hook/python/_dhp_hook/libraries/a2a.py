@@ -42,6 +42,6 @@ def patch(module: Any) -> None:
             for name, method in [*vars(store).items()]:
                 if inspect.iscoroutinefunction(method):
                     wrap(store, name)(_inside_store)
-    if hasattr(module, "DatabaseTaskStore"):
+    if module.__name__.endswith("tasks.database_task_store"):
         wrap(module.DatabaseTaskStore, "get")(_get)
         wrap(module.DatabaseTaskStore, "save")(_save)
