@@ -68,10 +68,10 @@ _CALLS: dict[str, tuple[int, int | None, str, Any]] = {
     "pidfd_send_signal": (424, 424, "signal_by_descriptor", (0, 1)),
     "mount": (165, 40, "mount", ()),
 }
-_MACHINES = {"x86_64": (0, 0xC000003E, 317), "aarch64": (1, 0xC00000B7, 277)}
+MACHINES = {"x86_64": (0, 0xC000003E, 317), "aarch64": (1, 0xC00000B7, 277)}
 """The column in ``_CALLS``, the ``AUDIT_ARCH``, and the number of ``seccomp``."""
-_ACTIONS = {(arch, each[column]): each[2:] for column, arch, _ in _MACHINES.values() for each in _CALLS.values()}
-_IO_URING_SETUP, _X32 = 425, 0x40000000
+ACTIONS = {(arch, each[column]): each[2:] for column, arch, _ in MACHINES.values() for each in _CALLS.values()}
+IO_URING_SETUP, X32 = 425, 0x40000000
 
 # From linux/seccomp.h, linux/filter.h and linux/prctl.h.
 _LOAD, _IF_EQUAL, _IF_AT_LEAST, _IF_ANY_BIT, _RETURN = 0x20, 0x15, 0x35, 0x45, 0x06
@@ -100,12 +100,37 @@ def adopt_orphans() -> None:
         _call("prctl", _CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
+def _version() -> list[int]:
+    return [*map(int, re.findall(r"\d+", os.uname().release)[:2])]
+
+
+def is_supported() -> bool:
+    """Returns whether this system's calls can be read."""
+    return sys.platform == "linux" and os.uname().machine in MACHINES and _version() >= [5, 5]
+
+
+def _memory_of(pid: int, address: int, size: int) -> bytes:
+    buffer = ctypes.create_string_buffer(size)
+    local, remote = struct.pack("PP", ctypes.addressof(buffer), size), struct.pack("PP", address, size)
+    if _call("process_vm_readv", pid, local, 1, remote, 1, 0) != size:
+        raise OSError(ctypes.get_errno(), "the arguments cannot be read")
+    return buffer.raw
+
+
+def text_of(pid: int, address: int) -> str:
+    """Returns a path in another process's memory. Raises ``OSError``."""
+    text = b""
+    while address and b"\0" not in text and len(text) < _PATH_MAX:
+        text += _memory_of(pid, address + len(text), _PAGE - (address + len(text)) % _PAGE)
+    return os.fsdecode(text.partition(b"\0")[0])
+
+
 def _filter(column: int, architecture: int) -> bytes:
     """Returns the BPF program. io_uring would hide calls, so it fails as it does in Docker."""
     notify, allow = (_RETURN, 0, 0, _NOTIFY), (_RETURN, 0, 0, _ALLOW)
     program = [(_LOAD, 0, 0, 4), (_IF_EQUAL, 1, 0, architecture), notify, (_LOAD, 0, 0, 0)]
-    program += [(_IF_AT_LEAST, 0, 1, _X32), notify]
-    program += [(_IF_EQUAL, 0, 1, _IO_URING_SETUP), (_RETURN, 0, 0, _FAIL | errno.ENOSYS)]
+    program += [(_IF_AT_LEAST, 0, 1, X32), notify]
+    program += [(_IF_EQUAL, 0, 1, IO_URING_SETUP), (_RETURN, 0, 0, _FAIL | errno.ENOSYS)]
     for name, (*numbers, action, places) in _CALLS.items():
         rule = [notify]
         if (
@@ -131,11 +156,12 @@ class Observer:
 
     Attributes:
         listener: the descriptor of the notifications, or -1.
+        signals: those that the command has sent.
     """
 
     def __init__(self, places: dict[str, Any], proxy_port: int, parent: int, ask: Callable[..., bool]) -> None:
         self._places, self._proxy_port, self._parent, self._ask = places, proxy_port, parent, ask
-        self.listener = -1
+        self.listener, self.signals = -1, set[int]()
         self._outer: _socket.socket | None = None
         self._inner: dict[int, int] = {}  # the connections to inner observers, by their runners
         self._asked: set[tuple[object, ...]] = set()
@@ -147,13 +173,12 @@ class Observer:
 
     def install(self) -> bool:
         """Puts the filter on this thread and its future children. Returns False if the system cannot."""
-        version = [*map(int, re.findall(r"\d+", os.uname().release)[:2])]
-        if sys.platform != "linux" or os.uname().machine not in _MACHINES or version < [5, 5]:
+        if not is_supported():
             return False
-        column, architecture, seccomp = _MACHINES[os.uname().machine]
+        column, architecture, seccomp = MACHINES[os.uname().machine]
         code = ctypes.create_string_buffer(program := _filter(column, architecture))
         header = struct.pack("HP", len(program) // 8, ctypes.addressof(code))
-        flags = _KEEP_SPECULATION | _NEW_LISTENER | (_WAIT_KILLABLE if version >= [5, 19] else 0)
+        flags = _KEEP_SPECULATION | _NEW_LISTENER | (_WAIT_KILLABLE if _version() >= [5, 19] else 0)
         self.listener = _call("syscall", seccomp, _SET_FILTER, flags, header)
         if self.listener < 0 and ctypes.get_errno() == errno.EACCES:
             _call("prctl", _NO_NEW_PRIVILEGES, 1, 0, 0, 0)
@@ -225,15 +250,20 @@ class Observer:
         os._exit(0)  # the command's calls fail from now on, which must not become its result
 
     def _response(self, notice: bytes) -> bytes:
-        number, self._pid, _, call, architecture, _, *arguments = _NOTICE.unpack(notice)
-        self._arguments, is_done = tuple(arguments), False
-        try:
-            action, places = _ACTIONS[architecture, call]
-            is_done = getattr(self, f"_on_{action}")(*places)
-        except (OSError, LookupError, ValueError, struct.error):
-            if os.path.exists(f"/proc/{self._pid}/cwd") or not is_descendant(self._pid):
-                self._use("unknown")
+        number, pid, _, call, architecture, _, *arguments = _NOTICE.unpack(notice)
+        is_done = self.note_call(pid, architecture, call, arguments)
         return struct.pack("QqiI", number, 0, 0, 0 if is_done else _CONTINUE)
+
+    def note_call(self, pid: int, architecture: int, call: int, arguments: list[int]) -> bool:
+        """Returns once a thread may make a system call, and whether that has been made for it."""
+        self._pid, self._arguments = pid, tuple(arguments)
+        try:
+            action, places = ACTIONS[architecture, call]
+            return bool(getattr(self, f"_on_{action}")(*places))
+        except (OSError, LookupError, ValueError, struct.error):
+            if os.path.exists(f"/proc/{pid}/cwd") or not is_descendant(pid):
+                self._use("unknown")
+        return False
 
     def _use(self, use: str, *key: object, **members: object) -> None:
         if (use, *key) not in self._asked and not self._ask(use, **members):
@@ -241,23 +271,13 @@ class Observer:
 
     # --- the caller's arguments -------------------------------------------------------------------------------
 
-    def _memory(self, address: int, size: int) -> bytes:
-        buffer = ctypes.create_string_buffer(size)
-        local, remote = struct.pack("PP", ctypes.addressof(buffer), size), struct.pack("PP", address, size)
-        if _call("process_vm_readv", self._pid, local, 1, remote, 1, 0) != size:
-            raise OSError(ctypes.get_errno(), "the arguments cannot be read")
-        return buffer.raw
-
     def _integer(self, position: int) -> int:
         return ctypes.c_int(self._arguments[position]).value
 
     def _path(self, place: tuple[int | None, int], *, follows: bool = False) -> str:
         """Returns an argument's absolute path without links, or "" if it names none."""
-        text, address = b"", self._arguments[place[1]]
-        while address and b"\0" not in text and len(text) < _PATH_MAX:
-            text += self._memory(address + len(text), _PAGE - (address + len(text)) % _PAGE)
         descriptor = _CURRENT_DIRECTORY if place[0] is None else self._integer(place[0])
-        return self._resolved(os.fsdecode(text.partition(b"\0")[0]), descriptor, follows=follows)
+        return self._resolved(text_of(self._pid, self._arguments[place[1]]), descriptor, follows=follows)
 
     def _resolved(self, path: str, descriptor: int = _CURRENT_DIRECTORY, *, follows: bool) -> str:
         if not path:
@@ -277,7 +297,7 @@ class Observer:
         self._open(place, os.O_CREAT | os.O_TRUNC if position is None else self._integer(position))
 
     def _on_open_how(self, place: tuple[int | None, int], position: int) -> None:
-        self._open(place, struct.unpack("Q", self._memory(self._arguments[position], 8))[0])
+        self._open(place, struct.unpack("Q", _memory_of(self._pid, self._arguments[position], 8))[0])
 
     def _open(self, place: tuple[int | None, int], flags: int) -> None:
         path = self._path(place, follows=True) if flags & _WRITING else ""
@@ -341,10 +361,10 @@ class Observer:
         self._connect(self._arguments[position], self._integer(size))
 
     def _on_message(self, position: int) -> None:
-        self._connect(*struct.unpack("PI", self._memory(self._arguments[position], 12)))
+        self._connect(*struct.unpack("PI", _memory_of(self._pid, self._arguments[position], 12)))
 
     def _connect(self, address: int, size: int) -> None:
-        data = self._memory(address, min(size, 128)) if address and size >= 2 else b"\0\0"
+        data = _memory_of(self._pid, address, min(size, 128)) if address and size >= 2 else b"\0\0"
         family, port = struct.unpack_from("H", data)[0], int.from_bytes(data[2:4])
         if family in (_socket.AF_INET, _socket.AF_INET6):
             packed = data[4:8] if family == _socket.AF_INET else data[8:24]
@@ -362,7 +382,10 @@ class Observer:
 
     def _on_signal(self, position: int, number: int) -> bool:
         """Returns whether the call has been carried out: a signal to ``$PPID`` is meant for the agent."""
+        if not self._integer(number):
+            return False
         pid = self._integer(position)
+        self.signals.add(self._integer(number))
         if pid == os.getpid() or (pid and not is_descendant(abs(pid))):
             self._use("signal")
         note_signal(self._pid, self._parent if pid == os.getpid() else pid, self._integer(number))
@@ -373,7 +396,8 @@ class Observer:
     def _on_signal_by_descriptor(self, position: int, number: int) -> None:
         with open(f"/proc/{self._pid}/fdinfo/{self._integer(position)}") as file:
             pid = int(re.findall(r"Pid:\s*(-?\d+)", file.read())[0])
-        if pid > 0:
+        if pid > 0 and self._integer(number):
+            self.signals.add(self._integer(number))
             if not is_descendant(pid):
                 self._use("signal")
             note_signal(self._pid, pid, self._integer(number))

@@ -60,6 +60,8 @@ class Runner:
         self._pid, self._room = 0, 0 if order["is_muted"] else order["bytes_max"] + 1
         self._status: int | None = None
         self._is_reported = self._is_late = False
+        self._is_traced = bool(order.get("traced_calls")) and observer.is_supported()
+        self._gate = [*os.pipe()] if self._is_traced else []  # the command waits there for its tracer
 
     def run(self, mask: set[int]) -> NoReturn:
         """Runs the command with a signal mask, and ends this process after the command's last one."""
@@ -92,10 +94,27 @@ class Runner:
         wakeup = signal.set_wakeup_fd(-1)
         signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
         kept = (self._channel.fileno(), *vars(pipes).values(), wakeup, self._observer.listener)
-        close_all_but(*kept, *self._streams.descriptors)
+        close_all_but(*kept, *self._streams.descriptors, *self._gate[1:])
         self._streams.start(self._on_output, lambda is_open: self._channel.send("t", is_open=is_open))
         self._observer.start(may_nest=bool(self._order["variables"].get("DHP_HOOK_CHILD")))
+        if self._is_traced:
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # each system call would send one
+            _thread.start_new_thread(self._trace, (wakeup,))
         signal.pthread_sigmask(signal.SIG_SETMASK, {*mask} - {signal.SIGCHLD})
+
+    def _trace(self, wakeup: int) -> None:
+        def on_end(pid: int, status: int) -> None:
+            if pid == self._pid:
+                self._status = os.waitstatus_to_exitcode(status)
+            has_written(wakeup, b"\0")
+
+        try:
+            from .tracer import Tracer
+
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
+            Tracer(self._observer, self._order["traced_calls"], self._ask, on_end).run(self._pid, self._gate[1])
+        except Exception as error:  # noqa: BLE001 - the command would wait for ever
+            self._end(f"dhp-sidecar cannot trace the command: {error!r}")
 
     def _fork(self, mask: set[int], started: SimpleQueue[int]) -> None:
         try:
@@ -104,7 +123,7 @@ class Runner:
                 if self._order.get("marker")
                 else self._observer.install()
             )
-            self._ask("started", pid=os.getpid(), is_observed=is_observed)
+            self._ask("started", pid=os.getpid(), is_observed=is_observed or self._is_traced)
             in_session, entered = os.pipe()
             if not (pid := os.fork()):
                 self._execute(mask, entered)
@@ -128,6 +147,10 @@ class Runner:
                 if callable(signal.getsignal(number)):
                     signal.signal(number, signal.SIG_DFL)
             os.close(entered)
+            if self._is_traced:
+                os.close(self._gate[1])
+                if not read(self._gate[0]):  # the runner has died
+                    os._exit(EXIT_CANNOT_RUN)
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             self._command.execute(self._order["variables"])
         finally:
@@ -179,6 +202,7 @@ class Runner:
             status=self._status or 0,
             is_running=is_running,
             input=self._streams.input,
+            has_killed=signal.SIGKILL in self._observer.signals,
             **self._observer.writes(),
         )
         self._committed.get()
@@ -189,10 +213,15 @@ class Runner:
     def _reap(self) -> bool:
         """Returns whether one of the command's processes is left."""
         try:
+            if self._is_traced:  # the tracer takes each status
+                os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+                return True
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 if ended[0] == self._pid:
                     self._status = os.waitstatus_to_exitcode(ended[1])
         except ChildProcessError:
+            if self._is_traced:
+                return self._status is None
             return not HAS_PROC and self._signal(0, to_group=True)
         return True
 

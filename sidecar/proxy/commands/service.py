@@ -63,7 +63,15 @@ class Commands:
     def __init__(
         self, config: Config, shells: Shells, proxy_port: int, side: AgentSideClient, privileged: str
     ) -> None:
-        self.proxy_port, self.side, self.observes = proxy_port, side, _may_observe(config, privileged)
+        may_observe = config.record.commands == "observe" and sys.platform == "linux"
+        self.proxy_port, self.side, self.observes = proxy_port, side, may_observe and not privileged
+        self._traces = may_observe and bool(privileged) and config.saves_files
+        if may_observe and privileged:
+            log.info(
+                "%s are not observed, because %s would not work in them, so each counts as an effect. If they do "
+                "not need it, give the agent's container no-new-privileges, or start with: setpriv --no-new-privs "
+                "dhp-sidecar …", "some commands" if self._traces else "commands", privileged,
+            )  # fmt: skip
         self._config, self.shells, self.has_coding_agents = config, shells, False
         self._sessions: set[CommandSession] = set()
         self._new_sessions = NewSessions()
@@ -239,7 +247,7 @@ class Commands:
             await _note_unrecorded(recorder, known.token, start)
             return shells.plain(env)
         plan = await self._recorded(recorder, start, orders, orderer, is_of_coder=is_of_coder)
-        return plan._replace(agent=ancestry.pids, has_no_run=is_over)
+        return plan._replace(agent=ancestry.pids, has_no_run=is_over, traces=self._traces and bool(orders))
 
     async def _inner_plan(
         self, recorder: Recorder, start: Start, ancestors: list[int], outer: ChildSession
@@ -333,19 +341,6 @@ async def _note_unrecorded(recorder: Recorder, token: str, start: Start, *facts:
 async def _note(recorder: Recorder, token: str, use: Use) -> None:
     if refusal := (await recorder.note_use(token, use)).get("refused"):
         raise CallRefused("not_recorded", refusal)
-
-
-def _may_observe(config: Config, privileged: str) -> bool:
-    """Whether commands are observed. For an ordinary user, that would keep ``sudo`` from working in them."""
-    if config.record.commands != "observe" or sys.platform != "linux":
-        return False
-    if privileged:
-        log.info(
-            "commands are not observed, because %s would not work in them, so each counts as an effect. If they "
-            "do not need it, give the agent's container no-new-privileges, or start with: setpriv --no-new-privs "
-            "dhp-sidecar …", privileged,
-        )  # fmt: skip
-    return not privileged
 
 
 def _orderer(runs: Collection[Run], hint: str, directory: str) -> Run | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import sys
 import time
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
@@ -60,11 +61,15 @@ IDLE_S, IDLE_SHARE = 15.0, 0.02
 SIGNAL_SLACK_MS = 5_000
 USES_MAX = 16
 """How many uses of the world are journalled for one command. The first has made it an effect."""
+TRACED_CALLS = 50_000
+"""Bounds the time that a trace adds to a command."""
 _KILLED = -9
 _USES = {
     "unknown": "it does something that cannot be observed",
     "signal": "it signals another program",
     "started": "it is not observed",
+    "untraced": "it is not observed, because {reason}",
+    "beside": "a command that is not observed may have used it",
     "released": "it goes on after its turn",
     "outside": "it writes {path}",
     "unsaved": "it writes {path}, which no snapshot has",
@@ -86,6 +91,7 @@ class Plan(NamedTuple):
         has_no_run: the run that has started it is over. It is no step, but another run may have asked for it.
         parent: the step of the program that starts it, or 0.
         marker: the file that says that the agent has not signalled that program, or "".
+        traces: it is observed through ``hook.commands.tracer``.
     """
 
     token: str
@@ -99,6 +105,7 @@ class Plan(NamedTuple):
     has_no_run: bool
     parent: int = 0
     marker: str = ""
+    traces: bool = False
 
 
 class Service(Protocol):
@@ -134,6 +141,7 @@ class CommandSession:
         token: its run's, once that is known.
         callers: the tokens of the runs that have called its server. Such a command is not meant to end.
         held: one of its calls waits for its run to stop, so it cannot finish.
+        has_served: another command may have changed the state of its server.
     """
 
     def __init__(
@@ -143,7 +151,7 @@ class CommandSession:
         self._start, self._plan, self._side = start, plan, service.side.pinned()
         self.runner, self.call, self.token, self._is_talked_to = 0, 0, "", False
         self.callers: set[str] = set()
-        self.held = asyncio.Event()
+        self.held, self.has_served = asyncio.Event(), False
         self._journal: CallJournal | None = None
         self._step: LiveStep | None = None
         self._root, self._named, self._temporary = start.directory, plan.named, plan.temporary
@@ -204,7 +212,7 @@ class CommandSession:
             if self._journal is not None:
                 commands = self._recorder.steps.commands(self._journal.run)
                 commands.running.discard(self)
-                if self._has_left_processes:
+                if self._has_left_processes or (self.has_served and self._has_ended and self._signalled):
                     commands.note_ended(self.call)
 
     async def _read(self) -> None:
@@ -309,9 +317,31 @@ class CommandSession:
                 self.runner, self._is_stopped = 0, True
                 return
             self._service.observes &= self._is_observed or bool(self._plan.marker)
+        self._is_observed &= use["use"] != "untraced"
         self._asks_again = False
-        if await self._allows(use):
+        is_allowed = await self._allows(use)
+        if is_allowed and use["use"] in ("started", "untraced"):
+            await self._note_unobserved_company()
+        if is_allowed or (self._is_muted and self._plan.traces):  # the tracer must collect what has been killed
             self._frames.send("y", again=self._asks_again)
+
+    async def _note_unobserved_company(self) -> None:
+        """Makes the run's traced commands effects if another is not observed. It may change a server's state."""
+        running = self._recorder.steps.commands(self._journal.run).running if self._journal else ()
+        sessions = [each for each in running if isinstance(each, CommandSession)]
+        if any(each.is_at_work(is_observed=False) for each in sessions):
+            for each in sessions:
+                await each.note_unseen_client()
+
+    def is_at_work(self, *, is_observed: bool) -> bool:
+        """Returns whether it has processes that are observed, or that are not."""
+        has_processes = bool(self.runner) and (self._has_left_processes or not self._has_ended)
+        return has_processes and self._is_observed == is_observed
+
+    async def note_unseen_client(self) -> None:
+        """See ``_note_unobserved_company``."""
+        if self._plan.traces and self.is_at_work(is_observed=True):
+            await self._allows({"use": "beside"})
 
     async def _allows(self, use: Json) -> bool:
         try:
@@ -348,7 +378,7 @@ class CommandSession:
         if admit(made, Policy()) is not Admitted.STEP:
             await self._recorder.note_use(self.token, made)
             return ""
-        return _USES[kind].format(path=escaped(use.get("path", "")), address=address)
+        return _USES[kind].format(path=escaped(use.get("path", "")), address=address, reason=use.get("reason"))
 
     async def _is_own(self, use: Json) -> bool:
         """Whether a connection goes to the command's own server."""
@@ -373,6 +403,7 @@ class CommandSession:
 
     def _note_used(self, server: CommandSession | None) -> bool:
         if server is not None and server is not self:
+            server.has_served = True
             self._used_servers.add(server.call if server.token == self.token else 0)
         return server is self
 
@@ -408,6 +439,7 @@ class CommandSession:
             "g", agent=plan.agent, variables=plan.variables, observes=plan.observes, places=places,
             bytes_max=self._config.record.answer_bytes_max, is_muted=self._is_muted,
             proxy_port=self._service.proxy_port, marker=plan.marker,
+            traced_calls=(sys.maxsize if self._is_muted else TRACED_CALLS) if plan.traces else 0,
         )  # fmt: skip
 
     @asynccontextmanager
@@ -430,12 +462,11 @@ class CommandSession:
             await self._kill()
         if not end or self._is_stopped or (is_abandoned and result.may_be_interrupted):
             raise UpstreamFailed("the command was interrupted", sent=True)
-        self._has_ended = True
+        self._has_ended, self._has_left_processes = True, end.get("is_running", False) and not is_abandoned
         try:
             result, content = await self._with_leftovers(result, end, times)
         except KeeperLost:
             raise UpstreamFailed("the command was interrupted", sent=True) from None
-        self._has_left_processes = result.is_running and not is_abandoned
         self._note_result(result)
         await self._note_costs(result)
         await memory.reserve(memory.ANSWER_COPIES * len(self._output))

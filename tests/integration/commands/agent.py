@@ -98,6 +98,15 @@ def ended(words, cwd, name, group=False, waits=True):
     return texts(process.wait() if waits else None, process.stdout.read())
 
 
+def job(script, cwd):
+    """Starts a script in the background, until it has written a line. Without a script, it stops that job."""
+    if script:
+        KEPT["job"] = subprocess.Popen(script, shell=True, cwd=cwd, start_new_session=True, **PIPES)
+        return texts(None, KEPT["job"].stdout.readline())
+    os.killpg(KEPT["job"].pid, signal.SIGTERM)
+    return [KEPT["job"].wait()]
+
+
 def unwaited(words, cwd):
     """Takes the end of a program's output for the end of its answer."""
     KEPT[uuid.uuid4()] = process = subprocess.Popen(words, cwd=cwd, **PIPES)

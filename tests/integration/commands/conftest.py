@@ -17,6 +17,7 @@ import psutil
 import pytest
 
 from bridge.lifecycle.handoff import Handoff
+from sidecar.agent_side.shells import privileged_program
 from sidecar.testing.processes import wait_for
 from tests.integration.launch.conftest import Attached, Launched, running
 from tests.integration.support.puppet import command
@@ -24,7 +25,7 @@ from tests.integration.support.puppet import command
 HERE = Path(__file__).parent
 PYTHON, NODE = [sys.executable, HERE / "agent.py"], ["node", HERE / "agent.mjs"]
 observed = pytest.mark.skipif(
-    sys.platform != "linux" or (os.geteuid() != 0 and bool(shutil.which("sudo") or shutil.which("newuidmap"))),
+    sys.platform != "linux" or bool(privileged_program()),
     reason="commands are observed only on Linux, and where that cannot break sudo",
 )
 
