@@ -42,7 +42,8 @@ class CodingAgentProcess(NamedTuple):
         with suppress(psutil.Error, OSError):
             _watched[self.pid] = psutil.Process(self.pid)
             (self.directory / str(self.pid)).touch()
-            if HAS_PROC and (descriptor := ctypes.CDLL(None).syscall(_PIDFD_OPEN, self.pid, 0)) >= 0:
+            is_new = HAS_PROC and self.pid not in _descriptors
+            if is_new and (descriptor := ctypes.CDLL(None).syscall(_PIDFD_OPEN, self.pid, 0)) >= 0:
                 _descriptors[self.pid] = descriptor
             return True
         return False

@@ -7,6 +7,8 @@ after an effect of its own. Otherwise a re-run starts it again, and replays the 
 from __future__ import annotations
 
 import asyncio
+import re
+import signal
 from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import sha256
@@ -27,11 +29,13 @@ from sidecar.agent_side.shells import CHILD, set_intercepting
 from sidecar.errors import StoreError
 from sidecar.proxy.commands.coding_agents import CodingAgents
 from sidecar.proxy.commands.saved_sessions import SessionFiles
-from sidecar.proxy.commands.session import POLL_S, CommandSession
+from sidecar.proxy.commands.session import DEATH_NOTICED_S, POLL_S, CommandSession
 from sidecar.recording.commands import note_unrecorded
 from sidecar.recording.journal import CallJournal, CallRefused
 from sidecar.records import Json
 from sidecar.runtime.agent_state.runs import Run, caller_held
+
+_MAY_KILL = re.compile(r"kill|timeout|[ur]limit")
 
 
 def _key_of(programs: Sequence[str], script: str = "") -> str:
@@ -70,13 +74,16 @@ class ChildSession(CommandSession):
         self._directories: set[str] = set()  # that hold those files
         self._served: set[tuple[str, bool]] = set()
         self._sessions: SessionFiles | None = None
+        self._process, self._first_step = watcher.process(start.pid), 0
 
     async def serve(self) -> None:
         """See ``CommandSession.serve``."""
         try:
             await super().serve()
         finally:
-            if self._is_released:
+            if self.runner and not self._is_watched:
+                await self._side.ask_or(None, self._process.forget)
+            elif self._is_released:
                 self._watcher.leave_to_hook(self.stand_in)
             else:
                 await self._watcher.forget(self.stand_in)
@@ -154,6 +161,8 @@ class ChildSession(CommandSession):
 
     async def _begin(self, journal: CallJournal) -> None:
         """Applies what earlier runs have found out about the program, before it starts."""
+        self._first_step = self._steps
+        await self._side.ask_as_agent(self._process.watch)  # the hook removes this mark before it sends a signal
         await self._recognize(self._key)
         arguments = self._start.arguments
         if self._config.saves_files and names_session(script_of(arguments).split() or arguments):
@@ -240,7 +249,7 @@ class ChildSession(CommandSession):
         end = await super()._end()
         if self.is_agent and self._uses:
             await self._recorder.note_use(self.token, Use(Verb.STARTED, self._name, [Fact.OWN_EFFECT]))
-        if not (self.is_agent or self._has_tools) or self._is_released:
+        if self._is_released or not (self.is_agent or self._has_tools or await self._watch_if_killed(end)):
             return end
         if end:
             await self._watcher.note_child_ended(self.stand_in, end["status"])
@@ -254,6 +263,30 @@ class ChildSession(CommandSession):
             await asyncio.sleep(POLL_S)
         has_more = end.get("has_more", False) or self.has_written_more
         return end and end | {"written": [*end.get("written", ()), *self.written], "has_more": has_more}
+
+    async def _watch_if_killed(self, end: Json) -> bool:
+        """Takes it for part of the agent after a SIGKILL from outside: it might have called a model.
+
+        That holds once in a task, because a command that needs too much memory is killed every time.
+        """
+        if end.get("status") not in (-signal.SIGKILL, 128 + signal.SIGKILL) or self._journal is None:
+            return False
+        run, words = self._journal.run, self._start.arguments
+        if self._is_observed:
+            may_be_own = end.get("has_killed", True)
+        else:
+            may_be_own = end["status"] > 0 or _MAY_KILL.search(script_of(words) or name_of(words[0]))
+        has_gone_on = self._recorder.steps.commands(run).steps > self._first_step  # that step may have killed it
+        if may_be_own or has_gone_on or self._signalled or run.task in self._watcher.killed_early:
+            return False
+        await asyncio.sleep(DEATH_NOTICED_S)
+        if self._is_stopped or self._is_canceled or await self._is_abandoned():
+            return False
+        if await self._side.ask_or(False, self._process.is_marked):
+            self._watcher.killed_early.append(run.task)
+            with suppress(ConnectionError):
+                await self._watch(run)
+        return self._is_watched
 
     async def _guard_unsaved_writes(self) -> None:
         """Without a workspace, a command's writes are no effects. A killed script must not repeat them unasked."""

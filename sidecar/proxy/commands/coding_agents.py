@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import signal
+from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -52,6 +54,9 @@ class CodingAgents:
     Args:
         directory: holds their files, on the agent's side.
         runners: returns the runners of some runs' commands, and the runners that must go on.
+
+    Attributes:
+        killed_early: the tasks that have lost a run with a child which had not called a model yet.
     """
 
     def __init__(
@@ -62,10 +67,15 @@ class CodingAgents:
     ) -> None:
         self._directory, self._runners, self._side = directory, runners, side
         self._watched: dict[int, _Watched] = {}
+        self.killed_early: deque[str] = deque(maxlen=1000)
 
     async def watch(self, start: Start, token: str, run: Run | None) -> None:
         """Watches a program that is about to start with this value of ``CODING_AGENT``. Raises ``KeeperLost``."""
         await self._watch(start.pid, (token, start.env.get(COMMAND, "")), run)
+
+    def process(self, pid: int) -> CodingAgentProcess:
+        """Returns a process, whether or not it is watched."""
+        return CodingAgentProcess(pid, self._directory)
 
     async def watch_child(
         self, pid: int, run: Run, interrupt: Callable[[], Awaitable[None]], *, is_observed: bool
@@ -143,14 +153,19 @@ class CodingAgents:
     async def note_child_ended(self, pid: int, status: int) -> None:
         """Like ``note_ended``, for a command's end that its runner has seen."""
         if (child := self._watched.get(pid)) is not None:
-            await self._check_inner(child)
+            await self._check_inner(child, has_failed=status != 0)
         await self.note_ended(pid, status)
 
-    async def _check_inner(self, child: _Watched) -> None:
-        """Finds a death that a launcher without the hook has hidden, as a shell does in a pipeline."""
-        for each in child.inner if child.is_observed else ():
+    async def _check_inner(self, child: _Watched, *, has_failed: bool = False) -> None:
+        """Finds a death that a launcher without the hook has hidden, as a shell does in a pipeline.
+
+        An unobserved launcher may have ended its own worker. So there it takes SIGKILL, and a launcher that fails.
+        """
+        for each in child.inner if child.is_observed or has_failed else ():
             if await child.side.ask_or(False, each.is_marked):
-                await self.note_ended(each.pid, await child.side.ask_or(0, each.final_status))
+                status = await child.side.ask_or(0, each.final_status)
+                if child.is_observed or status == -signal.SIGKILL:
+                    await self.note_ended(each.pid, status)
 
     async def note_ended(self, pid: int, status: int) -> None:
         """Gives up the runs of a coding agent that has been killed. ``status`` is negative for a signal."""

@@ -246,3 +246,36 @@ async def test_the_agents_signal_to_its_group_reaches_its_command(bench, scribe)
 
     assert ((await bench.results())[0][0], await reasons(bench)) == (-9, [])
     await wait_for(lambda: not psutil.pid_exists(int(pid.read_text())))
+
+
+@pytest.mark.parametrize("agent", [PYTHON, pytest.param(NODE, marks=matrix)], ids=["python", "node"])
+@pytest.mark.parametrize("mode", ["observe", pytest.param("record", marks=matrix)])
+async def test_its_death_before_its_first_model_call_is_no_answer(bench, scribe, agent, mode):
+    await bench.start("--record-commands", mode, agent=agent)
+    wait = f"echo $$ > {(pid := bench.files / 'pid')}; until [ -e {scribe.wait[1:]} ]; do sleep 0.01; done"
+    cli = program(bench, "slow", f"#!/bin/sh\n{wait}\nexec {shlex.join(scribe.line(''))}\n")
+    await bench.send({"sh": [cli], "how": "run" if agent is PYTHON else "spawn"})
+
+    os.kill(int(await wait_for(lambda: pid.exists() and pid.read_text())), signal.SIGKILL)
+
+    if mode == "observe":
+        assert "1 messages\n" in (await bench.results())[0]
+    else:
+        assert (await bench.review())["reason"] == "unknown_effect"
+
+
+@matrix
+@pytest.mark.parametrize("mode", ["observe", "record"])
+async def test_a_command_that_kills_itself_has_answered(bench, mode):
+    await bench.start("--record-commands", mode)
+    await bench.send({"sh": "kill -9 $$"}, {"sh": ["timeout", "-sKILL", "0.1", "sleep", "600"]})
+
+    assert ([each[0] for each in await bench.results()], await reasons(bench)) == ([-9, -9], [])
+
+
+@matrix
+async def test_so_has_one_that_the_system_kills_every_time(bench):
+    await bench.start()
+    await bench.send({"sh": "ulimit -t 1; while :; do :; done"})
+
+    assert ((await bench.results())[0][0], await reasons(bench)) == (-9, ["cli_killed"])
