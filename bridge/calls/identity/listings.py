@@ -10,8 +10,10 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from hashlib import sha256
+from itertools import chain
 from typing import Final
 
+from bridge.incremental import mapped
 from bridge.jsontext import object_at, objects_in
 
 _SHOWN: Final = 200
@@ -31,8 +33,12 @@ def keyed(text: str) -> str:
 
 def rests(body: object) -> list[str]:
     """Returns the digests of the other paths, as one text for each listing in a request."""
-    contents = objects_in((object_at(body, "request") or object_at(body)).get("contents"))
-    texts = (str(part.get("text")) for each in contents for part in objects_in(each.get("parts")))
+    contents = (object_at(body, "request") or object_at(body)).get("contents")
+    return [*chain.from_iterable(mapped(contents, _rests_in, _rests_in))] if isinstance(contents, list) else []
+
+
+def _rests_in(message: object) -> list[str]:
+    texts = (str(part.get("text")) for part in objects_in(object_at(message).get("parts")))
     return [
         "".join(sha256(ascii(path).encode()).hexdigest()[:8] for path in _paths(found[2])[_KEYED:])
         for found in filter(None, map(_LISTING.match, texts))

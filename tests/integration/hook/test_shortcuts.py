@@ -1,6 +1,7 @@
 """The hook's quick ways give the results of the plain ones."""
 
 import json
+import random
 import re
 import sqlite3
 import sys
@@ -140,3 +141,12 @@ def test_a_poll_withdraws_a_reported_id_that_names_a_task(reports, shown):
     servers.before_output(None, json.dumps({"id": 1, "result": {"id": shown}}).encode())
 
     assert reports == [("run", {"key": TASK}), ("run", {"key": None})]
+
+
+def test_parts_are_found_in_a_text_that_begins_like_the_last_one(monkeypatch):
+    monkeypatch.setattr(fresh, "_BLOCK", 4)
+    chance, text = random.Random(0), ""
+    for _ in range(3000):
+        text = text[: chance.randrange(40)] + "".join(chance.choices("abc", k=chance.randrange(9)))
+        parts = chance.sample(["abc", "aaa", "cbca", "ababa", "cc"], chance.randrange(6))
+        assert fresh._occurring("test", parts, text) == [each for each in parts if each in text]

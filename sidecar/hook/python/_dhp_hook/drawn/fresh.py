@@ -22,6 +22,7 @@ _DIGITS, _DECIMAL, _HEX = (
 _FEW_TEXTS = 16
 _BLOCK, _BLOCKS_KEPT = 8192, 512
 _blocks: dict[str, str] = {}
+_searched: dict[str, tuple[str, set[str]]] = {}  # by purpose: the last long text, and parts that it lacks
 _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
 
 
@@ -50,9 +51,9 @@ def header(run: Run, url: str, body: bytes, headers: str = "", *, is_call: bool 
         if form in headers
     ]
     listed: dict[str, Any] = {"ids": {}, "varying": [], "exact": True, **drawn}
-    server_ids = {
-        key: each for key, each in run.server_ids.copy().items() if each[:8] in text or each[:8] in headers
-    }
+    server_ids = run.server_ids.copy()
+    starts = _occurring("server_ids", [each[:8] for each in server_ids.values()], text)
+    server_ids = {key: each for key, each in server_ids.items() if each[:8] in starts or each[:8] in headers}
     listed.update({"server_ids": server_ids} if server_ids else {})
     room = HEADER_BYTES_MAX * 3 // 4 - len(json.dumps(listed))
     keys = sorted(found, key=lambda each: not each.startswith(BY_SITE))  # those of older hooks if there is room
@@ -148,6 +149,17 @@ def _unescaped(text: str) -> str:
     return "".join(blocks)
 
 
+def _occurring(purpose: str, parts: list[str], text: str) -> list[str]:
+    """Returns the parts that are in a text. The start that it shares with the last one is not searched again."""
+    (last, absent), shared = _searched.get(purpose, ("", set())), 0
+    while shared + _BLOCK <= len(last) and text.startswith(last[shared : shared + _BLOCK], shared):
+        shared += _BLOCK
+    found = [each for each in parts if text.find(each, max(0, shared - len(each)) if each in absent else 0) >= 0]
+    if parts and _BLOCK <= len(text) <= _BLOCK * _BLOCKS_KEPT:
+        _searched[purpose] = text, set(parts).difference(found)
+    return found
+
+
 def _runs_of(table: bytes, text: str, shortest: int) -> set[str]:
     """Returns the runs of a table's characters with at least this length. A pattern with a set is far slower."""
     import re
@@ -168,7 +180,7 @@ def _texts_in(text: str, texts: list[tuple[str, str]]) -> tuple[list[str], str]:
         digits = _runs_of(_DIGITS, text, min(lengths)) | {""}
     else:
         digits = {longest for _, longest in texts} - {_TOO_SHORT}
-    candidates = [each for each, longest in reversed(texts) if longest in digits]
+    candidates = _occurring("texts", [each for each, longest in reversed(texts) if longest in digits], text)
     found = set()
     for each in sorted(candidates, key=len, reverse=True):
         if each in text and len(pieces := _split_at_whole(text, each)) > 1:
