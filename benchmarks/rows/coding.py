@@ -28,7 +28,7 @@ TASK, START = Row("a coding task without a kill", 1.04), Row("of that, its start
 FILES, STEPS, MODEL_S, COMMAND_S = 20_000, 40, 2, 1
 
 
-async def _run(rig: Rig) -> tuple[Cost, Cost, list[Path]]:
+async def _run(rig: Rig, *, is_recorded: bool) -> tuple[Cost, Cost, list[Path]]:
     """Returns the cost of a whole task, that of its start and end, and its files."""
     files, steps, pace = (
         (30, 2, 0) if rig.is_smoke else (FILES, max(2, int(os.environ.get("BENCH_STEPS", "3"))), 1)
@@ -41,7 +41,7 @@ async def _run(rig: Rig) -> tuple[Cost, Cost, list[Path]]:
         due = time.monotonic() + pace * MODEL_S
         used_s.append(rig.cpu_s())
         names = " ".join(str(each.relative_to(rig.files)) for each in edited[exchange.number :: steps])
-        arguments = json.dumps({"command": f"sleep {pace * COMMAND_S}; date +%N | tee -a {names}"})
+        arguments = json.dumps({"command": f"sleep {pace * COMMAND_S}; date +%N | tee -a {names}; echo $PPID"})
         call = {"id": f"call_{exchange.number}", "function": {"name": "shell", "arguments": arguments}}
         choice = {"message": {"role": "assistant", "tool_calls": [call]}, "finish_reason": "tool_calls"}
         await asyncio.sleep(due - time.monotonic())
@@ -50,7 +50,9 @@ async def _run(rig: Rig) -> tuple[Cost, Cost, list[Path]]:
     async with RawAgent(serve, port=(port := free_port())):
         await rig.start(options=[f"--workspace={rig.files}"])
         cpu_s, began = rig.cpu_s(), time.perf_counter()
-        times = await rig.run(code, url=f"http://127.0.0.1:{port}/v1", directory=str(rig.files), steps=steps)
+        times = await rig.run(
+            code, url=f"http://127.0.0.1:{port}/v1", directory=str(rig.files), steps=steps, is_recorded=is_recorded
+        )
         took_s, cpu_s = time.perf_counter() - began, rig.cpu_s() - cpu_s
     assert len(used_s) == steps
     step = Cost(mean(times[1:]), used_s[-1] - used_s[-2])
@@ -59,7 +61,7 @@ async def _run(rig: Rig) -> tuple[Cost, Cost, list[Path]]:
 
 
 async def control(rig: Rig) -> dict[Row, Control]:
-    task, _, paths = await _run(rig)
+    task, _, paths = await _run(rig, is_recorded=False)
     began = time.perf_counter()
     for each in paths:
         sha256(each.read_bytes())
@@ -69,5 +71,5 @@ async def control(rig: Rig) -> dict[Row, Control]:
 
 
 async def measure(rig: Rig) -> dict[Row, Cost]:
-    task, start, _ = await _run(rig)
+    task, start, _ = await _run(rig, is_recorded=True)
     return {TASK: task, START: start}
