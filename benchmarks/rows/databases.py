@@ -3,8 +3,8 @@
 The reads end with one insert, and in Postgres are part of its transaction. An insert needs two synced writes of
 the journal, for its intent and its outcome. The floor of both is ``work.databases.LoggedShop``.
 
-The floor of the small task is the agent without the hook, behind a relay, when it is also asked for the finished
-task. The sidecar does that to find results that the stream lacked.
+The small task's model answers at once. Its floor is the agent without the hook, between two relays and with a
+``LoggedShop``. It is also asked for each finished task, as the sidecar does to find results that a stream lacked.
 """
 
 from __future__ import annotations
@@ -61,8 +61,8 @@ def _loads(rig: Rig) -> Iterator[tuple[Row, Load]]:
 
 
 @asynccontextmanager
-async def _started(rig: Rig) -> AsyncIterator[None]:
-    """Starts the agent, and serves its model."""
+async def _started(rig: Rig) -> AsyncIterator[str]:
+    """Starts the agent, and serves its model. Yields the URL of that."""
 
     async def answer(request: web.BaseRequest) -> web.Response:
         await request.read()
@@ -72,8 +72,8 @@ async def _started(rig: Rig) -> AsyncIterator[None]:
     await runner.setup()
     try:
         await web.TCPSite(runner, "127.0.0.1", port).start()
-        await rig.start({"OPENAI_BASE_URL": f"http://127.0.0.1:{port}/v1"})
-        yield
+        await rig.start({"OPENAI_BASE_URL": (url := f"http://127.0.0.1:{port}/v1")})
+        yield url
     finally:
         await runner.cleanup()
 
@@ -99,7 +99,7 @@ async def _transact(rig: Rig, load: Load, log_port: int = 0) -> Cost:
     return Cost(median(times), rig.cpu_s() - before_s)
 
 
-async def _take_orders(rig: Rig, url: str, address: str, *, gets_task: bool = False) -> Cost:
+async def _take_orders(rig: Rig, url: str, model: str, address: str, log_port: int = 0) -> Cost:
     async def call(method: str, params: object) -> str:
         request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
         text = (await client.post(url, json=request, headers=V1)).text
@@ -110,20 +110,20 @@ async def _take_orders(rig: Rig, url: str, address: str, *, gets_task: bool = Fa
         for count in (1,) if rig.is_smoke else (WARM_UP, TASKS):
             agent_s, all_s = rig.agent_cpu_s(), rig.cpu_s()
             for account in range(count):
-                text = order(take_order, address=address, account=account)
+                text = order(take_order, address=address, model=model, account=account, log_port=log_port)
                 events = await call("SendStreamingMessage", message(text))
-                if gets_task:
+                if log_port:
                     await call("GetTask", {"id": re.findall(r'"taskId": ?"([^"]+)', events)[0]})
     return Cost((rig.agent_cpu_s() - agent_s) / count, rig.cpu_s() - all_s)
 
 
 async def control(rig: Rig) -> dict[Row, Control]:
-    async with _started(rig):
-        address, (_, relayed) = _created(rig.files / "orders.db"), await rig.relay(rig.url)
-        alone = await _take_orders(rig, rig.url, address)
-        floor = await _take_orders(rig, relayed, address, gets_task=True)
-    found = {TASK: Control(alone.value_s, floor.value_s)}
-    log_port, syncs_s = await _start_log(rig), SYNCS * machine.fsync_ms() / 1000
+    address, log_port = _created(rig.files / "orders.db"), await _start_log(rig)
+    async with _started(rig) as model:
+        (_, front), (_, back) = await rig.relay(rig.url), await rig.relay(model)
+        alone = await _take_orders(rig, rig.url, model, address)
+        floor = await _take_orders(rig, front, back, address, log_port)
+    found, syncs_s = {TASK: Control(alone.value_s, floor.value_s)}, SYNCS * machine.fsync_ms() / 1000
     for row, load in _loads(rig):
         alone, floor = await _transact(rig, load), await _transact(rig, load, log_port)
         found[row] = Control(alone.value_s + (0 if load.reads else syncs_s), floor.value_s)
@@ -137,8 +137,8 @@ async def _assert_recorded(rig: Rig, steps: int) -> None:
 
 
 async def measure(rig: Rig) -> dict[Row, Cost]:
-    async with _started(rig):
-        found = {TASK: await _take_orders(rig, rig.url, _created(rig.files / "orders.db"))}
+    async with _started(rig) as model:
+        found = {TASK: await _take_orders(rig, rig.url, model, _created(rig.files / "orders.db"))}
     steps = 3 * (1 if rig.is_smoke else WARM_UP + TASKS)
     for row, load in _loads(rig):
         found[row] = await _transact(rig, load)

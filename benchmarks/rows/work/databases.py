@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import json
-import os
 import socket
 import sqlite3
 import time
@@ -78,9 +77,13 @@ class LoggedShop(Shop):
         assert self._log.recv(1)
 
 
+def _opened(address: str, log_port: int) -> closing[Shop]:
+    return closing(LoggedShop(address, log_port) if log_port else Shop(address))
+
+
 async def transact(_updater: TaskUpdater, address: str, reads: int, inserts: int, log_port: int) -> float:
     """Reads by key, and then commits inserts, which has the reads journalled. Returns the seconds per insert."""
-    with closing(LoggedShop(address, log_port) if log_port else Shop(address)) as shop:
+    with _opened(address, log_port) as shop:
         shop.insert("first", "today", "tea")
         began = time.perf_counter()
         for account in range(reads):
@@ -90,18 +93,18 @@ async def transact(_updater: TaskUpdater, address: str, reads: int, inserts: int
         return (time.perf_counter() - began) / inserts
 
 
-async def take_order(_updater: TaskUpdater, address: str, account: int) -> str:
+async def take_order(_updater: TaskUpdater, address: str, model: str, account: int, log_port: int) -> str:
     """Makes two model calls with a shared client, and between them a transaction with a new id and the time."""
     messages = [{"role": "system", "content": INSTRUCTIONS}, {"role": "user", "content": f"I am {account}."}]
-    note = await _ask(messages)
-    with closing(Shop(address)) as shop:
+    note = await _ask(model, messages)
+    with _opened(address, log_port) as shop:
         customer = shop.read(account)
         shop.insert(str(uuid.uuid4()), datetime.now(UTC).isoformat(), note)
     messages += ({"role": "assistant", "content": note}, {"role": "user", "content": f"Booked for {customer}."})
-    return await _ask(messages)
+    return await _ask(model, messages)
 
 
-async def _ask(messages: list[dict[str, str]]) -> str:
-    url = f"{os.environ['OPENAI_BASE_URL']}/chat/completions"
+async def _ask(model: str, messages: list[dict[str, str]]) -> str:
+    url = f"{model}/chat/completions"
     response = await _web().post(url, json={"model": "m", "messages": messages}, timeout=60)
     return str(response.raise_for_status().json()["choices"][0]["message"]["content"])
