@@ -63,5 +63,5 @@ def test_any_results_are_judged_alike(results, known):
 
 def test_plain_cells_are_not_searched_and_a_column_is_searched_once():
     search = mock.Mock(known=frozenset())
-    has_secret(search, [as_python([["id", "shipping"], [[each, f"box {each}"]]]) for each in range(100)])
+    has_secret(search, [as_python([["id", "shipping"], [[each, f"{each:012}"]]]) for each in range(100)])
     search.finds_in.assert_called_once_with(['["shipping"]'])
