@@ -7,6 +7,7 @@ import re
 import sys
 from collections import deque
 from contextlib import closing, suppress
+from functools import wraps
 from itertools import islice, repeat
 from weakref import proxy
 
@@ -333,6 +334,7 @@ class Connection(_Connection):  # type: ignore[misc, valid-type]
     def set_authorizer(self, authorizer_callback: Any) -> None:
         itself = proxy(self)
 
+        @wraps(authorizer_callback, updated=())  # the report of an error names the callback
         def authorize(*args: Any) -> Any:
             return _native.SQLITE_OK if itself._dhp_own_query.endswith(_COUNTING) else authorizer_callback(*args)
 
