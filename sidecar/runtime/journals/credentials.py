@@ -72,6 +72,13 @@ class ClientCredentials:
         """Returns the digests of a request's credentials."""
         return Credentials.of(self.secrets_of(headers))
 
+    def stored_headers(self, body: Json) -> Mapping[str, str] | None:
+        """Returns the request's headers in an entry; None if they were not kept or cannot be read."""
+        try:
+            return self.sealer.unseal(body[HEADERS]) if HEADERS in body else None
+        except SecretUnreadable:
+            return None
+
     def stored_credentials(self, body: Json) -> Credentials | None:
         """Returns the digests of the credentials in an entry; None if they are missing or unreadable."""
         try:

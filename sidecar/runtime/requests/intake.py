@@ -18,6 +18,7 @@ from bridge.a2a.protocol import extension
 from bridge.a2a.protocol.dialect import TERMINAL_STATES
 from bridge.a2a.protocol.faults import A2AFault
 from bridge.calls.services.children import CHILD_HIDDEN, Parent, parse_child_alias
+from bridge.journal import Kind
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.envelope import (
     MessageKey,
@@ -35,6 +36,7 @@ from sidecar.records import AcceptedMessage, Caller, HandoffRow, Json, KeyRow, S
 from sidecar.runtime.concurrency import KeyedLock
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.credentials import ClientCredentials
+from sidecar.runtime.journals.journal import entries_of
 from sidecar.runtime.journals.notices import retryable, task_ended_error
 from sidecar.runtime.journals.streams import input_label
 from sidecar.runtime.ownership import owner
@@ -167,10 +169,27 @@ class Intake:
         if (parent := Parent.of(call.headers)) is None:
             return False
         # The first copy lacks the flag. From a host that was cut off, it can arrive after the second has ended.
-        if later:
-            signs = (row.intent == wanted, is_random_uuid(call.params["message"]["messageId"]))
-            return any(signs) if parent.is_resent else all(signs)
-        return await self._is_child(row.task_id, parent)
+        if not later:
+            return await self._is_child(row.task_id, parent)
+        message_id, is_equal = call.params["message"]["messageId"], row.intent == wanted
+        if is_random_uuid(message_id):
+            return parent.is_resent or is_equal
+        if (sender := await self._sender_of(row, message_id)) is not None:
+            return (sender.task, sender.call) == (parent.task, parent.call)
+        if is_equal and not parent.is_resent and (row.answered or row in self.recently_answered):
+            text = f"Message {message_id} may be a delayed copy of an earlier one: give each its own messageId"
+            raise A2AFault("InvalidParams", text)
+        return parent.is_resent and is_equal
+
+    async def _sender_of(self, row: KeyRow, message_id: str) -> Parent | None:
+        """Returns the parent's call that sent a later message, if its stored headers show one."""
+        earlier = row.generation
+        async for entry in entries_of(self._store, row.task_id):
+            if entry.kind is Kind.INPUT and entry.body and (body := parse_stored(entry.body))["id"] == message_id:
+                if not earlier:
+                    return Parent.of(self._credentials.stored_headers(body) or {})
+                earlier -= 1
+        return None
 
     async def _is_child(self, task: str, parent: Parent) -> bool:
         entries = await self._store.entries(task, 0, 1)

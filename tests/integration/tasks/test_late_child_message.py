@@ -31,7 +31,10 @@ async def test_the_first_copy_arrives_after_the_second_was_answered(stage, messa
         assert await child_of(Parent("p", 13)) != child
 
 
-async def test_the_first_copy_of_a_reply_arrives_after_the_second_was_answered(stage):
+@pytest.mark.parametrize(
+    ("reply_id", "keeps_headers"), [(str(uuid.UUID(int=7, version=4)), True), ("m-1", True), ("m-1", False)]
+)
+async def test_the_first_copy_of_a_reply_arrives_after_the_second_was_answered(stage, reply_id, keeps_headers):
     task, received = {"id": "t", "contextId": "c", "status": {"state": "TASK_STATE_INPUT_REQUIRED"}}, []
 
     async def ask(exchange):
@@ -46,18 +49,23 @@ async def test_the_first_copy_of_a_reply_arrives_after_the_second_was_answered(s
             await exchange.answer(exchange.frame(task))
 
     async with RawAgent(ask) as agent:
-        sidecar = stage.sidecar(agent.url)
+        sidecar = stage.sidecar(agent.url, agent__keep_credentials=keeps_headers)
         await stage.ready()
 
         async def send(message, parent):
             headers, body = V1 | {PARENT_HEADER: parent.header()}, rpc("SendMessage", {"message": message})
             response = await stage.web.post(sidecar.url + sidecar.rpc_path, content=body, headers=headers)
-            return response.json()["result"]["task"]["id"]
+            return response.json().get("result", {}).get("task", {}).get("id")
 
         def saying(text):
             return {"messageId": str(uuid.uuid4()), "role": "ROLE_USER", "parts": [{"text": text}]}
 
-        reply = saying("yes") | {"taskId": await send(saying("pay"), Parent("p", 12))}
+        reply = saying("yes") | {"messageId": reply_id, "taskId": await send(saying("pay"), Parent("p", 12))}
         await send(reply, Parent("p", 15, is_resent=True))
         await send(reply, Parent("p", 15))
         assert received == ["pay", "yes"]
+        if reply_id == "m-1" and keeps_headers:  # other calls may use the id again
+            await send(reply, Parent("p", 18))
+            await send(reply, Parent("p", 21, is_resent=True))
+            await send(reply, Parent("p", 15))
+            assert received == ["pay", "yes", "yes", "yes"]
