@@ -437,9 +437,12 @@ class Relay:
         repeats_question = self._answered and state_of(event) == INPUT_REQUIRED
         return mark_working(event) if repeats_question or self._continuation is not None else event
 
+    def _cancels_rerun(self, event: Json) -> bool:
+        return not self.run.fresh and self.journal.handoff.cancel_pending and state_of(event) == CANCELED
+
     def _ended_by_cancel(self, event: Json) -> list[Outcome] | None:
         # When the client cancels a rerun, the output already shown stays and nothing is superseded.
-        if self.run.fresh or not self.journal.handoff.cancel_pending or state_of(event) != CANCELED:
+        if not self._cancels_rerun(event):
             return None
         message = (status_of(event) or {}).get("message")
         return self.run.sidecar_status(CANCELED, message)
@@ -533,6 +536,8 @@ class Relay:
 
     def _patch(self, outcomes: list[Outcome], stored: Json) -> None:
         """Adds content found only in the agent's stored Task to the turn's last event."""
+        if self._cancels_rerun({"task": stored}):  # its stream ends without the re-run's last progress
+            stored = {**stored, "history": []}
         for at in reversed(range(len(outcomes))):
             if isinstance(last := outcomes[at], Show | Finish):
                 task = self.viewer.fold.task()
