@@ -324,6 +324,7 @@ class ReadFailed(Input):
 
     error: ReadError
     detail: str = ""
+    timed_out: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -614,7 +614,9 @@ def read_failed(run: Run, reply: on.ReadFailed, _: Facts) -> Step:
         return _suspend(run, do.AskForCredentials())
     if reply.error is on.ReadError.TOO_LARGE:
         return _too_large(run, reply.detail)
-    return _after([do.Warn("task_unread", reply.detail)], _back_off(run))
+    # A silent agent may be restarting behind its socket. Without a pause, ``quiet_timeout`` keeps clients waiting.
+    again = _read_task(run) if reply.timed_out and run.quiet else _back_off(run)
+    return _after([do.Warn("task_unread", reply.detail)], again)
 
 
 def _back_off(run: Run) -> Step:

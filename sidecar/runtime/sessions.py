@@ -103,6 +103,11 @@ class PeerDirectory:
         group = self._lease.group
         return [row for row in self.alive(rows) if row.ready and not row.draining and row.group == group]
 
+    @property
+    def was_cut_off(self) -> bool:
+        """Whether this sidecar's own lease has just lapsed. The others' silence then says nothing about them."""
+        return self._lease.lapsed or self._env.clock.monotonic() < self._lease.claims_possible_until
+
     def note_own_renewal_failed(self) -> None:
         """Gives silent sessions one more lease period: this sidecar cannot tell their death from an outage."""
         self._judges_from = self._env.clock.monotonic() + self._env.config.dead_after_s

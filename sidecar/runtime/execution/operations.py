@@ -24,7 +24,7 @@ from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run.rules import CANCEL_GRACE_MS, LAG_MS
 from bridge.run.state import Close, Request, RequestKind, StreamEnd
-from sidecar.errors import AgentError, AgentLacksOperation, AgentUnavailable, ConfigError
+from sidecar.errors import AgentError, AgentLacksOperation, AgentTimeout, AgentUnavailable, ConfigError
 from sidecar.failpoints import reach
 from sidecar.ports import AgentRun, Probe
 from sidecar.records import Json
@@ -116,7 +116,9 @@ class AgentOperations:
         """Carries out ``AwaitAgent``."""
         now, link = self._env.clock.monotonic, self._agent.link
         until = now() + ms / 1000
-        while not link.ready and now() < until and not await self._peers.poll_others_ready():  # noqa: ASYNC110
+        while not link.ready and not await self._peers.poll_others_ready():
+            if now() >= until and not self._peers.was_cut_off:
+                break
             await asyncio.sleep(AGENT_POLL_S)
         return on.AgentChecked(link.ready, not link.ready and await self._peers.others_ready())
 
@@ -469,7 +471,7 @@ class AgentOperations:
             if isinstance(error, AgentLacksOperation):
                 return await self._task_missing(supported=False)
             self._stream = None  # its connection proves nothing now: it may be to a proxy whose agent is down
-            return on.ReadFailed(read_error(error), error.message)
+            return on.ReadFailed(read_error(error), error.message, isinstance(error, AgentTimeout))
         if task is None or not relay.ids.may_name(task):
             return await self._task_missing(supported=True)
         if state_of({"task": task}) not in ENDS_STREAM and (await self._has_lost_worker() or self._has_died()):

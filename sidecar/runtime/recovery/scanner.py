@@ -434,7 +434,7 @@ class RecoveryScanner:
         sessions = await self._peers.refresh()
         self._sessions = {row.session: row for row in sessions}
         live_sessions, fit = {row.session for row in self._peers.alive(sessions)}, self._peers.available(sessions)
-        self._facts.note_agents(ready=self._agent.link.ready or bool(fit))
+        self._facts.note_agents(ready=self._agent.link.ready or bool(fit) or self._peers.was_cut_off)
         with_inbox = set(await self._store.inbox_waiting())
         with_pending = with_inbox | self.inbox_consumer.pending_cancels
         # A sidecar without an agent need not read journals while another sidecar has one.

@@ -12,6 +12,7 @@ from tests.integration.ops.test_admin_commands import order
 from tests.integration.support.off_spec import all_text, find
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import (
+    CANCELED,
     COMPLETED,
     FAILED,
     INPUT_REQUIRED,
@@ -185,6 +186,7 @@ async def test_a_clean_close_completes_a_task_only_with_proof(stage, runs, resul
         await seen.ended()
         done = await stage.task(sidecar, seen.task_id)
         assert (done["status"]["state"], all_text(done["artifacts"]), len(play.sent)) == (
+            CANCELED,
             COMPLETED,
             result,
             len(runs),
@@ -217,7 +219,8 @@ async def test_behind_a_proxy_only_the_operator_can_vouch_for_a_clean_close(stag
     await stage.verify()
 
 
-async def test_two_unnoticed_restarts_at_the_same_point_do_not_complete_a_task(stage):
+@pytest.mark.parametrize("restart_s", [0, pytest.param(7, marks=pytest.mark.matrix)])
+async def test_two_unnoticed_restarts_at_the_same_point_do_not_complete_a_task(stage, restart_s):
     """As under a process manager, the socket outlives each worker, so that no connection is ever refused."""
 
     async def supervise(listener):
@@ -226,6 +229,7 @@ async def test_two_unnoticed_restarts_at_the_same_point_do_not_complete_a_task(s
             worker = await asyncio.create_subprocess_exec(sys.executable, *command, pass_fds=[listener.fileno()])
             try:
                 await worker.wait()
+                await asyncio.sleep(restart_s)
             finally:
                 if worker.returncode is None:
                     worker.kill()
@@ -242,6 +246,26 @@ async def test_two_unnoticed_restarts_at_the_same_point_do_not_complete_a_task(s
             await asyncio.wait([supervisor])
     assert (done["status"]["state"], all_text(done["artifacts"])) == (COMPLETED, "ab")
     await stage.verify()
+
+
+async def test_a_canceled_rerun_adds_no_message_to_the_history_that_its_stream_lacked(stage):
+    one, two, three = (status(WORKING, each) for each in "123")
+    history = [each["statusUpdate"]["status"]["message"] for each in (one, two, three)]
+    play = Play(
+        SendStreamingMessage=in_turn(stream(task(WORKING), one), stream(task(WORKING), one, two, end=False)),
+        CancelTask=answer(task(CANCELED, history=history)["task"]),
+    )
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
+        await wait_for(lambda: "2" in seen.said)
+        canceled = await stage.rpc(sidecar, "CancelTask", {"id": seen.task_id})
+        await seen.ended()
+    assert (
+        all_text([each for each in canceled["history"] if each["role"] == "ROLE_AGENT"])
+        == "".join(seen.said)
+        == "12"
+    )
 
 
 STREAMS_A = stream(task(WORKING), whole("a"), status(COMPLETED))

@@ -43,3 +43,15 @@ async def test_a_cached_standby_that_has_gone_does_not_end_the_wait():
     assert await parts.peers.others_ready()
     parts.leases.list.return_value = []
     assert not await parts.peers.poll_others_ready()
+
+
+async def test_the_others_silence_counts_only_a_period_after_the_own_lapse():
+    parts, clock = sidecar()
+    assert not parts.peers.was_cut_off
+    clock.now = 3600
+    assert parts.peers.was_cut_off
+    parts.lease.claims_possible_until = clock.now + 0.5
+    parts.lease.extend(parts.lease.now_ms())
+    assert parts.peers.was_cut_off
+    clock.now += 0.5
+    assert not parts.peers.was_cut_off

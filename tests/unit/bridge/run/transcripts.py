@@ -773,6 +773,13 @@ TRANSCRIPTS = {
         *AT_WORK,
         closes_cleanly(WHOLE),
         (on.QuietTimeout(), "reattaching", QUIET_TIMER),
+        (
+            on.ReadFailed(on.ReadError.OTHER, timed_out=True),
+            "reattaching",
+            do.Warn("task_unread", ""),
+            do.ReadTask(),
+        ),
+        (on.QuietTimeout(), "reattaching", QUIET_TIMER),
     ],
     "clients keep waiting while the run goes on": [
         *AT_WORK,
