@@ -451,6 +451,8 @@ class RecoveryScanner:
         if include_own:
             self._of_workers &= {row.task for row in at_work}
         claimable = {row.task: row for row in at_work if self._claimable(row, live_sessions)}
+        if any(row.owner == self._lease.session and not row.released for row in claimable.values()):
+            self._own_at = float("-inf")  # its job may be dropped or have to wait, and no other sidecar can help
         for task in own_share_first([*claimable], [each.name for each in fit], self._lease.name):
             row = claimable[task]
             orphans.add(row.task)

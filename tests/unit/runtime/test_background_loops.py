@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -212,3 +213,17 @@ async def test_without_an_agent_orphans_are_left_to_others_unless_this_session_k
     await supervised.sweep()
     await asyncio.sleep(0)
     assert sorted(taken[1:]) == ["a dead one's", "given up here", "promised here"]
+
+
+async def test_an_own_task_whose_job_was_dropped_is_in_the_next_sweep():
+    world = World()
+    row = Mock(task="idle", owner="s", state="claimed", released=False)
+    world.store.sessions.list = AsyncMock(return_value=[Mock(session="s", ready=False)])
+    world.store.inbox_waiting = AsyncMock(return_value=[])
+    world.store.handoffs_at_work = AsyncMock(side_effect=lambda but_of, **_: [] if "s" in but_of else [row])
+    sweeper = world.scanner()
+    sweeper._job_runner.run = dropping = Mock(side_effect=lambda _, job: job.close())
+    sweeper.scan_all()
+    for sweeps in (1, 2):
+        await sweeper.sweep()
+        assert dropping.call_count == sweeps
