@@ -4,6 +4,7 @@
     .venv/bin/python tests/suites.py --quick    the quick ones (make test)
     .venv/bin/python tests/suites.py --rest     all others, without the full matrices (make test-rest)
     .venv/bin/python tests/suites.py unit       the named ones
+    .venv/bin/python tests/suites.py --resume   only the tests that have not passed since their suite last began
 
 A suite that exceeds its time budget is reported but passes, because machines differ; one that takes six times as
 long is stopped. Suites run one after the other, except for those marked ``background`` or ``paired``. A failed
@@ -50,6 +51,7 @@ class Suite(NamedTuple):
             budget is one of CPU time, and its tests have no timeout, because they may wait long for a core.
         paired: it and the next suite use about one core each, so they run together. At most one of them may use
             a default port.
+        resumes: the tests that have passed in its last run are left out.
     """
 
     name: str
@@ -61,6 +63,7 @@ class Suite(NamedTuple):
     marks: str = ""
     background: bool = False
     paired: bool = False
+    resumes: bool = False
 
 
 # For tests that mostly wait for processes.
@@ -121,13 +124,16 @@ def select(arguments: list[str]) -> list[Suite]:
     group.add_argument("--quick", action="store_true")
     group.add_argument("--rest", action="store_true")
     group.add_argument("names", nargs="*", default=[], metavar="SUITE")
+    parser.add_argument("--resume", action="store_true")
     given = parser.parse_args(arguments)
     known = [suite.name for suite in SUITES]
     if unknown := sorted(set(given.names) - set(known)):
         parser.error(f"no such suite: {', '.join(unknown)}; there are {', '.join(known)}")
+    # Coverage is of a whole run.
+    suites = [each._replace(resumes=given.resume and COVERAGE[0] not in each.options) for each in SUITES]
     if given.quick or given.rest:
-        return [without_matrix(suite) for suite in SUITES if suite.quick == given.quick]
-    return [suite for suite in SUITES if suite.name in (given.names or known)]
+        return [without_matrix(suite) for suite in suites if suite.quick == given.quick]
+    return [suite for suite in suites if suite.name in (given.names or known)]
 
 
 def without_matrix(suite: Suite) -> Suite:
@@ -144,9 +150,18 @@ def targets(suite: Suite) -> list[str]:
     return [directory, *(f"--deselect={test}" for test in taken)]
 
 
+def passed_file(suite: Suite) -> Path:
+    """The list of the suite's passed tests; see ``tests.resuming``."""
+    return REPORTS / f"{suite.name}.passed"
+
+
 def main(arguments: list[str]) -> int:
     """Run the selected suites and print the summary; 1 if one failed."""
-    results = run_all(select(arguments))
+    suites = select(arguments)
+    for suite in suites:
+        if not suite.resumes:  # now, since the run may be stopped before this suite begins
+            passed_file(suite).unlink(missing_ok=True)
+    results = run_all(suites)
     failed = [name for name, result in results.items() if result.state == "failed"]
     retold = [line for name in failed for line in failures(REPORTS / f"{name}.xml")]
     sys.stdout.write("\n".join(["", headline(results), *(each.line for each in results.values()), *retold, ""]))
@@ -216,6 +231,9 @@ def run(suite: Suite) -> Result:
     REPORTS.mkdir(parents=True, exist_ok=True)
     command = [sys.executable, "-m", "pytest", "-q", *targets(suite), f"--junitxml={report}", *suite.options]
     command += ["-m", suite.marks] if suite.marks else []
+    passed = passed_file(suite)
+    command += ["-p", "tests.resuming", f"--passed={passed}"]
+    earlier = passed.read_text().count("\n") if passed.exists() else 0
     # Hundreds of sidecars start in these tests: each would compile everything where Python may not keep it.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
     budget_s = suite.budget_s * (1 if "not matrix" in suite.marks else MATRIX_FACTOR)
@@ -235,6 +253,8 @@ def run(suite: Suite) -> Result:
     seconds = time.monotonic() - begin
     hangs = seconds >= budget_s * HANGS
     state, words = ("failed", "stopped: it hangs") if hangs else judge(process.returncode, report)
+    if earlier:
+        state, words = "ok" if state == "skipped" else state, f"{words}; {earlier} tests passed before"
     cpu_s = usage.ru_utime + usage.ru_stime
     if state == "ok" and (cpu_s if suite.background else seconds) > budget_s:
         words += ", but OVER ITS BUDGET"

@@ -127,3 +127,17 @@ def test_ci_fails_with_any_step_and_goes_on_after_it(tmp_path, failing):
     done, commands = run_ci(tmp_path, failing)
     assert (done.returncode, len(commands)) == (2, 4)
     assert done.stdout.endswith(f"failed: {failing}\n")
+
+
+@pytest.mark.parametrize("options", [(), ("-p", "xdist", "-n1", "--dist=loadgroup")])
+def test_a_resumed_run_repeats_only_what_has_not_passed(tmp_path, options):
+    def run(source):
+        (tmp_path / "test_some.py").write_text(f"import pytest\n@pytest.mark.xdist_group('a')\n{source}")
+        command = [sys.executable, "-B", "-m", "pytest", "--disable-plugin-autoload", "--junitxml=report.xml"]
+        command += ["-p", "tests.resuming", "--passed=passed", *options]
+        status = subprocess.run(command, cwd=tmp_path, capture_output=True, check=False).returncode
+        return status, re.findall(r' name="test_(\w+)', (tmp_path / "report.xml").read_text())
+
+    assert run(PASSES + FAILS + SKIPS) == (1, ["passes", "fails", "skips"])
+    assert run(PASSES + FAILS.replace("False", "True") + SKIPS) == (0, ["fails", "skips"])
+    assert run(PASSES) == (0, [])
