@@ -1,6 +1,6 @@
 """A coding task under ``--workspace``: 40 steps of a 2 s model call and a 1 s command, in 20,000 files.
 
-By default it runs three steps and scales the later ones to 40; ``BENCH_STEPS=40`` runs them all. The second row
+By default it runs five steps and scales the later ones to 40; ``BENCH_STEPS=40`` runs them all. The second row
 counts only the cost outside the steps, which is mostly the first snapshot. That row's floor is to read and hash
 the files, and a step's floor adds four synced writes.
 """
@@ -31,7 +31,7 @@ FILES, STEPS, MODEL_S, COMMAND_S = 20_000, 40, 2, 1
 async def _run(rig: Rig, *, is_recorded: bool) -> tuple[Cost, Cost, list[Path]]:
     """Returns the cost of a whole task, that of its start and end, and its files."""
     files, steps, pace = (
-        (30, 2, 0) if rig.is_smoke else (FILES, max(2, int(os.environ.get("BENCH_STEPS", "3"))), 1)
+        (30, 3, 0) if rig.is_smoke else (FILES, max(3, int(os.environ.get("BENCH_STEPS", "5"))), 1)
     )
     paths, used_s = create_tree(rig.files, files), []
     edited = random.Random(2).sample(paths, steps * CHANGED)
@@ -55,7 +55,7 @@ async def _run(rig: Rig, *, is_recorded: bool) -> tuple[Cost, Cost, list[Path]]:
         )
         took_s, cpu_s = time.perf_counter() - began, rig.cpu_s() - cpu_s
     assert len(used_s) == steps
-    step = Cost(mean(times[1:]), used_s[-1] - used_s[-2])
+    step = Cost(mean(times[1:]), (used_s[-1] - used_s[1]) / (steps - 2))
     start = Cost(took_s - steps * step.value_s, cpu_s - steps * step.cpu_s)
     return Cost(start.value_s + STEPS * step.value_s, start.cpu_s + STEPS * step.cpu_s), start, paths
 
