@@ -41,6 +41,17 @@ _COMBINED_MAX: Final = 8
 _REDACTED: Final = "[redacted]"
 _COMMAND_LABEL_MAX: Final = 80
 
+HAPPENED, MAY_SEND, MAY_RUN = "Did it happen?", "May it be sent?", "May it run again?"
+IS_COMPLETE, MAY_ACT = "Is the result complete?", "May it be done?"
+QUESTIONS: Final = {
+    HAPPENED: "not_done",
+    MAY_SEND: "done",
+    MAY_RUN: "",
+    IS_COMPLETE: "resolve",
+    MAY_ACT: "not_done",
+}
+"""Every review asks one of these. Each has the answer that means no; without one, a no ends the task."""
+
 
 class Choice(NamedTuple):
     """One answer to a question.
@@ -63,6 +74,7 @@ class Case(NamedTuple):
 
     Attributes:
         avoid: how to avoid such a review. ``{declaration}`` is the one that fits the call.
+        otherwise: the finding for which the task must end.
     """
 
     question: str
@@ -70,6 +82,15 @@ class Case(NamedTuple):
     check: str
     choices: tuple[Choice, ...]
     avoid: str
+    otherwise: str = "No answer fits"
+
+    def reply(self, choice: Choice) -> str:
+        """Returns whether a choice says "Yes" or "No" to the question."""
+        return "No" if choice.answer == QUESTIONS[self.question.partition(" (")[0]] else "Yes"
+
+
+def _asks(question: str, subject: str) -> str:
+    return f"{question} ({subject})"
 
 
 _GETS_RESULT: Final = "The agent gets the result that you give, or else an empty one."
@@ -105,7 +126,7 @@ _REPEAT: Final = (Choice("resolve", "A repeat does no harm, or you have undone t
 
 CASES: Final[Mapping[str, Case]] = {
     "unknown_effect": Case(
-        "Did {call} happen?",
+        _asks(HAPPENED, "{call}"),
         "It was sent, but its outcome is not known: the run ended first, the answer was lost, or the server "
         "failed. Sending it again may do it twice.",
         "Look it up in the system that it went to{key}.",
@@ -116,7 +137,7 @@ CASES: Final[Mapping[str, Case]] = {
         "{idempotent}" + _HARMLESS,
     ),
     "unknown_effect/receipt": Case(
-        "Did {step} happen?",
+        _asks(HAPPENED, "{step}"),
         "An earlier run began this effect and left no receipt, and nothing can find out whether it happened.",
         "Look it up in the system that it changes{key}.",
         (
@@ -126,7 +147,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Give the effect a reconciler, which looks its key up after a crash.",
     ),
     "unknown_effect/command": Case(
-        "Has the command {call} done its work?",
+        _asks(HAPPENED, "the command {call}"),
         "A command cannot be replayed, and running it again may repeat an effect: {use}.",
         "Look at what the command changes, such as the remote repository, the server or the files.",
         (
@@ -136,21 +157,21 @@ CASES: Final[Mapping[str, Case]] = {
         "If it does no harm to run this command twice, {declaration}.",
     ),
     "unknown_effect/sql": Case(
-        "Was the transaction {call} committed?",
+        _asks(HAPPENED, "the commit of {call}"),
         "The run ended during the COMMIT, and the database cannot say whether it took effect.",
         _FIND_ROWS,
         _COMMIT,
         "Use Postgres, which can be asked whether a transaction has committed. " + _SQL_HARMLESS,
     ),
     "unknown_effect/sql_replay": Case(
-        "Is the transaction {call} in the database?",
+        _asks(HAPPENED, "the commit of {call}"),
         "A re-run has stopped before a COMMIT that it cannot replay, because {use}.",
         "Make sure that the agent uses the same database as before. " + _FIND_ROWS,
         _COMMIT,
         _SQL_HARMLESS,
     ),
     "diverged": Case(
-        "Should {call} be sent?",
+        _asks(MAY_SEND, "{call}"),
         "A re-run has taken another path than an earlier run that had already had an effect or an answer. Its new "
         "call was not sent, because it may repeat or contradict that effect.",
         "Look up what the earlier run has done in the system that the call goes to, and compare it with this "
@@ -169,7 +190,7 @@ CASES: Final[Mapping[str, Case]] = {
         _SAME_REQUEST,
     ),
     "diverged/fork": Case(
-        "Should {call} be sent?",
+        _asks(MAY_SEND, "{call}"),
         "This task is a fork or a retry. The call may repeat an effect of the original task, so it was not sent.",
         "Look up what the original task has done in the system that the call goes to.",
         (
@@ -183,7 +204,7 @@ CASES: Final[Mapping[str, Case]] = {
         _HARMLESS,
     ),
     "diverged/unused": Case(
-        "Should {call} stay in effect?",
+        _asks(HAPPENED, "{call}, which the re-run has left out"),
         "An earlier run made this effect. The re-run has ended its turn without it, so its result may not mention "
         "the effect or may contradict it. The client has not been told that the turn has ended.",
         "Look the effect up in the system that it went to{key}. Decide whether it may stay, or undo it there.",
@@ -197,7 +218,7 @@ CASES: Final[Mapping[str, Case]] = {
         _SAME_REQUEST,
     ),
     "diverged/sql": Case(
-        "Should the transaction {call} be committed?",
+        _asks(MAY_SEND, "the commit of {call}"),
         "A re-run has taken another path than an earlier run that had already had an effect. Its new transaction "
         "was not committed, because it may write the same thing twice.",
         "Query the tables that the statements name for this task's rows: the earlier run's are there. Values are "
@@ -215,7 +236,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Make the agent write the same values in every run. " + _SQL_HARMLESS,
     ),
     "diverged/sql_statement": Case(
-        "May {call} run on the database as it is now?",
+        _asks(MAY_SEND, "{call}, to the database as it is now"),
         "A re-run has stopped before it used a database, because {use}. The statement has not run.",
         "Make sure that the agent uses the same database as before. Query the tables that the statement names for "
         "rows that this task's earlier run wrote: it will see them, and the agent may write them again.",
@@ -228,7 +249,7 @@ CASES: Final[Mapping[str, Case]] = {
         "If it does no harm that a re-run repeats all of this database's writes, {declaration}.",
     ),
     "session_lost": Case(
-        "Should {call} be sent in a new session?",
+        _asks(MAY_SEND, "{call}, in a new session"),
         "The MCP server has lost the session in which this task's earlier calls may have left state, such as a "
         "login, an open page or a cart. Those calls are not made again. This call was not sent.",
         "Find out whether this call depends on anything that the earlier calls left in the server's memory.",
@@ -242,7 +263,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Keep the server running during tasks, and have it mark tools that change nothing with readOnlyHint.",
     ),
     "unknown_origin": Case(
-        "Did this task make {call}?",
+        _asks(HAPPENED, "{call}, for this task"),
         "The call was sent while several tasks were running, and did not name its task. If it is this task's, a "
         "re-run would make it twice. Each of those tasks gets this question before it runs again.",
         "Compare the request with this task's messages, and look it up in the system that it went to{key}.",
@@ -256,7 +277,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Start the agent with dhp-sidecar run -- COMMAND, or have it copy the header DHP-Run to its calls.",
     ),
     "workspace": Case(
-        "With which files should the task run again?",
+        _asks(MAY_RUN, "the task, whose files are in doubt"),
         "The task's files may not be in the state that its run expects: {call}.",
         "Look at the workspace. Find out who changed it, and whether it holds half-finished work of the lost run.",
         (
@@ -274,7 +295,7 @@ CASES: Final[Mapping[str, Case]] = {
         "With {{context}} in the path of --workspace, each conversation has its own directory.",
     ),
     "stored_session": Case(
-        "With which session should the task run again?",
+        _asks(MAY_RUN, "the task, whose session cannot be set back"),
         "A re-run sends the task's messages again, but the framework's session cannot be set back to where the "
         "task began: {call}. If it holds a question, the agent may take the first message for the answer.",
         "Open the session in the framework's store. Look for a pending question, and for what keeps it from being "
@@ -292,7 +313,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Keep sessions in a store that lasts and keeps its history, and let one task at a time write to each.",
     ),
     "stored_session/shared": Case(
-        "May the task run without the agent's earlier turns?",
+        _asks(MAY_RUN, "the task, without the agent's earlier turns"),
         "The agent was restarted, and {call}. Its answer may be wrong without those turns.",
         "Read the task's message, and decide whether it depends on anything that the agent was told before.",
         (
@@ -305,25 +326,29 @@ CASES: Final[Mapping[str, Case]] = {
         "Keep a separate history for each contextId.",
     ),
     "open_question": Case(
-        "Does the agent still have its question stored?",
+        _asks(MAY_RUN, "the task, whose agent may still hold a question"),
         "The agent has asked a question, and may keep it in a place that is not recorded: {call}. A re-run sends "
         "the task's first message again, and the agent could take that for the answer.",
-        "Look in that place for a pending question of this conversation.",
+        "Look at what that place holds of this conversation. A run that was stopped in the middle of a turn may "
+        "have used the question up, or asked another: then set the place back first. If the place is the agent's "
+        "memory, a restart sets it back to before the task.",
         (
             Choice(
-                "done", "The pending question is there",
-                "The agent gets only the client's last message. The earlier turns are not repeated, so any "
-                "history that it kept only in memory is lost.",
+                "done", "The question that the client's last message answers is pending, or you have put it back",
+                "The agent gets only that message. It lacks any history that it kept only in memory, so the task "
+                "is flagged as forgotten.",
             ),
             Choice(
-                "not_done", "There is no pending question, or you have deleted it",
+                "not_done",
+                "The place keeps no conversations, or has this one as it was before the task's first message",
                 "The agent gets the task's first message again, and then the client's answers.",
             ),
         ),
         "Keep questions in a recorded database or in a framework's session.{if_no_question}",
+        "The agent has gone past its question and you cannot set that back, or you cannot tell",
     ),
     "secret_reused": Case(
-        "May the next run draw a new secret?",
+        _asks(MAY_RUN, "the task, with a new secret"),
         "A re-run was given a random secret that an earlier run had drawn, and used it with other content in "
         "{call}. Using a key or a nonce twice can break encryption, so that was not sent.",
         "Find out whether something that the earlier run has sent depends on the old secret.",
@@ -336,7 +361,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Draw the secret and use it inside one function that is decorated with @recorded.",
     ),
     "secret_reused/unchecked": Case(
-        "Has the task drawn a key or a nonce?",
+        _asks(MAY_RUN, "the task, which may have drawn a key or a nonce"),
         "A re-run would be given a random secret that an earlier run had drawn. The agent {call}, which is not "
         "recorded, so it might use that secret there with other content. That can break encryption.",
         "Find out what the agent's code does with its random bytes.",
@@ -350,7 +375,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Use a UUID as an id. Draw a nonce and use it inside one function that is decorated with @recorded.",
     ),
     "secret_shared": Case(
-        "May tasks share the secret in {call}?",
+        _asks(MAY_RUN, "the task, which shares the secret in {call}"),
         "The agent has kept a random secret that was replayed to another run, and used it in this one. Using a "
         "key or a nonce twice can break encryption, so that was not sent.",
         "Find the value in the agent's code: it is drawn during a task and then kept in a global or a cache.",
@@ -364,7 +389,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Draw a value that tasks share when the agent starts, and not during a task.",
     ),
     "not_recorded_here": Case(
-        "Does every sidecar now record the targets that the task has used?",
+        _asks(MAY_RUN, "the task, whose effects this sidecar does not record"),
         "The task had effects on targets that this sidecar does not record, so a re-run here would repeat them.",
         "Compare the --record-* and --workspace options of the group's sidecars. Restart those that lack one.",
         (
@@ -376,7 +401,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Give every sidecar of the group the same --record-* and --workspace options.",
     ),
     "unrecorded": Case(
-        "May the task run again, and repeat what is not recorded?",
+        _asks(MAY_RUN, "the task, which repeats what is not recorded"),
         "The agent {use}, which is not recorded. A re-run does that again.",
         _FIND_USES,
         _REPEAT,
@@ -384,7 +409,7 @@ CASES: Final[Mapping[str, Case]] = {
         "does no harm, {declaration}.",
     ),
     "unrecorded/unobserved": Case(
-        "May the task run again, although it was not observed?",
+        _asks(MAY_RUN, "the task, which was not observed"),
         "The agent has no hook, or went on while its sidecar was down. A re-run repeats all that it did apart "
         "from its recorded calls.{seen}",
         _FIND_USES,
@@ -393,14 +418,14 @@ CASES: Final[Mapping[str, Case]] = {
         "safe to repeat, give every sidecar --unrecorded rerun.",
     ),
     "unread_result": Case(
-        "Is the task's output complete?",
+        _asks(IS_COMPLETE, "the output that the agent has streamed"),
         "The agent completed the task, but its stored Task, which may hold more output, cannot be read.",
         "Read the output in the task's journal, and compare it with what the client asked for.",
         _ACCEPT,
         "If the agent always streams all its output, set DHP_SIDECAR_AGENT__STREAMS_EVERYTHING=true.",
     ),
     "unproven_end": Case(
-        "Is the task's output complete?",
+        _asks(IS_COMPLETE, "the output that the agent has streamed"),
         "Two runs closed their streams at the same point without a terminal status. Either the agent ends its "
         "tasks that way, or it has crashed there twice.",
         "Read the output in the task's journal, and look for a crash in the agent's log.",
@@ -408,21 +433,21 @@ CASES: Final[Mapping[str, Case]] = {
         "If the agent ends its tasks that way, set DHP_SIDECAR_AGENT__OMITS_TERMINAL_STATUS=true.",
     ),
     "no_progress": Case(
-        "Should the task run again?",
+        _asks(MAY_RUN, "the task, which makes no progress"),
         "The run is alive but makes no progress: it has sent no event and made no call for too long.",
         "Find out from the agent's log what the run waits for.",
         (Choice("resolve", "The cause is gone, or you have raised the limit", _RUN_AGAIN),),
         "If such silence is normal, raise DHP_SIDECAR_AGENT__PROGRESS_LIMIT_S (default: 1800).",
     ),
     "no_progress/hung": Case(
-        "Should the task run again?",
+        _asks(MAY_RUN, "the task, whose agent has hung twice"),
         "The agent has stopped answering in two runs of this task. It hangs, or it blocks in a long step.",
         "Find out from the agent's log where it stops. Without a change, it will stop there again.",
         (Choice("resolve", "The cause is gone, or you have restarted with the higher limit below", _RUN_AGAIN),),
         "If it only blocks in a long step, raise DHP_SIDECAR_AGENT__HANG_LIMIT_S (default: 240).",
     ),
     "approval": Case(
-        "May the worker do this: {action}?",
+        _asks(MAY_ACT, "{action}"),
         "A worker asks for approval before it acts. Without an answer in time, the request is denied.",
         "Read what it asks for. The one who asked cannot answer.",
         (
@@ -432,7 +457,7 @@ CASES: Final[Mapping[str, Case]] = {
         "If this class of action needs no approval, leave it out of the handoff's approvals.",
     ),
     "bad_evidence": Case(
-        "Can the journal be restored?",
+        _asks(MAY_RUN, "the task, whose journal is damaged"),
         "The journal fails verification, so no worker may continue it.",
         "Run dhp-sidecar verify on the task, and restore the store from a backup.",
         (),
@@ -441,9 +466,9 @@ CASES: Final[Mapping[str, Case]] = {
 }  # fmt: skip
 
 _UNKNOWN: Final = Case(
-    "Why has the task stopped?", "This release does not know the reason.", "Use a newer dhp-sidecar.", (), ""
+    _asks(MAY_RUN, "the task"), "This release does not know the reason.", "Use a newer dhp-sidecar.", (), ""
 )
-_END: Final = ("No answer fits", "The task ends as failed, and its client is told why. Nothing is sent or undone.")
+_END: Final = "The task ends as failed, and its client is told why. Nothing is sent or undone."
 
 
 def case_of(review: Mark, mark: Mark) -> Case:
@@ -499,7 +524,8 @@ def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
     def command(action: str, *words: str) -> str:
         return " ".join(map(quoted, (PROGRAM, *action.split(), task, *words, *options)))
 
-    questions = [_question(review, each) for each in review.get("effects") or [{}]]
+    marks = review.get("effects") or [{}]
+    questions = [_question(review, each) for each in marks]
     choices = [each["choices"] for each in questions]
     commands = []
     if len(questions) == 1:
@@ -513,7 +539,13 @@ def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
         ]
     else:  # nobody must paste a guess, so this one is refused until it is completed
         commands = [command("review resolve", "ANSWERS")]
-    otherwise = {"when": _END[0], "then": _END[1], "command": command("fail", "--why", "stopped by an operator")}
+    is_the_only_no = len(marks) == 1 and all(each["reply"] == "Yes" for each in choices[0])
+    otherwise = {
+        "reply": "No" if is_the_only_no else "",
+        "when": (case_of(review, marks[0]) if is_the_only_no else _UNKNOWN).otherwise,
+        "then": _END,
+        "command": command("fail", "--why", "stopped by an operator"),
+    }
     return {"questions": questions, "commands": commands, "otherwise": otherwise if all(choices) else None}
 
 
@@ -535,7 +567,10 @@ def _question(review: Mark, mark: Mark) -> Json:
         "happened": happened,
         "differs": differs,
         "check": case.check.format_map(words),
-        "choices": [each._asdict() | {"arguments": _arguments(each, step)} for each in case.choices],
+        "choices": [
+            each._asdict() | {"reply": case.reply(each), "arguments": _arguments(each, step)}
+            for each in case.choices
+        ],
         "avoid": case.avoid.format_map(words),
     }
 

@@ -51,7 +51,7 @@ GROUPS = {
         "run": "start an agent, or serve a running one, and keep its tasks alive",
         "send": "send a message, and print the answer as it arrives",
         "tasks": "list tasks, newest first",
-        "show": "show one task's journal as a timeline",
+        "show": "show a task's state, its verdict, and what each kill cost",
         "calls": "list a task's calls to models and tools, with their cost",
         "fork": "run a task again from any step, with its earlier calls replayed",
         "test": "run exported tasks against an agent, without any live call",
@@ -446,11 +446,13 @@ def build(*, only_run: bool = False) -> Parser:
     listing.add_argument(
         "--untold", action="store_true", help="list webhooks with undelivered events, and the reason"
     )
-    show_parser = add_store_command(commands, "show", "show one task's journal as a timeline")
-    show_parser.epilog = "docs/reference/glossary.md explains the terms (fence, claimed, bound, orphaned, ...)"
+    show_parser = add_store_command(commands, "show", "show a task's state, its verdict, and what each kill cost")
+    show_parser.epilog = (
+        "a terminal gets one screen, and a pipe the timeline; docs/reference/glossary.md has its terms"
+    )
     show_parser.add_argument("task", metavar="TASK", help=TASK_HELP)
     show_parser.add_argument(
-        "--all", action="store_true", help="print one line per entry, without grouping repeated output"
+        "--all", action="store_true", help="print the whole timeline, with one line per entry"
     )
     calls_parser = add_store_command(commands, "calls", "list a task's calls to models and tools, or show one")
     calls_parser.add_argument("task", metavar="TASK", help=TASK_HELP)

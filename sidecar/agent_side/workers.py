@@ -58,6 +58,16 @@ def at_port(tree: ProcessTree, port: int | None) -> set[int]:
     return found
 
 
+def holders(tree: ProcessTree, port: int | None) -> set[int]:
+    """Returns the ids of the agent's processes that listen at a port."""
+    found: set[int] = set()
+    for process in tree.members():
+        with suppress(psutil.Error):
+            if port in _ports(process):
+                found.add(process.pid)
+    return found
+
+
 def has_commands(tree: ProcessTree) -> bool:
     """Returns whether a program that a task has started still runs."""
     return any(variable_of(each, COMMAND) or variable_of(each, CODING_AGENT) for each in tree.members())

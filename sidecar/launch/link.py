@@ -16,6 +16,8 @@ from sidecar.records import Json
 
 UNCOUNTED_HEADER = "dhp-uncounted"
 """Has the hook keep a request out of a worker's limit, unless it is a client's message in a first run."""
+REREAD_S = 60.0
+"""How often the card is read while the same processes serve it."""
 _STARTING = "the agent is starting"
 _UNKNOWN_URL = "http://127.0.0.1"  # never called
 
@@ -40,6 +42,7 @@ class LaunchedLink(HttpAgentLink):
         self._http.suspended = True
         self.before_message: Callable[[], None] = lambda: None
         self._workers: set[int] = set()
+        self._holders: set[int] = set()
         self.refused_at = time.time_ns() // 1_000_000  # unless a memo says otherwise, the process is new
 
     @property
@@ -94,9 +97,14 @@ class LaunchedLink(HttpAgentLink):
         return not await side.ask_or(set[int](), workers.at_port, side.tree, port)
 
     async def _is_unchanged(self) -> bool:
-        """A read of the card would count towards a worker's limit of requests."""
-        has_master = self.ready and bool(self._http.marks)
-        return has_master and await self.look_for_workers(self.port)
+        """A read of the card adds a line to the access log, and counts towards a worker's limit of requests."""
+        if not self.ready:
+            return False
+        if self._http.marks:
+            return await self.look_for_workers(self.port)
+        found = await self.side.ask_or(set[int](), workers.holders, self.side.tree, self.port)
+        before, self._holders = self._holders, found
+        return bool(found) and found == before and time.monotonic() - self._read_at < REREAD_S
 
     async def refresh(self) -> bool:
         """Reads the card if the agent runs, and returns ``ready``."""

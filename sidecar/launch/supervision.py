@@ -34,6 +34,7 @@ log = logging.getLogger(__name__)
 STOP_GRACE_S = 4.0
 """The time between SIGTERM and SIGKILL. With the default drain, it fits into the usual 30 s for a stop."""
 REPORT_AFTER_S, REPORT_EVERY_S = 10.0, 60.0
+ELSEWHERE_AFTER_S = 120.0
 WATCH_S = 0.1
 RETURN_LEAST_S = 3.0
 """A command that lives on without its server gets twice its start-up time to reload it, and at least this."""
@@ -75,6 +76,7 @@ class Supervision:
         hints = hinted_bases(program.command, config.agent.endpoint)
         self.discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints)
         self._advises = config.recording and not config.offline
+        self._has_url = bool(config.agent.url)
         self._restarts = Restarts()
         self.is_stopping = self._has_served = False
         self.on_serving: Callable[[], None] = lambda: None
@@ -216,6 +218,13 @@ class Supervision:
         probe = await self._link.probe()  # silence alone proves nothing: the agent may block in a long call
         return self._link.ready or probe is Probe.ALIVE or (probe is Probe.HANGING and not self._link.is_hung)
 
+    def _advice_on_waiting(self, waited_s: float) -> str:
+        """An agent that has opened no port is most likely still starting, also after a restart of its sidecar."""
+        may_be_elsewhere = bool(self.discovery.problems) or waited_s > ELSEWHERE_AFTER_S
+        if may_be_elsewhere and not (self._has_served or self._has_url):
+            return "if it is served elsewhere, give --agent URL"
+        return "its tasks wait until it has started"
+
     async def _locate(self, began: float) -> Located:
         """Waits for the card for as long as the agent lives, and says now and then what it is waiting for."""
         search = asyncio.create_task(self.discovery.locate(self._side, self._return_s))
@@ -225,8 +234,8 @@ class Supervision:
                 wait_s, problems = REPORT_EVERY_S, self.discovery.problems
                 found = "; ".join(f"{without_queries(url)}: {problem}" for url, problem in problems.items())
                 log.warning(
-                    "still waiting for the agent's card after %.0f s (%s); if it is served elsewhere, give "
-                    "--agent URL", time.monotonic() - began, found or "the agent listens on no port yet",
+                    "still waiting for the agent's card after %.0f s (%s); %s", time.monotonic() - began,
+                    found or "the agent listens on no port yet", self._advice_on_waiting(time.monotonic() - began),
                 )  # fmt: skip
             return search.result()
         finally:

@@ -105,7 +105,7 @@ WAITING = {
         {
             "list": ("list the tasks in review, with what to check and the command for each answer", ""),
             "show": (
-                "show one task's journal, the whole request in question, and the command for each answer",
+                "show one task, the whole request in question, and the command for each answer",
                 "",
             ),
             "accept": ("complete a task with the output that it has (unread_result, unproven_end)", ""),
@@ -130,7 +130,7 @@ examples:
         "list, retry or discard dead letters (tasks that were given up)",
         {
             "list": ("list the dead letters that have not been retried or discarded", ""),
-            "show": ("show one task's journal as a timeline", ""),
+            "show": ("show a task's state, its verdict, and what each kill cost", ""),
             "retry": (
                 "run a task again as a new task in the same context, without repeating its recorded effects",
                 """\

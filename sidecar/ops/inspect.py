@@ -206,6 +206,11 @@ class CommandOutput:
     colour: bool = False
     json: bool = False
 
+    @property
+    def is_for_a_person(self) -> bool:
+        """Whether this is text in a terminal. Programs rely on the form of all other output."""
+        return not self.json and self.out.isatty()
+
     def line(self, text: str = "") -> None:
         """Writes one line of text. Control characters are escaped, apart from colours if those are on."""
         parts = _COLOUR.split(text) if self.colour else [text]
@@ -426,26 +431,15 @@ def show(
         f"{handoff.state}{began}, {size}, {runs}, owner {handoff.owner or 'none'} at fence {handoff.fence.n}"
     )
     if (calls := handoff.calls) is not None and (calls.sent or calls.replayed):
+        tokens = f"{calls.tokens:,} spent, {calls.saved_tokens:,} saved"
         screen.line(
             f"calls: {calls.sent:,} sent, {calls.recorded:,} recorded, {calls.replayed:,} replayed, "
-            f"{calls.missed:,} missed; tokens: {calls.tokens:,} spent, {calls.saved_tokens:,} saved"
+            f"{calls.missed:,} missed; tokens: {tokens if calls.tokens or calls.saved_tokens else 'unknown'}"
         )
     if protection is not None:
         _print_verdict(screen, protection, refusal, everything=everything)
-    if isinstance(parent, dict):
-        screen.line(f"parent: {_id(parent['task'])} ({step_of(parent['call'])})")
-    if handoff.fork:
-        start = f", from its {visible(handoff.fork['step'])}" if "step" in handoff.fork else ""
-        screen.line(f"{RETRY if RETRY in handoff.fork else 'fork'} of: {_id(handoff.fork['task'])}{start}")
-    for fork in forks:
-        screen.line(f"forked as: {fork}")
-    for child in children:
-        screen.line(
-            visible(
-                f"child: {child['task'] or 'id not known'} {child['state']} ({child['step']}, {child['call']})",
-                300,
-            )
-        )
+    for text in relatives(reader, handoff):
+        screen.line(text)
     _print_commands(screen, commands, everything=everything)
     for step in files:
         paths = summary(step, sys.maxsize if everything else _LISTED_MAX)
@@ -461,6 +455,20 @@ def show(
         screen.line()
         screen.line(screen.paint(f"WRONG  {problems}", RED))
     return PROBLEMS_FOUND if problems else OK
+
+
+def relatives(reader: JournalReader, handoff: Handoff) -> Iterator[str]:
+    """Yields a line for a task's parent, its original, and each of its forks and children."""
+    if isinstance(parent := handoff.dispatched.get("parent"), dict):
+        yield f"parent: {_id(parent['task'])} ({step_of(parent['call'])})"
+    if handoff.fork:
+        start = f", from its {visible(handoff.fork['step'])}" if "step" in handoff.fork else ""
+        yield f"{RETRY if RETRY in handoff.fork else 'fork'} of: {_id(handoff.fork['task'])}{start}"
+    for fork in _forks(reader, handoff):
+        yield f"forked as: {fork}"
+    for child in handoff.calls.child_tasks() if handoff.calls else ():
+        name = child["task"] or "id not known"
+        yield visible(f"child: {name} {child['state']} ({child['step']}, {child['call']})", 300)
 
 
 def refusal_notice(at: str | None) -> str:

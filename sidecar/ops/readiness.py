@@ -44,7 +44,7 @@ class Conditions(NamedTuple):
 
 _AGENT = {
     "gateway": "start a sidecar of the group and its agent, and check that --group and the store are theirs",
-    "launcher": "wait for the agent; if it does not come up, read its output in the log, or give --agent URL",
+    "launcher": "wait for the agent; if it does not come up, read its output and the advice in the log",
     "sidecar": "start the agent, or correct --agent; dhp-sidecar doctor --agent URL examines it",
 }
 _CARD = "if this lasts, correct the agent's card; dhp-sidecar doctor --agent URL examines it"

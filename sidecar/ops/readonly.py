@@ -18,6 +18,8 @@ from sidecar.ops.calls import calls
 from sidecar.ops.evidence import evidence, replay
 from sidecar.ops.files import write_files
 from sidecar.ops.inspect import CommandOutput, JournalReader, list_undelivered
+from sidecar.ops.reviews import CONTROL_OPTIONS, command_arguments
+from sidecar.ops.summary import show_summary
 from sidecar.ops.verify import export_lines
 from sidecar.store.backends import backend_for
 
@@ -57,6 +59,9 @@ def read(screen: CommandOutput, config: Config, args: argparse.Namespace) -> int
             return inspect.tasks(reader, screen, limit=args.limit, state=args.state, idle_before=before)
         if args.command == "calls":
             return calls(reader, screen, args.task, args.step)
+        if args.command == "show" and screen.is_for_a_person and not args.all:
+            options = command_arguments(config, vars(args), reader.value(CONTROL_OPTIONS))
+            return show_summary(reader, screen, args.task, options)
         if args.command == "show":
             return inspect.show(reader, screen, args.task, everything=args.all)
         if args.command == "files":

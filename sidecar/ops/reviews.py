@@ -48,7 +48,7 @@ def control_options(config: Config) -> dict[str, str]:
 
 async def note_control_options(store: KeyValue, config: Config) -> None:
     """Stores a sidecar's ``control_options``. Without them, advice has only the options of its own command."""
-    value = write(control_options(config)).decode()
+    value = write(control_options(config) | {"port": str(config.port)}).decode()
     try:
         if await store.get_value(CONTROL_OPTIONS) != value:
             await store.put_value(CONTROL_OPTIONS, value)
@@ -77,6 +77,14 @@ def command_arguments(config: Config, flags: Mapping[str, object], noted: str | 
     options = {name: value for name, value in options.items() if name not in config.explicit}
     options |= {name: str(flags[name]) for name in _PASSED if flags.get(name) is not None}
     return arguments_of(config, options)[0 if flags.get("store.url") else 2 :]
+
+
+def send_arguments(noted: str | None) -> list[str]:
+    """Returns the arguments with which ``send`` reaches the sidecar of the stored ``CONTROL_OPTIONS``."""
+    with suppress(BridgeError, LookupError, TypeError):
+        if (port := str(parse(noted or "{}")["port"])) != str(Config().port):
+            return ["--port", port]
+    return []
 
 
 def open_review(entries: Sequence[Entry]) -> Json | None:
@@ -112,6 +120,7 @@ def advice_lines(advice: Json, widest: int = sys.maxsize) -> Iterator[str]:
 
 
 def _choice_lines(choice: Json) -> Iterator[str]:
-    yield f"  If {choice['when'][0].lower()}{choice['when'][1:]}:"
+    start = f"{choice['reply']}, if" if choice["reply"] else "If"
+    yield f"  {start} {choice['when'][0].lower()}{choice['when'][1:]}:"
     yield f"      {choice.get('command') or ' '.join(map(quoted, choice['arguments']))}"
     yield f"      {choice['then']}"

@@ -38,6 +38,7 @@ from sidecar.ops.helptext import LOCAL_TOOLS
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, JournalReader
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.reviews import CONTROL_OPTIONS, advice_lines, command_arguments, open_review
+from sidecar.ops.summary import show_summary
 from sidecar.ops.timeline import day
 from sidecar.ops.verify import fold_valid_prefix
 from sidecar.records import Json, TaskOrder, TaskView
@@ -134,15 +135,17 @@ def list_reviews(reader: JournalReader, screen: CommandOutput, options: Sequence
 
 
 def show_review(reader: JournalReader, screen: CommandOutput, prefix: str, options: Sequence[str] = ()) -> int:
-    """Prints a task's timeline, the whole request of each call in question, and the advice."""
+    """Prints a task as ``show`` does, the whole request of each call in question, and the advice."""
     task = inspect.resolve(reader, prefix)
     entries = inspect.read_journal(reader, task)
     is_open = TERMINAL.isdisjoint(each.kind for each in entries) and not fold_valid_prefix(task, entries)[1]
-    if not (review := open_review(entries) if is_open else None):
-        return inspect.show(reader, screen, task)
-    found = advice(task, review, options)
-    status = inspect.show(reader, screen, task, more={"review": review | {"advice": found}})
-    if not screen.json:
+    review = open_review(entries) if is_open else None
+    found = advice(task, review, options) if review else {}
+    if screen.is_for_a_person:
+        status = show_summary(reader, screen, task, options, has_advice=bool(review))
+    else:
+        status = inspect.show(reader, screen, task, more=review and {"review": review | {"advice": found}})
+    if review and not screen.json:
         print_questioned(screen, entries, (each["step"] for each in review.get("effects") or ()))
         screen.line()
         screen.line(f"{screen.paint('review', BOLD)} {screen.paint(visible(str(review['reason'])), RED)}")

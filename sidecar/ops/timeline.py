@@ -138,7 +138,7 @@ def _notices_in(entry: Entry, change: str) -> Iterator[tuple[Json, str]]:
             yield notice, "this re-run may repeat what is not recorded."
         if notice := body.get("restored"):
             yield notice, describe_restored(notice)
-        elif notice := body.get("forgotten"):
+        if notice := body.get("forgotten"):
             why = f" They were not replayed: {notice['obstacle']}" if "obstacle" in notice else ""
             yield notice, f"conversation forgotten ({notice['reason']}): {notice['message']}{why}"
     elif entry.kind is Kind.EVENT and entry.body and ASKED_AGAIN.encode() in entry.body:

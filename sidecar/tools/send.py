@@ -13,11 +13,12 @@ import logging
 import sys
 import time
 import uuid
+from collections import Counter
 from contextlib import suppress
 from typing import TextIO
 
 from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED, WORKING
-from bridge.a2a.protocol.extension import FORGOTTEN, REVIEW
+from bridge.a2a.protocol.extension import FORGOTTEN, RESTORED, REVIEW, STATUS, UNPROTECTED_FILES, UNRECORDED
 from bridge.jsontext import object_at, write
 from bridge.lifecycle.states import State
 from sidecar.agent import AgentSettings, HttpAgentLink
@@ -39,6 +40,12 @@ QUIET_S = 3.0
 """A wait that is shorter than this is not mentioned."""
 UNEXPLAINED_S = 30.0
 """After this long a silence, a review is named as a possible cause if the store does not have the task."""
+_NOTICES = {
+    FORGOTTEN: "the agent may have forgotten the earlier turns of this conversation",
+    RESTORED: "the agent was restarted or replaced, and was given the earlier turns of this conversation",
+    UNRECORDED: "work that is not recorded may have been done twice",
+    UNPROTECTED_FILES: "the lost run's changes to files were not undone",
+}
 
 
 class Printer:
@@ -54,7 +61,10 @@ class Printer:
         self._out, self._err = out, err
         self._texts: dict[str, str] = {}
         self._current = self._last_note = ""
-        self._line_open = self._has_warned = self.in_review = False
+        self._line_open = self._was_reviewed = self.in_review = False
+        self._unsaid = {**_NOTICES}
+        self._run, self._host = 1, ""
+        self._progress, self._earlier_progress = Counter[str](), Counter[str]()  # of this run, and of those before
         self.task = self.state = ""
         self.event_at = time.monotonic()
 
@@ -62,21 +72,43 @@ class Printer:
         """Prints what is new in a StreamResponse."""
         self.event_at = time.monotonic()
         if (message := event.get("message")) is not None:
+            self._report(message)
             self._answer("", _text_of(message))
             self.state = COMPLETED
         elif (update := event.get("artifactUpdate")) is not None:
+            self._report(update)
             self._artifact(update.get("artifact") or {}, append=bool(update.get("append")))
         elif (task := event.get("task") or event.get("statusUpdate")) is not None:
             if not self.task and (task_id := task.get("id") or task.get("taskId")):
                 self.task = task_id
                 self.note(f"dhp-sidecar: task {task_id}")
+            self._report(task)
             for artifact in task.get("artifacts") or ():
                 self._artifact(artifact, append=False)
             self._status(task.get("status") or {})
             self.in_review = object_at(task, "metadata", REVIEW).get("waiting") is True
-            if FORGOTTEN in object_at(task, "metadata") and not self._has_warned:
-                self._has_warned = True
-                self.note("dhp-sidecar: the agent may have forgotten the earlier turns of this conversation")
+            self._was_reviewed |= self.in_review
+
+    def continue_from(self, task: Json) -> None:
+        """Notes the Task that is about to get a reply, so that its earlier restarts are not reported."""
+        self._run = int(object_at(task, "metadata", STATUS).get("attempt", 1))
+        if RESTORED in object_at(task, "metadata"):
+            self._unsaid.pop(RESTORED, None)
+
+    def _report(self, event: Json) -> None:
+        """Prints a new run and the new notices in an event's metadata."""
+        status = object_at(event, "metadata", STATUS)
+        if (run := int(status.get("attempt", 0))) > self._run:
+            has_moved = self._host not in ("", status.get("host"))
+            cause = "another sidecar has taken over" if has_moved else "the agent was restarted"
+            cause = "the review is answered" if self._was_reviewed else cause
+            self.note(f"dhp-sidecar: {cause}; the task goes on as run {run}")
+            self._earlier_progress |= self._progress
+            self._run, self._progress, self._was_reviewed = run, Counter(), False
+        self._host = status.get("host", self._host)
+        for key in object_at(event, "metadata"):
+            if text := self._unsaid.pop(key, ""):
+                self.note(f"dhp-sidecar: {text}")
 
     def note(self, text: str) -> None:
         """Prints a line that is not part of the answer."""
@@ -107,7 +139,8 @@ class Printer:
                 self._answer("", text)
         elif text and text != self._last_note:
             self._last_note = text
-            self.note(text)
+            self._progress[text] += 1
+            self.note("(repeated) " * (self._progress[text] <= self._earlier_progress[text]) + text)
 
     def _answer(self, artifact: str, text: str) -> None:
         if text:
@@ -222,6 +255,9 @@ class _Sender:
                 if isinstance(self._link.fault, AgentRefuses):
                     raise SidecarError("the agent's card needs credentials", "give --authorization-file")
                 await self._wait(self._link.reason)
+            if args.task:
+                with suppress(AgentError):
+                    self._printer.continue_from(await self._link.get(args.task, self._headers) or {})
             message = {"messageId": str(uuid.uuid4()), "role": "ROLE_USER", "parts": [{"text": args.text}]}
             end = await self._print(await self._link.start({"message": message | ids}, self._headers))
             if self._printer.state and end.error is None:

@@ -54,6 +54,7 @@ log = logging.getLogger(__name__)
 
 _EXPLAINED_MAX = 4000
 _Replaying = Callable[[Sequence[str], bool], AbstractAsyncContextManager[Rewind | None]]
+_ONLY_THE_ANSWER = "an operator has had the agent sent only the answer to its question"
 _NO_FILES = "its files cannot be set back"
 
 TRIES_MAX = 3
@@ -221,6 +222,7 @@ class ConversationRestorer:
         self._transcript, self._has_read_own, references = "", False, references_of(self._journal.handoff)
         if self._decision == DONE and relay.run.shown.last_answer is not None:
             relay.run.begin_at_turn()
+            relay.note_forgotten(earlier.lost or AGENT_RESTARTED, _ONLY_THE_ANSWER)
         is_needed = self.may_rehearse(earlier) if self._mode == AUTO else earlier.lost or self._last_answer(relay)
         if earlier.is_inherited and self._agent.process.pool.has_several:
             is_needed = False  # the next worker may have some of those turns

@@ -22,6 +22,8 @@ log = logging.getLogger(__name__)
 
 RETURN_POLL_S = 0.25
 HUNG_TASKS_MAX = 10_000
+PROBES_PER_LIMIT = 8
+"""How often an agent that shows life is probed within ``agent.hang_limit_s``. Each probe is in its access log."""
 
 
 class AgentWatchdog:
@@ -32,7 +34,7 @@ class AgentWatchdog:
         self._owners = owners
         self._background = BackgroundTasks()
         self._hung_tasks = BoundedDict[str, None](HUNG_TASKS_MAX)
-        self._responsive_at = self._alive_at = env.clock.monotonic()
+        self._responsive_at = self._alive_at = self._probe_at = env.clock.monotonic()
 
     async def run_forever(self) -> None:
         """Probes the agent whenever a run has been silent for longer than the probe timeout, until cancelled."""
@@ -52,7 +54,16 @@ class AgentWatchdog:
             self._alive_at = began
             if not any(owner.working for owner in owners):
                 self._responsive_at = began
-        elif await self._link.probe() is not Probe.HANGING:  # the code that uses a connection handles its loss
+        elif began < self._probe_at:
+            self._alive_at = began  # time without a probe never counts towards a hang
+        else:
+            await self._probe(began)
+            if self._alive_at >= began:
+                self._probe_at = began + self._env.config.agent.hang_limit_s / PROBES_PER_LIMIT
+
+    async def _probe(self, began: float) -> None:
+        now = self._env.clock.monotonic
+        if await self._link.probe() is not Probe.HANGING:  # the code that uses a connection handles its loss
             self._responsive_at, self._alive_at = began, now()
         elif await self._link.runs_command(now() - self._responsive_at):
             self._alive_at = now()

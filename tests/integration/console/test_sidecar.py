@@ -53,8 +53,8 @@ async def test_an_operator_follows_a_kill_resolves_the_review_and_cancels_a_stuc
     owner.kill()
     assert (await paying).status_code == DROPPED
 
-    await visitor.shows("/reviews", "Did POST shop/pay happen?")
-    assert 'POST shop/pay accept: */* content-type: application/json { "do": [ "hang" ] } It happened' in (
+    await visitor.shows("/reviews", "Did it happen? (POST shop/pay)")
+    assert 'POST shop/pay accept: */* content-type: application/json { "do": [ "hang" ] } Yes. It happened' in (
         await visitor.text("/reviews")
     )
     assert "waits for an operator" in (await visitor.rows(show="stuck"))[task]

@@ -131,7 +131,7 @@ async def test_dead_letters_are_retried_together_and_each_result_is_reported(sto
 async def test_an_approval_is_shown_in_plain_text_and_answered(store, visitor, outcome):
     context = worker.claim(store, worker.dispatch(store, "refund"), "ada")
     pending = asyncio.ensure_future(asyncio.to_thread(context.require_approval, "refund <5> €", [7], wait_s=30))
-    await visitor.shows("/reviews", "May ada do this: refund <5> € ? [7]")
+    await visitor.shows("/reviews", "May it be done? (refund <5> €) Asked by ada . [7]")
     assert (await visitor.submit("/reviews", outcome_0=outcome)).status_code == 200
     (answer,) = await asyncio.gather(pending, return_exceptions=True)
     assert answer is None if outcome == "done" else isinstance(answer, worker.ApprovalDenied)

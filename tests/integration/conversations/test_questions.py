@@ -22,12 +22,34 @@ async def test_a_question_that_may_have_outlived_the_agent_needs_a_review(talk, 
     await talk.kill()
     seen = talk.stage.send(talk.sidecar, "no", taskId=asked["id"])
     assert (await talk.in_review(asked["id"]))["reason"] == "open_question"
-    assert "Does the agent still have its question" in await talk.command("review", "show", asked["id"])
+    assert "May it run again?" in await talk.command("review", "show", asked["id"])
 
     await talk.decide(asked["id"], "--done")
     await talk.result(seen)
     assert (seen.said[-1].endswith("no (kept)"), talk.sidecar.notes("paid")) == (True, [])
+    assert notices(await talk.stage.task(talk.sidecar, asked["id"]))[1]["reason"] == "agent_restarted"
     await talk.stage.verify()
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("asker", ["this task", "the task before"])
+@pytest.mark.parametrize("answer", ["--done", "--not-done"])
+async def test_a_question_that_a_lost_run_has_used_up_has_true_answers(talk, tmp_path, asker, answer):
+    await talk.begin(store="file")
+    asked = await talk.say("buy ask")
+    ids = {"taskId": asked["id"]} if asker == "this task" else {"contextId": "c"}
+    seen = talk.stage.send(talk.sidecar, "no hold", **ids)
+    await talk.kill_agent(seen)
+    await talk.in_review(seen.task_id)
+    begins_again = (asker, answer) == ("this task", "--not-done")
+    if not begins_again:
+        (tmp_path / "question").touch()  # as the answer's condition says
+    await talk.decide(seen.task_id, answer)
+    await talk.result(seen)
+    done = await talk.stage.task(talk.sidecar, seen.task_id)
+    assert (said(done), bool(notices(done)[1])) == (
+        ("buy no (kept)", False) if begins_again else ("no (kept)", True)
+    )
 
 
 @pytest.mark.matrix

@@ -208,7 +208,7 @@ async def test_a_review_names_the_column_that_differs_and_its_command_can_be_pas
     await tasks.review(seen)
 
     shown = await tasks.command("review", "show", seen.task_id)
-    assert f"Should the transaction SQL {insert} be committed?" in shown
+    assert f"May it be sent? (the commit of SQL {insert})" in shown
     assert "the value for the column item" in shown
     async with httpx.AsyncClient() as client:
         [listed] = (await client.get(f"http://127.0.0.1:{tasks.sidecar.control_port}/reviews")).json()["reviews"]

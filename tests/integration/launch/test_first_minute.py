@@ -103,7 +103,7 @@ async def test_send_waits_for_the_start_and_outlasts_a_kill_of_the_sidecar(stage
     stage.go()
     sidecar.start()
     assert await send.exited() == 0
-    assert re.sub(r"dhp-sidecar: (waiting|task) .*\n", "", send.log.read_text()) == "light: hold on\n"
+    assert re.sub(r"dhp-sidecar: .*\n", "", send.log.read_text()) == "light: hold on\n"
 
     failed = command("send", "--port", sidecar.port, "fail")
     assert await failed.exited() == 1

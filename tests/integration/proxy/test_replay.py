@@ -164,7 +164,7 @@ async def test_an_effect_without_an_answer_waits_for_an_operator_before_a_rerun(
     [effect] = (await world.reaches(task, "review")).review["effects"]
     step, [key] = effect["step"], world.upstream.idempotency_keys()
     listed = await world.printed(tasks.list_reviews)
-    assert all(each in listed for each in ("Did POST shop/pay happen?", key, f"{task} --not-done {step}"))
+    assert all(each in listed for each in ("Did it happen? (POST shop/pay)", key, f"{task} --not-done {step}"))
     await world.order(task, "resolve", **({"done": {step: {"receipt": 7}}} if happened else {"not_done": [step]}))
     run = await world.puppet.next_run()
     answer = (await run.call("/shop/pay", {"do": ["drop"]})).json()
@@ -247,7 +247,7 @@ async def test_a_changed_effect_is_held_until_an_operator_decides(world, same):
     review = (await world.reaches(task, "review")).review
     assert (review["reason"], review["effects"][0]["differs"]) == ("diverged", ["$.reference"])
     step = review["effects"][0]["step"]
-    assert "Should POST shop/pay be sent?" in await world.printed(tasks.list_reviews)
+    assert "May it be sent? (POST shop/pay)" in await world.printed(tasks.list_reviews)
     await world.order(task, "resolve", **({"done": {step: None}} if same else {"not_done": [step]}))
     run = await world.puppet.next_run()
     assert ((await run.call("/shop/pay", {"reference": 3})).content == paid.content) is same

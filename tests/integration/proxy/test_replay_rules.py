@@ -95,7 +95,7 @@ async def test_an_effect_of_unknown_origin_stops_the_rerun_of_every_task_that_ma
     first.crash()
     second.crash()
     await world.reaches(one, "review")
-    assert "Did this task make POST " in await world.printed(tasks.list_reviews)
+    assert ", for this task)" in await world.printed(tasks.list_reviews)
     review, first = await resolve(world, one, {"receipt": 1})
     _, second = await resolve(world, two)
     assert review["reason"] == "unknown_origin"
@@ -814,7 +814,7 @@ async def test_no_turn_ends_without_its_effect_until_an_operator_lets_it(world, 
     await run.call("/shop/refund", {})
     await (await world.again(run)).finish(state)
     [effect] = (await world.reaches(task, "review")).review["effects"]
-    assert f"Should {effect['call']} stay in effect?" in await world.printed(tasks.list_reviews)
+    assert f"({effect['call']}, which the re-run has left out)" in await world.printed(tasks.list_reviews)
     await world.order(task, "resolve", done={effect["step"]: None})
     await world.finish(task, await world.puppet.next_run())
 

@@ -10,7 +10,7 @@ import pytest
 
 import bridge
 from bridge.a2a.turns import repeats
-from bridge.advice import CASES, SERVER_ARGUMENTS, advice, case_of, quoted, repeatable_option
+from bridge.advice import CASES, QUESTIONS, SERVER_ARGUMENTS, advice, case_of, quoted, repeatable_option
 from bridge.calls.identity.keys import FUNCTIONS, CallRules, Effect, describe
 from bridge.calls.stored.ledger import CallLedger
 from bridge.review import resolution
@@ -72,6 +72,21 @@ def test_each_choice_has_a_command_that_answers_the_review(name):
         steps = [words[-1].removeprefix("--done=").removeprefix("--not-done=")] if words else []
         is_done = choice["answer"] == "done"
         resolution(asked, "ada", dict.fromkeys(steps * is_done), {*steps * (not is_done)})
+
+
+@pytest.mark.parametrize("name", REVIEWS)
+def test_each_review_is_a_plain_question_with_a_command_for_yes_and_for_no(name):
+    found = advice("T", REVIEWS[name])
+    [question] = found["questions"]
+    assert question["question"].startswith(tuple(QUESTIONS))
+    assert {each["reply"] for each in (*question["choices"], found["otherwise"])} >= {"Yes", "No"}
+
+
+@pytest.mark.parametrize(
+    ("name", "yes"), [("unknown_effect", "done"), ("diverged", "not_done"), ("unproven_end", "accept")]
+)
+def test_the_flag_for_yes_depends_on_the_question(name, yes):
+    assert [each.answer for each in CASES[name].choices if CASES[name].reply(each) == "Yes"] == [yes]
 
 
 def test_several_questions_are_answered_by_one_command():

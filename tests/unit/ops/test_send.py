@@ -50,6 +50,16 @@ def test_long_data_is_left_out_of_progress_but_not_out_of_a_question():
     assert (out, err.strip()) == (f'["{long}"]\n', "[40]")
 
 
+def test_a_restart_is_reported_once_and_the_progress_that_it_repeats_is_marked():
+    def of_run(run, text):
+        metadata = {send.STATUS: {"attempt": run, "host": "a"}}
+        return {"statusUpdate": status("WORKING", text)["statusUpdate"] | {"metadata": metadata}}
+
+    out, err = printed(*(of_run(1, each) for each in "ab"), *(of_run(2, each) for each in "aca"))
+    restart = "dhp-sidecar: the agent was restarted; the task goes on as run 2"
+    assert (out, err.splitlines()) == ("", ["a", "b", restart, "(repeated) a", "c", "a"])
+
+
 def test_a_snapshot_adds_only_what_is_new():
     snapshot = {"task": {"id": "t", "artifacts": [chunk("one two")["artifactUpdate"]["artifact"]]}}
     assert printed(chunk("one "), snapshot, chunk("other", "b")) == ("one two\nother\n", "dhp-sidecar: task t\n")

@@ -1,0 +1,181 @@
+"""What ``show`` prints in a terminal: one screen with a task's request, state, verdict, kills and next command."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+import textwrap
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import product
+
+from bridge.a2a.protocol.dialect import AUTH_REQUIRED
+from bridge.advice import PROGRAM, advice, quoted
+from bridge.calls.log import Source
+from bridge.journal import Entry
+from bridge.lifecycle.deadletter import dead_letter_info, settled_by
+from bridge.lifecycle.erasure import is_erased
+from bridge.lifecycle.handoff import Handoff
+from bridge.lifecycle.states import FINAL, State
+from bridge.lifecycle.work import is_worker_journal
+from bridge.protection import PROTECTED
+from bridge.steps.attribution import REFUSED_KEY
+from sidecar.ops import inspect
+from sidecar.ops.calls import call_log
+from sidecar.ops.inspect import CommandOutput, JournalReader
+from sidecar.ops.interruptions import Interruption, costs, interruptions, totals
+from sidecar.ops.reviews import CONTROL_OPTIONS, send_arguments
+from sidecar.ops.timeline import day, file_steps, warnings_of
+from sidecar.ops.verify import fold_valid_prefix
+from sidecar.ops.web.history import History
+from sidecar.util.command_line import BOLD, counted, visible
+
+Line = tuple[str, str]
+"""A label, which may be empty, and its text."""
+_MARGIN, _NARROWEST, _SHORT_ID = 9, 30, 8
+_ITEMS_MAX = 12
+_STATES = {
+    State.REPLY: "completed",
+    State.SUSPENDED: "waits for a reply",
+    State.REVIEW: "waits for your review",
+    State.QUEUED: "waits to begin",
+    State.ORPHANED: "waits for an agent or a worker",
+    State.CLAIMED: "starting",
+}
+
+
+def show_summary(
+    reader: JournalReader, screen: CommandOutput, prefix: str, options: Sequence[str], *, has_advice: bool = False
+) -> int:
+    """Prints a task's summary. A damaged journal has none, and gets its timeline.
+
+    ``options`` reach the task's store and sidecar. With ``has_advice``, a review's own commands follow.
+    """
+    task = inspect.resolve(reader, prefix)
+    entries = inspect.read_journal(reader, task)
+    handoff, problems = fold_valid_prefix(task, entries)
+    if problems or not entries:
+        return inspect.show(reader, screen, task)
+    summary, size = _Summary(reader, handoff, entries, options), shutil.get_terminal_size()
+    commands = [] if has_advice else [*summary.next_commands()]
+    commands.append(("more", f"{summary.command('show', '--all')}  # the whole timeline"))
+    room = size.lines - 1 - sum(1 + (_MARGIN + len(text) - 1) // size.columns for _, text in commands)
+    lines: list[Line] = []
+    for height, most in product((4, 2, 1), range(_ITEMS_MAX, 0, -1)):
+        lines = [each for line in summary.lines(most) for each in _wrapped(line, size.columns, height)]
+        if len(lines) <= room:
+            break
+    for label, text in (*lines, *commands):  # a command is never cut
+        screen.line(screen.paint(label.ljust(_MARGIN), BOLD if label else "") + text)
+    return inspect.OK
+
+
+def _wrapped(line: Line, columns: int, height: int) -> Iterator[Line]:
+    label, text = line
+    width = max(_NARROWEST, columns - _MARGIN)
+    parts = textwrap.wrap(
+        visible(text, 2000), width, subsequent_indent="  ", max_lines=height, placeholder=" …",
+        break_on_hyphens=False,
+    )  # fmt: skip
+    return (("" if at else label, each) for at, each in enumerate(parts))
+
+
+def _first(label: str, texts: Sequence[str], most: int) -> list[Line]:
+    more = [("", f"and {len(texts) - most:,} more")] if len(texts) > most else []
+    return [(label, each) for each in texts[:most]] + more
+
+
+class _Summary:
+    def __init__(
+        self, reader: JournalReader, handoff: Handoff, entries: Sequence[Entry], options: Sequence[str]
+    ) -> None:
+        self._reader, self._handoff, self._entries, self._options = reader, handoff, entries, options
+        self._history, self._rows = History(entries), call_log(entries).rows
+        self._owner = "worker" if is_worker_journal(entries) else "sidecar"
+        self._protection = inspect.protection_of(handoff, entries, inspect.late_uses(reader))
+        self._kills = [] if is_erased(entries) else interruptions(entries, self._owner)
+        refusal = inspect.refusal_notice(reader.value(REFUSED_KEY + handoff.task_id))
+        self._warnings = [*filter(None, dict.fromkeys([refusal, *warnings_of(entries).values()]))]
+        self._related = [*inspect.relatives(reader, handoff)]
+        if files := file_steps(entries) if handoff.calls else []:
+            self._related.insert(0, f"its files were saved at {counted(len(files), 'step')}")
+        view = reader.view(handoff.task_id)
+        self._needs_login = view is not None and view.task_state == AUTH_REQUIRED
+
+    def lines(self, most: int) -> Iterator[Line]:
+        """Yields the summary, with at most ``most`` items of each list."""
+        yield "task", self._handoff.task_id
+        yield "asked", "(erased)" if is_erased(self._entries) else visible(self._history.title, 130) or "(no text)"
+        yield from self._state()
+        if (protection := self._protection) is not None:
+            assumed = protection.assumptions
+            yield "verdict", protection.headline
+            yield from _first("", protection.lines, most)
+            if assumed:
+                yield "", assumed[0] + f", and {len(assumed) - 1} more" * (len(assumed) > 1)
+            if protection.verdict == PROTECTED and not protection.is_checked:
+                yield "", protection.system_check
+        if sent := totals([each for each in self._rows if each.source in (Source.LIVE, Source.MISSED)]):
+            yield "sent", sent
+        if earlier := max(0, len(self._kills) - most):
+            yield "earlier", counted(earlier, "interruption")
+            yield from self._balance(0, earlier)
+        for at, kill in enumerate(self._kills[earlier:], earlier):
+            yield day(kill.at)[-9:-1], kill.cause + f"; run {kill.run} took over" * bool(kill.run)
+            yield from self._balance(at, at + 1)
+        yield from _first("warning", self._warnings, most)
+        yield from _first("also", self._related, most)
+
+    def _state(self) -> Iterator[Line]:
+        state, history = self._handoff.state, self._history
+        words = _STATES.get(state, str(state))
+        if self._needs_login and state in (State.RUNNING, State.SUSPENDED):
+            words = "waits for its client's authorisation"
+        moment = day(history.progress_at)
+        yield "state", f"{words} at {moment}" if state in FINAL else f"{words}; last progress at {moment}"
+        if state in (State.FAILED, State.REJECTED, State.EXPIRED):
+            yield "", history.error
+        elif history.review:
+            yield from _first("", [each["question"] for each in advice("", history.review)["questions"]], 2)
+
+    def _balance(self, first: int, end: int) -> Iterator[Line]:
+        """Yields what a range of the kills has cost and saved."""
+        bounds, found = [0, *(each.seq for each in self._kills), sys.maxsize], Counter[str]()
+        for at in range(first, end):
+            found.update([*costs(self._rows, *bounds[at : at + 3]), *self._other_costs(self._kills[at])])
+        text = "; ".join(each + f" ({count} times)" * (count > 1) for each, count in found.items())
+        is_over = end < len(self._kills) or self._handoff.state in (*FINAL, State.SUSPENDED)
+        yield "", f"cost{'' if is_over else ' so far'}: {text or 'nothing was sent twice'}"
+        later = (each for each in self._rows if bounds[first + 1] < each.entry < bounds[end + 1])
+        if saved := totals([each for each in later if each.source is Source.REPLAYED]):
+            yield "", f"saved by replay: {saved}"
+
+    def _other_costs(self, kill: Interruption) -> Iterator[str]:
+        if kill.has_review:
+            yield "a review"
+        if kill.run and (self._protection is None or self._protection.verdict != PROTECTED):
+            yield "work that is not recorded may have been repeated"
+
+    def next_commands(self) -> Iterator[Line]:
+        """Yields what the task needs of its user."""
+        state, task = self._handoff.state, self._handoff.task_id
+        if state is State.REVIEW:
+            yield "next", self.command("review show")
+        elif state is State.SUSPENDED and self._owner == "sidecar" and not self._handoff.due:
+            address = send_arguments(self._reader.value(CONTROL_OPTIONS))
+            yield "next", " ".join(map(quoted, (PROGRAM, "send", *address, "--task", task, "TEXT")))
+        elif state not in FINAL and self._owner == "sidecar":
+            yield "next", "wait; if its sidecar is down, repeat your dhp-sidecar run command"
+        elif dead_letter_info(self._entries) and settled_by(self._entries) is None:
+            yield "next", self.command("dlq retry")
+
+    def command(self, action: str, *words: str) -> str:
+        """Returns a command about the task, ready to paste."""
+        task, options = self._handoff.task_id, self._options
+        name = task[:_SHORT_ID] if len(self._reader.find(task[:_SHORT_ID])) == 1 else task
+        if action.endswith("show"):  # it reads only the store
+            pairs = zip(options[::2], options[1::2], strict=True)
+            options = [
+                word for pair in pairs if pair[0] in ("--store", "--config", "--secret-key-file") for word in pair
+            ]
+        return " ".join(map(quoted, (PROGRAM, *action.split(), name, *words, *options)))
