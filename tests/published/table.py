@@ -13,9 +13,7 @@ from tests.published import isolation
 
 PAGE, RESULTS = ROOT / "docs" / "reference" / "tried.md", ROOT / "tests" / "published" / "results.json"
 PLACE = re.compile(r"(<!-- agents: [^\n]* -->\n).*?(<!-- /agents -->)", re.DOTALL)
-COLUMNS = "agent,version,language,kills,paid again,effects repeated,reviews,wrong results"
-COLUMNS += ",flagged as forgotten,verdict,`test --kill`,faults"
-HEAD = f"| {COLUMNS.replace(',', ' | ')} |\n{'|---' * 12}|\n"
+HEAD = f"| agent | A2A server | kills | cost | verdict | `test --kill` |\n{'|---' * 6}|\n"
 COUNTS = ("kills", "paid_again", "effects_repeated", "reviews", "wrong_results")
 KILLS, TESTED = 3, 2
 CODING = {
@@ -29,6 +27,37 @@ CODING = {
     "qwen": ("@qwen-code/qwen-code", "TypeScript", "qwen/package.json"),
 }
 """The package of each coding agent, its language, and the file that pins it."""
+SETUPS = {
+    "claude": ("Claude Agent SDK", "our executor"),
+    "codex": ("Codex", "our executor"),
+    "deepagents": ("Deep Agents", "our executor"),
+    "gemini": ("Gemini CLI", "its own"),
+    "mini": ("mini-swe-agent", "our executor"),
+    "opencode": ("opencode", "our executor"),
+    "pi": ("pi", "our executor"),
+    "qwen": ("Qwen Code", "our executor"),
+    "adk_js": ("Google ADK for TypeScript", "its own"),
+    "agent_framework": ("Microsoft Agent Framework", "its own, with history in files"),
+    "agent_kit": ("Inngest AgentKit", "our executor, without history"),
+    "agentscope": ("AgentScope", "a2a-adapter"),
+    "agno": ("Agno", "its own, with SQLite"),
+    "autogen": ("AutoGen AgentChat", "a2a-adapter"),
+    "beeai": ("BeeAI", "its own"),
+    "crewai": ("CrewAI", "a2a-adapter, without history"),
+    "fast_agent": ("fast-agent", "its own"),
+    "genkit": ("Genkit", "our executor"),
+    "hayhooks": ("Hayhooks", "its own, without history"),
+    "llama_index": ("LlamaIndex", "a2a-adapter"),
+    "mastra": ("Mastra", "its own, with SQLite"),
+    "mirascope": ("Mirascope", "a2a-adapter"),
+    "praisonai": ("PraisonAI", "its own"),
+    "semantic_kernel": ("Semantic Kernel", "a2a-adapter"),
+    "smolagents": ("smolagents", "a2a-smol-adapter, without history"),
+    "strands_js": ("Strands for TypeScript", "its own"),
+    "trpc": ("tRPC-Agent", "its own"),
+    "voltagent": ("VoltAgent", "its own, without history"),
+}
+"""The name of each agent and what serves it, in the order of the table."""
 
 
 def measure(name):
@@ -59,19 +88,19 @@ def is_too_hopeful(result):
     return has_cost and result["verdict"] == "protected" and not result["test_kill"]
 
 
-def line(result):
-    forgotten = "one turn" if result["forgotten"] is None else result["forgotten"]
+def line(name, server, result):
+    costs = [f"{result[each]} {each.replace('_', ' ')}" for each in (*COUNTS[1:], "forgotten") if result[each]]
+    faults = [" ".join(each.split()).replace("|", r"\|") for each in result["faults"]]
     verdict = result["verdict"].replace("_except", " in part").replace("_", " ")
     tested = {0: "passes", 1: "fails", 2: "refuses"}[result["test_kill"]]
-    faults = "; ".join(" ".join(each.split()) for each in result["faults"]).replace("|", r"\|")
-    cells = (result["name"], result["version"], result["language"], *map(result.get, COUNTS), forgotten)
-    cells += (verdict, tested, faults)
-    return f"| {' | '.join(map(str, cells))} |\n".replace("  |", " |")
+    cost = "; ".join(costs + faults) or "none"
+    return f"| {name} {result['version']} | {server} | {result['kills']} | {cost} | {verdict} | {tested} |\n"
 
 
 def with_table(text):
     """Returns the page with the table as it must be."""
-    table = HEAD + "".join(map(line, json.loads(RESULTS.read_text()).values()))
+    results = json.loads(RESULTS.read_text())
+    table = HEAD + "".join(line(*SETUPS[key], results[key]) for key in sorted(results, key=[*SETUPS].index))
     return PLACE.sub(lambda found: f"{found[1]}{table}{found[2]}", text)
 
 
