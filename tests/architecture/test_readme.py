@@ -1,4 +1,4 @@
-"""Each claim of the README has a test. Its commands are typed in ``tests/package`` and ``tests/published``."""
+"""Each claim of the README has a test. Its commands are typed in ``tests/package`` and ``tests/container``."""
 
 import json
 import re
@@ -48,6 +48,10 @@ PROTECTED = {
 
 def section(heading):
     return README.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+
+
+def test_the_readme_is_short():
+    assert len(README.split()) <= 1000
 
 
 def test_each_row_of_what_is_protected_has_tests():

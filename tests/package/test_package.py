@@ -137,7 +137,7 @@ async def test_the_readme_leads_to_a_proof_for_an_own_agent(user):
     shutil.copy(ROOT / "tests" / "integration" / "forks" / "agent.py", user.home)
     (user.home / "behaviour.json").write_text('{"brief": true}')
     env = {f"DHP_SIDECAR_{name}PORT": str(free_port()) for name in ("", "CONTROL_", "GRPC_", "RECORD_")}
-    start, send, *later = readme.commands("Prove it for your own agent")
+    start, send, *later = readme.commands("Protect a command")
     async with RawAgent(upstream := Upstream()) as server:
         with user.started("bash", "-e", **env, UPSTREAM=server.url, OPENAI_API_KEY="key") as (shell, said):
             print(start, send, sep="\n", file=shell.stdin, flush=True)

@@ -1,4 +1,4 @@
-"""Types the README's section about a published agent into a shell, and prints the outcome as JSON.
+"""Types the section of BRIDGE_DEMO.md about a published agent into a shell, and prints the outcome as JSON.
 
     python -m tests.published.readme DIRECTORY [OPTION OF test]...
 
@@ -29,19 +29,19 @@ from tests.published.coding_agents.task import NAME, Job
 from tests.published.pythons import PINS
 from tests.published.servers import Server
 
-SECTION = "A published agent survives a kill"
+PAGE, SECTION = "BRIDGE_DEMO.md", "A published agent survives a kill"
 PACKAGE = "@google/gemini-cli-a2a-server"
 DEADLINE_S = 600
 
 
-def commands(heading):
-    """Returns the commands of one section of the README, without their comments."""
-    section = (ROOT / "README.md").read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+def commands(heading, page="README.md"):
+    """Returns the commands of one section of a page, without their comments."""
+    section = (ROOT / page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     return [re.sub(r" +# .*", "", each) for each in re.findall(r"^\$ (.*)", section, re.MULTILINE)]
 
 
 def install(command, home):
-    """Does what the README's ``npm install`` does, from the pinned packages."""
+    """Does what the page's ``npm install`` does, from the pinned packages."""
     version = json.loads((PINS / "gemini" / "package.json").read_text())["dependencies"][PACKAGE]
     assert command == f"npm install --prefix ~/gemini {PACKAGE}@{version}"
     (package := home / "gemini" / "node_modules" / PACKAGE).mkdir(parents=True)
@@ -58,7 +58,7 @@ def variables(directory, model):
 
 
 def kill(command, shell):
-    """Does what the README's ``pkill`` does, among the shell's own processes."""
+    """Does what the page's ``pkill`` does, among the shell's own processes."""
     pattern = re.fullmatch(r"pkill -9 -f '(.*)'", command)[1]
     matching = []
     for each in psutil.Process(shell.pid).children(recursive=True):
@@ -78,7 +78,7 @@ def until(condition, shell):
 
 
 def walk(directory, model, tracker, options):
-    npm, *start, send, pkill, test, stop = commands(SECTION)
+    npm, *start, send, pkill, test, stop = commands(SECTION, PAGE)
     env = variables(directory, model)
     install(npm, directory / "home")
     job = Job("job-0000", directory / "repository", directory / "remote", tracker.url)
