@@ -1,9 +1,9 @@
-"""Draw what A2A demands of a server beside the tests that show it, and where the SDK's own server differs."""
+"""Counts the tested requirements of A2A, and lists where the SDK's own server differs."""
 
 from __future__ import annotations
 
 import ast
-from collections import defaultdict
+from collections import Counter, defaultdict
 
 from tests.architecture.sources import functions, sources
 from tests.conformance.known import KNOWN
@@ -28,14 +28,9 @@ def names() -> set[str]:
 
 
 def requirements() -> str:
-    """All requirements in the order of their sections."""
-    proofs = shown()
-    rows = [
-        f"| {name.partition(' ')[0]} | {REQUIREMENTS[name].level} | {REQUIREMENTS[name].says} | "
-        f"{', '.join(dict.fromkeys(proofs[name]))} |"
-        for name in sorted(REQUIREMENTS, key=_section)
-    ]
-    return "\n".join(["| section | level | what a server does | tested in |", "|---|---|---|---|", *rows])
+    """How many requirements have a test, by their level."""
+    levels = Counter(REQUIREMENTS[name].level for name in shown())
+    return f"The suite tests {levels['MUST']} MUST and {levels['SHOULD']} SHOULD requirements."
 
 
 def known() -> str:
@@ -46,7 +41,3 @@ def known() -> str:
         for each in KNOWN
     ]
     return "\n".join(["| test | what the SDK's server does | seen |", "|---|---|---|", *rows])
-
-
-def _section(name: str) -> list[int]:
-    return [int(part) for part in name.partition(" ")[0].split(".")]

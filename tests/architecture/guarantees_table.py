@@ -1,4 +1,4 @@
-"""Draw the kinds of ``dhp-conform`` beside the tests that show each, and what dhp-protocol 1.3.0 does.
+"""Draw the kinds of ``dhp-conform`` beside what dhp-protocol 1.3.0 does.
 
 A test says in its documentation which kinds it shows; what was measured at the other package was kept by
 ``benchmarks.guarantees``.
@@ -41,19 +41,16 @@ def shown() -> dict[str, list[str]]:
 
 def guarantees() -> str:
     """All kinds, in the order of their table."""
-    tests, measured = shown(), json.loads(MEASURED.read_text("utf-8"))["predecessor"]
+    measured = json.loads(MEASURED.read_text("utf-8"))["predecessor"]
     rows = [
-        f"| {number} | {kind.promise} | {', '.join(tests[number])} | {_format_verdict(measured.get(number))} |"
+        f"| {number} | {kind.promise} | {_format_verdict(measured.get(number))} |"
         for number, kind in KINDS.items()
     ]
     failed = sum(each["result"] == "failed" for each in measured.values())
     told = f"Of {len(measured)} that were tried at dhp-protocol 1.3.0, {failed} failed. Here none does.\n"
-    head = "| | what is promised | also tested in | dhp-protocol 1.3.0 |\n|---|---|---|---|"
+    head = "| | what is promised | dhp-protocol 1.3.0 |\n|---|---|---|"
     return "\n".join([told, head, *rows])
 
 
 def _format_verdict(verdict: dict[str, str] | None) -> str:
-    if verdict is None:
-        return "not tried"
-    why = verdict["why"].replace("|", "\\|").replace("<", "&lt;")
-    return f"**{verdict['result']}**: {why}" if why else verdict["result"]
+    return verdict["result"] if verdict else "not tried"

@@ -7,7 +7,7 @@ import asyncio
 import io
 import re
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from functools import cache
 from pathlib import Path
@@ -15,38 +15,38 @@ from pathlib import Path
 import bridge.errors
 import sidecar.errors
 from sidecar.cli import GROUPS, build
+from sidecar.config import OPTIONS
 from sidecar.telemetry.metrics import COUNTERS, PREFIX, prometheus_name
 from sidecar.testing import Stage, free_port, wait_for
 
-SHARED = {
-    "task argument": ("TASK",),
-    "store arguments": ("--store", "--config", "--json"),
-    "control port arguments": (
-        "--host", "--control-port", "--operator-token-file", "--cluster-secret-file",
-        "--tls-cert-file", "--tls-key-file", "--tls-ca-file",
-    ),
-}  # fmt: skip
-"""The arguments that many commands have. The page lists them once, as ``fork`` describes them."""
+CONTROL = (
+    "--host", "--control-port", "--operator-token-file", "--cluster-secret-file",
+    "--tls-cert-file", "--tls-key-file", "--tls-ca-file",
+)  # fmt: skip
+"""The arguments with which a command reaches a sidecar. The page lists them once, as ``fork`` describes them."""
 
 Rows = list[tuple[str, str]]
 
 
 def commands() -> str:
-    """Every command by purpose, with its arguments."""
+    """Every command by purpose. An argument that is described elsewhere is only named."""
     parsers = _subcommands(build())
-    shared = {
-        name: [row for row in _rows(parsers["fork"]) if row[0].strip("`").split()[0] in flags]
-        for name, flags in SHARED.items()
-    }
-    parts = []
-    for name, rows in shared.items():
-        parts += [f"## {name.capitalize()}", _table(("argument", "meaning"), rows)]
+    shared = [row for row in _rows(parsers["fork"]) if _flag(row) in {"TASK", "--json", *CONTROL}]
+    parts = ["## Shared arguments", _table(("argument", "meaning"), shared)]
     for title, group in GROUPS.items():
         parts.append(f"## {title.capitalize()}")
         for name, text in group.items():
             parts += [f"### {name}", _sentence(text)]
             parts += ["See [Options](options.md)."] if name == "run" else _arguments(name, parsers[name], shared)
     return "\n\n".join(parts)
+
+
+def _flag(row: tuple[str, str]) -> str:
+    return row[0].strip("`").split()[0]
+
+
+def _is_option(row: tuple[str, str]) -> bool:
+    return any(_flag(row) == each.flag and row[1].startswith(_text(each.text)) for each in OPTIONS)
 
 
 def _subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
@@ -56,26 +56,31 @@ def _subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.Argument
 
 def _rows(parser: argparse.ArgumentParser) -> Rows:
     return [
-        (f"`{_spelling(each)}`", _text(each.help % vars(each)))
+        (f"`{_spelling(each)}`", _text(each.help % vars(each)).removesuffix(" (default: none)"))
         for each in parser._actions
         if each.help not in {None, argparse.SUPPRESS}
         and not isinstance(each, argparse._HelpAction | argparse._SubParsersAction)
     ]
 
 
-def _arguments(name: str, parser: argparse.ArgumentParser, shared: Mapping[str, Rows]) -> Iterator[str]:
-    rows = _rows(parser)
-    groups = [title for title, group in shared.items() if {*group} <= {*rows}]
-    rows = [row for row in rows if not any(row in shared[title] for title in groups)]
-    if groups:
-        links = (f"[{title}](#{title.replace(' ', '-')})" for title in groups)
-        yield f"Takes: {', '.join(links)}."
+def _arguments(name: str, parser: argparse.ArgumentParser, shared: Rows) -> Iterator[str]:
+    named = [row for row in _rows(parser) if row in shared or _is_option(row)]
+    rows = [row for row in _rows(parser) if row not in named]
+    flags = [*map(_flag, named)]
+    takes = [f"`{each}`" for each in flags]
+    if {*CONTROL} <= {*flags}:
+        takes = [
+            *(f"`{each}`" for each in flags if each not in CONTROL),
+            "[the control port's](#shared-arguments)",
+        ]
+    if takes:
+        yield f"Takes: {', '.join(takes)}."
     if rows:
         yield _table(("argument", "meaning"), rows)
     for verb, child in _subcommands(parser).items():
         yield f"#### {name} {verb}"
         if child.description:
-            yield _sentence(child.description)
+            yield _sentence(child.description.partition("\n\n")[0].removesuffix(":"))
         yield from _arguments(f"{name} {verb}", child, shared)
 
 
@@ -89,10 +94,12 @@ def metrics() -> str:
     """The metrics that a member of a cluster exports: it has those of every other layout too."""
     with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):  # a stage prints its logs
         page = asyncio.run(_scrape())
-    labels = {f"{prometheus_name(each.name)}_total": ", ".join(each.labels) for each in COUNTERS}
+    labels = {
+        f"{prometheus_name(each.name)}_total": f"{{{','.join(each.labels)}}}" for each in COUNTERS if each.labels
+    }
     found = re.findall(rf"^# HELP {PREFIX}(\w+) (.*)\n# TYPE \w+ (\w+)", page, re.MULTILINE)
-    rows = [(f"`{name}`", kind, labels.get(name, ""), _text(text)) for name, text, kind in sorted(found)]
-    return _table(("metric", "type", "labels", "meaning"), rows)
+    rows = [(f"`{name}{labels.get(name, '')}`", kind, _text(text)) for name, text, kind in sorted(found)]
+    return _table(("metric", "type", "meaning"), rows)
 
 
 async def _scrape() -> str:
