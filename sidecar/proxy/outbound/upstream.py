@@ -27,7 +27,8 @@ HEAD_BYTES_MAX = 256 << 10
 BUSY_ANSWERS = 16
 """Streamed answers are read in batches while so many are busy. Unlike A2A events, their tokens cost no commit."""
 SHORT_CHUNKS = 4
-"""So many chunks take no turn, because an error's body is read with a time limit."""
+"""The first chunks of a body never wait for a turn, because an error's body is read with a time limit."""
+_EVENT_ENDS = (b"\n\n", b"\n\r\n")
 _LAST_CHUNK = b"0\r\n\r\n"
 
 _Server = tuple[Origin, Trust, UserProxy | None]
@@ -80,12 +81,16 @@ class _Link:
             raise self._cut_off(name, error) from None
 
     async def batches(self, name: str, pacer: ReadPacer) -> AsyncIterator[bytes]:
-        """Like ``body``, but joins the chunks that have come, and waits for more while many streams are busy."""
+        """Like ``body``, but joins the events that have come, and waits for more while many streams are busy."""
         batch, wait_s = bytearray(), 0.0
         try:
             while not isinstance(event := self.http.next_event(), h11.EndOfMessage):
                 if isinstance(event, h11.Data):
                     batch += event.data
+                    if event.chunk_end and not batch.endswith(_EVENT_ENDS):  # it could not be split here again
+                        yield bytes(batch)
+                        batch, wait_s = bytearray(), 0.0
+                        await take_turn()
                     continue
                 if batch:
                     yield bytes(batch)
