@@ -26,12 +26,14 @@ BYTES_MIN: Final = 4 << 10
 """A shorter request is parsed whole."""
 ITEMS_MAX: Final = 10_000
 PER_RUN_MAX: Final = 32
+MISSES_MAX: Final = 16
+"""A request is forgotten once this many later ones of its run have found no room."""
 COPIES, ITEM_BYTES = 2, 4 << 10
 """A request with its passes' results takes about this many times its parsed size, and this much for each item."""
 _EDITED_MAX: Final = 4
-"""A request replaces the one of which it lacks at most this many messages."""
+"""A request replaces the one of which it lacks at most this many messages; in a full cache, at most half."""
 _DEPTH: Final = 3
-"""The most levels around an item."""
+"""The deepest nesting around an item: the body, its ``request`` member and the array."""
 
 _MESSAGES = re.compile(rb'"(messages|input|contents)"\s*:\s*(?=\[\s*\{)')
 _MARKER: Final = secrets.token_hex(16)
@@ -74,11 +76,12 @@ class _Parsed:
 _EMPTY: Final = _Parsed(b"[]", [1], Array((), []))
 
 
-@dataclass(eq=False, frozen=True, slots=True)
+@dataclass(eq=False, slots=True)
 class _Request:
     run: str
     arrays: dict[str, _Parsed]
     messages: _Parsed
+    misses: int = 0
 
 
 class Conversations:
@@ -98,29 +101,43 @@ class Conversations:
             return None
         known, cost = [each for each in reversed(self._costs) if each.run == run], COPIES * parsing_cost(data)
         old = _predecessor(known, data, found.end()) or _Request(run, {}, _EMPTY)
-        # Runs that evicted each other would all pay for results that are never used.
-        if cost + ITEM_BYTES * len(old.messages.array) > bytes_max - self.size + sum(
-            map(self._costs.__getitem__, known)
-        ):
+        if cost > bytes_max - self.size + self._costs.get(old, 0):
+            self._note_miss(known)
             return None
         try:
             body, new = _parse(old, data, found[1].decode(), found.end())
         except (DecodeError, MalformedJson, RecursionError, UnicodeError, LookupError):
             return None
-        if len({*old.messages.array.items}.difference(new.messages.array.items)) <= _EDITED_MAX and known:
+        cost += ITEM_BYTES * sum(len(each.array) for each in new.arrays.values())
+        is_full = self.size + cost > bytes_max or len(known) >= PER_RUN_MAX
+        lacking = len({*old.messages.array.items}.difference(new.messages.array.items))
+        if known and (lacking <= _EDITED_MAX or (is_full and 2 * lacking <= len(old.messages.array))):
             self.size -= self._costs.pop(old)
-        elif len(known) >= PER_RUN_MAX:
-            self.size -= self._costs.pop(known[-1])
-        self._costs[new] = cost + ITEM_BYTES * sum(len(each.array) for each in new.arrays.values())
-        self.size += self._costs[new]
-        while self.size > bytes_max:
-            self.size -= self._costs.pop(next(each for each in self._costs if each.run == run))
+            known.remove(old)
+        if self.size + cost > bytes_max or len(known) >= PER_RUN_MAX:
+            self._note_miss(known)
+            return _with_plain_lists(body)
+        self._costs[new] = cost
+        self.size += cost
         return body
+
+    def _note_miss(self, known: list[_Request]) -> None:
+        """Evicts only idle conversations. Busy ones that evicted each other would be slower than with no cache."""
+        for each in known:
+            each.misses += 1
+            if each.misses >= MISSES_MAX:
+                self.size -= self._costs.pop(each)
 
     def keep(self, is_wanted: Callable[[str], bool]) -> None:
         """Forgets the requests of all other runs."""
         self._costs = {each: cost for each, cost in self._costs.items() if is_wanted(each.run)}
         self.size = sum(self._costs.values())
+
+
+def _with_plain_lists(body: Json) -> Json:
+    for holder in (body, object_at(body, "request")):
+        holder.update({name: [*value] for name, value in holder.items() if isinstance(value, Array)})
+    return body
 
 
 def _predecessor(known: list[_Request], data: bytes, start: int) -> _Request | None:

@@ -176,3 +176,27 @@ def test_the_cache_keeps_one_request_of_a_conversation_within_its_size():
     assert cache.size == one
     cache.keep(lambda _: False)
     assert cache.size == 0
+
+
+def is_kept(cache, name, room, numbers=range(10)):
+    data = write({"messages": [{"content": f"{name}{each:03}" * 200} for each in numbers]})
+    body = cache.parse("run", data, room)
+    assert body in (None, parse(data))
+    return body is not None and isinstance(body["messages"], Array)
+
+
+def test_conversations_that_do_not_fit_evict_only_those_that_have_stopped():
+    cache = Conversations()
+    assert is_kept(cache, "a", ROOM)
+    one = cache.size
+    assert not is_kept(Conversations(), "a", one - 1)
+    for _ in range(conversations.MISSES_MAX):
+        assert [is_kept(cache, each, 2 * one) for each in "abc"] == [True, True, False]
+    assert any(is_kept(cache, "c", 2 * one) for _ in range(conversations.MISSES_MAX + 1))
+
+
+def test_a_window_that_moves_quickly_stays_in_a_full_cache():
+    cache = Conversations()
+    assert is_kept(cache, "a", ROOM, range(40))
+    room = 2 * cache.size
+    assert all(is_kept(cache, "a", room, range(first, first + 40)) for first in range(8, 80, 8))
