@@ -134,15 +134,18 @@ class Intake:
         self, rows: list[KeyRow], wanted: str, call: SendCall, *, later: bool = False
     ) -> KeyRow | None:
         """Returns the key of the newest message that this one repeats, if any. A messageId can be reused."""
+        senders = await self._senders(rows[0].task_id, call) if later and rows else {}
         for row in reversed(rows):
-            if await self._attaches(row, wanted, call, later=later):
+            if await self._attaches(row, wanted, call, senders.get(row.generation), later=later):
                 return row
         return None
 
-    async def _attaches(self, row: KeyRow, wanted: str, call: SendCall, *, later: bool) -> bool:
+    async def _attaches(
+        self, row: KeyRow, wanted: str, call: SendCall, sender: Parent | None, *, later: bool
+    ) -> bool:
         message_id, durable = call.params["message"]["messageId"], extension.URI in call.extensions
         repeats = partial(may_repeat, message_id, same_content=row.intent == wanted, durable=durable)
-        is_resent = await self._is_resent(row, wanted, call, later=later)
+        is_resent = await self._is_resent(row, wanted, call, sender, later=later)
         if not (is_resent or repeats(identified=True)):
             return False
         kept = await self._store.handoff_row(row.task_id)
@@ -164,8 +167,13 @@ class Intake:
             and await owner.input_was_refused(store, row, message_id, first=first, changed=changed)
         )
 
-    async def _is_resent(self, row: KeyRow, wanted: str, call: SendCall, *, later: bool) -> bool:
-        """Returns whether a parent's sidecar has sent this message twice, to reattach to its child."""
+    async def _is_resent(
+        self, row: KeyRow, wanted: str, call: SendCall, sender: Parent | None, *, later: bool
+    ) -> bool:
+        """Returns whether a parent's sidecar has sent this message twice, to reattach to its child.
+
+        ``sender`` is the call that sent the message of ``row``, if its stored headers show one.
+        """
         if (parent := Parent.of(call.headers)) is None:
             return False
         # The first copy lacks the flag. From a host that was cut off, it can arrive after the second has ended.
@@ -174,22 +182,22 @@ class Intake:
         message_id, is_equal = call.params["message"]["messageId"], row.intent == wanted
         if is_random_uuid(message_id):
             return parent.is_resent or is_equal
-        if (sender := await self._sender_of(row, message_id)) is not None:
+        if sender is not None:
             return (sender.task, sender.call) == (parent.task, parent.call)
         if is_equal and not parent.is_resent and (row.answered or row in self.recently_answered):
             text = f"Message {message_id} may be a delayed copy of an earlier one: give each its own messageId"
             raise A2AFault("InvalidParams", text)
         return parent.is_resent and is_equal
 
-    async def _sender_of(self, row: KeyRow, message_id: str) -> Parent | None:
-        """Returns the parent's call that sent a later message, if its stored headers show one."""
-        earlier = row.generation
-        async for entry in entries_of(self._store, row.task_id):
+    async def _senders(self, task: str, call: SendCall) -> dict[int, Parent | None]:
+        """Returns, by generation, the parents' calls that have sent a task a later message with this one's id."""
+        message_id, found = call.params["message"]["messageId"], dict[int, Parent | None]()
+        if Parent.of(call.headers) is None or is_random_uuid(message_id):
+            return found
+        async for entry in entries_of(self._store, task):
             if entry.kind is Kind.INPUT and entry.body and (body := parse_stored(entry.body))["id"] == message_id:
-                if not earlier:
-                    return Parent.of(self._credentials.stored_headers(body) or {})
-                earlier -= 1
-        return None
+                found[len(found)] = Parent.of(self._credentials.stored_headers(body) or {})
+        return found
 
     async def _is_child(self, task: str, parent: Parent) -> bool:
         entries = await self._store.entries(task, 0, 1)
