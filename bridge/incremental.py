@@ -31,9 +31,9 @@ class Array(list[Any]):
     """A list that is never changed.
 
     Attributes:
-        items: one for each value.
-        results: those of the passes over it, by their keys.
-        earlier: those of a similar array. A result is forgotten once the next array has not needed it.
+        items: its values, each in an ``Item`` that it shares with the arrays that repeat that value.
+        results: the result of each pass over it, by the pass's key.
+        earlier: the ``results`` of the array before it. Older results are forgotten.
     """
 
     __slots__ = ("earlier", "items", "results")
@@ -80,7 +80,7 @@ def equal_run(old: Sequence[object], old_at: int, new: Sequence[object], new_at:
 
 
 def mapped(values: Sequence[Any], key: Hashable, change: Callable[[Any], Any], *logs: Log) -> list[Any]:
-    """Returns ``[*map(change, values)]``. Of an ``Array``, a value that equals its result is kept.
+    """Returns ``[*map(change, values)]``. In an ``Array``, a value stands in for a result equal to it.
 
     Args:
         values: any sequence.

@@ -106,7 +106,7 @@ def find(text: bytes) -> Iterator[tuple[int, int, str]]:
 
 
 def signs_in(lowered: bytes) -> list[bytes]:
-    """Returns some words of a text in lower case. ``find`` finds nothing in a part that has none of them."""
+    """Returns the signs of a secret in a lower-case text. ``find`` finds nothing in a part without one."""
     return [each for each in _SIGNS if each in lowered]
 
 

@@ -59,7 +59,7 @@ def _has_array(value: object) -> bool:
 
 
 def _parts(members: dict[str, Any], after: str) -> Iterator[Any]:
-    """Yields an object's JSON, and for the items of each ``Array`` one of their texts, each after a comma."""
+    """Yields an object's JSON in parts. An ``Array`` becomes an array of texts: a comma and one item's JSON."""
     yield "{"
     for number, (name, value) in enumerate(members.items(), 1):
         end = "," if number < len(members) else "}" + after

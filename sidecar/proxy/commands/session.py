@@ -321,11 +321,11 @@ class CommandSession:
         self._asks_again = False
         is_allowed = await self._allows(use)
         if is_allowed and use["use"] in ("started", "untraced"):
-            await self._note_unobserved_company()
+            await self._check_for_unobserved_commands()
         if is_allowed or (self._is_muted and self._plan.traces):  # the tracer must collect what has been killed
             self._frames.send("y", again=self._asks_again)
 
-    async def _note_unobserved_company(self) -> None:
+    async def _check_for_unobserved_commands(self) -> None:
         """Makes the run's traced commands effects if another is not observed. It may change a server's state."""
         running = self._recorder.steps.commands(self._journal.run).running if self._journal else ()
         sessions = [each for each in running if isinstance(each, CommandSession)]
@@ -339,7 +339,7 @@ class CommandSession:
         return has_processes and self._is_observed == is_observed
 
     async def note_unseen_client(self) -> None:
-        """See ``_note_unobserved_company``."""
+        """Makes this command an effect if it is being traced, because an unobserved one may call its server."""
         if self._plan.traces and self.is_at_work(is_observed=True):
             await self._allows({"use": "beside"})
 

@@ -95,7 +95,7 @@ def recorded(program):
 @generated
 @given(st.lists(st.tuples(st.sampled_from(STATEMENTS), st.sampled_from([1, "é", b"\0", None, TASK])), min_size=8))
 def test_a_query_is_recorded_alike_without_the_checks_of_a_replay(program):
-    with mock.patch.object(transactions.Link, "_only_recording", return_value=None):
+    with mock.patch.object(transactions.Link, "_live_database", return_value=None):
         expected = recorded(program)
     assert recorded(program) == expected
 

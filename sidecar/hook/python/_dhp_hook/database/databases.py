@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     Read = tuple[int, "tuple[Database, int] | None", Any, str]
-    """A number, and then None and a piece; or the ``place``, the row and the text of a query by itself."""
+    """``(number, None, piece, "")`` for a transaction; ``(number, place, row, text)`` for a query outside one."""
 
 BATCH_BYTES_MAX = 1 << 20
 ROW_BYTES = 100

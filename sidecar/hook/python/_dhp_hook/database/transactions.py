@@ -132,7 +132,7 @@ class Link:
             self._note_idle(statement)
         elif self._passed and kind not in (sql.COMMIT, sql.ROLLBACK):
             await self._add_passed(operation)
-        if statement.only_selects and run is not None and (database := self._only_recording(run, statement)):
+        if statement.only_selects and run is not None and (database := self._live_database(run, statement)):
             entry = self._entry(run, statement, operation)
             if is_open or operation.begins:
                 if not ((share := self._share(run, database)).held or share.continues):
@@ -176,7 +176,7 @@ class Link:
             return await self._live(share, entry, operation)
         return await self._live_alone(share, entry, operation)
 
-    def _only_recording(self, run: runs.Run, statement: sql.Statement) -> Database | None:
+    def _live_database(self, run: runs.Run, statement: sql.Statement) -> Database | None:
         """Returns the database if no replay has a bearing on a query, which then needs none of the checks."""
         if (known := run.databases) is None or known.aliases or known.unstored or _aliases or self._lost:
             return None
