@@ -649,6 +649,7 @@ async def serve(  # noqa: PLR0915
     clients = listen(sidecar.a2a_app(announced.public_url), config.tls_of("a2a"))
     clients.is_leaving = lambda: sidecar.lease.draining
     servers = [(clients, listener)]
+    await note_control_options(store, bound)
     if control is not None:
         token = LocalToken.for_listener(config, control.getsockname(), os.environ)
         operators.use_local_token(token, lambda: sidecar.requirement.authenticates)
@@ -656,7 +657,6 @@ async def serve(  # noqa: PLR0915
         routes = [*sidecar.drain_order.routes(operators), *console.routes(), *sidecar.worker_api.routes(operators)]
         routes += sidecar.production_check().routes(operators)
         routes.append(reviews_route(bound, operators))
-        await note_control_options(store, bound)
         app = control_app(
             sidecar, metrics, sidecar.orders(), operators, cluster_deps, insecure=config.insecure, routes=routes
         )

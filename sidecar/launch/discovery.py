@@ -26,6 +26,7 @@ from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavaila
 from sidecar.util.background import backoff, cancel_and_wait
 
 USUAL_BASES = ("/a2a", "/agent", "/api", "/api/a2a", "/a2a/v1", "/v1")
+NO_ANSWER = "no answer"
 POLL_S, POLL_MAX_S = 0.01, 1.0
 LATE_SHARE = 0.05
 """Polls are spaced by this share of the time waited so far, which bounds how much they add to a start."""
@@ -172,7 +173,7 @@ class Discovery:
             try:
                 return [await self._at(AgentAddress.parse(origin))] if self._url else await self._below(origin)
             except (AgentError, TimeoutError) as error:
-                self.problems[origin] = str(error) or "no answer"
+                self.problems[origin] = str(error) or NO_ANSWER
                 expected = self._url or (self._last and AgentAddress.parse(self._last.url).origin == origin)
                 if expected or isinstance(error, TimeoutError | AgentTimeout):
                     pause_s = min(max(POLL_S, (time.monotonic() - began) * LATE_SHARE), POLL_MAX_S)

@@ -20,7 +20,7 @@ from sidecar.agent_side.client import KeeperLost
 from sidecar.config import Config
 from sidecar.errors import AgentExited
 from sidecar.launch.advice import start_advice
-from sidecar.launch.discovery import Discovery, Located, hinted_bases
+from sidecar.launch.discovery import NO_ANSWER, Discovery, Located, hinted_bases
 from sidecar.launch.fingerprint import fingerprint
 from sidecar.launch.link import LaunchedLink
 from sidecar.launch.process import AgentProcess, Exit, Program
@@ -219,9 +219,10 @@ class Supervision:
         return self._link.ready or probe is Probe.ALIVE or (probe is Probe.HANGING and not self._link.is_hung)
 
     def _advice_on_waiting(self, waited_s: float) -> str:
-        """An agent that has opened no port is most likely still starting, also after a restart of its sidecar."""
-        may_be_elsewhere = bool(self.discovery.problems) or waited_s > ELSEWHERE_AFTER_S
-        if may_be_elsewhere and not (self._has_served or self._has_url):
+        """An agent that answers at no port is most likely still starting, also after a restart of its sidecar."""
+        has_answered = any(each != NO_ANSWER for each in self.discovery.problems.values())
+        may_be_elsewhere = has_answered or waited_s > ELSEWHERE_AFTER_S
+        if may_be_elsewhere and not (self._link.card or self._has_url):
             return "if it is served elsewhere, give --agent URL"
         return "its tasks wait until it has started"
 

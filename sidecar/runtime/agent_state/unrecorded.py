@@ -61,6 +61,10 @@ class UnrecordedWatch:
             then = "waits for a review" if self._env.config.reviews_unrecorded else "uses it again"
             text = f"{name} is not recorded, so a re-run {then}. To protect it, {remedy((verb, name))}"
             log.warning("task %s: %s", task, visible(text, _LINE_MAX), extra={"task": task, "fence": 0})
+        for item in self._repeatable if name.startswith("/") and not is_harmless else ():
+            if is_declared(name, [f"*/{item}"]) and self._is_new(f"*/{item}"):
+                text = "--record-repeatable %r is read as a host, and does not cover %s; give its absolute path"
+                log.warning(text, item, visible(name, _LINE_MAX))
         return is_harmless
 
     def note_sent(self, journal: OwnedJournal) -> None:

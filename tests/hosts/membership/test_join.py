@@ -12,6 +12,7 @@ import pytest
 
 from tests.hosts.support.cluster import BRIEF, alive, cluster, completed, verify
 from tests.integration.support.agents import free_port
+from tests.integration.support.commands import command
 from tests.integration.support.stage import AgentProcess, SidecarProcess, Stage, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 from tests.integration.tasks.test_followups import assert_question
@@ -50,6 +51,9 @@ async def test_a_stream_through_a_joined_gateway_outlives_its_owners_host(stage:
     await seen.ended()
     as_if_nothing_had_happened(seen, steps(12), whole(12))
     await wait_for(lambda: completed(stage, gate, seen.task_id))
+    for words in ("review list", "dlq list", "tasks"):
+        listed = await command(*words.split(), "--store", f"sqlite:///{stage.directory}/gate.db")
+        assert (listed.status, listed.out, "keeps no journals" in listed.err) == (2, "", True)
     await verify(stage, [each for each in hosts if each.alive])
 
 

@@ -193,6 +193,7 @@ class Agent(BaseHTTPRequestHandler):
         pass
 
     def do_GET(self):
+        note("card")
         url = f"http://127.0.0.1:{self.server.server_port}/rpc"
         self.answer({
             "name": "talker", "description": "", "version": "1", "capabilities": {"streaming": True}, "skills": [],

@@ -1,4 +1,4 @@
-"""What ``show`` tells a person at a terminal after real kills."""
+"""What ``show`` tells a person at a terminal after real kills, and what the logs tell."""
 
 import asyncio
 import os
@@ -119,3 +119,19 @@ async def test_many_kills_fit_the_screen(talk):
     await talk.kill()
     failed = await talk.say(f"order {talk.url}{CHAT} write:a write:b mail:{talk.port} poison")
     assert "dlq retry" in await summary(talk, failed["id"])
+
+
+@pytest.mark.matrix
+async def test_a_silent_task_adds_few_lines_to_the_access_log(talk):
+    await talk.begin()
+    await talk.holding(talk.stage.send(talk.sidecar, "order hold"))
+    before = len(talk.sidecar.notes("card"))
+    await asyncio.sleep(17)  # the time over which they are counted
+    assert len(talk.sidecar.notes("card")) - before <= 3  # one probe, and the first two checks of the card
+
+
+@pytest.mark.matrix
+async def test_a_relative_path_that_is_read_as_a_host_is_reported(talk):
+    await talk.begin("--record-repeatable", "notes.txt")
+    await talk.say("order write:notes.txt")
+    await wait_for(lambda: talk.sidecar.logged("'notes.txt' is read as a host"))

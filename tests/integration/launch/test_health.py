@@ -101,6 +101,13 @@ async def slow_restart(stage, launch, agent, *settings):
     return sidecar
 
 
+@pytest.mark.matrix
+async def test_a_slow_restart_gets_no_advice_to_name_the_agent(stage, launch, agent):
+    sidecar = await slow_restart(stage, launch, agent)
+    [record] = await wait_for(lambda: sidecar.logged("still waiting"), 50)
+    assert "--agent" not in record["message"] + (await stage.web.get(sidecar.probe)).text
+
+
 async def test_messages_wait_for_a_restart_within_the_bound_and_can_be_canceled(stage, launch, agent):
     sidecar, waiting = await slow_restart(stage, launch, agent, "DHP_SIDECAR_QUEUE__WAITING_MAX=2"), []
     for text in ("kept", "canceled", "refused"):
