@@ -24,7 +24,7 @@ _OF_CLAIMS = {
 }
 _OF_ORPHANS = {
     "agent_gone": "the agent was killed or crashed",
-    "run_forgotten": "the agent was restarted, or forgot the task",
+    "run_forgotten": "the agent was restarted, or lost the task",
     "agent_hangs": "the agent hung",
     "cli_killed": "the agent's CLI was killed",
     "stale_rows": "rows that the agent had read have changed",
@@ -60,8 +60,8 @@ def interruptions(entries: Sequence[Entry], owner: str) -> list[Interruption]:
         body = parse_stored(entry.body or b"{}") if kind in (Kind.CLAIMED, Kind.ORPHANED, Kind.BOUND) else {}
         added = attempts_delta(kind, body)
         cause = _cause(kind, body, state, owner)
-        if added > 0:  # no entry reports a death between two turns
-            cause = "the agent was restarted after its question" if has_asked else "the agent lost the task"
+        if added > 0 and owner == "sidecar":  # no entry reports a death between two turns
+            cause = "the agent was restarted after its question" if has_asked else _OF_ORPHANS["run_forgotten"]
         elif kind is Kind.REVIEW and owner == "sidecar":
             cause = "the run was stopped for a review"
         if added < 0:  # no agent has received that run

@@ -38,6 +38,7 @@ _STATES = {
     State.REPLY: "completed",
     State.SUSPENDED: "waits for a reply",
     State.REVIEW: "waits for your review",
+    State.DISPATCHED: "waits to begin",
     State.QUEUED: "waits to begin",
     State.ORPHANED: "waits for an agent or a worker",
     State.CLAIMED: "starting",
