@@ -23,7 +23,7 @@ from tests.container.engine import IMAGES, Engine, run_command
 from tests.container.shapes import Container, until_ready
 
 ROOT = Path(__file__).resolve().parents[2]
-TASK_S = 900
+TASK_S = 300
 
 
 def order(work: Callable[..., object], **arguments: object) -> str:

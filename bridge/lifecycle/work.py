@@ -151,8 +151,8 @@ def is_worker_journal(entries: Sequence[Entry]) -> bool:
     """Returns whether a journal belongs to a worker's handoff; if it is erased, its last entry tells."""
     if not entries:
         return False
-    sample_body = entries[0].body or entries[-1].body
-    return sample_body is not None and parse_stored(sample_body).get("group") == GROUP
+    body = parse_stored(entries[0].body or entries[-1].body or b"{}")
+    return body.get("group") == GROUP and "protocol" not in body  # an A2A agent's group may have that name too
 
 
 class Work:

@@ -268,3 +268,16 @@ async def test_a_polled_task_runs_again_if_its_agent_is_back_before_the_next_pol
     await seen.ended()
     as_if_nothing_had_happened(seen, steps(6), whole(6))
     await stage.verify()
+
+
+async def test_an_agent_whose_group_is_named_worker_is_recovered_like_any_other(stage: Stage) -> None:
+    agents = [stage.agent("long") for _ in range(2)]
+    a, _ = (stage.sidecar(each, group="worker") for each in agents)
+    await stage.ready()
+    seen = stage.send(a, "steps=6 pace=0.01 hold=4")
+    await seen.at_least(3)
+    agents[0].kill()
+    stage.go()
+    await seen.ended()
+    as_if_nothing_had_happened(seen, steps(6), whole(6))
+    await stage.verify()
