@@ -169,10 +169,13 @@ class ContainerRig(Rig):
     async def _create(self, env: dict[str, str], options: Sequence[str]) -> None:
         arguments, probe = self._sidecar(["--attach=/dhp", *options])
         self.callback(run_command, self._engine.cli, "volume", "rm", "--force", self._name)
-        sidecar = self._add("sidecar", [f"--volume={self._name}:/dhp", IMAGES["sidecar"], *arguments], {}, probe)
+        files = f"--volume={self.files}:{self.files}"
+        sidecar = self._add(
+            "sidecar", ["--user=0", files, f"--volume={self._name}:/dhp", IMAGES["sidecar"], *arguments], {}, probe
+        )
         await wait_for(sidecar.lines)
         mounts = [f"--volume={each}:{each}:ro" for each in {sys.base_prefix, sys.prefix, str(ROOT)}]
-        mounts += [f"--volume={self._name}:/dhp:ro", f"--volume={self.files}:{self.files}"]
+        mounts += [f"--volume={self._name}:/dhp:ro", files]
         agent = [sys.executable, "-m", "benchmarks.rows.work", str(free_port())]
         env |= {"LD_PRELOAD": "/dhp/attach.so", "PYTHONPATH": str(ROOT)}
         self._add("agent", [*mounts, self._engine.base(), *agent], env, probe)
