@@ -151,8 +151,11 @@ def targets(suite: Suite) -> list[str]:
 
 
 def passed_file(suite: Suite) -> Path:
-    """The list of the suite's passed tests; see ``tests.resuming``."""
-    return REPORTS / f"{suite.name}.passed"
+    """The list of the suite's passed tests; see ``tests.resuming``.
+
+    Agents run in the project's directory, where the system check may charge them for any write outside a cache.
+    """
+    return ROOT / ".pytest_cache" / f"{suite.name}.passed"
 
 
 def main(arguments: list[str]) -> int:
@@ -232,6 +235,7 @@ def run(suite: Suite) -> Result:
     command = [sys.executable, "-m", "pytest", "-q", *targets(suite), f"--junitxml={report}", *suite.options]
     command += ["-m", suite.marks] if suite.marks else []
     passed = passed_file(suite)
+    passed.parent.mkdir(exist_ok=True)
     command += ["-p", "tests.resuming", f"--passed={passed}"]
     earlier = passed.read_text().count("\n") if passed.exists() else 0
     # Hundreds of sidecars start in these tests: each would compile everything where Python may not keep it.

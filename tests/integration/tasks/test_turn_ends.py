@@ -186,7 +186,6 @@ async def test_a_clean_close_completes_a_task_only_with_proof(stage, runs, resul
         await seen.ended()
         done = await stage.task(sidecar, seen.task_id)
         assert (done["status"]["state"], all_text(done["artifacts"]), len(play.sent)) == (
-            CANCELED,
             COMPLETED,
             result,
             len(runs),
