@@ -249,7 +249,7 @@ def test_an_approver_sees_the_request_and_answers_by_handoff_id(
         assert main(["review", "list", *at]) == 0
         shown = capsys.readouterr().out
         assert '"table":"users"' in shown
-        yes = shlex.split(shown.partition("If you allow it:")[2].splitlines()[1])
+        yes = shlex.split(shown.partition("you allow it:")[2].splitlines()[1])
         assert main(["review", "resolve", handoff, *yes[4:]]) == 0
         assert status(store, handoff)["status"] != "review"
 
