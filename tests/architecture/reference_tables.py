@@ -94,12 +94,10 @@ def metrics() -> str:
     """The metrics that a member of a cluster exports: it has those of every other layout too."""
     with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):  # a stage prints its logs
         page = asyncio.run(_scrape())
-    labels = {
-        f"{prometheus_name(each.name)}_total": f"{{{','.join(each.labels)}}}" for each in COUNTERS if each.labels
-    }
+    labels = {f"{prometheus_name(each.name)}_total": ", ".join(each.labels) for each in COUNTERS}
     found = re.findall(rf"^# HELP {PREFIX}(\w+) (.*)\n# TYPE \w+ (\w+)", page, re.MULTILINE)
-    rows = [(f"`{name}{labels.get(name, '')}`", kind, _text(text)) for name, text, kind in sorted(found)]
-    return _table(("metric", "type", "meaning"), rows)
+    rows = [(f"`{name}`", kind, labels.get(name, ""), _text(text)) for name, text, kind in sorted(found)]
+    return _table(("metric", "type", "labels", "meaning"), rows)
 
 
 async def _scrape() -> str:
