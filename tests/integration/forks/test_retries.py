@@ -59,7 +59,6 @@ def world(shared):
 
 async def test_a_retry_and_its_retry_replay_what_happened_and_send_what_failed(world):
     async def work(run):
-        world.puppet.web.cookies.clear()  # as in a new process
         answers = [await run.ask("plan"), await run.call("/shop/pay", {"card": 1, "do": [429]})]
         return [(each.status_code, each.text) for each in (*answers, await run.call("/shop/pay", {"card": 2}))]
 

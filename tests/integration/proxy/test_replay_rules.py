@@ -9,7 +9,6 @@ import uuid
 from collections import Counter, defaultdict
 from contextlib import nullcontext, suppress
 from functools import partial
-from http.cookiejar import DefaultCookiePolicy
 
 import httpx
 import jwt
@@ -50,7 +49,6 @@ async def shared(tmp_path_factory):
         RawAgent(upstream := Scriptable()) as server,
         puppet_behind_sidecar(stage, server.url, takeover__attempts_max=50) as (puppet, sidecar),
     ):
-        puppet.web.cookies.jar.set_policy(DefaultCookiePolicy(allowed_domains=[]))
         await stage.ready()
         yield World(stage, sidecar, puppet, upstream)
         await stage.verify()

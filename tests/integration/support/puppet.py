@@ -8,6 +8,7 @@ import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from http.cookiejar import DefaultCookiePolicy
 
 import httpx
 
@@ -148,6 +149,8 @@ class Upstream:
 async def puppet_behind_sidecar(stage: Stage, upstream: str, **options) -> AsyncIterator[tuple]:
     """Yields a puppet and its sidecar, which records the routes ``llm``, ``shop``, ``keyed`` and ``search``."""
     async with httpx.AsyncClient(timeout=20, trust_env=False) as web, RawAgent(puppet := Puppet(web)) as agent:
+        # This client outlives runs and tests, so a cookie would make each depend on those before it.
+        web.cookies.jar.set_policy(DefaultCookiePolicy(allowed_domains=[]))
         routes = ",".join(f"{name}={upstream}" for name in ("llm", "shop", "keyed", "search"))
         declared = {"record__idempotent": "Keyed", "record__repeatable": "search/query"}
         yield puppet, stage.sidecar(agent.url, record_port=puppet.port, **{"record": routes} | declared | options)
