@@ -59,7 +59,8 @@ class RequirementExchange:
         await asyncio.gather(*(self._exchange_with(each, peers[each]) for each in due))
         # If the start has ended meanwhile with these peers, a request must not wait for a silent one again.
         started = started or (self._started() and self._connected().keys() == peers.keys())
-        self._synced = self._synced or (started and (not peers or any(each in self._sent for each in peers)))
+        are_silent = self._requirement.peers_are_silent = bool(peers) and self._sent.keys().isdisjoint(peers)
+        self._synced = self._synced or (started and not are_silent)
         return self._synced
 
     async def answer(self, payload: bytes) -> bytes:

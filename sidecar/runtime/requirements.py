@@ -70,6 +70,7 @@ class GroupRequirement:
         declarations: the encoded declarations that are known, and apply whether or not they are stored yet.
         query_peers: in a cluster, fetches the other hosts' declarations, again if its argument is true. Returns
             whether the cluster has been heard since the start.
+        peers_are_silent: some were connected at the last query, and none of them has ever answered one.
     """
 
     def __init__(
@@ -81,9 +82,11 @@ class GroupRequirement:
             self._satisfies |= {rules.CLIENT_CERTIFICATES}
         self.declarations: frozenset[str] = frozenset()
         self.query_peers: Callable[[bool], Awaitable[bool]] = _complete
+        self.peers_are_silent = False
         self._required: dict[str, Requirement] = {}
         self._problems: dict[str, str] = {}
         self._declared_for = ""
+        self._announced_for: str | None = None
         self._synced = False
         self._due = asyncio.Event()
 
@@ -115,8 +118,9 @@ class GroupRequirement:
 
     async def check(self) -> None:
         """Raises RequirementUnmet unless callers may be served. During a cluster's start, it asks peers first."""
-        if not self._synced:
-            self._synced = await self.query_peers(False)
+        await self.announce()
+        if self.peers_are_silent and not (self._synced or self.is_declared):
+            raise RequirementUnmet("This process has yet to learn what its group requires; ask again in a moment")
         if self.problem:
             raise RequirementUnmet("This process lacks options that its group requires; its /readyz names them")
 
@@ -136,12 +140,27 @@ class GroupRequirement:
         """
         self._synced = await self.query_peers(requery_peers)
         stored = await self.load()
-        if self._synced and (group := self._group()) and group != self._declared_for:
-            own, self._declared_for = self._own(group), group
-            self.add([own.encode()] if own else [])
+        self._declare()
         with suppress(StoreError):
             for each in self.declarations - stored:
                 await self._store.put_value(REQUIRES + each, "")
+
+    async def announce(self) -> None:
+        """Gives peers this process's declaration, once. Tasks wait for this: they may outlive the process."""
+        group, declared_for = self._group(), self._declared_for
+        if group == self._announced_for:
+            return
+        self._synced = await self.query_peers(False)
+        if self._synced:
+            self._declare()
+            if self._declared_for != declared_for:
+                await self.query_peers(False)
+            self._announced_for = group
+
+    def _declare(self) -> None:
+        if self._synced and (group := self._group()) and group != self._declared_for:
+            own, self._declared_for = self._own(group), group
+            self.add([own.encode()] if own else [])
 
     def add(self, declarations: Iterable[str]) -> None:
         """Applies encoded declarations at once. ``run_forever`` stores them."""
@@ -168,6 +187,7 @@ class GroupRequirement:
             self._due.clear()
             with suppress(StoreError):  # the last known requirement stands
                 await self.refresh()
+                await self.announce()
             problem = self.problem
             if problem and self._synced and not contacted:
                 raise self._refusal()

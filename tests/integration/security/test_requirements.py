@@ -29,7 +29,8 @@ async def refused_until_it_exits(stage, process, lacking):
         for method, params in (("SendMessage", message("intruding", contextId="chat")), ("ListTasks", {})):
             try:
                 response = await Client(stage, process).post(method, params)
-                assert response.status_code in (401, 503) or "requirement_unmet" in response.text
+                is_cut_by_exit = '"code":"draining"' in response.text
+                assert response.status_code in (401, 503) or "requirement_unmet" in response.text or is_cut_by_exit
             except httpx.TransportError:
                 await asyncio.sleep(0.02)
     assert await process.exited() == 2

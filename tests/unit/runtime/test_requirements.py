@@ -1,8 +1,13 @@
 """Which forgotten options a group notices, and which work its owners accept from other processes."""
 
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 
+from sidecar.cluster.requirements import RequirementExchange
 from sidecar.config import load
+from sidecar.errors import PeerUnavailable, RequirementUnmet
 from sidecar.runtime.requirements import GroupRequirement
 
 JWT = {"auth.mode": "jwt"}
@@ -50,6 +55,34 @@ async def test_a_process_that_checks_less_than_its_group_is_refused(group, proce
     problem = (await started(store, process | {"gateway": gateway})).problem
     assert (missing in problem, bool(problem)) == (True, bool(missing))
     assert not missing or store == before
+
+
+async def test_peers_have_the_declaration_before_the_first_caller_is_served():
+    requirement, sent = GroupRequirement(load(HEADER, {}), Store(), lambda: [b"key"], lambda: "g"), []
+
+    async def query_peers(_again):
+        sent.append(requirement.declarations)
+        return len(sent) > 1
+
+    requirement.query_peers = query_peers
+    await requirement.refresh()  # the cluster has not formed
+    await requirement.check()
+    assert "auth.mode=header" in str(sent[-1])
+    sent.clear()
+    await requirement.check()
+    assert not sent
+
+
+async def test_a_newcomer_whose_peers_do_not_tell_it_the_requirement_serves_nobody():
+    requirement = GroupRequirement(load({}, {}), Store(), lambda: [b"key"], lambda: "g")
+    peer = SimpleNamespace(identity=SimpleNamespace(session="b"))
+    link = Mock(
+        peer=peer, is_self=False, call=AsyncMock(side_effect=[PeerUnavailable("too slow"), b"\x90", b"\x90"])
+    )
+    requirement.query_peers = RequirementExchange(requirement, lambda: [link], lambda: True, votes=False).exchange
+    with pytest.raises(RequirementUnmet, match="yet to learn"):
+        await requirement.check()
+    await requirement.check()
 
 
 async def test_a_revision_that_stays_in_a_file_lifts_only_once():
