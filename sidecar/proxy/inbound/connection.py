@@ -25,6 +25,7 @@ LINGER_S = 2.0
 POLL_S = 0.01
 READ_BYTES = 1 << 20
 PEEK_BYTES = 32 << 10
+_BLANK_LINE = re.compile(rb"\n\r?\n")
 
 
 class Connection:
@@ -145,9 +146,11 @@ class Connection:
             return
         async for chunk in response.body:
             if chunk and self._method != b"HEAD" and response.status not in (204, 304):
-                # Some clients take each chunk for one event.
-                parts = _events(chunk) if envelope.is_batched else (chunk,)
-                await self._write(b"".join([self._http.send(h11.Data(each)) for each in parts]))
+                framed = self._http.send(h11.Data(chunk))
+                is_chunked = len(framed) > len(chunk)
+                if envelope.is_batched and is_chunked:  # some clients take each chunk for one event
+                    framed = b"".join([b"%x\r\n%b\r\n" % (len(each), each) for each in _events(chunk)])
+                await self._write(framed)
         # An agent that has all the bytes of a content-length may have hung up already, and needs no more.
         if last_chunk := self._http.send(h11.EndOfMessage()):
             await self._write(last_chunk)
@@ -242,7 +245,7 @@ class Connection:
 def _events(batch: bytes) -> Iterator[bytes]:
     """Splits server-sent events after each blank line."""
     start = 0
-    for found in re.finditer(rb"\n\r?\n", batch):
+    for found in _BLANK_LINE.finditer(batch):
         yield batch[start : found.end()]
         start = found.end()
     if start < len(batch):

@@ -6,6 +6,7 @@ It uses h11 directly, because HTTP clients add, reorder or re-encode headers.
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
@@ -30,6 +31,7 @@ SHORT_CHUNKS = 4
 """The first chunks of a body never wait for a turn, because an error's body is read with a time limit."""
 _EVENT_ENDS = (b"\n\n", b"\n\r\n")
 _LAST_CHUNK = b"0\r\n\r\n"
+_CHUNK_HEAD = re.compile(rb"([0-9a-fA-F]{1,8})\r\n")
 
 _Server = tuple[Origin, Trust, UserProxy | None]
 """An upstream, how it was verified, and the proxy through which it was reached."""
@@ -83,6 +85,8 @@ class _Link:
     async def batches(self, name: str, pacer: ReadPacer) -> AsyncIterator[bytes]:
         """Like ``body``, but joins the events that have come, and waits for more while many streams are busy."""
         batch, wait_s = bytearray(), 0.0
+        # Between two chunks h11 has no state, so whole ones can pass it by. After anything else it reads them all.
+        _, for_h11 = _whole_events(self.http.trailing_data[0])
         try:
             while not isinstance(event := self.http.next_event(), h11.EndOfMessage):
                 if isinstance(event, h11.Data):
@@ -96,7 +100,11 @@ class _Link:
                     yield bytes(batch)
                     wait_s = pacer.note_read(id(self), len(batch))
                     batch.clear()
-                self.http.receive_data(await self._read_for(wait_s) or await self._read())
+                data = await self._read_for(wait_s) or await self._read()
+                events, for_h11 = (b"", data) if for_h11 else _whole_events(data)
+                batch += events
+                if for_h11 or not data:
+                    self.http.receive_data(for_h11)
                 await take_turn()
         except (OSError, h11.RemoteProtocolError) as error:
             yield bytes(batch)
@@ -250,6 +258,19 @@ class UpstreamClient:
         if self.on_closed:  # some servers serve one connection at a time
             self.close()
         return None
+
+
+def _whole_events(data: bytes) -> tuple[bytes, bytes]:
+    """Returns the content of the leading HTTP chunks that are whole and end an event, and the bytes after them."""
+    events, at = [], 0
+    while head := _CHUNK_HEAD.match(data, at):
+        end = head.end() + int(head[1], 16)
+        event = data[head.end() : end]
+        if not (event.endswith(_EVENT_ENDS) and data.startswith(b"\r\n", end)):
+            break
+        events.append(event)
+        at = end + 2
+    return b"".join(events), data[at:]
 
 
 def _is_last(answer: h11.Response | h11.InformationalResponse) -> bool:

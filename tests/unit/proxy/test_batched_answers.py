@@ -1,12 +1,16 @@
 """Batching a streamed answer loses no byte, delays no end, and gives the agent one chunk for each event."""
 
 import asyncio
+import random
 from contextlib import nullcontext
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from sidecar.proxy.inbound.connection import _events
-from sidecar.proxy.messages import UpstreamFailed
+from sidecar.proxy.envelope import Envelope
+from sidecar.proxy.inbound.connection import Connection, _events
+from sidecar.proxy.messages import Response, UpstreamFailed
+from sidecar.proxy.outbound import upstream
 from sidecar.resources import pacing
 from tests.unit.proxy.test_upstream import END, answering
 
@@ -48,3 +52,49 @@ async def test_chunks_that_no_blank_line_separates_stay_apart():
 def test_a_batch_is_split_into_its_events():
     events = [b"event: a\ndata: 1\n\n", b"data: 2\r\n\r\n", b"data: hal"]
     assert [*_events(b"".join(events))] == events
+
+
+USUAL = [chunked(b"data: 1\n\n"), chunked(b"data: twenty\r\n\r\n"), chunked(chunked(b"inner\n\n") + b"\n\n")]
+UNUSUAL = [chunked(b"half"), b"3;a=b\r\nx\n\n\r\n", b"3 \r\nx\n\n\r\n", b"3\r\nx\n\n..", b"0x3\r\nx\n\n\r\n", END]
+
+
+async def outcome_of(reads):
+    link, batches = await answering(reads[0]), []
+    link.reader.read = AsyncMock(side_effect=[*reads[1:], b""])
+    try:
+        async for batch in link.batches("model", Mock(note_read=lambda *_: 0)):
+            batches.append(batch)  # noqa: PERF401 - those before a failure count
+    except UpstreamFailed as error:
+        return batches, str(error)
+    return batches, link.http.states, link.http.trailing_data
+
+
+async def test_any_body_is_read_as_by_h11_alone(monkeypatch):
+    draw = random.Random(0)
+    for _ in range(400):
+        reads = [b""]
+        for chunk in [*draw.choices(USUAL * 10 + UNUSUAL, k=5), draw.choice([END, b""])]:
+            cut = draw.choice([0, 0, len(chunk), 3, -2, draw.randint(0, len(chunk))])
+            reads[-1] += chunk[:cut]
+            reads += filter(None, [chunk[cut:]])
+        with monkeypatch.context() as patch:
+            patch.setattr(upstream, "_whole_events", lambda data: (b"", data))
+            expected = await outcome_of(reads)
+        assert await outcome_of(reads) == expected, reads
+
+
+@pytest.mark.parametrize(
+    ("version", "expected"), [(b"1.1", chunked(b"a\n\n", b"b\n\n", b"c") + END), (b"1.0", b"a\n\nb\n\nc")]
+)
+async def test_a_batch_is_framed_for_the_client(version, expected):
+    async def body():
+        yield b"a\n\nb\n\nc"
+
+    reader, written = asyncio.StreamReader(), []
+    reader.feed_data(b"POST / HTTP/%b\r\nhost: model\r\n\r\n" % version)
+    writer = Mock(is_closing=lambda: False, write=written.append, drain=AsyncMock())
+    connection = Connection(reader, writer, Mock())
+    envelope = Envelope(await connection.read_head())
+    envelope.is_batched = True
+    await connection.stream(Response(200, [], body()), envelope)
+    assert b"".join(written[1:]) == expected
