@@ -66,6 +66,11 @@ class Machine:
         self._released: Recording | None = None
         self._holds: list[Request] = []  # the requests that are held, or about to be
 
+    @property
+    def heeds_output(self) -> bool:
+        """Whether ``Output`` could change anything now. If not, the driver need not report it."""
+        return bool(self._failures or self._waiting)
+
     def advance(self, event: on.Input, facts: Facts) -> list[do.Action]:
         """Takes an event, and returns the actions to carry out in order.
 

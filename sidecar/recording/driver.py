@@ -85,7 +85,8 @@ class StepDriver:
 
     def note_output(self) -> None:
         """See ``RunSteps.note_output``."""
-        self.feed(on.Output())
+        if self._machine.heeds_output:
+            self.feed(on.Output())
 
     def feed(self, event: on.Input) -> None:
         """Gives the machine an event, and carries out the actions."""

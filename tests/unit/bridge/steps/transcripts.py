@@ -61,6 +61,8 @@ class Task:
 
     def feed(self, event):
         """Appends the entries of the actions, and returns the newest verdict of the event's request."""
+        if isinstance(event, on.Output) and not self.machine.heeds_output:  # as the driver does
+            return None
         facts = on.Facts(self.now, self.now, len(self.entries) + 1)._replace(**self.facts)
         for action in self.machine.advance(event, facts):
             self.timer = action.at_ms if isinstance(action, do.SetTimer) else self.timer
