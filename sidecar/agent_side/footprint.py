@@ -10,7 +10,7 @@ import os
 import re
 import stat
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from contextlib import suppress
 from enum import IntEnum
 from functools import lru_cache
@@ -22,7 +22,7 @@ from bridge.calls.services.coding_agents import is_coding_agent
 from sidecar.agent_side.directories import Directories, Stamp, stamp_of
 from sidecar.agent_side.processes import COMMAND
 from sidecar.agent_side.traffic import Traffic
-from sidecar.agent_side.tree import RELAY, ProcessTree, variable_of
+from sidecar.agent_side.tree import RELAY, ProcessTree, descriptors, variable_of
 from sidecar.hook import STAND_IN
 
 FOUND_MAX = 256
@@ -220,8 +220,8 @@ class Footprint:
         """Notes the files that are open for writing. Returns the link in ``/proc`` of each socket, by inode."""
         known, self._open, sockets = self._open, {}, dict[int, str]()
         for pid in self._pids:
-            for link, target in _descriptors(pid):
-                is_standard = link.endswith(("/0", "/1", "/2"))
+            for number, target in descriptors(pid).items():
+                link, is_standard = f"/proc/{pid}/fd/{number}", number in ("0", "1", "2")
                 if target.startswith("socket:["):
                     sockets |= {} if is_standard else {int(target[8:-1]): link}
                 elif target.startswith("/"):
@@ -267,7 +267,7 @@ class Footprint:
     def _not_held_by_others(self, paths: Collection[str]) -> list[str]:
         """Leaves out the files that another program has open for writing, such as its log or the journal."""
         if not all(_leads_to(self._foreign.get(path, ""), path) for path in paths):
-            self._foreign = _held_by_others({*self._pids})
+            self._foreign = _held_by_others({*paths, *self._foreign}, {*self._pids})
         return [path for path in paths if path not in self._foreign]
 
 
@@ -298,15 +298,6 @@ def _used_between(before: dict[int, _Counters], now: dict[int, _Counters]) -> _C
     written = sum(each.written for each in now.values()) - sum(each.written for each in before.values())
     dirtied = sum(each.dirtied for each in now.values()) - sum(each.dirtied for each in before.values())
     return _Counters(written, dirtied)
-
-
-def _descriptors(pid: int) -> Iterator[tuple[str, str]]:
-    with suppress(OSError):
-        for name in os.listdir(f"/proc/{pid}/fd"):
-            try:
-                yield (link := f"/proc/{pid}/fd/{name}"), os.readlink(link)
-            except OSError:
-                continue
 
 
 def _is_writable(link: str) -> bool:
@@ -342,14 +333,15 @@ def _has_native_code(pid: int) -> bool:
         return True
 
 
-def _held_by_others(agent: Collection[int]) -> dict[str, str]:
-    """Returns the files that other programs have open for writing, each with a link to it."""
+def _held_by_others(paths: Collection[str], agent: Collection[int]) -> dict[str, str]:
+    """Returns those files that other programs have open for writing, each with a link to it."""
     found = {}
     for pid in (each for each in psutil.pids() if each not in agent):
-        for link, target in _descriptors(pid):
-            with suppress(OSError):
-                if target.startswith("/") and _is_writable(link):
-                    found[target] = link
+        for number, target in descriptors(pid).items():
+            if target in paths:
+                with suppress(OSError):
+                    if _is_writable(link := f"/proc/{pid}/fd/{number}"):
+                        found[target] = link
     return found
 
 

@@ -89,9 +89,16 @@ class Traffic:
                 )
 
 
-def _dump(family: int) -> Iterator[bytes]:
-    """Yields the kernel's message about each TCP socket that listens or is connected."""
-    request = struct.pack("=BBBxI48x", family, socket.IPPROTO_TCP, 1 << _INFO - 1, _STATES)
+def listening_at(port: int | None) -> set[int]:
+    """Returns the inodes of the TCP sockets that listen at a port; none if the kernel cannot be asked."""
+    families = _FAMILIES.values() if hasattr(socket, "AF_NETLINK") else ()
+    rows = (row for family in families for row in _dump(family, 1 << _LISTEN))
+    return {struct.unpack_from("=I", row, _INODE_AT)[0] for row in rows if _ROW.unpack_from(row)[1] == port}
+
+
+def _dump(family: int, states: int = _STATES) -> Iterator[bytes]:
+    """Yields the kernel's message about each TCP socket in some states."""
+    request = struct.pack("=BBBxI48x", family, socket.IPPROTO_TCP, 1 << _INFO - 1, states)
     with suppress(OSError), socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, SOCK_DIAG) as kernel:
         kernel.settimeout(1)
         kernel.send(struct.pack("=IHHII", 16 + len(request), BY_FAMILY, _DUMP, 0, 0) + request)

@@ -116,6 +116,22 @@ def _group_of(process: psutil.Process) -> int | None:
     return None
 
 
+def descriptors(pid: int) -> dict[str, str]:
+    """Returns the targets of a process's descriptors by their numbers, as far as ``/proc`` shows them."""
+    found = {}
+    with suppress(OSError):
+        directory = os.open(f"/proc/{pid}/fd", os.O_RDONLY)  # saves a walk of that path for each link
+        try:
+            for number in os.listdir(directory):
+                try:
+                    found[number] = os.readlink(number, dir_fd=directory)
+                except OSError:
+                    continue
+        finally:
+            os.close(directory)
+    return found
+
+
 def variable_of(process: psutil.Process, name: str) -> str:
     """Returns the value that a process was started with, or ""."""
     try:

@@ -12,7 +12,8 @@ from typing import NamedTuple
 import psutil
 
 from sidecar.agent_side.processes import CODING_AGENT, COMMAND
-from sidecar.agent_side.tree import ProcessTree, variable_of
+from sidecar.agent_side.traffic import listening_at
+from sidecar.agent_side.tree import ProcessTree, descriptors, variable_of
 from sidecar.hook.commands.processes import are_alive
 
 _IN_NODE_CLUSTER = "NODE_UNIQUE_ID"
@@ -60,12 +61,10 @@ def at_port(tree: ProcessTree, port: int | None) -> set[int]:
 
 def holders(tree: ProcessTree, port: int | None) -> set[int]:
     """Returns the ids of the agent's processes that listen at a port."""
-    found: set[int] = set()
-    for process in tree.members():
-        with suppress(psutil.Error):
-            if port in _ports(process):
-                found.add(process.pid)
-    return found
+    # For each process, psutil reads the table of all connections, which takes milliseconds.
+    if sockets := {f"socket:[{inode}]" for inode in listening_at(port)}:
+        return {each.pid for each in tree.members() if not sockets.isdisjoint(descriptors(each.pid).values())}
+    return {each.pid for each in tree.members() if port in _ports(each)}
 
 
 def has_commands(tree: ProcessTree) -> bool:
