@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from hashlib import sha256
 from itertools import chain
 from json.encoder import encode_basestring
 from math import isfinite
@@ -44,8 +45,10 @@ def canonical(value: Any) -> bytes:
 
 def canonical_digest(value: Any) -> str:
     """Returns the SHA-256 of ``canonical(value)``. Of an ``Array``, it encodes and hashes only what is new."""
-    _write(value, parts := _PartsWithArrays(), STORED_DEPTH_MAX)
     try:
+        if scalar := _SCALARS.get(type(value)):  # most of an outline's values
+            return sha256(scalar(value).encode()).hexdigest()
+        _write(value, parts := _PartsWithArrays(), STORED_DEPTH_MAX)
         return digest_of([*parts.finished, "".join(parts)], _encoded)
     except UnicodeEncodeError as error:
         raise NotCanonical(f"lone surrogate ({error.reason})") from None

@@ -375,7 +375,8 @@ def _next_form(call: Call, earlier: Call, body: object, counted: Mapping[str, st
 
 
 def _header_keys(counted: Mapping[str, str], fresh: Fresh) -> tuple[str, str]:
-    return _digest(counted, 16), _digest(masked(counted, [*fresh.varying, *fresh.id_texts()]), 16)
+    key, steady = _digest(counted, 16), masked(counted, [*fresh.varying, *fresh.id_texts()])
+    return key, key if steady == counted else _digest(steady, 16)
 
 
 def _without_fresh(call: Call) -> Call:

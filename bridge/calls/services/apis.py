@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
+from functools import lru_cache
 from itertools import chain
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -436,7 +437,7 @@ def is_mcp_list(body: object) -> bool:
 def _endpoint(request: _Request) -> Api | None:
     if len(request.path) > _PATH_MAX:
         return None
-    api = next((row.api for row, ending in _ROWS if ending.search(request.path) and _fits(row, request)), None)
+    api = next((row.api for row in _rows_at(request.host, request.path) if _fits(row, request)), None)
     may_be_aws = api is None and request.method == "POST"
     return (
         Api.READ
@@ -445,13 +446,17 @@ def _endpoint(request: _Request) -> Api | None:
     )
 
 
+@lru_cache(64)
+def _rows_at(host: str, path: str) -> tuple[Endpoint, ...]:
+    return tuple(row for row, ending in _ROWS if ending.search(path) and _is(row.host, host))
+
+
 def _fits(row: Endpoint, request: _Request) -> bool:
     header, _, header_value = row.header.partition(": ")
     field, _, field_value = row.field.partition(": ")
     return (
         request.method in row.methods.split()
         and all(any(name in request.members for name in each.split("|")) for each in row.members.split())
-        and _is(row.host, request.host)
         and _is(header_value, request.headers.get(header))
         and _is(field_value, request.members.get(field, request.query.get(field)))
         and (not row.only or all(_is(row.only, name) for name in request.members))

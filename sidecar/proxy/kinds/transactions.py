@@ -444,7 +444,8 @@ class _Commit:
         if mode == "live" and run is not None:
             members |= await run.rows_member(asked["rows"], [asked], asked)
             run.compare({"at": 0, "rows": asked["rows"] or (), "shown": asked["statements"]})
-        identify = partial(transaction.identify, asked, repeatable=self._config.record.rules().repeatable)
+        repeatable = self._config.record.rules().repeatable if self._config.record.repeatable else ()
+        identify = partial(transaction.identify, asked, repeatable=repeatable)
         request = Request(
             asked["target"], "POST", "/", "", [(RUN_HEADER, asked["token"])], transaction.body_of(asked),
             self._hung_up, identify=identify, transport=self, members=members, sharers=asked.get("sharers", ()),
