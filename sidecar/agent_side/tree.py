@@ -122,7 +122,7 @@ def descriptors(pid: int) -> dict[str, str]:
     with suppress(OSError):
         directory = os.open(f"/proc/{pid}/fd", os.O_RDONLY)  # saves a walk of that path for each link
         try:
-            for number in os.listdir(directory):
+            for number in os.listdir(directory):  # noqa: PTH208 - a descriptor
                 try:
                     found[number] = os.readlink(number, dir_fd=directory)
                 except OSError:
