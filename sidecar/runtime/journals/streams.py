@@ -139,8 +139,6 @@ def stream_items(entries: Iterable[Entry]) -> list[StreamItem]:
 READ_LIMIT = 500
 READ_BYTES = 1 << 20
 MEMORY_BYTES_MAX = 1 << 20
-WAKE_EVERY = 16
-"""Without news, followers advance once in this many entries. After a release they read the rest from the store."""
 
 Read = Callable[[str, int, int, int], Awaitable[list[Entry]]]
 Unseal = Callable[[Json], AgentResponse]
@@ -154,7 +152,7 @@ class TaskChannel:
         live: this process owns the handoff, so ``head`` is its newest committed position.
         base: everything after this position, up to ``head``, is in memory.
         head: the newest committed position that was published here.
-        version: grows with every wake-up; followers wait for it to differ.
+        version: grows with every change; followers wait for it to differ.
     """
 
     __slots__ = ("_changed", "_size", "base", "failure", "followers", "head", "live", "notes", "version")
@@ -171,10 +169,7 @@ class TaskChannel:
         self._changed: asyncio.Future[None] | None = None
 
     def publish(self, notes: Sequence[StreamItem], head: int) -> None:
-        """Buffers committed stream items and wakes the task's followers. A step's entries have no items."""
-        if not notes and head // WAKE_EVERY == self.head // WAKE_EVERY:
-            self.head = head
-            return
+        """Buffers committed stream items and wakes the task's followers."""
         for note in notes:
             self.notes.append(note)
             self._size += len(note.event or b"") + 64
@@ -250,9 +245,7 @@ class StreamHub:
         """Empties an owned task's buffer. Followers that are behind continue from the store."""
         channel = self._channels.get(task_id)
         if channel is not None and channel.live:
-            base = channel.notes[-1].seq if channel.notes else channel.base
             channel.open_at(channel.head)
-            channel.base = base  # a follower that has every item needs no read
 
     def publish(self, task_id: str, notes: Sequence[StreamItem], head: int) -> None:
         """Passes entries committed by this process to the task's local followers."""

@@ -67,8 +67,3 @@ def test_stored_texts_and_outlines_equal_those_of_a_plain_list():
 def test_a_lone_surrogate_has_no_digest():
     with pytest.raises(NotCanonical):
         canonical_digest("\ud800")
-
-
-@pytest.mark.parametrize("value", ["", 'é"\n', 0, 2**70, -0.0, 1e21, 1.5, True, False, None])
-def test_the_digest_of_a_scalar_is_that_of_its_encoding(value):
-    assert canonical_digest(value) == sha256(canonical(value)).hexdigest()

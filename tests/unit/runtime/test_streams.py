@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from bridge.journal import Entry, Kind
 from bridge.lifecycle import answered
 from sidecar.errors import RpcError
-from sidecar.runtime.journals.streams import StreamHub, input_label, stream_items
+from sidecar.runtime.journals.streams import StreamHub, input_label
 from tests.unit.bridge.support.journals import TASK, journal
 
 K = Kind
@@ -89,25 +87,3 @@ async def test_of_two_messages_with_one_id_each_sender_gets_its_own_outcome(rest
     )
     with pytest.raises(RpcError, match="no"):
         await anext(tail)
-
-
-@pytest.mark.parametrize("steps", [1, 40])
-@pytest.mark.parametrize("change", ["channel", "unload", "release"])
-async def test_a_follower_gets_the_event_after_entries_without_news(steps: int, change: str) -> None:
-    entries = journal(K.DISPATCHED, K.CLAIMED, K.BOUND, *[K.CALL] * steps, message_event("done"))
-
-    async def read(task: str, seq: int, limit: int, most: int) -> list[Entry]:
-        assert change == "release"
-        return entries[seq:]
-
-    hub = StreamHub(read, lambda task, after: pytest.fail("the event is in the store"))
-    hub.channel(TASK).open_at(3)
-    following = asyncio.ensure_future(anext(tail := hub.tail(TASK, 3)))
-    for entry in entries[3:-1]:
-        await asyncio.sleep(0)
-        hub.publish(TASK, [], entry.seq)
-    assert hub.channel(TASK).version <= 3
-    getattr(hub, change)(TASK)
-    hub.publish(TASK, stream_items(entries[-1:]), entries[-1].seq)
-    assert [frame.event for frame in await following] == [b'{"message":"done"}']
-    await tail.aclose()
