@@ -119,14 +119,24 @@ ON_DEMAND = [three_hosts_with_gateways] if "DHP_UPGRADE_CLIENTS" in os.environ e
     "deployment", matrix([one_store_with_gateways, three_hosts, *ON_DEMAND], ci=[one_store_with_gateways])
 )
 @pytest.mark.parametrize(
-    "release_fixture", matrix(["release_0_1", "release_0_2", "release_0_3"], ci=["release_0_3"])
+    "release_fixture", matrix(["release_0_1", "release_0_2", "release_0_3", "release_0_4"], ci=["release_0_3"])
 )
 async def test_sidecars_are_replaced_one_by_one_without_a_client_error(
     stage, request, monkeypatch, deployment, release_fixture
 ):
+    await replace_one_by_one(stage, monkeypatch, deployment, request.getfixturevalue(release_fixture))
+
+
+@pytest.mark.matrix
+async def test_sidecars_of_release_0_4_are_replaced_on_postgres(stage, monkeypatch, postgres_url, release_0_4):
+    stage.store_url = postgres_url
+    await replace_one_by_one(stage, monkeypatch, one_store_with_gateways, release_0_4)
+
+
+async def replace_one_by_one(stage, monkeypatch, deployment, release):
     stage.web.timeout, stage.ready_s = 30, 60
     old = set("abcgh")
-    run_from(request.getfixturevalue(release_fixture), old, monkeypatch)
+    run_from(release, old, monkeypatch)
     gateways, owners = deployment(stage)
     await stage.ready()
     load = Load(stage, gateways or owners)

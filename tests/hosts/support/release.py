@@ -36,6 +36,12 @@ def release_0_3(tmp_path_factory):
     return checked_out("0.3.0", tmp_path_factory)
 
 
+@pytest.fixture(scope="session")
+def release_0_4(tmp_path_factory):
+    """A directory with the packages of 0.4.0."""
+    return checked_out("0.4.0", tmp_path_factory)
+
+
 def checked_out(version, tmp_path_factory, parts=("sidecar", "bridge")):
     commit = RELEASES[version]
     archive = subprocess.run(["git", "archive", commit, *parts], cwd=ROOT, capture_output=True, check=False)
