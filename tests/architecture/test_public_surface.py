@@ -143,6 +143,7 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/launch/launcher.py",  # hands it on to the keeper
         "sidecar/launch/attach.py",  # it runs in the agent's place
         "sidecar/main.py",
+        "sidecar/tools/chaos/agent.py",  # an agent, which gets its routes from its keeper
         "sidecar/tools/chaos/workers/child.py",  # arms failpoints, as ``cli`` does
         "sidecar/mcp/command.py",
         "sidecar/ops/web/command.py",  # the directories for its local token

@@ -17,7 +17,7 @@ from sidecar.tools.chaos import report, rounds, slots
 from sidecar.tools.chaos.checks.checker import find_violations
 from sidecar.tools.chaos.plan import Plan
 from sidecar.tools.chaos.run import storm
-from sidecar.tools.chaos.schedule import schedule
+from sidecar.tools.chaos.schedule import Fault, schedule
 from sidecar.tools.chaos.script import Script, outcome
 from sidecar.tools.chaos.topology import PAIR, PEERS, Topology
 
@@ -36,6 +36,23 @@ async def test_a_short_storm_breaks_no_promise(tmp_path: Path) -> None:
     assert rounds.clean(result), report.text(result)
     assert sum(result["faults"].values()) >= 4, "it did not blow"
     assert result["tasks"] >= 4
+    assert result["attached"]["kills"] == {"with its keeper": 1}
+
+
+@pytest.mark.slow
+@pytest.mark.matrix
+async def test_an_attached_agent_works_on_after_each_kind_of_kill(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It is the only agent, so every task depends on its return."""
+    targets = [("agent-a",), ("agent-a", "sidecar-a")]
+    faults = [Fault(4.0 + 8 * number, "kill", each, 0.0, must=True) for number, each in enumerate(targets)]
+    monkeypatch.setattr(Plan, "faults", lambda _: faults)
+    plan = Plan(SEED, 16.0, clients=8, topology=Topology(size=1, gateways=1), steps=(3, 10), recorded=True)
+    result = await storm(plan, tmp_path)
+    assert rounds.clean(result), report.text(result)
+    assert result["attached"]["kills"] == {"alone": 1, "with its keeper": 1}
+    assert result["attached"]["turns"]["agent-a"] > 0
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -29,7 +29,7 @@ def test_a_short_storm_over_real_hosts_breaks_no_promise(tmp_path: Path) -> None
         [*command, "--clients", "5", "--json", str(report_file), "--directory", str(tmp_path)],
         capture_output=True,
         check=False,
-        timeout=120,
+        timeout=300,
     )
     assert report_file.exists(), ran.stderr.decode()[-2000:]
     result = json.loads(report_file.read_text())

@@ -9,8 +9,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import random
+import sys
 import uuid
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +38,7 @@ from a2a.types import (
 from starlette.applications import Starlette
 
 from sidecar.tools.chaos.script import (
+    HOOKED_TURN,
     REST_PATH,
     RPC_PATH,
     Script,
@@ -80,11 +84,11 @@ class ScriptedExecutor(AgentExecutor):
             await event_queue.enqueue_event(reply)
             return
         run, headers = await durable_run(context, event_queue), context.call_context.state["headers"]
-        if script.kind == "tree":  # it holds no slot while it waits for its children
-            await self._tree(run, script, headers["traceparent"])
-            return
-        with self._counter.turn(headers, script.nonce):
-            if script.kind in ("steady", "paid"):
+        # A tree holds no slot while it waits for its children.
+        with nullcontext() if script.kind == "tree" else self._counter.turn(headers, script.nonce):
+            if script.kind == "tree":
+                await self._tree(run, script, headers["traceparent"])
+            elif script.kind in ("steady", "paid"):
                 await self._checkpointed(run, script)
             elif script.kind == "recorded":
                 await self._run_recorded(run, script, headers["traceparent"])
@@ -92,6 +96,8 @@ class ScriptedExecutor(AgentExecutor):
                 await self._pieces(run, script)
             else:
                 await self._long(run, script, messages[1:])
+        if "_dhp_hook" in sys.modules:
+            sys.stderr.write(f"{HOOKED_TURN} {script.kind} {script.nonce}\n")
 
     async def _checkpointed(self, run: Any, script: Script) -> None:
         first = int(run.last_checkpoint or 0) + 1
@@ -210,7 +216,9 @@ async def main() -> None:
     parser.add_argument("--slots", type=int, default=0, help="report more turns than this at once")
     args = parser.parse_args()
     counter = TurnCounter(args.slots)
-    executor = ScriptedExecutor(args.bank, args.proxy, counter)
+    # An attached agent's routes have a secret in their address.
+    proxy = os.environ.get("DHP_RECORD_BANK_URL", args.proxy).removesuffix("/bank")
+    executor = ScriptedExecutor(args.bank, proxy, counter)
     card = card_of(f"http://127.0.0.1:{args.port}")
     if not args.undeclared:
         card = declare_durable(card)

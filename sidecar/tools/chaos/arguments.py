@@ -88,7 +88,7 @@ def add(commands: argparse._SubParsersAction[Any]) -> None:
         "--unrecorded",
         dest="records_nothing",  # the sidecar has an option of this name
         action="store_true",
-        help="leave out the recording proxy and the tasks that call through it",
+        help="leave out the recording proxy, the tasks that call through it, and attached agents",
     )
     parser.add_argument("--schedule", action="store_true", help="print the schedule of faults and stop")
     parser.add_argument("--entered", action="store_true", help=argparse.SUPPRESS)

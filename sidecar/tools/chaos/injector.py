@@ -19,7 +19,7 @@ from sidecar.testing.processes import Process, SidecarProcess, wait_for
 from sidecar.tools.chaos import clocks, schedule
 from sidecar.tools.chaos.checks.leaks import Samples
 from sidecar.tools.chaos.history import History
-from sidecar.tools.chaos.processes import ProcessGroup, StormAgent
+from sidecar.tools.chaos.processes import AttachedAgent, ProcessGroup, StormAgent
 from sidecar.tools.chaos.schedule import DRAIN_S, Fault
 from sidecar.tools.chaos.topology import DATABASE, PAIR
 
@@ -29,6 +29,8 @@ EXIT_S = DRAIN_S + 5.0
 READY_S = 60.0
 STORE_ERROR = 3
 """A sidecar's exit status if it cannot open its store."""
+KILLED = 128 + signal.SIGKILL
+"""A keeper's exit status if its agent is killed while it has no sidecar, and none has served that agent yet."""
 SAMPLE_S = 1.0
 FREE_S = 30.0
 FULL_BYTES = 4096
@@ -45,6 +47,7 @@ class World:
     Attributes:
         faults: the number of injected faults, by kind.
         skipped: the number of faults skipped because their targets were unavailable.
+        attached_kills: how often a running attached agent was killed ``alone``, and ``with its keeper``.
         problems: descriptions of process failures that the history does not show.
     """
 
@@ -53,6 +56,7 @@ class World:
         self.samples = Samples()
         self.faults: Counter[str] = Counter()
         self.skipped = 0
+        self.attached_kills: Counter[str] = Counter()
         self.problems: list[str] = []
         self._recovering: set[str] = set()
         self._database_turn = asyncio.Lock()
@@ -132,11 +136,9 @@ class World:
             return
         self.faults[fault.kind] += 1
         self.history.note("fault", action=fault.action, targets=hit, hold=fault.hold)
-        for name in hit if fault.action in SIGNALS else ():
-            self.processes[name].signal(SIGNALS[fault.action])
         self._recovering.update(hit)
         if fault.action in SIGNALS:
-            await asyncio.gather(*(self._recover(name, fault) for name in hit))
+            await asyncio.gather(*(self._signal(name, fault) for name in hit))
         else:
             await self._degrade(fault)
         self._recovering.difference_update(hit)
@@ -169,8 +171,18 @@ class World:
         elif self._group.hosts is not None:
             schedule.strike(self._group.hosts.switch, action, fault.targets, self._group.plan.topology.hosts)
 
-    async def _recover(self, name: str, fault: Fault) -> None:
+    async def _signal(self, name: str, fault: Fault) -> None:
+        """Sends a process the fault's signal, and waits until it is back."""
         process = self.processes[name]
+        if fault.action == "kill" and isinstance(process, AttachedAgent) and (below := process.below()):
+            is_alone = len(fault.targets) == 1
+            self.attached_kills["alone" if is_alone else "with its keeper"] += 1
+            if is_alone:  # its keeper restarts it
+                with suppress(psutil.NoSuchProcess):
+                    below[0].kill()
+                await self._is_back(process)
+                return
+        process.signal(SIGNALS[fault.action])
         if fault.action == "stop":
             await asyncio.sleep(fault.hold)
             process.signal(signal.SIGCONT)
@@ -197,7 +209,8 @@ class World:
 
     async def _is_back(self, process: Process) -> None:
         try:
-            await self._ready(process)
+            # A new sidecar may restart its attached agent, which is part of that sidecar's outage.
+            await self._ready(process, fully=process.name in self._group.plan.attached.values())
         except AssertionError as error:
             self.problems.append(str(error)[:500])
         else:
@@ -206,7 +219,7 @@ class World:
     async def _exits(self, name: str, process: Process) -> None:
         if isinstance(process, StormAgent):
             with suppress(AssertionError):  # the agent may be waiting for its streams to end
-                await process.exited(AGENT_GRACE_S)
+                await process.exited(EXIT_S if isinstance(process, AttachedAgent) else AGENT_GRACE_S)
             process.kill()
             return
         try:
@@ -223,6 +236,8 @@ class World:
             if not process.alive and self._group.database and await process.exited() == STORE_ERROR:
                 # A sidecar does not start without its database, and a service manager retries.
                 self._restart(process)
+            if not process.alive and isinstance(process, AttachedAgent) and await process.exited() == KILLED:
+                self._restart(process)  # as a container's restart policy does
             assert process.alive, f"{process.name} exited during startup: {process.lines()[-5:]}"
             answer = await self._web.get(process.probe)
             if fully or answer.status_code != httpx.codes.SERVICE_UNAVAILABLE:

@@ -50,6 +50,11 @@ class Plan:
     recorded: bool = False
     max_running: int = 0
 
+    @property
+    def attached(self) -> dict[str, str]:
+        """The agents that attach, with their sidecars: every second one, so that tasks move between both kinds."""
+        return dict(self.topology.pairs[::2]) if self.recorded else {}
+
     def faults(self) -> list[Fault]:
         """Returns the complete fault schedule, in time order."""
         slower = (NET_SLOWER if self.networked else 1) * (KILLS_SLOWER if self.host_kills else 1)

@@ -1,13 +1,18 @@
 """Startup of a storm's agents, sidecars and gateways according to its topology.
 
-Agents are forked, because they restart often. Sidecars are started from the command line, as users start them.
+Sidecars and attached agents are started from the command line, as users start them. The other agents are forked.
 """
 
 from __future__ import annotations
 
 import secrets
+import signal
+import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
+
+import psutil
 
 from sidecar.testing.nursery import ForkServer
 from sidecar.testing.processes import AgentProcess, Process, SidecarProcess, free_port
@@ -26,6 +31,24 @@ BANK = "bank"
 
 class StormAgent(AgentProcess):
     """An agent process in a chaos run."""
+
+
+class AttachedAgent(StormAgent):
+    """The keeper of ``exec --attach`` with the agent below it, which take signals as a container does."""
+
+    popen = subprocess.Popen
+
+    def signal(self, number: int) -> None:
+        """Sends SIGTERM to the keeper, and any other signal to all processes."""
+        below = self.below() if number != signal.SIGTERM else []
+        super().signal(number)
+        for each in below:
+            with suppress(psutil.NoSuchProcess):
+                each.send_signal(number)
+
+    def below(self) -> list[psutil.Process]:
+        """Returns the keeper's descendants. It has none while it waits for a sidecar to start the agent."""
+        return psutil.Process(self.pid).children(recursive=True) if self.alive else []
 
 
 class StormSidecar(SidecarProcess):
@@ -71,9 +94,14 @@ class ProcessGroup:
             group = f"http://{hosts.addresses[gate] if hosts else '127.0.0.1'}:{self._ports[gate]}"
             port, routes = free_port(), f"model={upstreams},bank={upstreams},group={group}"
             record = {"record": routes, "record_port": port, "record__idempotent": "bank"} if plan.recorded else {}
+            record |= {"record__repeatable": directory / BANK} if plan.recorded else {}  # a key pays only once
             options = record | ({"queue__running_max": plan.max_running} if plan.max_running else {})
             self.processes[agent] = actor = self._agent(agent, port)
-            self.processes[sidecar] = self._sidecar(sidecar, agent=actor.url, drain_s=DRAIN_S, **options)
+            if agent in plan.attached:
+                options |= {"attach": directory / f"{agent}.attach", "record__directory": directory / sidecar}
+            else:
+                options["agent"] = actor.url
+            self.processes[sidecar] = self._sidecar(sidecar, drain_s=DRAIN_S, **options)
         for gate in topology.gates:
             self.processes[gate] = self._sidecar(gate, agent="", gateway=True, drain_s=DRAIN_S / 2)
 
@@ -92,10 +120,16 @@ class ProcessGroup:
         command = [sys.executable, "-m", ACTOR, "--port", str(port), "--bank", str(bank)]
         command += ["--proxy", f"http://127.0.0.1:{record_port}", "--slots", str(plan.max_running)]
         command += [] if plan.declared else ["--undeclared"]
-        if hosts is None:
-            return StormAgent(name, port, command, self.directory, RPC_PATH)
-        actor = StormAgent(name, port, [*command, "--host", "0.0.0.0"], self.directory, RPC_PATH)  # noqa: S104
-        actor.probe = actor.probe.replace("127.0.0.1", hosts.addresses[plan.topology.host_of(name)])
+        command += ["--host", "0.0.0.0"] if hosts else []  # noqa: S104
+        kind, env, host = StormAgent, {}, plan.topology.host_of(name)
+        if name in plan.attached:
+            (own := self.directory / name).mkdir()  # a killed keeper would leave its files in /dev/shm
+            kind, env, AttachedAgent.cwd = AttachedAgent, {"RUNTIME_DIRECTORY": str(own)}, bank
+            command = [sys.executable, "-m", "sidecar.cli", "exec", "--attach", f"{own}.attach", "--", *command]
+            command = ["ip", "netns", "exec", hosts.namespaces[host], *command] if hosts else command
+        actor = kind(name, port, command, self.directory, RPC_PATH, env)
+        if hosts is not None:
+            actor.probe = actor.probe.replace("127.0.0.1", hosts.addresses[host])
         return actor
 
     def _sidecar(self, name: str, **options: object) -> StormSidecar:

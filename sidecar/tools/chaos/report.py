@@ -84,6 +84,7 @@ def text(report: Json, *, colour: bool = False) -> str:
     silences = _longest(report["longest_silences_s"])
     lost, repeated, forked = (len(report["harms"][each]) for each in ("lost", "repeated", "forked"))
     keys = f"{'NOT ' if effects_count_once.__name__ in report['broken'] else ''}each under one key"
+    turns, kills = (_format_counts(report["attached"][each]) or "none" for each in ("turns", "kills"))
     rows = [
         f"storm: seed {plan['seed']}, {plan['seconds']:.0f} s, {plan['clients']} clients, {place}",
         f"  harm        lost {lost}, repeated {repeated}, forked {forked} of {report['tasks']} tasks",
@@ -95,6 +96,7 @@ def text(report: Json, *, colour: bool = False) -> str:
         f"  operations  {_format_counts(report['operations'])}; {report['events']} events",
         f"  faults      {sum(faults.values())} ({report['faults_skipped']} had no target): {kinds}",
         f"  host kills  {host_kills(faults)}: agent and sidecar together, by SIGKILL",
+        f"  attached    {len(report['attached']['turns'])} agent(s); turns finished: {turns}; kills: {kills}",
         f"  clocks      {_clocks(plan)}",
         f"  frames      {_format_counts(report['frames']) or 'over loopback, whose network does not fail'}",
         f"  takeovers   {sum(report['takeovers'].values())}: {_format_counts(report['takeovers'])}",

@@ -64,7 +64,7 @@ def run(args: argparse.Namespace, storm: Callable[[int, Path], Json], prefix: st
     """
     results: list[Json] = []
     for seed in (all_seeds := seeds(args)):
-        where = Path(tempfile.mkdtemp(prefix=f"{prefix}-{seed}-", dir=args.directory))
+        where = Path(tempfile.mkdtemp(prefix=f"{prefix}-{seed}-", dir=args.directory)).resolve()
         try:
             results.append(storm(seed, where))
         except KeyboardInterrupt:

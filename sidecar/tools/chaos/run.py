@@ -26,7 +26,7 @@ from sidecar.tools.chaos.plan import Plan
 from sidecar.tools.chaos.processes import BANK, ProcessGroup
 from sidecar.tools.chaos.reviews import accept_reviews
 from sidecar.tools.chaos.rounds import Json, Progress, verify_store
-from sidecar.tools.chaos.script import payments
+from sidecar.tools.chaos.script import HOOKED_TURN, payments
 from sidecar.tools.chaos.slots import TOO_MANY
 from sidecar.tools.chaos.topology import PAIR, POSTGRES
 from sidecar.tools.chaos.upstreams import Upstreams
@@ -127,14 +127,18 @@ def _build_report(plan: Plan, world: World, problems: list[str], differ: list[st
     record = Record(lines)
     start_times = [op.started_at for op in record.ops if op.first]
     problems = [*problems, *differ, *world.samples.swollen(start_times)]
+    turns = dict.fromkeys(plan.attached, 0)
     for log in sorted(path.parent.glob("agent-*.log")):
         output = log.read_text("utf-8", "replace").splitlines()
         problems += [f"{log.stem}: {line}" for line in output if line.startswith(TOO_MANY)]
+        if log.stem in turns:
+            turns[log.stem] = sum(line.startswith(HOOKED_TURN) for line in output)
     growth = world.samples.figures() | {"bytes_a_task": world.samples.bytes_a_task(start_times)}
     return {
         "plan": asdict(plan), "harms": damaged_tasks(record, differ), "wrong": problems,
         "broken": find_violations(lines), **report.figures(lines, path.parent), "faults": world.faults,
         "frames": world.frames, "faults_skipped": world.skipped, "growth": growth,
+        "attached": {"turns": turns, "kills": world.attached_kills},
     }  # fmt: skip
 
 

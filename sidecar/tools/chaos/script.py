@@ -18,6 +18,8 @@ from pathlib import Path
 RPC_PATH, REST_PATH = "/a2a/jsonrpc", "/a2a/rest"
 """The endpoint paths of every agent in a storm."""
 
+HOOKED_TURN = "finished a turn under the hook:"
+"""Begins a line in an attached agent's log."""
 PAYING = ("paid", "recorded")
 CHILD_STEPS, ENDLESS_STEPS = 2, 4000
 
