@@ -50,17 +50,18 @@ class RequirementExchange:
     async def exchange(self, again: bool) -> bool:
         """Updates the peers that may differ, or all if ``again``. Returns whether this host has caught up."""
         started, now = self._started(), asyncio.get_running_loop().time()
-        peers = self._connected()
+        peers, own = self._connected(), self._requirement.declarations
         self._sent = {session: sent for session, sent in self._sent.items() if session in peers}
-        due = {each for each in peers if again or self._sent.get(each) != self._requirement.declarations}
+        due = {each for each in peers if again or self._sent.get(each) != own}
         if peers and not self._votes and now - self._polled_at > POLL_VOTER_S:
             self._polled_at = now
             due.add(random.choice([*peers]))  # noqa: S311 - spreads the load
         await asyncio.gather(*(self._exchange_with(each, peers[each]) for each in due))
         # If the start has ended meanwhile with these peers, a request must not wait for a silent one again.
         started = started or (self._started() and self._connected().keys() == peers.keys())
-        are_silent = self._requirement.peers_are_silent = bool(peers) and self._sent.keys().isdisjoint(peers)
-        self._synced = self._synced or (started and not are_silent)
+        confirmed = [self._sent[each] for each in peers if each in self._sent]
+        self._requirement.peers_are_silent = bool(peers) and not any(own <= each for each in confirmed)
+        self._synced = self._synced or (started and (not peers or bool(confirmed)))
         return self._synced
 
     async def answer(self, payload: bytes) -> bytes:
@@ -83,7 +84,7 @@ class RequirementExchange:
             if not error.message.endswith(_UNSUPPORTED):
                 log.debug("could not exchange requirements with %s; will retry: %s", link.name, error)
                 return
-        self._sent[session] = sent
+        self._sent[session] = sent.union(self._sent.get(session, ()))  # an older exchange may end later
 
     def _add(self, payload: bytes) -> None:
         try:

@@ -99,7 +99,8 @@ class RouteEndpoint:
                 return Reply(self._scheduler.load, needs_mode=mode)
             case Dispatch(key, call) if self._link.ready and not (self._lease.draining or self._lease.superseded):
                 await self._store.wait_started()
-                await requirement.announce()
+                if not await requirement.announce():
+                    return Reply(self._scheduler.load)
                 if key.task_id not in self._ownership.owners:
                     dispatched = parse_stored(body) | self._claimer.acceptance_fields(key.task_id)
                     done = await self._ownership.begin(key.task_id, dispatched, key, call)

@@ -70,7 +70,7 @@ class GroupRequirement:
         declarations: the encoded declarations that are known, and apply whether or not they are stored yet.
         query_peers: in a cluster, fetches the other hosts' declarations, again if its argument is true. Returns
             whether the cluster has been heard since the start.
-        peers_are_silent: some were connected at the last query, and none of them has ever answered one.
+        peers_are_silent: some were connected at the last query, and none of them has confirmed its declarations.
     """
 
     def __init__(
@@ -118,9 +118,10 @@ class GroupRequirement:
 
     async def check(self) -> None:
         """Raises RequirementUnmet unless callers may be served. During a cluster's start, it asks peers first."""
-        await self.announce()
-        if self.peers_are_silent and not (self._synced or self.is_declared):
-            raise RequirementUnmet("This process has yet to learn what its group requires; ask again in a moment")
+        is_announced = await self.announce()
+        is_restarting = self.is_declared and not self._synced  # it may answer from its own store
+        if self.peers_are_silent and not (is_announced or is_restarting):
+            raise RequirementUnmet("This process's peers have yet to confirm what its group requires; ask again")
         if self.problem:
             raise RequirementUnmet("This process lacks options that its group requires; its /readyz names them")
 
@@ -140,27 +141,27 @@ class GroupRequirement:
         """
         self._synced = await self.query_peers(requery_peers)
         stored = await self.load()
-        self._declare()
+        if self._synced and (group := self._group()) and group != self._declared_for:
+            own, self._declared_for = self._own(group), group
+            self.add([own.encode()] if own else [])
         with suppress(StoreError):
             for each in self.declarations - stored:
                 await self._store.put_value(REQUIRES + each, "")
 
-    async def announce(self) -> None:
-        """Gives peers this process's declaration, once. Tasks wait for this: they may outlive the process."""
-        group, declared_for = self._group(), self._declared_for
-        if group == self._announced_for:
-            return
-        self._synced = await self.query_peers(False)
-        if self._synced:
-            self._declare()
-            if self._declared_for != declared_for:
-                await self.query_peers(False)
-            self._announced_for = group
+    async def announce(self) -> bool:
+        """Gives peers this process's declaration, once, and returns whether that is done.
 
-    def _declare(self) -> None:
-        if self._synced and (group := self._group()) and group != self._declared_for:
-            own, self._declared_for = self._own(group), group
-            self.add([own.encode()] if own else [])
+        Tasks wait for it, because they may outlive this process.
+        """
+        group, declared_for = self._group(), self._declared_for
+        if group != self._announced_for:
+            with suppress(StoreError):
+                await self.refresh()
+                if self._declared_for != declared_for:
+                    await self.query_peers(False)
+                if self._synced and not self.peers_are_silent:
+                    self._announced_for = group
+        return group == self._announced_for
 
     def add(self, declarations: Iterable[str]) -> None:
         """Applies encoded declarations at once. ``run_forever`` stores them."""
@@ -187,6 +188,7 @@ class GroupRequirement:
             self._due.clear()
             with suppress(StoreError):  # the last known requirement stands
                 await self.refresh()
+            if self._synced:
                 await self.announce()
             problem = self.problem
             if problem and self._synced and not contacted:

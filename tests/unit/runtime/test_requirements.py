@@ -73,14 +73,14 @@ async def test_peers_have_the_declaration_before_the_first_caller_is_served():
     assert not sent
 
 
-async def test_a_newcomer_whose_peers_do_not_tell_it_the_requirement_serves_nobody():
+@pytest.mark.parametrize("answered", [0, 1], ids=["to learn", "to declare"])
+async def test_a_newcomer_serves_nobody_while_an_exchange_fails(answered):
     requirement = GroupRequirement(load({}, {}), Store(), lambda: [b"key"], lambda: "g")
-    peer = SimpleNamespace(identity=SimpleNamespace(session="b"))
-    link = Mock(
-        peer=peer, is_self=False, call=AsyncMock(side_effect=[PeerUnavailable("too slow"), b"\x90", b"\x90"])
-    )
+    peer, nothing = SimpleNamespace(identity=SimpleNamespace(session="b")), b"\x90"
+    replies = [nothing] * answered + [PeerUnavailable("too slow"), nothing, nothing]
+    link = Mock(peer=peer, is_self=False, call=AsyncMock(side_effect=replies))
     requirement.query_peers = RequirementExchange(requirement, lambda: [link], lambda: True, votes=False).exchange
-    with pytest.raises(RequirementUnmet, match="yet to learn"):
+    with pytest.raises(RequirementUnmet, match="yet to confirm"):
         await requirement.check()
     await requirement.check()
 
