@@ -381,7 +381,8 @@ def _header_keys(counted: Mapping[str, str], fresh: Fresh) -> tuple[str, str]:
 
 def _without_fresh(call: Call) -> Call:
     if not ((fresh := call.fresh).varying or fresh.ids):
-        return call
+        # A message has a new id in each run, and an earlier run's hook may have reported it.
+        return replace(call, other_keys=(*call.other_keys, key_without_fresh(call))) if call.child else call
     # Recordings before format 6 have no clock reading in their keys.
     older = (
         [key_without_fresh(replace(call, fresh=fresh._replace(replays_clocks=False)))] if _is_exact(call) else []
