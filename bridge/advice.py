@@ -37,6 +37,7 @@ _PLACES: Final = {
     "(headers)": "its headers",
     "$": "its body",
 }
+_STORE_FLAGS: Final = ("--store", "--config", "--secret-key-file")
 _COMBINED_MAX: Final = 8
 _REDACTED: Final = "[redacted]"
 _COMMAND_LABEL_MAX: Final = 80
@@ -57,7 +58,7 @@ class Choice(NamedTuple):
     """One answer to a question.
 
     Attributes:
-        answer: ``done`` or ``not_done`` for a step. For a review without steps, ``resolve`` or ``accept``.
+        answer: ``done`` or ``not_done`` for a step. Without steps, ``resolve``, ``accept`` or ``restore``.
         when: the finding for which it is right.
         then: what it causes.
         takes_result: the agent is given a result, which the operator may supply.
@@ -73,24 +74,22 @@ class Case(NamedTuple):
     """The words for one kind of question. ``{call}``, ``{step}``, ``{use}`` and ``{key}`` come from its mark.
 
     Attributes:
+        question, subject: one of ``QUESTIONS``, and the thing that it asks about.
         avoid: how to avoid such a review. ``{declaration}`` is the one that fits the call.
         otherwise: the finding for which the task must end.
     """
 
     question: str
+    subject: str
     happened: str
     check: str
     choices: tuple[Choice, ...]
     avoid: str
-    otherwise: str = "No answer fits"
+    otherwise: str = "None of the above is true, or you cannot tell"
 
     def reply(self, choice: Choice) -> str:
         """Returns whether a choice says "Yes" or "No" to the question."""
-        return "No" if choice.answer == QUESTIONS[self.question.partition(" (")[0]] else "Yes"
-
-
-def _asks(question: str, subject: str) -> str:
-    return f"{question} ({subject})"
+        return "No" if choice.answer == QUESTIONS[self.question] else "Yes"
 
 
 _GETS_RESULT: Final = "The agent gets the result that you give, or else an empty one."
@@ -123,10 +122,15 @@ _FIND_USES: Final = (
     "twice."
 )
 _REPEAT: Final = (Choice("resolve", "A repeat does no harm, or you have undone the changes", _RUN_AGAIN),)
+RESTORE_WARNING: Final = "every task goes back to the backup and may repeat its later effects; newer ones are lost"
+_ABANDON: Final = (
+    "That lists the entries, if they can be read. Check in the systems that the task uses which effects have "
+    "happened, and dispatch only the rest with a new key. This task stays listed: no entry may follow the damage."
+)
 
 CASES: Final[Mapping[str, Case]] = {
     "unknown_effect": Case(
-        _asks(HAPPENED, "{call}"),
+        HAPPENED, "{call}",
         "It was sent, but its outcome is not known: the run ended first, the answer was lost, or the server "
         "failed. Sending it again may do it twice.",
         "Look it up in the system that it went to{key}.",
@@ -137,7 +141,7 @@ CASES: Final[Mapping[str, Case]] = {
         "{idempotent}" + _HARMLESS,
     ),
     "unknown_effect/receipt": Case(
-        _asks(HAPPENED, "{step}"),
+        HAPPENED, "{step}",
         "An earlier run began this effect and left no receipt, and nothing can find out whether it happened.",
         "Look it up in the system that it changes{key}.",
         (
@@ -147,7 +151,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Give the effect a reconciler, which looks its key up after a crash.",
     ),
     "unknown_effect/command": Case(
-        _asks(HAPPENED, "the command {call}"),
+        HAPPENED, "the command {call}",
         "A command cannot be replayed, and running it again may repeat an effect: {use}.",
         "Look at what the command changes, such as the remote repository, the server or the files.",
         (
@@ -157,21 +161,21 @@ CASES: Final[Mapping[str, Case]] = {
         "If it does no harm to run this command twice, {declaration}.",
     ),
     "unknown_effect/sql": Case(
-        _asks(HAPPENED, "the commit of {call}"),
+        HAPPENED, "the commit of {call}",
         "The run ended during the COMMIT, and the database cannot say whether it took effect.",
         _FIND_ROWS,
         _COMMIT,
         "Use Postgres, which can be asked whether a transaction has committed. " + _SQL_HARMLESS,
     ),
     "unknown_effect/sql_replay": Case(
-        _asks(HAPPENED, "the commit of {call}"),
+        HAPPENED, "the commit of {call}",
         "A re-run has stopped before a COMMIT that it cannot replay, because {use}.",
         "Make sure that the agent uses the same database as before. " + _FIND_ROWS,
         _COMMIT,
         _SQL_HARMLESS,
     ),
     "diverged": Case(
-        _asks(MAY_SEND, "{call}"),
+        MAY_SEND, "{call}",
         "A re-run has taken another path than an earlier run that had already had an effect or an answer. Its new "
         "call was not sent, because it may repeat or contradict that effect.",
         "Look up what the earlier run has done in the system that the call goes to, and compare it with this "
@@ -190,7 +194,7 @@ CASES: Final[Mapping[str, Case]] = {
         _SAME_REQUEST,
     ),
     "diverged/fork": Case(
-        _asks(MAY_SEND, "{call}"),
+        MAY_SEND, "{call}",
         "This task is a fork or a retry. The call may repeat an effect of the original task, so it was not sent.",
         "Look up what the original task has done in the system that the call goes to.",
         (
@@ -204,7 +208,7 @@ CASES: Final[Mapping[str, Case]] = {
         _HARMLESS,
     ),
     "diverged/unused": Case(
-        _asks(HAPPENED, "{call}, which the re-run has left out"),
+        HAPPENED, "{call}, which the re-run has left out",
         "An earlier run made this effect. The re-run has ended its turn without it, so its result may not mention "
         "the effect or may contradict it. The client has not been told that the turn has ended.",
         "Look the effect up in the system that it went to{key}. Decide whether it may stay, or undo it there.",
@@ -218,7 +222,7 @@ CASES: Final[Mapping[str, Case]] = {
         _SAME_REQUEST,
     ),
     "diverged/sql": Case(
-        _asks(MAY_SEND, "the commit of {call}"),
+        MAY_SEND, "the commit of {call}",
         "A re-run has taken another path than an earlier run that had already had an effect. Its new transaction "
         "was not committed, because it may write the same thing twice.",
         "Query the tables that the statements name for this task's rows: the earlier run's are there. Values are "
@@ -236,7 +240,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Make the agent write the same values in every run. " + _SQL_HARMLESS,
     ),
     "diverged/sql_statement": Case(
-        _asks(MAY_SEND, "{call}, to the database as it is now"),
+        MAY_SEND, "{call}, to the database as it is now",
         "A re-run has stopped before it used a database, because {use}. The statement has not run.",
         "Make sure that the agent uses the same database as before. Query the tables that the statement names for "
         "rows that this task's earlier run wrote: it will see them, and the agent may write them again.",
@@ -249,7 +253,7 @@ CASES: Final[Mapping[str, Case]] = {
         "If it does no harm that a re-run repeats all of this database's writes, {declaration}.",
     ),
     "session_lost": Case(
-        _asks(MAY_SEND, "{call}, in a new session"),
+        MAY_SEND, "{call}, in a new session",
         "The MCP server has lost the session in which this task's earlier calls may have left state, such as a "
         "login, an open page or a cart. Those calls are not made again. This call was not sent.",
         "Find out whether this call depends on anything that the earlier calls left in the server's memory.",
@@ -263,7 +267,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Keep the server running during tasks, and have it mark tools that change nothing with readOnlyHint.",
     ),
     "unknown_origin": Case(
-        _asks(HAPPENED, "{call}, for this task"),
+        HAPPENED, "{call}, for this task",
         "The call was sent while several tasks were running, and did not name its task. If it is this task's, a "
         "re-run would make it twice. Each of those tasks gets this question before it runs again.",
         "Compare the request with this task's messages, and look it up in the system that it went to{key}.",
@@ -277,7 +281,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Start the agent with dhp-sidecar run -- COMMAND, or have it copy the header DHP-Run to its calls.",
     ),
     "workspace": Case(
-        _asks(MAY_RUN, "the task, whose files are in doubt"),
+        MAY_RUN, "the task, whose files are in doubt",
         "The task's files may not be in the state that its run expects: {call}.",
         "Look at the workspace. Find out who changed it, and whether it holds half-finished work of the lost run.",
         (
@@ -295,7 +299,7 @@ CASES: Final[Mapping[str, Case]] = {
         "With {{context}} in the path of --workspace, each conversation has its own directory.",
     ),
     "stored_session": Case(
-        _asks(MAY_RUN, "the task, whose session cannot be set back"),
+        MAY_RUN, "the task, whose session cannot be set back",
         "A re-run sends the task's messages again, but the framework's session cannot be set back to where the "
         "task began: {call}. If it holds a question, the agent may take the first message for the answer.",
         "Open the session in the framework's store. Look for a pending question, and for what keeps it from being "
@@ -313,7 +317,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Keep sessions in a store that lasts and keeps its history, and let one task at a time write to each.",
     ),
     "stored_session/shared": Case(
-        _asks(MAY_RUN, "the task, without the agent's earlier turns"),
+        MAY_RUN, "the task, without the agent's earlier turns",
         "The agent was restarted, and {call}. Its answer may be wrong without those turns.",
         "Read the task's message, and decide whether it depends on anything that the agent was told before.",
         (
@@ -326,7 +330,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Keep a separate history for each contextId.",
     ),
     "open_question": Case(
-        _asks(MAY_RUN, "the task, whose agent may still hold a question"),
+        MAY_RUN, "the task, whose agent may still hold a question",
         "The agent has asked a question, and may keep it in a place that is not recorded: {call}. A re-run sends "
         "the task's first message again, and the agent could take that for the answer.",
         "Look at what that place holds of this conversation. A run that was stopped in the middle of a turn may "
@@ -348,7 +352,7 @@ CASES: Final[Mapping[str, Case]] = {
         "The agent has gone past its question and you cannot set that back, or you cannot tell",
     ),
     "secret_reused": Case(
-        _asks(MAY_RUN, "the task, with a new secret"),
+        MAY_RUN, "the task, with a new secret",
         "A re-run was given a random secret that an earlier run had drawn, and used it with other content in "
         "{call}. Using a key or a nonce twice can break encryption, so that was not sent.",
         "Find out whether something that the earlier run has sent depends on the old secret.",
@@ -361,7 +365,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Draw the secret and use it inside one function that is decorated with @recorded.",
     ),
     "secret_reused/unchecked": Case(
-        _asks(MAY_RUN, "the task, which may have drawn a key or a nonce"),
+        MAY_RUN, "the task, which may have drawn a key or a nonce",
         "A re-run would be given a random secret that an earlier run had drawn. The agent {call}, which is not "
         "recorded, so it might use that secret there with other content. That can break encryption.",
         "Find out what the agent's code does with its random bytes.",
@@ -375,7 +379,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Use a UUID as an id. Draw a nonce and use it inside one function that is decorated with @recorded.",
     ),
     "secret_shared": Case(
-        _asks(MAY_RUN, "the task, which shares the secret in {call}"),
+        MAY_RUN, "the task, which shares the secret in {call}",
         "The agent has kept a random secret that was replayed to another run, and used it in this one. Using a "
         "key or a nonce twice can break encryption, so that was not sent.",
         "Find the value in the agent's code: it is drawn during a task and then kept in a global or a cache.",
@@ -389,7 +393,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Draw a value that tasks share when the agent starts, and not during a task.",
     ),
     "not_recorded_here": Case(
-        _asks(MAY_RUN, "the task, whose effects this sidecar does not record"),
+        MAY_RUN, "the task, whose effects this sidecar does not record",
         "The task had effects on targets that this sidecar does not record, so a re-run here would repeat them.",
         "Compare the --record-* and --workspace options of the group's sidecars. Restart those that lack one.",
         (
@@ -401,7 +405,7 @@ CASES: Final[Mapping[str, Case]] = {
         "Give every sidecar of the group the same --record-* and --workspace options.",
     ),
     "unrecorded": Case(
-        _asks(MAY_RUN, "the task, which repeats what is not recorded"),
+        MAY_RUN, "the task, which repeats what is not recorded",
         "The agent {use}, which is not recorded. A re-run does that again.",
         _FIND_USES,
         _REPEAT,
@@ -409,7 +413,7 @@ CASES: Final[Mapping[str, Case]] = {
         "does no harm, {declaration}.",
     ),
     "unrecorded/unobserved": Case(
-        _asks(MAY_RUN, "the task, which was not observed"),
+        MAY_RUN, "the task, which was not observed",
         "The agent has no hook, or went on while its sidecar was down. A re-run repeats all that it did apart "
         "from its recorded calls.{seen}",
         _FIND_USES,
@@ -418,14 +422,14 @@ CASES: Final[Mapping[str, Case]] = {
         "safe to repeat, give every sidecar --unrecorded rerun.",
     ),
     "unread_result": Case(
-        _asks(IS_COMPLETE, "the output that the agent has streamed"),
+        IS_COMPLETE, "the output that the agent has streamed",
         "The agent completed the task, but its stored Task, which may hold more output, cannot be read.",
         "Read the output in the task's journal, and compare it with what the client asked for.",
         _ACCEPT,
         "If the agent always streams all its output, set DHP_SIDECAR_AGENT__STREAMS_EVERYTHING=true.",
     ),
     "unproven_end": Case(
-        _asks(IS_COMPLETE, "the output that the agent has streamed"),
+        IS_COMPLETE, "the output that the agent has streamed",
         "Two runs closed their streams at the same point without a terminal status. Either the agent ends its "
         "tasks that way, or it has crashed there twice.",
         "Read the output in the task's journal, and look for a crash in the agent's log.",
@@ -433,21 +437,21 @@ CASES: Final[Mapping[str, Case]] = {
         "If the agent ends its tasks that way, set DHP_SIDECAR_AGENT__OMITS_TERMINAL_STATUS=true.",
     ),
     "no_progress": Case(
-        _asks(MAY_RUN, "the task, which makes no progress"),
+        MAY_RUN, "the task, which makes no progress",
         "The run is alive but makes no progress: it has sent no event and made no call for too long.",
         "Find out from the agent's log what the run waits for.",
         (Choice("resolve", "The cause is gone, or you have raised the limit", _RUN_AGAIN),),
         "If such silence is normal, raise DHP_SIDECAR_AGENT__PROGRESS_LIMIT_S (default: 1800).",
     ),
     "no_progress/hung": Case(
-        _asks(MAY_RUN, "the task, whose agent has hung twice"),
+        MAY_RUN, "the task, whose agent has hung twice",
         "The agent has stopped answering in two runs of this task. It hangs, or it blocks in a long step.",
         "Find out from the agent's log where it stops. Without a change, it will stop there again.",
         (Choice("resolve", "The cause is gone, or you have restarted with the higher limit below", _RUN_AGAIN),),
         "If it only blocks in a long step, raise DHP_SIDECAR_AGENT__HANG_LIMIT_S (default: 240).",
     ),
     "approval": Case(
-        _asks(MAY_ACT, "{action}"),
+        MAY_ACT, "{action}",
         "A worker asks for approval before it acts. Without an answer in time, the request is denied.",
         "Read what it asks for. The one who asked cannot answer.",
         (
@@ -457,16 +461,22 @@ CASES: Final[Mapping[str, Case]] = {
         "If this class of action needs no approval, leave it out of the handoff's approvals.",
     ),
     "bad_evidence": Case(
-        _asks(MAY_RUN, "the task, whose journal is damaged"),
+        MAY_RUN, "the task, whose journal is damaged",
         "The journal fails verification, so no worker may continue it.",
-        "Run dhp-sidecar verify on the task, and restore the store from a backup.",
-        (),
+        "Look for a backup from before the damage. This command names the damage: {verify}",
+        (
+            Choice(
+                "restore", "You have such a backup, and have stopped every sidecar, worker and supervisor",
+                f"The whole store is replaced: {RESTORE_WARNING}. On Postgres, use the database's own tools.",
+            ),
+        ),
         "Let only dhp-sidecar and its library write to the store.",
+        "You have no such backup, or the other tasks must not go back",
     ),
 }  # fmt: skip
 
 _UNKNOWN: Final = Case(
-    _asks(MAY_RUN, "the task"), "This release does not know the reason.", "Use a newer dhp-sidecar.", (), ""
+    MAY_RUN, "the task", "This release does not know the reason.", "Use a newer dhp-sidecar.", (), ""
 )
 _END: Final = "The task ends as failed, and its client is told why. Nothing is sent or undone."
 
@@ -522,10 +532,10 @@ def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
     """
 
     def command(action: str, *words: str) -> str:
-        return " ".join(map(quoted, (PROGRAM, *action.split(), task, *words, *options)))
+        return command_line(action, [task, *words], options)
 
     marks = review.get("effects") or [{}]
-    questions = [_question(review, each) for each in marks]
+    questions = [_question(review, each, command("verify")) for each in marks]
     choices = [each["choices"] for each in questions]
     commands = []
     if len(questions) == 1:
@@ -546,10 +556,21 @@ def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
         "then": _END,
         "command": command("fail", "--why", "stopped by an operator"),
     }
+    if review.get("reason") == "bad_evidence":  # every order would add an entry
+        choices[0][0]["command"] = command_line("restore", ["--force", "BACKUP"], options)
+        otherwise |= {"then": _ABANDON, "command": command("show", "--all")}
     return {"questions": questions, "commands": commands, "otherwise": otherwise if all(choices) else None}
 
 
-def _question(review: Mark, mark: Mark) -> Json:
+def command_line(action: str, words: Sequence[str], options: Sequence[str]) -> str:
+    """Returns a command, ready to paste. One that needs no sidecar gets only the store's ``options``."""
+    if action in ("show", "review show", "verify", "restore"):
+        pairs = zip(options[::2], options[1::2], strict=True)
+        options = [word for pair in pairs if pair[0] in _STORE_FLAGS for word in pair]
+    return " ".join(map(quoted, (PROGRAM, *action.split(), *words, *options)))
+
+
+def _question(review: Mark, mark: Mark, verify: str) -> Json:
     case, words, step = case_of(review, mark), _words(mark or review), mark.get("step")
     differs = [*mark.get("because", ())]
     where = places(mark.get("differs", ()))
@@ -563,10 +584,10 @@ def _question(review: Mark, mark: Mark) -> Json:
         happened += f" It asks with {write(review['asked']).decode()}"
     return {
         "step": step,
-        "question": case.question.format_map(words),
+        "question": f"{case.question} ({case.subject.format_map(words)})",
         "happened": happened,
         "differs": differs,
-        "check": case.check.format_map(words),
+        "check": case.check.format(**words, verify=verify),
         "choices": [
             each._asdict() | {"reply": case.reply(each), "arguments": _arguments(each, step)}
             for each in case.choices

@@ -45,6 +45,7 @@ class CallRow:
         problem: the reason why it has no stored answer, or "".
         cost: None unless it is a paid call. That of a replay was saved.
         miss: the ``nearest`` recording and the ``paths`` that differ from it.
+        outdated: the calls whose recordings were given up at this one, because of a deploy.
     """
 
     entry: int
@@ -69,11 +70,17 @@ class CallRow:
     api: str = ""
     exit_status: int | None = None
     kind: StepKind = StepKind.HTTP
+    outdated: tuple[int, ...] = ()
 
     @property
     def step(self) -> str:
         """The call's name in reviews and commands."""
         return step_of(self.call)
+
+    @property
+    def was_sent(self) -> bool:
+        """Whether this try may have reached its server."""
+        return self.source in (Source.LIVE, Source.MISSED) and self.problem not in ("not sent", "not connected")
 
     @property
     def has_failed(self) -> bool:
@@ -180,5 +187,5 @@ def _begun(entry: Entry, body: Mapping[str, Any]) -> CallRow:
         body.get("model", ""), body["api"] in MODELS if "api" in body else is_model_path(body["label"]),
         "effect" in body and not is_command, "" if is_command else body.get("idempotency_key", ""), entry.seq,
         problem=f"not sent: {body['reason']}" if is_held else "no answer", miss=body.get("miss"),
-        api=body.get("api", ""), kind=kind_of_entry(body),
+        api=body.get("api", ""), kind=kind_of_entry(body), outdated=tuple(body.get("outdated", ())),
     )  # fmt: skip

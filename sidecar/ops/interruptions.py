@@ -93,25 +93,37 @@ def _cause(kind: Kind, body: Json, state: State, owner: str) -> str:
 
 def costs(rows: Sequence[CallRow], previous: int, seq: int, following: int) -> Iterator[str]:
     """Yields what the interruption at ``seq`` has cost in calls, given the positions of its neighbours."""
-    sent = [each for each in rows if each.source in (Source.LIVE, Source.MISSED)]
+    sent = [each for each in rows if each.was_sent]
+    sent.sort(key=_is_paid)  # a paid try stands for its call, whichever tries were turned away
+    replayed = [each for each in rows if each.source is Source.REPLAYED]
     before = {each.call: each for each in sent if each.entry < seq}
     after = {each.call: each for each in sent if seq < each.entry < following}
     again = [each for call, each in after.items() if call in before]
-    paid = [each for each in again if each.is_model and before[each.call].status < 400]
-    changed = [each for call, each in after.items() if each.source is Source.MISSED and call not in before]
-    settled = {each.call for each in rows if each.entry > seq and each.source is not Source.HELD}
+    paid = [each for each in again if _is_paid(each) and _is_paid(before[each.call])]
+    nearest = {call: each.miss["nearest"] for call, each in after.items() if each.miss and call not in before}
+    changed = [after[call] for call, old in nearest.items() if old in before]
+    repaid = [each for each in changed if _is_paid(each) and _is_paid(before[nearest[each.call]])]
+    outdated = {call for each in rows if seq < each.entry < following for call in each.outdated}
+    outdated -= {call for each in rows if each.entry < seq for call in each.outdated}
+    settled = {each.call for each in (*sent, *replayed) if each.entry > seq}
     unanswered = (each for each in before.values() if not each.answer_at and each.status < 400)
     cut = [each for each in unanswered if each.entry > previous and each.call not in settled]
+    lost = [before[call] for call in sorted(outdated) if call in before]
     for calls, noun, text in (
         (paid, "model call", "paid twice"),
         ([each for each in again if each not in paid], "call", "sent again"),
-        ([each for each in changed if each.is_model], "model call", "changed, and so paid again"),
-        ([each for each in changed if not each.is_model], "call", "changed, and so sent again"),
+        (repaid, "model call", "changed, and so paid again"),
+        ([each for each in changed if each not in repaid], "call", "changed, and so sent again"),
+        (lost, "call", "outdated by a deploy, and so not replayed"),
         (cut, "call", "left without an answer"),
     ):
         if calls:
             steps = ", ".join(each.step for each in calls[:_NAMED_MAX]) + ", …" * (len(calls) > _NAMED_MAX)
             yield f"{counted(len(calls), noun)} {text} ({steps}{_usage(calls, ': ')})"
+
+
+def _is_paid(row: CallRow) -> bool:
+    return row.is_model and row.status < 400
 
 
 def totals(rows: Sequence[CallRow]) -> str:

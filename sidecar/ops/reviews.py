@@ -17,7 +17,7 @@ from bridge.errors import BridgeError
 from bridge.journal import Entry, Kind
 from bridge.jsontext import parse, parse_stored, write
 from sidecar.config import OPTIONS, Config
-from sidecar.config.options import LOOPBACK_FOR_WILDCARD
+from sidecar.config.options import LOOPBACK_FOR_WILDCARD, authority
 from sidecar.errors import ConfigError, StoreError
 from sidecar.ports.store import KeyValue
 from sidecar.records import Json
@@ -50,12 +50,21 @@ async def note_control_options(store: KeyValue, config: Config) -> None:
     """Stores a sidecar's ``control_options``. Without them, advice has only the options of its own command."""
     if not (config.control_port or config.join):
         return
-    value = write(control_options(config) | {"port": str(config.port), "joins": bool(config.join)}).decode()
+    value = write(control_options(config) | {"send": _address(config), "joins": bool(config.join)}).decode()
     try:
         if await store.get_value(CONTROL_OPTIONS) != value:
             await store.put_value(CONTROL_OPTIONS, value)
     except StoreError as error:
         log.info("cannot note the control port in the store: %s", error)
+
+
+def _address(config: Config) -> list[str]:
+    """Returns the ``send_arguments`` of a sidecar. Its certificate is for the name in its public URL."""
+    host, port = LOOPBACK_FOR_WILDCARD.get(config.host, config.host), config.port
+    if config.tls_of("a2a"):
+        ca = [_FLAGS["tls.ca_file"], str(Path(config.tls.ca_file).absolute())] if config.tls.ca_file else []
+        return ["--url", config.public_url or f"https://{authority(host, port)}", *ca]
+    return ["--host", host] * (host != _DEFAULTS["host"]) + ["--port", str(port)] * (port != Config().port)
 
 
 def arguments_of(config: Config, options: Mapping[str, str]) -> list[str]:
@@ -94,8 +103,7 @@ def require_journals(noted: str | None) -> None:
 def send_arguments(noted: str | None) -> list[str]:
     """Returns the arguments with which ``send`` reaches the sidecar of the stored ``CONTROL_OPTIONS``."""
     with suppress(BridgeError, LookupError, TypeError):
-        if (port := str(parse(noted or "{}")["port"])) != str(Config().port):
-            return ["--port", port]
+        return [*map(str, parse(noted or "{}")["send"])]
     return []
 
 
@@ -116,19 +124,21 @@ def advice_lines(advice: Json, widest: int = sys.maxsize) -> Iterator[str]:
         yield visible(step + question["question"], widest)
         yield f"  What happened: {visible(question['happened'], widest)}"
         yield from (f"  What differs: {visible(each, widest)}" for each in question["differs"])
-        yield f"  What to check: {visible(question['check'], widest)}"
+        yield f"  What to check: {visible(question['check'], widest if question['step'] else sys.maxsize)}"
         for choice in question["choices"]:
             yield from _choice_lines(choice)
             if choice["takes_result"]:
                 example = quoted(question["step"] + '={"id": 17}')
                 yield f"      To give a result, add it as JSON: --done {example}"
-        if question["avoid"]:
-            yield f"  Next time: {visible(question['avoid'], sys.maxsize)}"
     if advice["commands"]:
         yield "One command must have an answer for each question:"
         yield from (f"      {each}" for each in advice["commands"])
     if advice["otherwise"]:
         yield from _choice_lines(advice["otherwise"])
+    for question in advice["questions"]:
+        if question["avoid"]:
+            step = f"{question['step']}: " if len(advice["questions"]) > 1 else ""
+            yield f"  Next time: {visible(step + question['avoid'], sys.maxsize)}"
 
 
 def _choice_lines(choice: Json) -> Iterator[str]:

@@ -7,10 +7,11 @@ import sys
 import textwrap
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
 from itertools import product
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED
-from bridge.advice import PROGRAM, advice, quoted
+from bridge.advice import advice, command_line
 from bridge.calls.log import Source
 from bridge.journal import Entry
 from bridge.lifecycle.deadletter import dead_letter_info, settled_by
@@ -32,7 +33,7 @@ from sidecar.util.command_line import BOLD, counted, visible
 
 Line = tuple[str, str]
 """A label, which may be empty, and its text."""
-_MARGIN, _NARROWEST, _SHORT_ID = 9, 30, 8
+_MARGIN, _NARROWEST, _SHORT_ID = 10, 30, 8
 _ITEMS_MAX = 12
 _STATES = {
     State.REPLY: "completed",
@@ -94,6 +95,7 @@ class _Summary:
         self._history, self._rows = History(entries), call_log(entries).rows
         self._owner = "worker" if is_worker_journal(entries) else "sidecar"
         self._protection = inspect.protection_of(handoff, entries, inspect.late_uses(reader))
+        self._is_protected = self._protection is not None and self._protection.verdict == PROTECTED
         self._kills = [] if is_erased(entries) else interruptions(entries, self._owner)
         refusal = inspect.refusal_notice(reader.value(REFUSED_KEY + handoff.task_id))
         self._warnings = [*filter(None, dict.fromkeys([refusal, *warnings_of(entries).values()]))]
@@ -114,15 +116,15 @@ class _Summary:
             yield from _first("", protection.lines, most)
             if assumed:
                 yield "", assumed[0] + f", and {len(assumed) - 1} more" * (len(assumed) > 1)
-            if protection.verdict == PROTECTED and not protection.is_checked:
+            if self._is_protected and not protection.is_checked:
                 yield "", protection.system_check
-        if sent := totals([each for each in self._rows if each.source in (Source.LIVE, Source.MISSED)]):
+        if sent := totals([each for each in self._rows if each.was_sent]):
             yield "sent", sent
         if earlier := max(0, len(self._kills) - most):
             yield "earlier", counted(earlier, "interruption")
             yield from self._balance(0, earlier)
         for at, kill in enumerate(self._kills[earlier:], earlier):
-            yield day(kill.at)[-9:-1], kill.cause + f"; run {kill.run} took over" * bool(kill.run)
+            yield day(kill.at).split()[-1], kill.cause + f"; run {kill.run} took over" * bool(kill.run)
             yield from self._balance(at, at + 1)
         yield from _first("warning", self._warnings, most)
         yield from _first("also", self._related, most)
@@ -143,7 +145,8 @@ class _Summary:
         """Yields what a range of the kills has cost and saved."""
         bounds, found = [0, *(each.seq for each in self._kills), sys.maxsize], Counter[str]()
         for at in range(first, end):
-            found.update([*costs(self._rows, *bounds[at : at + 3]), *self._other_costs(self._kills[at])])
+            found.update(costs(self._rows, previous=bounds[at], seq=bounds[at + 1], following=bounds[at + 2]))
+            found.update(self._other_costs(self._kills[at]))
         text = "; ".join(each + f" ({count} times)" * (count > 1) for each, count in found.items())
         is_over = end < len(self._kills) or self._handoff.state in (*FINAL, State.SUSPENDED)
         yield "", f"cost{'' if is_over else ' so far'}: {text or 'nothing was sent twice'}"
@@ -154,7 +157,7 @@ class _Summary:
     def _other_costs(self, kill: Interruption) -> Iterator[str]:
         if kill.has_review:
             yield "a review"
-        if kill.run and (self._protection is None or self._protection.verdict != PROTECTED):
+        if kill.run and not self._is_protected:
             yield "work that is not recorded may have been repeated"
 
     def next_commands(self) -> Iterator[Line]:
@@ -164,19 +167,18 @@ class _Summary:
             yield "next", self.command("review show")
         elif state is State.SUSPENDED and self._owner == "sidecar" and not self._handoff.due:
             address = send_arguments(self._reader.value(CONTROL_OPTIONS))
-            yield "next", " ".join(map(quoted, (PROGRAM, "send", *address, "--task", task, "TEXT")))
+            yield "next", command_line("send", ["--task", task, "TEXT"], address)
         elif state not in FINAL and self._owner == "sidecar":
             yield "next", "wait; if its sidecar is down, repeat your dhp-sidecar run command"
         elif dead_letter_info(self._entries) and settled_by(self._entries) is None:
-            yield "next", self.command("dlq retry")
+            if not self._is_protected:
+                yield "warning", "a retry repeats work that is not recorded; check that first"
+            deadline = self._owner == "worker" and self._handoff.dispatched["intent"]["contract"]["deadline"]
+            has_passed = bool(deadline) and datetime.fromisoformat(str(deadline)) < datetime.now(UTC)
+            yield "next", self.command("dlq retry", *["--deadline", "YYYY-MM-DDTHH:MM:SSZ"] * has_passed)
 
     def command(self, action: str, *words: str) -> str:
         """Returns a command about the task, ready to paste."""
-        task, options = self._handoff.task_id, self._options
+        task = self._handoff.task_id
         name = task[:_SHORT_ID] if len(self._reader.find(task[:_SHORT_ID])) == 1 else task
-        if action.endswith("show"):  # it reads only the store
-            pairs = zip(options[::2], options[1::2], strict=True)
-            options = [
-                word for pair in pairs if pair[0] in ("--store", "--config", "--secret-key-file") for word in pair
-            ]
-        return " ".join(map(quoted, (PROGRAM, *action.split(), name, *words, *options)))
+        return command_line(action, [name, *words], self._options)

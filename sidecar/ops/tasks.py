@@ -18,7 +18,7 @@ from typing import Any
 
 import orjson
 
-from bridge.advice import advice, case_of
+from bridge.advice import RESTORE_WARNING, advice, case_of
 from bridge.consensus.placement import MEMBERS
 from bridge.consensus.tombstone import Tombstone
 from bridge.errors import BridgeError
@@ -50,7 +50,7 @@ _ORDER_FIELDS = ("why", "to", "force", "not_done", "deadline", "step")
 _DAY_S = 86_400
 _SHORT = 8
 _WIDEST = 500
-_UNREADABLE = "unreadable"
+_UNREADABLE, _BAD_EVIDENCE = "unreadable", "bad_evidence"
 
 
 def run_task_command(screen: CommandOutput, config: Config, args: argparse.Namespace, direct: Direct) -> int:
@@ -64,21 +64,22 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
     """
     action = getattr(args, "action", args.command)
     with open_journals(config.store.url) as reader:
-        if action == "show" or (action == "list" and args.command == "review"):
+        if action in ("show", "list"):
             options = command_arguments(config, vars(args), reader.value(CONTROL_OPTIONS))
-            if action == "list":
+            if action == "show":
+                return show_review(reader, screen, args.task, options)
+            if args.command == "review":
                 return list_reviews(reader, screen, options)
-            return show_review(reader, screen, args.task, options)
-        if action == "list":
             found = _listed(reader, {State.FAILED, State.EXPIRED}, _dead_letter)
-            return _print_list(screen, found, "no unresolved dead letters")
+            return _print_list(screen, found, "no unresolved dead letters", options)
         task = inspect.resolve(reader, args.task)
         try:
             entries = reader.entries(task)
             workers, review = is_worker_journal(entries), open_review(entries) or {}
             workers = workers and not (config.peer_urls or reader.entries(MEMBERS))  # only a sidecar reaches peers
         except BridgeError as error:
-            raise StoreCorrupt(f"task {task}: {error}", "restore the store from a backup") from error
+            hint = f"see dhp-sidecar review show; if you restore the store, {RESTORE_WARNING}"
+            raise StoreCorrupt(f"task {task}: {error}", hint) from error
     if action == "erase" and not args.yes:
         prompt = f"task {task}: this would permanently erase its content on all hosts"
         unsure = {"code": "not_sure", "detail": prompt, "hint": "add --yes to confirm", "changed": False}
@@ -131,15 +132,21 @@ def open_reviews(reader: JournalReader, options: Sequence[str] = ()) -> Iterator
 
 def list_reviews(reader: JournalReader, screen: CommandOutput, options: Sequence[str] = ()) -> int:
     """Prints ``open_reviews``."""
-    return _print_list(screen, open_reviews(reader, options), "no task waits for a review")
+    return _print_list(screen, open_reviews(reader, options), "no task waits for a review", options)
 
 
 def show_review(reader: JournalReader, screen: CommandOutput, prefix: str, options: Sequence[str] = ()) -> int:
     """Prints a task as ``show`` does, the whole request of each call in question, and the advice."""
     task = inspect.resolve(reader, prefix)
-    entries = inspect.read_journal(reader, task)
+    damage = _bad_evidence(reader, view) if (view := reader.view(task)) else None
+    try:
+        entries = inspect.read_journal(reader, task)
+    except inspect.Unreadable:
+        if damage and not screen.json:
+            _print_advice(screen, damage, advice(task, damage, options))
+        raise
     is_open = TERMINAL.isdisjoint(each.kind for each in entries) and not fold_valid_prefix(task, entries)[1]
-    review = open_review(entries) if is_open else None
+    review = damage or (open_review(entries) if is_open else None)
     found = advice(task, review, options) if review else {}
     if screen.is_for_a_person:
         status = show_summary(reader, screen, task, options, has_advice=bool(review))
@@ -147,11 +154,15 @@ def show_review(reader: JournalReader, screen: CommandOutput, prefix: str, optio
         status = inspect.show(reader, screen, task, more=review and {"review": review | {"advice": found}})
     if review and not screen.json:
         print_questioned(screen, entries, (each["step"] for each in review.get("effects") or ()))
-        screen.line()
-        screen.line(f"{screen.paint('review', BOLD)} {screen.paint(visible(str(review['reason'])), RED)}")
-        for line in advice_lines(found):
-            screen.line(line)
+        _print_advice(screen, review, found)
     return status
+
+
+def _print_advice(screen: CommandOutput, review: Json, found: Json) -> None:
+    screen.line()
+    screen.line(f"{screen.paint('review', BOLD)} {screen.paint(visible(str(review['reason'])), RED)}")
+    for line in advice_lines(found):
+        screen.line(line)
 
 
 def _print_consequences(screen: CommandOutput, review: Json, done: Json) -> None:
@@ -259,7 +270,7 @@ def _listed(
             yield {"task": view.task_id, "context": view.context_id, **details}
 
 
-def _print_list(screen: CommandOutput, items: Iterable[Json], none: str) -> int:
+def _print_list(screen: CommandOutput, items: Iterable[Json], none: str, options: Sequence[str]) -> int:
     found = 0
     for each in items:
         found += 1
@@ -269,8 +280,8 @@ def _print_list(screen: CommandOutput, items: Iterable[Json], none: str) -> int:
         since = day(each["since"]) if "since" in each else ""
         label = screen.paint(visible(str(each["reason"])), RED)
         screen.line(f"{visible(each['task'], sys.maxsize)}  {since}  {label}".rstrip())
-        if "advice" in each:
-            for line in advice_lines(each["advice"], _WIDEST):
+        if "advice" in each or each["reason"] == _BAD_EVIDENCE:
+            for line in advice_lines(advice(each["task"], each, options), _WIDEST):
                 screen.line(f"    {line}")
         elif each.get("detail"):
             screen.line(f"    {visible(str(each['detail']), _WIDEST)}")
@@ -295,7 +306,7 @@ def _bad_evidence(reader: JournalReader, view: TaskView) -> Json | None:
     """
     if view.principal != PRINCIPAL or not (problems := inspect.verdict_of(reader, view.task_id).problems):
         return None
-    return {"reason": "bad_evidence", "detail": f"{problems[0]}; restore the store from a backup"}
+    return {"reason": _BAD_EVIDENCE, "detail": f"The journal fails verification: {problems[0]}"}
 
 
 def _dead_letter(entries: Sequence[Entry]) -> Json | None:

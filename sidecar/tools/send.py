@@ -14,11 +14,13 @@ import sys
 import time
 import uuid
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TextIO
 
 from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, INTERRUPTED, WORKING
 from bridge.a2a.protocol.extension import FORGOTTEN, RESTORED, REVIEW, STATUS, UNPROTECTED_FILES, UNRECORDED
+from bridge.advice import command_line
 from bridge.jsontext import object_at, write
 from bridge.lifecycle.states import State
 from sidecar.agent import AgentSettings, HttpAgentLink
@@ -40,6 +42,7 @@ QUIET_S = 3.0
 """A wait that is shorter than this is not mentioned."""
 UNEXPLAINED_S = 30.0
 """After this long a silence, a review is named as a possible cause if the store does not have the task."""
+_PASSED = ("config", "host", "port", "store.url", "tls.ca_file", "tls.cert_file", "tls.key_file")
 _NOTICES = {
     FORGOTTEN: "the agent may have forgotten the earlier turns of this conversation",
     RESTORED: "the agent was restarted or replaced, and was given the earlier turns of this conversation",
@@ -57,12 +60,12 @@ class Printer:
         event_at: the monotonic time of the last event, or of the start.
     """
 
-    def __init__(self, out: TextIO, err: TextIO) -> None:
-        self._out, self._err = out, err
+    def __init__(self, out: TextIO, err: TextIO, options: Sequence[str] = ()) -> None:
+        self._out, self._err, self._options = out, err, options
         self._texts: dict[str, str] = {}
         self._current = self._last_note = ""
         self._line_open = self._was_reviewed = self.in_review = False
-        self._unsaid = {**_NOTICES}
+        self._said: Json = {}  # the attempt of each notice
         self._run, self._host = 1, ""
         self._progress, self._earlier_progress = Counter[str](), Counter[str]()  # of this run, and of those before
         self.task = self.state = ""
@@ -92,8 +95,12 @@ class Printer:
     def continue_from(self, task: Json) -> None:
         """Notes the Task that is about to get a reply, so that its earlier restarts are not reported."""
         self._run = int(object_at(task, "metadata", STATUS).get("attempt", 1))
-        if RESTORED in object_at(task, "metadata"):
-            self._unsaid.pop(RESTORED, None)
+        self._said = _notices_of(task)
+
+    def command(self, action: str) -> str:
+        """Returns a command about the task, with the options that reach its sidecar or store."""
+        words = ["--task", self.task, "TEXT"] if action == "send" else [self.task[:8]]
+        return command_line(action, words, self._options)
 
     def _report(self, event: Json) -> None:
         """Prints a new run and the new notices in an event's metadata."""
@@ -106,9 +113,10 @@ class Printer:
             self._earlier_progress |= self._progress
             self._run, self._progress, self._was_reviewed = run, Counter(), False
         self._host = status.get("host", self._host)
-        for key in object_at(event, "metadata"):
-            if text := self._unsaid.pop(key, ""):
-                self.note(f"dhp-sidecar: {text}")
+        for key, attempt in _notices_of(event).items():
+            if self._said.get(key) != attempt:
+                self._said[key] = attempt
+                self.note(f"dhp-sidecar: {_NOTICES[key]}")
 
     def note(self, text: str) -> None:
         """Prints a line that is not part of the answer."""
@@ -158,6 +166,19 @@ class Printer:
         stream.flush()
 
 
+def _notices_of(event: Json) -> Json:
+    metadata = object_at(event, "metadata")
+    return {key: object_at(metadata, key).get("attempt", 0) for key in metadata if key in _NOTICES}
+
+
+def _options_of(config: Config, args: argparse.Namespace) -> list[str]:
+    """Returns the given options that a later command needs too, without the secrets in URLs."""
+    given = {row.flag: vars(args).get(row.name) for row in OPTIONS if row.name in _PASSED}
+    given["--store"] = given["--store"] and config.store_shown
+    given |= {"--url": without_queries(args.url), "--authorization-file": args.authorization_file}
+    return [word for flag, value in given.items() if value for word in (flag, str(value))]
+
+
 def _text_of(holder: Json, data_max: int | None = None) -> str:
     def text(part: Json) -> str:
         if "text" in part:
@@ -180,22 +201,22 @@ def run(config: Config, args: argparse.Namespace) -> int:
     own = f"{config.tls.scheme('a2a')}://{authority(host, config.port)}"
     url = parse(next(row for row in OPTIONS if row.shape == "agent"), args.url, "--url") if args.url else own
     tls = TlsFiles(cert=config.tls.cert_file, key=config.tls.key_file, ca=config.tls.ca_file)
-    printer = Printer(sys.stdout, sys.stderr)
+    printer = Printer(sys.stdout, sys.stderr, _options_of(config, args))
     logging.disable()  # the link's warnings are about an agent
     try:
         asyncio.run(_Sender(args, url, tls, printer).send(config.store.url))
     except KeyboardInterrupt:
         if printer.task:
-            printer.note(f"dhp-sidecar: the task goes on; see dhp-sidecar show {printer.task[:8]}")
+            printer.note(f"dhp-sidecar: the task goes on; see {printer.command('show')}")
         raise
     finally:
         logging.disable(logging.NOTSET)
         printer.end_line()
     if printer.state in INTERRUPTED:
-        printer.note(f"dhp-sidecar: the task waits for a reply: dhp-sidecar send --task {printer.task} TEXT")
+        printer.note(f"dhp-sidecar: the task waits for a reply: {printer.command('send')}")
     elif printer.state != COMPLETED:
         state = printer.state.removeprefix("TASK_STATE_").lower()
-        printer.note(f"dhp-sidecar: the task ended as {state}; see dhp-sidecar show {printer.task[:8]}")
+        printer.note(f"dhp-sidecar: the task ended as {state}; see {printer.command('show')}")
         return 1
     return 0
 
@@ -210,7 +231,7 @@ async def report_reviews(printer: Printer, store: str) -> None:
             continue
         state = await asyncio.to_thread(_stored_state, store, printer.task) if printer.task else ""
         if printer.in_review or state == State.REVIEW:
-            printer.note(f"dhp-sidecar: the task waits for a review: dhp-sidecar review show {printer.task[:8]}")
+            printer.note(f"dhp-sidecar: the task waits for a review: {printer.command('review show')}")
             explained_at = since
         elif not state and silent_s >= UNEXPLAINED_S:
             hint = "if the task waits for a review, dhp-sidecar review list shows it on the sidecar's host"
@@ -264,7 +285,8 @@ class _Sender:
                 return
             reason = str((end.error or {}).get("message") or end.detail or end.kind.value)
             if end.kind is not EndKind.REFUSED and reason != NOT_BEGUN["no_agent"]:
-                hint = "give --authorization-file" if end.refuses_caller else ""
+                hint = "" if end.error else "it may have arrived: look for its task before you send it again"
+                hint = "give --authorization-file" if end.refuses_caller else hint
                 raise SidecarError(f"the message failed: {reason}", hint)
             await self._wait(reason)
 
@@ -296,6 +318,10 @@ class _Sender:
                 "start it with dhp-sidecar run -- COMMAND, or give --port, --url or a longer --wait; if you have "
                 "started it, its output says what went wrong"
             )
+            if self._printer.task:
+                hint = (
+                    f"do not send the message again; restart the sidecar, then see {self._printer.command('show')}"
+                )
             raise SidecarError(f"no sidecar with an agent at {url}: {reason}", hint)
         if waited_s > QUIET_S and not self._wait_announced:
             self._wait_announced = True

@@ -195,7 +195,7 @@ class Store:
         try:
             work.read_on(self.voter.read(task, work.handoff.tip.seq))
         except BridgeError as error:
-            hint = "run `dhp-sidecar verify` to find other damage; restore the store from a backup"
+            hint = "run `dhp-sidecar verify` to find other damage, and `dhp-sidecar review list` for what to do"
             raise StoreCorrupt(f"task {task}: its journal was changed: {error}", hint) from error
 
     def cache_fold(self, work: Work) -> None:

@@ -44,6 +44,11 @@ class Operator:
         done = main([*words, "--json", "--store", f"sqlite:///{self.where / WORKER_FILE}"])
         return done, [json.loads(line) for line in self._capsys.readouterr().out.splitlines()]
 
+    def text(self, *words: str) -> str:
+        """Run a command, and return its text."""
+        main([*words, "--store", f"sqlite:///{self.where / WORKER_FILE}"])
+        return self._capsys.readouterr().out
+
 
 @pytest.fixture
 def desk(where: Path, capsys: pytest.CaptureFixture[str]) -> Operator:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -27,6 +29,8 @@ def waits_untouched(desk: Operator, handoff: str, refusal: type[Exception] = Sto
     with Store(desk.where) as store, pytest.raises(refusal):
         claim(store, handoff, "w2")
     assert [(each["task"], each["reason"]) for each in desk.order("review", "list")[1]] == [(task, "bad_evidence")]
+    for text in (desk.text("review", "list"), desk.text("review", "show", task)):
+        assert all(each in text for each in ("Yes, if", "restore --force", "may repeat", "No, if", "a new key"))
     assert desk.order("verify", task)[0] == 1
     assert desk.order("review", "resolve", task)[0] != 0
     assert kinds(desk.where) == before
@@ -100,3 +104,19 @@ def test_a_pending_append_and_changes_to_it_are_visible(desk: Operator, command:
     code, (shown,) = desk.order(command, "show", task)
     assert (code, "entry 4" in shown["wrong"]) == (1, True)
     assert [each["reason"] for each in desk.order(command, "list")[1]] == ["bad_evidence"]
+    assert "No, if" in desk.text(command, "list")
+
+
+def test_a_retry_past_the_deadline_is_offered_with_a_new_one(
+    desk: Operator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Store(desk.where) as store:
+        handoff = dispatch(store, "pay", budget={"max_steps": 1}, deadline="2100-01-01T00:00:00Z")
+        with claim(store, handoff, "w1") as work, pytest.raises(BudgetExhausted):
+            work.note_step(2)
+    monkeypatch.setattr("sidecar.ops.inspect.CommandOutput.is_for_a_person", True)
+    for year, has_passed in ((2099, False), (2101, True)):
+        clock = Mock(wraps=datetime, now=Mock(return_value=datetime(year, 1, 1, tzinfo=UTC)))
+        monkeypatch.setattr("sidecar.ops.summary.datetime", clock)
+        text = desk.text("show", task_of_work(handoff))
+        assert ("dlq retry" in text, "--deadline" in text) == (True, has_passed)

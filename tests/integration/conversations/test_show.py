@@ -78,8 +78,8 @@ async def test_each_kill_is_named_with_what_it_cost_and_saved(talk):
             return "completed" in await talk.stage.kinds(seen.task_id)
 
         await wait_for(has_ended, SLOW_S)
-    head, agent, sidecar = re.split(r"(?m)^\d\d:\d\d:\d\d ", await summary(talk, seen.task_id))
-    assert all(each in head for each in ("asked    order", "state    completed", "verdict  protected"))
+    head, agent, sidecar = re.split(r"(?m)^\d\d:\d\d:\d\dZ ", await summary(talk, seen.task_id))
+    assert all(each in head for each in ("asked     order", "state     completed", "verdict   protected"))
     saved = "saved by replay: 1 model call (tokens unknown), 1 effect"
     assert all(each in agent for each in ("the agent was killed", "nothing was sent twice", saved))
     assert all(each in sidecar for each in ("the sidecar was killed", "1 model call paid twice", saved))

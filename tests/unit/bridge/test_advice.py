@@ -179,3 +179,12 @@ def test_the_advice_for_a_conversations_file_covers_the_next_conversation(new_id
     assert repeats.is_declared(f"/history/{new_id()}.jsonl", [pattern])
     assert not repeats.is_declared("/history/payments.jsonl", [pattern])
     assert repeats.in_words({("used", (host := f"{new_id()}:6379")): True}).endswith(host)
+
+
+def test_no_answer_to_a_damaged_journal_adds_an_entry():
+    found = advice("T", {"reason": "bad_evidence"}, ["--store", "S", "--control-port", "1"])
+    [question], no = found["questions"], found["otherwise"]
+    [yes] = question["choices"]
+    assert question["check"].endswith("dhp-sidecar verify T --store S")
+    assert (yes["reply"], yes["command"]) == ("Yes", "dhp-sidecar restore --force BACKUP --store S")
+    assert (no["reply"], no["command"]) == ("No", "dhp-sidecar show T --all --store S")

@@ -3,6 +3,9 @@
 import asyncio
 from io import StringIO
 
+import pytest
+
+from sidecar.cli import main
 from sidecar.testing import wait_for
 from sidecar.tools import send
 from sidecar.tools.send import Printer
@@ -103,3 +106,31 @@ async def test_the_notice_of_a_review_needs_no_store(tmp_path, monkeypatch):
     reporting = asyncio.create_task(send.report_reviews(printer, f"sqlite:///{tmp_path}/none.db"))
     await wait_for(lambda: "dhp-sidecar review show t" in err.getvalue())
     reporting.cancel()
+
+
+@pytest.mark.parametrize("key", [send.RESTORED, send.FORGOTTEN, send.UNRECORDED, send.UNPROTECTED_FILES])
+def test_a_reply_reports_only_the_notices_of_new_runs(key):
+    printer = Printer(StringIO(), err := StringIO())
+    printer.continue_from({"metadata": {key: {"attempt": 2}}})
+    for attempt, lines in ((2, 0), (3, 1), (3, 1), (4, 2)):
+        printer.event({"task": {"metadata": {key: {"attempt": attempt}}}})
+        assert err.getvalue().count("\n") == lines
+
+
+@pytest.mark.parametrize("address", ["--url http://127.0.0.1:9", "--host 127.0.0.2 --port 9"])
+@pytest.mark.parametrize("state", ["INPUT_REQUIRED", "WORKING"])
+def test_a_suggested_command_keeps_its_options_and_is_no_resend(address, state, tmp_path, monkeypatch, capsys):
+    async def deliver(sender):
+        sender._printer.event({"task": {"id": "a;b", "status": {"state": f"TASK_STATE_{state}"}}})
+        sender._waiting_since -= 61
+
+    monkeypatch.setattr(send._Sender, "_deliver", deliver)
+    (key := tmp_path / "key").write_text("Bearer k")
+    store = f"--store sqlite:///{tmp_path}/j.db"
+    main(f"send hi {address} {store} --authorization-file {key}".split())
+    expected = {
+        "INPUT_REQUIRED": ("send --task 'a;b' TEXT", address, store, f"--authorization-file {key}"),
+        "WORKING": ("do not send the message again", f"dhp-sidecar show 'a;b' {store}\n"),
+    }
+    err = capsys.readouterr().err
+    assert all(each in err for each in expected[state]), err

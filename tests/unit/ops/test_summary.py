@@ -1,0 +1,53 @@
+"""What ``show`` says of a kill's cost, and the commands that it offers."""
+
+from io import BytesIO, StringIO
+
+import pytest
+
+from bridge.journal import Kind, chain, genesis, tip_of
+from sidecar.ops.calls import call_log
+from sidecar.ops.inspect import CommandOutput
+from sidecar.ops.interruptions import costs
+from sidecar.ops.summary import show_summary
+from tests.unit.ops.journals import AT, FIRST, SECOND, MemoryReader, draft, killed_and_finished, status
+
+CUT, ANSWERED = None, {"phase": "answer", "status": 200}
+UNSENT, BUSY = {"phase": "failed", "reason": "not sent"}, {"phase": "failed", "status": 429}
+MISS = {"miss": {"nearest": 1, "paths": ["$"]}}
+
+
+def tried(end, call=1, **members):
+    intent = {"phase": "intent", "run": 1, "label": "POST m/v1/chat/completions", "target": "m", **members}
+    return [draft(Kind.CALL, call=call, **each) for each in (intent, end) if each]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "cost"),
+    [
+        (tried(CUT), tried(ANSWERED), "1 model call paid twice"),
+        (tried(UNSENT), tried(ANSWERED), ""),
+        (tried(UNSENT), [], ""),
+        (tried(UNSENT | {"reason": "not connected"}), [], ""),
+        (tried(CUT), tried(BUSY), "1 call sent again"),
+        (tried(CUT), tried(UNSENT), "1 call left without an answer"),
+        (tried(CUT), tried(BUSY) + tried(ANSWERED), "1 model call paid twice"),
+        (tried(CUT) + tried(BUSY), tried(ANSWERED), "1 model call paid twice"),
+        (tried(ANSWERED), tried(ANSWERED, 4, **MISS), "1 model call changed, and so paid again"),
+        (tried(ANSWERED), tried(BUSY, 4, **MISS), "1 call changed, and so sent again"),
+        (tried(UNSENT), tried(ANSWERED, 4, **MISS), ""),
+        (tried(ANSWERED), tried(ANSWERED, 4, outdated=[1]), "1 call outdated by a deploy, and so not replayed"),
+        (tried(ANSWERED) + tried(ANSWERED, 3, outdated=[1]), tried(ANSWERED, 6, outdated=[1]), ""),
+    ],
+)
+def test_a_kill_costs_only_what_was_sent_or_paid(before, after, cost):
+    entries = chain(genesis("t"), FIRST, AT, [*before, draft(Kind.ORPHANED), *after])
+    found = costs(call_log(entries).rows, 0, entries[len(before)].seq, 99)
+    assert "; ".join(each.partition(" (")[0] for each in found) == cost
+
+
+def test_a_kill_has_a_utc_time_and_an_unprotected_retry_has_a_warning():
+    task, entries = killed_and_finished(ended=False)
+    end = draft(Kind.FAILED, reason="attempts", event=status(task, "FAILED"))
+    entries += chain(tip_of(task, entries), SECOND, AT + 50, [end])
+    show_summary(MemoryReader((task, entries)), CommandOutput(out := StringIO(), BytesIO()), task, [])
+    assert all(each in out.getvalue() for each in ("\n08:00:00Z the", "a retry repeats", f"retry {task[:8]}\n"))
