@@ -278,6 +278,7 @@ def test_each_try_and_each_replay_is_a_row():
         ["call-7", "replayed", None, None, None],
     ]  # fmt: skip
     assert [row.has_failed for row in log.rows[:4]] == [True, False, False, False]
+    assert [row.was_sent for row in log.rows[:5]] == [True, True, False, True, False]
     assert [log.find("call-1"), log.find("1", 5), log.find("call-2")] == [log.rows[1], log.rows[2], None]
     assert [log.answer(row).get("text") for row in log.rows[:3]] == [None, "hi", "hi"]
     assert [log.difference(row) for row in log.rows[2:5]] == [[], ["@ $.a", "- 1", "+ 2"], ["@ $.a"]]
