@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Self
 
 from bridge.calls.identity.local_output import LocalOutput
-from bridge.calls.stored.ledger import STEPS_FORMAT
+from bridge.calls.stored.ledger import STEPS_FORMAT, STORED_SESSION, WORKSPACE
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps.deploys import Deploys
@@ -219,6 +219,8 @@ class StepDrivers:
         """See ``runs.TurnGuard``. While the store is down it waits, as the entry that ends the turn would."""
         await run.check_coding_agents()
         journal = self.journal(run)
+        if run.halting and journal.ledger and journal.ledger.unsettled.keys() & {WORKSPACE, STORED_SESSION}:
+            return False  # the stop has cut this turn short, so it has no result, and has left nothing out
         has_effects = run.continues_others and journal.ledger is not None and bool(journal.ledger.affected)
         while (run.steps is not None or has_effects) and run.is_wanted:
             with suppress(CallRefused, StoreError):
