@@ -80,19 +80,19 @@ class Case(NamedTuple):
     """
 
     question: str
-    subject: str
     happened: str
     check: str
     choices: tuple[Choice, ...]
     avoid: str
     otherwise: str = "None of the above is true, or you cannot tell"
+    subject: str = "{call}"
 
     def reply(self, choice: Choice) -> str:
         """Returns whether a choice says "Yes" or "No" to the question."""
         return "No" if choice.answer == QUESTIONS[self.question] else "Yes"
 
 
-_GETS_RESULT: Final = "The agent gets the result that you give, or else an empty one."
+_GETS_RESULT: Final = "The agent gets the result that you give. Without one it gets an empty answer, and may fail."
 _HARMLESS: Final = "If it does no harm to make this call twice, {declaration}."
 _SAME_REQUEST: Final = (
     "Make the agent repeat its calls exactly. If a time or an id in a prompt has led it astray, start the sidecar "
@@ -130,7 +130,7 @@ _ABANDON: Final = (
 
 CASES: Final[Mapping[str, Case]] = {
     "unknown_effect": Case(
-        HAPPENED, "{call}",
+        HAPPENED,
         "It was sent, but its outcome is not known: the run ended first, the answer was lost, or the server "
         "failed. Sending it again may do it twice.",
         "Look it up in the system that it went to{key}.",
@@ -141,7 +141,7 @@ CASES: Final[Mapping[str, Case]] = {
         "{idempotent}" + _HARMLESS,
     ),
     "unknown_effect/receipt": Case(
-        HAPPENED, "{step}",
+        HAPPENED,
         "An earlier run began this effect and left no receipt, and nothing can find out whether it happened.",
         "Look it up in the system that it changes{key}.",
         (
@@ -149,9 +149,10 @@ CASES: Final[Mapping[str, Case]] = {
             Choice("not_done", "It did not happen", "The next run carries it out."),
         ),
         "Give the effect a reconciler, which looks its key up after a crash.",
+        subject="{step}",
     ),
     "unknown_effect/command": Case(
-        HAPPENED, "the command {call}",
+        HAPPENED,
         "A command cannot be replayed, and running it again may repeat an effect: {use}.",
         "Look at what the command changes, such as the remote repository, the server or the files.",
         (
@@ -159,23 +160,26 @@ CASES: Final[Mapping[str, Case]] = {
             Choice("not_done", "Its work is not done, or a repeat does no harm", "The next run runs it again."),
         ),
         "If it does no harm to run this command twice, {declaration}.",
+        subject="the command {call}",
     ),
     "unknown_effect/sql": Case(
-        HAPPENED, "the commit of {call}",
+        HAPPENED,
         "The run ended during the COMMIT, and the database cannot say whether it took effect.",
         _FIND_ROWS,
         _COMMIT,
         "Use Postgres, which can be asked whether a transaction has committed. " + _SQL_HARMLESS,
+        subject="the commit of {call}",
     ),
     "unknown_effect/sql_replay": Case(
-        HAPPENED, "the commit of {call}",
+        HAPPENED,
         "A re-run has stopped before a COMMIT that it cannot replay, because {use}.",
         "Make sure that the agent uses the same database as before. " + _FIND_ROWS,
         _COMMIT,
         _SQL_HARMLESS,
+        subject="the commit of {call}",
     ),
     "diverged": Case(
-        MAY_SEND, "{call}",
+        MAY_SEND,
         "A re-run has taken another path than an earlier run that had already had an effect or an answer. Its new "
         "call was not sent, because it may repeat or contradict that effect.",
         "Look up what the earlier run has done in the system that the call goes to, and compare it with this "
@@ -194,7 +198,7 @@ CASES: Final[Mapping[str, Case]] = {
         _SAME_REQUEST,
     ),
     "diverged/fork": Case(
-        MAY_SEND, "{call}",
+        MAY_SEND,
         "This task is a fork or a retry. The call may repeat an effect of the original task, so it was not sent.",
         "Look up what the original task has done in the system that the call goes to.",
         (
@@ -208,7 +212,7 @@ CASES: Final[Mapping[str, Case]] = {
         _HARMLESS,
     ),
     "diverged/unused": Case(
-        HAPPENED, "{call}, which the re-run has left out",
+        HAPPENED,
         "An earlier run made this effect. The re-run has ended its turn without it, so its result may not mention "
         "the effect or may contradict it. The client has not been told that the turn has ended.",
         "Look the effect up in the system that it went to{key}. Decide whether it may stay, or undo it there.",
@@ -220,9 +224,10 @@ CASES: Final[Mapping[str, Case]] = {
             ),
         ),
         _SAME_REQUEST,
+        subject="{call}, which the re-run has left out",
     ),
     "diverged/sql": Case(
-        MAY_SEND, "the commit of {call}",
+        MAY_SEND,
         "A re-run has taken another path than an earlier run that had already had an effect. Its new transaction "
         "was not committed, because it may write the same thing twice.",
         "Query the tables that the statements name for this task's rows: the earlier run's are there. Values are "
@@ -238,9 +243,10 @@ CASES: Final[Mapping[str, Case]] = {
             ),
         ),
         "Make the agent write the same values in every run. " + _SQL_HARMLESS,
+        subject="the commit of {call}",
     ),
     "diverged/sql_statement": Case(
-        MAY_SEND, "{call}, to the database as it is now",
+        MAY_SEND,
         "A re-run has stopped before it used a database, because {use}. The statement has not run.",
         "Make sure that the agent uses the same database as before. Query the tables that the statement names for "
         "rows that this task's earlier run wrote: it will see them, and the agent may write them again.",
@@ -251,9 +257,10 @@ CASES: Final[Mapping[str, Case]] = {
             ),
         ),
         "If it does no harm that a re-run repeats all of this database's writes, {declaration}.",
+        subject="{call}, to the database as it is now",
     ),
     "session_lost": Case(
-        MAY_SEND, "{call}, in a new session",
+        MAY_SEND,
         "The MCP server has lost the session in which this task's earlier calls may have left state, such as a "
         "login, an open page or a cart. Those calls are not made again. This call was not sent.",
         "Find out whether this call depends on anything that the earlier calls left in the server's memory.",
@@ -265,9 +272,10 @@ CASES: Final[Mapping[str, Case]] = {
             ),
         ),
         "Keep the server running during tasks, and have it mark tools that change nothing with readOnlyHint.",
+        subject="{call}, in a new session",
     ),
     "unknown_origin": Case(
-        HAPPENED, "{call}, for this task",
+        HAPPENED,
         "The call was sent while several tasks were running, and did not name its task. If it is this task's, a "
         "re-run would make it twice. Each of those tasks gets this question before it runs again.",
         "Compare the request with this task's messages, and look it up in the system that it went to{key}.",
@@ -279,9 +287,10 @@ CASES: Final[Mapping[str, Case]] = {
             ),
         ),
         "Start the agent with dhp-sidecar run -- COMMAND, or have it copy the header DHP-Run to its calls.",
+        subject="{call}, for this task",
     ),
     "workspace": Case(
-        MAY_RUN, "the task, whose files are in doubt",
+        MAY_RUN,
         "The task's files may not be in the state that its run expects: {call}.",
         "Look at the workspace. Find out who changed it, and whether it holds half-finished work of the lost run.",
         (
@@ -297,9 +306,10 @@ CASES: Final[Mapping[str, Case]] = {
         ),
         "Let nothing else write to the workspace during a task, or list such paths in --workspace-exclude. "
         "With {{context}} in the path of --workspace, each conversation has its own directory.",
+        subject="the task, whose files are in doubt",
     ),
     "stored_session": Case(
-        MAY_RUN, "the task, whose session cannot be set back",
+        MAY_RUN,
         "A re-run sends the task's messages again, but the framework's session cannot be set back to where the "
         "task began: {call}. If it holds a question, the agent may take the first message for the answer.",
         "Open the session in the framework's store. Look for a pending question, and for what keeps it from being "
@@ -315,9 +325,10 @@ CASES: Final[Mapping[str, Case]] = {
             ),
         ),
         "Keep sessions in a store that lasts and keeps its history, and let one task at a time write to each.",
+        subject="the task, whose session cannot be set back",
     ),
     "stored_session/shared": Case(
-        MAY_RUN, "the task, without the agent's earlier turns",
+        MAY_RUN,
         "The agent was restarted, and {call}. Its answer may be wrong without those turns.",
         "Read the task's message, and decide whether it depends on anything that the agent was told before.",
         (
@@ -328,9 +339,10 @@ CASES: Final[Mapping[str, Case]] = {
             ),
         ),
         "Keep a separate history for each contextId.",
+        subject="the task, without the agent's earlier turns",
     ),
     "open_question": Case(
-        MAY_RUN, "the task, whose agent may still hold a question",
+        MAY_RUN,
         "The agent has asked a question, and may keep it in a place that is not recorded: {call}. A re-run sends "
         "the task's first message again, and the agent could take that for the answer.",
         "Look at what that place holds of this conversation. A run that was stopped in the middle of a turn may "
@@ -350,9 +362,10 @@ CASES: Final[Mapping[str, Case]] = {
         ),
         "Keep questions in a recorded database or in a framework's session.{if_no_question}",
         "The agent has gone past its question and you cannot set that back, or you cannot tell",
+        subject="the task, whose agent may still hold a question",
     ),
     "secret_reused": Case(
-        MAY_RUN, "the task, with a new secret",
+        MAY_RUN,
         "A re-run was given a random secret that an earlier run had drawn, and used it with other content in "
         "{call}. Using a key or a nonce twice can break encryption, so that was not sent.",
         "Find out whether something that the earlier run has sent depends on the old secret.",
@@ -363,9 +376,10 @@ CASES: Final[Mapping[str, Case]] = {
             ),
         ),
         "Draw the secret and use it inside one function that is decorated with @recorded.",
+        subject="the task, with a new secret",
     ),
     "secret_reused/unchecked": Case(
-        MAY_RUN, "the task, which may have drawn a key or a nonce",
+        MAY_RUN,
         "A re-run would be given a random secret that an earlier run had drawn. The agent {call}, which is not "
         "recorded, so it might use that secret there with other content. That can break encryption.",
         "Find out what the agent's code does with its random bytes.",
@@ -377,9 +391,10 @@ CASES: Final[Mapping[str, Case]] = {
             ),
         ),
         "Use a UUID as an id. Draw a nonce and use it inside one function that is decorated with @recorded.",
+        subject="the task, which may have drawn a key or a nonce",
     ),
     "secret_shared": Case(
-        MAY_RUN, "the task, which shares the secret in {call}",
+        MAY_RUN,
         "The agent has kept a random secret that was replayed to another run, and used it in this one. Using a "
         "key or a nonce twice can break encryption, so that was not sent.",
         "Find the value in the agent's code: it is drawn during a task and then kept in a global or a cache.",
@@ -391,9 +406,10 @@ CASES: Final[Mapping[str, Case]] = {
             ),
         ),
         "Draw a value that tasks share when the agent starts, and not during a task.",
+        subject="the task, which shares the secret in {call}",
     ),
     "not_recorded_here": Case(
-        MAY_RUN, "the task, whose effects this sidecar does not record",
+        MAY_RUN,
         "The task had effects on targets that this sidecar does not record, so a re-run here would repeat them.",
         "Compare the --record-* and --workspace options of the group's sidecars. Restart those that lack one.",
         (
@@ -403,55 +419,62 @@ CASES: Final[Mapping[str, Case]] = {
             ),
         ),
         "Give every sidecar of the group the same --record-* and --workspace options.",
+        subject="the task, whose effects this sidecar does not record",
     ),
     "unrecorded": Case(
-        MAY_RUN, "the task, which repeats what is not recorded",
+        MAY_RUN,
         "The agent {use}, which is not recorded. A re-run does that again.",
         _FIND_USES,
         _REPEAT,
         "Do that in a Python function that has the decorator @recorded, or keep files in --workspace. If a repeat "
         "does no harm, {declaration}.",
+        subject="the task, which repeats what is not recorded",
     ),
     "unrecorded/unobserved": Case(
-        MAY_RUN, "the task, which was not observed",
+        MAY_RUN,
         "The agent has no hook, or went on while its sidecar was down. A re-run repeats all that it did apart "
         "from its recorded calls.{seen}",
         _FIND_USES,
         _REPEAT,
         "Start a Python or Node agent with dhp-sidecar run -- COMMAND. If all that the agent does is recorded or "
         "safe to repeat, give every sidecar --unrecorded rerun.",
+        subject="the task, which was not observed",
     ),
     "unread_result": Case(
-        IS_COMPLETE, "the output that the agent has streamed",
+        IS_COMPLETE,
         "The agent completed the task, but its stored Task, which may hold more output, cannot be read.",
         "Read the output in the task's journal, and compare it with what the client asked for.",
         _ACCEPT,
         "If the agent always streams all its output, set DHP_SIDECAR_AGENT__STREAMS_EVERYTHING=true.",
+        subject="the output that the agent has streamed",
     ),
     "unproven_end": Case(
-        IS_COMPLETE, "the output that the agent has streamed",
+        IS_COMPLETE,
         "Two runs closed their streams at the same point without a terminal status. Either the agent ends its "
         "tasks that way, or it has crashed there twice.",
         "Read the output in the task's journal, and look for a crash in the agent's log.",
         _ACCEPT,
         "If the agent ends its tasks that way, set DHP_SIDECAR_AGENT__OMITS_TERMINAL_STATUS=true.",
+        subject="the output that the agent has streamed",
     ),
     "no_progress": Case(
-        MAY_RUN, "the task, which makes no progress",
+        MAY_RUN,
         "The run is alive but makes no progress: it has sent no event and made no call for too long.",
         "Find out from the agent's log what the run waits for.",
         (Choice("resolve", "The cause is gone, or you have raised the limit", _RUN_AGAIN),),
         "If such silence is normal, raise DHP_SIDECAR_AGENT__PROGRESS_LIMIT_S (default: 1800).",
+        subject="the task, which makes no progress",
     ),
     "no_progress/hung": Case(
-        MAY_RUN, "the task, whose agent has hung twice",
+        MAY_RUN,
         "The agent has stopped answering in two runs of this task. It hangs, or it blocks in a long step.",
         "Find out from the agent's log where it stops. Without a change, it will stop there again.",
         (Choice("resolve", "The cause is gone, or you have restarted with the higher limit below", _RUN_AGAIN),),
         "If it only blocks in a long step, raise DHP_SIDECAR_AGENT__HANG_LIMIT_S (default: 240).",
+        subject="the task, whose agent has hung twice",
     ),
     "approval": Case(
-        MAY_ACT, "{action}",
+        MAY_ACT,
         "A worker asks for approval before it acts. Without an answer in time, the request is denied.",
         "Read what it asks for. The one who asked cannot answer.",
         (
@@ -459,9 +482,10 @@ CASES: Final[Mapping[str, Case]] = {
             Choice("not_done", "You deny it", "The worker is told so, and does not act."),
         ),
         "If this class of action needs no approval, leave it out of the handoff's approvals.",
+        subject="{action}",
     ),
     "bad_evidence": Case(
-        MAY_RUN, "the task, whose journal is damaged",
+        MAY_RUN,
         "The journal fails verification, so no worker may continue it.",
         "Look for a backup from before the damage. This command names the damage: {verify}",
         (
@@ -472,11 +496,12 @@ CASES: Final[Mapping[str, Case]] = {
         ),
         "Let only dhp-sidecar and its library write to the store.",
         "You have no such backup, or the other tasks must not go back",
+        subject="the task, whose journal is damaged",
     ),
 }  # fmt: skip
 
 _UNKNOWN: Final = Case(
-    MAY_RUN, "the task", "This release does not know the reason.", "Use a newer dhp-sidecar.", (), ""
+    MAY_RUN, "This release does not know the reason.", "Use a newer dhp-sidecar.", (), "", subject="the task"
 )
 _END: Final = "The task ends as failed, and its client is told why. Nothing is sent or undone."
 
@@ -614,7 +639,7 @@ def _words(mark: Mark) -> dict[str, str]:
         "action": step.partition(": ")[2],
         "use": mark.get("use", "its outcome is not known"),
         "seen": f" It was seen that the agent {mark['use']}." if mark.get("use") else "",
-        "key": f", by its idempotency key {mark['key']}" if mark.get("key") and is_http else "",
+        "key": f", by its request or its idempotency key {mark['key']}" if mark.get("key") and is_http else "",
         "declaration": declaration,
         "idempotent": f"If the server honours Idempotency-Key, {idempotent}. " if is_http else "",
         "ignore": ignore if kind_of_entry(mark) is StepKind.FUNCTION else "",

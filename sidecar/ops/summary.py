@@ -137,7 +137,7 @@ class _Summary:
         moment = day(history.progress_at)
         yield "state", f"{words} at {moment}" if state in FINAL else f"{words}; last progress at {moment}"
         if state in (State.FAILED, State.REJECTED, State.EXPIRED):
-            yield "", history.error
+            yield "", "the agent gave no reason; see its log" if history.error == State.FAILED else history.error
         elif history.review:
             yield from _first("", [each["question"] for each in advice("", history.review)["questions"]], 2)
 

@@ -169,6 +169,8 @@ def _print_consequences(screen: CommandOutput, review: Json, done: Json) -> None
     for mark in review.get("effects") or ():
         answer = DONE if mark["step"] in done else NOT_DONE
         then = "".join(f" {each.then}" for each in case_of(review, mark).choices if each.answer == answer)
+        if done.get(mark["step"]) is not None:
+            then = " Your result is stored, and the step is not repeated."
         screen.line(f"  {visible(str(mark['step']), _WIDEST)}: {answer.replace('_', ' ')}.{then}")
 
 
