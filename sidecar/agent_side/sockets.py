@@ -17,6 +17,7 @@ import psutil
 
 from bridge.calls.services.coding_agents import DEVICES
 from sidecar.agent_side.tree import ProcessTree
+from sidecar.util.host import PORTABLE
 
 DNS_PORT = 53
 _LIST_EVERY_S = 2.0
@@ -130,7 +131,7 @@ def _servers_at(port: int | None) -> Iterator[psutil.Process]:
     One that has started this sidecar has other connections than an agent's, so it is left out.
     """
     left_out = {psutil.Process(), *psutil.Process().parents()}
-    for each in psutil.net_connections("tcp") if port else ():
+    for each in psutil.net_connections("tcp") if port and not PORTABLE else ():  # inodes need /proc
         if each.pid and each.status == psutil.CONN_LISTEN and each.laddr and each.laddr.port == port:
             with suppress(psutil.Error, OSError):
                 listener, inodes = psutil.Process(each.pid), _socket_inodes(each.pid)

@@ -17,6 +17,8 @@ for module, names in {
 
 def refuse(event, arguments):
     if event in ("open", "os.listdir", "os.scandir", "socket.bind", "socket.sendto"):
+        if "/psutil/" in sys._getframe(1).f_code.co_filename:  # it has its own implementation for each system
+            return
         path = str(arguments[event.startswith("socket")])
         if path.startswith(("/proc", "/sys", "\\0")) and not path.endswith("boot_id"):
             if path != "/proc/stat":  # prometheus_client tries it, and does without

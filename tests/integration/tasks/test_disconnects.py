@@ -177,7 +177,7 @@ async def test_no_connection_to_the_agent_is_lost(stage: Stage) -> None:
             hang_up(writer, reset=True)
         await asyncio.sleep(0.1)
         assert play.following == 4  # their clients have gone, the work has not
-        assert agent.open <= opened + 4
+        await wait_for(lambda: agent.open <= opened + 4, what="no poll of the card has a connection")
         assert await gauge(stage, sidecar, "in_use") == 4
         assert await gauge(stage, sidecar, "in_use") + await gauge(stage, sidecar, "idle") <= agent.open
     await stage.verify()
