@@ -26,7 +26,7 @@ NEAREST_OF: Final = 8
 """How many recordings a miss is compared with."""
 KEY_TRUSTED_MS: Final = 23 * 3_600_000
 """Stripe may forget an idempotency key after 24 hours. The last hour allows for hosts' clocks that differ."""
-READ_KINDS: Final = (Kind.CALL, Kind.RESOLVED, Kind.STEP, Kind.SUSPENDED, Kind.INPUT, Kind.BOUND)
+READ_KINDS: Final = (Kind.CALL, Kind.RESOLVED, Kind.STEP, Kind.SUSPENDED, Kind.INPUT, Kind.EVENT, Kind.BOUND)
 """The entries that ``History.apply`` needs."""
 
 _FAILURES_KEPT: Final = 10_000
@@ -61,6 +61,7 @@ class History:
         is_overruled: ``record.on_divergence`` has dealt with a divergence, in place of a review.
         targets: those of all recordings, used or not.
         before_question: the last step that a run had made when it asked a question, or 0.
+        last_act: the position of the last step or output before this run. Nothing has used a later read.
         last_ms: the wall-clock time of the last entry of an earlier run's steps.
     """
 
@@ -75,6 +76,7 @@ class History:
         self.targets: set[str] = set()
         self.is_overruled, self.last_ms = False, 0
         self.before_question = self._last_made = 0
+        self.last_act, self._acted_at = inf, 0
         self._contexts: set[str] = set()  # that children are known to have
         self._open: OrderedDict[int, Recording] = OrderedDict()
         self._delivered: deque[Recording] = deque(maxlen=_DELIVERED_KEPT)
@@ -124,6 +126,7 @@ class History:
 
     def apply(self, position: int, kind: Kind, body: Mapping[str, Any], at: int = 0) -> None:
         """Applies an entry that was written before this object was made, with its ``sealed`` members opened."""
+        self._note_act(position, kind, body)
         if kind is Kind.CALL and body["phase"] in (CallPhase.INTENT, CallPhase.HELD):
             self._apply_intent(body, at)
         elif kind is Kind.CALL and body["phase"] == CallPhase.OVERRULED:
@@ -148,6 +151,12 @@ class History:
             self._apply_receipts(body.get("receipts") or ())
             if "state" in body:
                 self._apply_checkpoint(position)
+
+    def _note_act(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
+        if kind is Kind.BOUND and body.get("fresh"):
+            self.last_act = self._acted_at
+        elif body.get("phase") != CallPhase.READS or "bypassed" in body:
+            self._acted_at = position
 
     def _apply_receipts(self, marks: Sequence[Mapping[str, Any]]) -> None:
         """An agent that reports its effects through the durability extension skips those that it has made."""

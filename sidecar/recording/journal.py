@@ -298,7 +298,7 @@ class CallJournal:
                 await self.committed()
                 async for entry in entries_of(self._store, run.task):
                     if entry.kind in READ_KINDS and entry.body is not None:
-                        body = {} if entry.kind is Kind.INPUT else parse_stored(entry.body)
+                        body = {} if entry.kind in (Kind.INPUT, Kind.EVENT) else parse_stored(entry.body)
                         opened = body if "status" in body else self.opened(body)
                         history.apply(entry.seq, entry.kind, opened, entry.at)
                         requests.apply(entry.seq, body if entry.kind is Kind.CALL else {})

@@ -5,6 +5,7 @@ need make them again. Queries outside a transaction are stored as a *series*, in
 
 An *open* transaction is journalled like a read, in pieces, before each step that may depend on its rows. If a kill
 ends it, a re-run gets those rows only if it had neither written nor locked. Otherwise it *runs again*.
+So does one that no step or output has followed.
 
 The hook knows a transaction only statement by statement, so it is given the rows of the oldest unused one that
 begins alike. A re-run may add or leave out plain queries, as caches make it do. All other statements must be the
@@ -352,6 +353,17 @@ class Transactions:
             self._targets.add(each.target)
             for key in each.first_keys():
                 self._by_first.setdefault((each.target, key), {})[each] = None
+
+    def drop_unused(self) -> Json:
+        """Drops the open transactions whose rows nothing has used. Returns the members of a ``reads`` entry.
+
+        Another task's output may have had them journalled. A replay would gain nothing, and they may be stale.
+        """
+        last = self._history.last_act if self._sends else inf
+        unused = [each for each in self._reads.values() if each.is_open and each.began[0] > last]
+        for each in unused:
+            self.use_up(each)
+        return {"dropped": [each.id for each in unused]} if unused else {}
 
     def use_up(self, found: Transaction) -> None:
         """Gives no connection a transaction's rows any more."""

@@ -109,6 +109,7 @@ class RunTransactions:
                 ):
                     self.recorded.apply(position, body)
                 self.recorded.end_loading(self._driver.history.begins_at(from_turn=self._driver.facts.from_turn))
+                self._append(self.recorded.drop_unused())
             self._is_loaded = True
 
     def _append(self, members: Json) -> None:

@@ -92,6 +92,26 @@ def test_reads_that_are_used_dropped_own_or_before_the_runs_start_are_not_given(
     assert history.begins_at(from_turn=False) == 9
 
 
+@pytest.mark.parametrize(
+    ("kind", "body", "is_replayed"),
+    [
+        (Kind.CALL, {"phase": "reads", "call": 0}, False),
+        (Kind.CALL, {"phase": "reads", "call": 0, "bypassed": TARGET}, True),
+        (Kind.CALL, write(2)[0][1], True),
+        (Kind.EVENT, {}, True),
+    ],
+)
+def test_an_open_transaction_is_replayed_only_if_something_may_have_used_its_rows(kind, body, is_replayed):
+    recorded = Transactions(history := History(2), sends=True)
+    recorded.apply(*piece(1, "q")[0])
+    history.apply(2, kind, body)
+    history.apply(3, Kind.BOUND, {"fresh": True})
+    history.apply(4, Kind.EVENT, {})
+    recorded.end_loading(0)
+    assert recorded.drop_unused() == ({} if is_replayed else {"dropped": ["t"]})
+    assert recorded.drop_unused() == {}
+
+
 def test_each_row_of_a_series_is_a_read_that_is_used_by_itself():
     rows = [[key, str(at), "query"] for at, key in enumerate("abaa")]
     series = piece(1, rows=rows, is_series=True, is_open=False)
