@@ -174,8 +174,10 @@ async def test_a_rerun_that_subscribes_to_an_ended_child_gets_its_result(world, 
     world.stage.go()
     [child] = (await world.reaches(task, "running")).calls.child_tasks()
 
-    async def has_ended():
-        async with client_of(world, run, route, binding) as client:
+    async def has_ended():  # not as the re-run, which may not read a task that it has yet to create
+        url = (world.child_sidecar if route == "sidecar" else world.agents[route]).url
+        async with httpx.AsyncClient(timeout=60, trust_env=False) as web:
+            client = await create_client(url, ClientConfig(httpx_client=web))
             return "COMPLETED" in str(await client.get_task(GetTaskRequest(id=child["task"])))
 
     await wait_for(has_ended)

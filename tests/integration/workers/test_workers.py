@@ -214,7 +214,8 @@ async def test_a_conversation_outlasts_a_limit_of_requests(served, server):
 
 @pytest.mark.matrix
 async def test_the_sidecars_polls_recycle_no_worker(served):
-    await served.start("gunicorn --max-requests 10 --threads 4")
+    (config := served.stage.directory / "often.toml").write_text("agent.hang_limit_s = 16")  # a probe every 2 s
+    await served.start("gunicorn --max-requests 10 --threads 4", "--config", str(config))
     await served.say("a")
     reads = len(served.noted("card"))
     await asyncio.sleep(2.2 * AgentSettings().watch_s)
