@@ -17,12 +17,15 @@ import msgspec
 from sidecar.cluster.rpc.stub import PeerLink
 from sidecar.errors import PeerUnavailable
 from sidecar.runtime.requirements import GroupRequirement
+from sidecar.util.background import spawn
 
 log = logging.getLogger(__name__)
 
 PEER_REQUEST = "requirements"
 REPLY_S = 2.0
 POLL_VOTER_S = 3.0
+RECHECK_S = 0.1
+"""How soon a waiting exchange notices that another one has caught up."""
 
 _UNSUPPORTED = (f"does not support {PEER_REQUEST}", f"knows nothing of {PEER_REQUEST}")
 """The errors with which the earlier releases answer."""
@@ -44,6 +47,7 @@ class RequirementExchange:
     ) -> None:  # fmt: skip
         self._requirement, self._links, self._started, self._votes = requirement, links, started, votes
         self._sent: dict[str, frozenset[str]] = {}  # by the peer's session
+        self._under_way: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
         self._synced = False
         self._polled_at = 0.0
 
@@ -56,18 +60,24 @@ class RequirementExchange:
         if peers and not self._votes and now - self._polled_at > POLL_VOTER_S:
             self._polled_at = now
             due.add(random.choice([*peers]))  # noqa: S311 - spreads the load
-        await asyncio.gather(*(self._exchange_with(each, peers[each]) for each in due))
+        pending = {spawn(self._exchange_with(each, peers[each])) for each in due}
+        self._under_way = pending | {each for each in self._under_way if not each.done()}
+        # To catch up, it hears every peer. After that one confirmation will do, so a stopped host delays nobody.
+        while pending and (again or not self._synced or not self._is_confirmed(own)):
+            _, pending = await asyncio.wait(pending, timeout=RECHECK_S, return_when=asyncio.FIRST_COMPLETED)
         # If the start has ended meanwhile with these peers, a request must not wait for a silent one again.
         started = started or (self._started() and self._connected().keys() == peers.keys())
-        confirmed = [self._sent[each] for each in peers if each in self._sent]
-        self._requirement.peers_are_silent = bool(peers) and not any(own <= each for each in confirmed)
-        self._synced = self._synced or (started and (not peers or bool(confirmed)))
+        self._requirement.peers_are_silent = bool(peers) and not self._is_confirmed(own)
+        self._synced = self._synced or (started and (not peers or any(each in self._sent for each in peers)))
         return self._synced
 
     async def answer(self, payload: bytes) -> bytes:
         """Answers a peer's ``PEER_REQUEST``."""
         self._add(payload)
         return msgspec.msgpack.encode(self._requirement.declarations)
+
+    def _is_confirmed(self, declarations: frozenset[str]) -> bool:
+        return any(declarations <= each for each in self._sent.values())
 
     def _connected(self) -> dict[str, PeerLink]:
         return {
