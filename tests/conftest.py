@@ -57,6 +57,22 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker("sqlite")
 
 
+@functools.cache
+def places_of(session: pytest.Session) -> dict[pytest.Item, int]:
+    return {item: place for place, item in enumerate(session.items)}
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
+    """Ends a module's fixtures before one of its earlier tests, which a worker has stolen from another.
+
+    So a test meets only what the tests above it have left in shared processes, as in a run without workers.
+    """
+    places = places_of(item.session)
+    if nextitem and nextitem.path == item.path and places[nextitem] < places[item]:
+        item.session._setupstate.teardown_exact(item.session)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Keeps the garbage collector away from modules and collected tests, which live as long as the process."""

@@ -189,3 +189,4 @@ async def test_a_retry_is_refused_if_it_cannot_inherit_the_effects(world):
         plain = world.stage.sidecar(agent.url, name="plain")
         await world.stage.ready()
         assert (await world.ask_to_retry(unrecorded, plain))["code"] == "not_recorded_here"
+        plain.kill()  # it would take over other tests' retries
