@@ -22,6 +22,8 @@ REPEAT_MIN = 16
 CANDIDATES_MAX = 32
 """The most pairing candidates per artifact. Some agents send every token as a separate artifact."""
 _LABEL_MAX = 256
+_DRAWN_MIN = 6
+"""A shorter generated part of an id is taken for a counter."""
 
 _TOKEN = re.compile(r"[^\W_]+")
 _NUMBERED_WORD = re.compile(r"([A-Za-z]{3,})\d+")
@@ -66,6 +68,15 @@ class Label(NamedTuple):
     def resembles(self, other: Label) -> bool:
         """Whether both labels could come from one template, such as ``report-<uuid>``."""
         return self.varies_with(other) and (self.words <= other.words or other.words <= self.words)
+
+
+def _series(label: Label) -> frozenset[str]:
+    """Returns what the ids of one numbered series share: their words, and their random parts.
+
+    A random id is a series by itself. The hook may replay one and not the next, so its return proves nothing.
+    """
+    tokens = _TOKEN.findall(label.text[:_LABEL_MAX])
+    return label.words | {each for each in tokens if len(each) >= _DRAWN_MIN and not Label.parse(each).words}
 
 
 def _is_random(letters: str) -> bool:
@@ -117,7 +128,7 @@ class ArtifactMatcher:
         if public is not None:
             self.note_stable(agent.text)
             return public
-        stable = self._returned.get(agent.words)
+        stable = self._returned.get(_series(agent))
         return None if stable and agent.resembles(stable) else self._mark_paired(self._guess(agent, chunk))
 
     def claim_by_id(self, agent: str) -> str | None:
@@ -127,9 +138,9 @@ class ArtifactMatcher:
         )
 
     def note_stable(self, agent: str) -> None:
-        """Records that the agent reused an earlier run's id, so a new id of the same form means a new artifact."""
+        """Records that the agent reused an earlier run's id, so a new id of its series means a new artifact."""
         label = Label.parse(agent)
-        self._returned[label.words] = label
+        self._returned[_series(label)] = label
 
     def _mark_paired(self, public: str | None) -> str | None:
         if public is not None:

@@ -119,9 +119,18 @@ def test_unnamed_artifacts_pair_in_order_unless_their_content_says_otherwise():
     assert [text for _, text in listed(story)] == [LONG, "The end", "fin", "more"]
 
 
-def test_a_new_numbered_id_is_a_new_artifact_once_a_numbered_id_has_come_back():
-    story = killed_after(art("part-1", "a"), art("part-2", "b"))
-    assert story.tell(art("part-1", "a"), art("part-3", "c"), art("part-2", "b")) == ["part-3 = c"]
+@pytest.mark.parametrize("stem", ["part-", "artifact", f"{ONE}-"])
+def test_a_new_numbered_id_is_a_new_artifact_once_a_numbered_id_has_come_back(stem):
+    first, second = art(f"{stem}1", "a"), art(f"{stem}2", "b")
+    story = killed_after(first, second)
+    assert story.tell(first, art(f"{stem}3", "c"), second) == [f"{stem}3 = c"]
+
+
+@pytest.mark.parametrize("form", ["{}", "report-{}", "{:.8}"])
+def test_a_replayed_random_id_does_not_keep_the_next_artifact_from_being_paired(form):
+    replayed, old, new = map(form.format, (ONE, TWO, "c6abec2d-e11f-45e4-be41-8cb13677f651"))
+    story = killed_after(art(replayed, "a", name="right"), art(old, "b", name="left"))
+    assert story.tell(art(replayed, "a", name="right"), art(new, "b", name="left"), DONE) == ["completed"]
 
 
 @pytest.mark.parametrize("then", ["nothing", "a restart", "a checkpoint and a restart"])
