@@ -264,6 +264,10 @@ class Facts(Protocol):
         """Whether a new run would resume from a checkpoint."""
 
     @property
+    def is_child(self) -> bool:
+        """Whether another task's agent has sent the task, and would take an early response for its result."""
+
+    @property
     def begun(self) -> bool:
         """Whether clients have been shown a Task."""
 

@@ -278,7 +278,7 @@ def result_unread(run: Run, reply: on.ResultUnread, facts: Facts) -> Step:
     if reply.error is not on.ReadError.TOO_LARGE and rules.may_remake_result(reply, run, facts):
         exit_ = run.exit or ToOrphan("drain" if facts.draining else "agent_gone", alive=True)
     elif run.phase is not RunPhase.CANCELLING:
-        actions += [do.KeepResult(), do.ReleaseClients()]
+        actions += [do.KeepResult()] if facts.is_child else [do.KeepResult(), do.ReleaseClients()]
     if is_following:
         return _after(actions, _give_up(run._replace(streaming=False), exit_))
     if run.phase is not RunPhase.CANCELLING and (
@@ -634,7 +634,8 @@ def quiet_timeout(run: Run, _: on.QuietTimeout, facts: Facts) -> Step:
     """Answers the clients of an agent that closed its stream after a result and does not show an ended task."""
     if run.quiet and run.phase is RunPhase.REATTACHING and not run.pause_ms and run.end is not None:
         return run, [do.SetTimer(rules.QUIET_MS, on.QuietTimeout())]  # the agent has yet to show anything
-    release = run.quiet and facts.state is State.RUNNING
+    parent_awaits_result = facts.is_child and run.phase is RunPhase.FINISHING
+    release = run.quiet and facts.state is State.RUNNING and not parent_awaits_result
     return run._replace(quiet=False), [do.ReleaseClients()] if release else []
 
 

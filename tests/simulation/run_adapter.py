@@ -54,7 +54,7 @@ class Facts:
 
     has_agent, needs_credentials, absent_timeout_ms = True, False, ABSENT_MS
     may_await_restart = False
-    is_hooked = has_unrecorded_uses = has_checkpoint = omits_terminal_status = False
+    is_hooked = has_unrecorded_uses = has_checkpoint = is_child = omits_terminal_status = False
 
     def __init__(self, hand: Hand, relay: Relay) -> None:
         self._handoff, self._car, self._relay = hand.handoff, hand.car, relay

@@ -88,6 +88,10 @@ class LiveFacts:
         return self._handoff.cut > 0
 
     @property
+    def is_child(self) -> bool:
+        return bool(self._handoff.dispatched.get("parent"))
+
+    @property
     def begun(self) -> bool:
         return self._shown.begun
 

@@ -8,6 +8,8 @@ import sys
 import pytest
 
 from bridge.a2a.protocol.extension import UNREAD
+from bridge.calls.services.children import PARENT_HEADER, Parent
+from bridge.lifecycle.handoff import Handoff
 from tests.integration.ops.test_admin_commands import order
 from tests.integration.support.off_spec import all_text, find
 from tests.integration.support.raw_agent import RawAgent
@@ -385,4 +387,21 @@ async def test_a_stop_between_the_last_event_and_the_read_repeats_nothing(stage,
         done = await stage.task(standby, seen.task_id)
         assert (done["status"]["state"], all_text(done["artifacts"])) == (COMPLETED, "a" if agent_stops else "ab")
         assert (len(play.sent), other.sent) == (1, [])
+    await stage.verify()
+
+
+async def test_a_parent_gets_its_childs_result_once_the_review_has_accepted_it(stage):
+    async with RawAgent(Play(SendStreamingMessage=STREAMS_A, GetTask=LAGS)) as agent:
+        sidecar = stage.sidecar(agent.url, agent__progress_limit_s=1)
+        await stage.ready()
+        of_parent = {PARENT_HEADER: Parent("parent", 1).header()}
+        seen = stage.stream(sidecar, "SendStreamingMessage", message("go"), **of_parent)
+
+        async def review():
+            return seen.frames and Handoff.fold(seen.task_id, await stage.journal(seen.task_id)).review
+
+        assert (await wait_for(review))["reason"] == "unread_result"
+        assert (await order(stage, sidecar, "review", "accept", seen.task_id))[0] == 0
+        await seen.ended()
+        assert (seen.state, seen.text) == (COMPLETED, "a")
     await stage.verify()

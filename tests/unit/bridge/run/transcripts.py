@@ -38,6 +38,7 @@ class Known:
     is_hooked: bool = False
     has_unrecorded_uses: bool = False
     has_checkpoint: bool = False
+    is_child: bool = False
     omits_terminal_status: bool = False
     begun: bool = False
     needs_credentials: bool = False
@@ -361,6 +362,14 @@ TRANSCRIPTS = {
         ]
         for error in ("OTHER", "LAGGING", "UNTOUCHED", "UNAVAILABLE")
     },
+    "a parent waits for its child's stored Task, and then for the review": [
+        *FINISHING,
+        {"is_child": True},
+        *reads_again(unread("UNAVAILABLE"), 1),
+        (on.QuietTimeout(), "finishing"),
+        (unread("MISSING"), "holding", WARNS, do.KeepResult(), *HOLD),
+        REVIEWS_UNREAD,
+    ],
     "the wait for one turn's Task does not count for the next": [
         *FINISHING,
         *reads_again(unread("UNAVAILABLE"), 2),
