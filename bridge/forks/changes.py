@@ -19,7 +19,10 @@ BINARY: Final = "(binary)"
 _FRESH: Final = [re.compile(each) for each in MASKS.values()]
 _DERIVED: Final = re.compile(r"/(?:__pycache__|node-compile-cache|\.\w+_cache)/|/\.git/(?!refs/(?:heads|tags)/)")
 _LOG: Final = re.compile(r"\.log(?:\.\d+)?$|/_?logs?/[^/]+$")
-_CODING_AGENT: Final = re.compile(r"/\.(?:claude|codex|gemini|pi|qwen)[/.]|/\.(?:local/\w+|config)/opencode/")
+_CODING_AGENT: Final = re.compile(
+    r"/\.(?:claude|codex|gemini|pi|qwen)[/.]|/\.(?:local/\w+|config)/opencode/"
+    r"|/claude-\d+/(?:fswatch-probe-|.*/tasks/\w+\.output$)"  # a model's own files may lie beside these
+)
 _SHOWN_MAX: Final = 3
 
 
