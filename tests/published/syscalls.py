@@ -29,6 +29,7 @@ _LINE = re.compile(r"^(\w+)\((.*)\) += (\d.*|-1 EINPROGRESS.*)$", re.MULTILINE)
 _DESCRIPTOR = re.compile(r"\d+<((?:->|[^<>])*)")
 _PATH = re.compile(r'(?:<([^>]*)>, )?"([^"]*)"')
 _NO_FILE = re.compile(r"/dev/(?!shm/)|/proc/|/memfd:")
+_PROGRAM_RULES = ("coding-agent", "replayed-agent", "housekeeping")
 
 
 def require_strace():
@@ -130,7 +131,7 @@ class Trace:
             names |= {*protection["repeatable"], *self._served.databases(task)}
             rules |= {(each["verb"], each["rule"]) for each in protection["exemptions"]}
         has_bytecode = any(rule == "bytecode" for _, rule in rules)  # it is journalled once for all files
-        has_program = not rules.isdisjoint({("started", "coding-agent"), ("started", "housekeeping")})
+        has_program = any(("started", each) in rules for each in _PROGRAM_RULES)
         private = (f"{self._served.home}/.", f"{self._served.temporary}/")  # all that such a program may change
         return sorted({
             use
