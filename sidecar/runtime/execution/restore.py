@@ -601,7 +601,12 @@ class ConversationRestorer:
         for record, context in lacking:
             other = IdMap(record.task_id, context, "", record.bound.get("context", ""))
             other.others = ids.others
-            played, failure = await self._rehearse([record] * record.was_sent, other, rehearsal)
+            try:
+                played, failure = await self._rehearse([record] * record.was_sent, other, rehearsal)
+            except AgentUnavailable:
+                if not history.served.tasks:  # the process may not be listening yet
+                    tries[key], history.failure = tries[key] - 1, ""
+                raise
             if failure:
                 history.failure = failure
                 return _Replayed(turns, failure, failed=True)

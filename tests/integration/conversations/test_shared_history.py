@@ -8,7 +8,7 @@ import pytest
 
 from tests.integration.conversations.conftest import AGENTS, notices, said
 from tests.integration.support import commands
-from tests.integration.support.stage import message
+from tests.integration.support.stage import message, wait_for
 
 matrix = pytest.mark.matrix
 
@@ -45,6 +45,20 @@ async def test_the_history_comes_back_in_its_order_and_no_call_is_repeated(talk)
     assert "already served other tasks" in await accepted_without_history(talk, seen)
     assert (seen.said, talk.heard()) == (["new five"], ["new", "five"])
     await talk.stage.verify()
+
+
+@matrix
+async def test_a_message_that_waits_for_a_slow_restart_gets_the_history(talk):
+    await talk.begin()
+    for context in "ab":
+        await talk.say(turn(talk, context), context=context)
+    (importing := talk.stage.directory / "importing").touch()
+    await talk.kill()
+    seen = talk.stage.send(talk.sidecar, turn(talk, "two"), contextId="b")
+    await wait_for(lambda: seen.frames, 30, "the task is queued")
+    importing.unlink()
+    await talk.result(seen)
+    assert (seen.said, len(talk.calls)) == (["a b two"], 6)
 
 
 @matrix
