@@ -88,6 +88,25 @@ def hide_arguments(count: int) -> None:
         return
 
 
+def hide_shell(script: str, pid: int) -> None:
+    """Removes a shell's id from the list of its group that Gemini CLI has it write.
+
+    The agent knows the shell by its stand-in's id, and would tell its model of a background process.
+    """
+    _, found, rest = script.rpartition("__code=$?; pgrep -g 0 >")
+    path = rest.removesuffix(" 2>&1; exit $__code;")
+    if not (found and path != rest and os.path.isabs(path) and os.path.isfile(path)):
+        return
+    try:
+        with open(path, "r+b") as file:
+            others = [each for each in file if each != b"%d\n" % pid]
+            file.seek(0)
+            file.writelines(others)
+            file.truncate()
+    except OSError:
+        return
+
+
 def are_alive(pids: Iterable[int]) -> bool:
     """Returns whether none of some processes has ended, or is about to. A dying one closes its files first."""
     try:

@@ -14,7 +14,7 @@ from _queue import SimpleQueue
 
 from . import observer
 from .channel import Channel, has_written, read
-from .processes import EXIT_CANNOT_RUN, HAS_PROC, Command, are_alive, close_all_but
+from .processes import EXIT_CANNOT_RUN, HAS_PROC, Command, are_alive, close_all_but, hide_shell
 from .streams import Streams
 
 TYPE_CHECKING = False
@@ -196,6 +196,7 @@ class Runner:
         while (is_running := self._reap()) and (left_s := deadline - time.monotonic()) > 0:
             self._wait(left_s)
         self._streams.drain()
+        hide_shell("".join(self._command.arguments[-1:]), self._pid)
         self._is_reported = True
         self._channel.send(
             "r",
