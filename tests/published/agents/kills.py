@@ -80,6 +80,10 @@ class Rig:
             if stop := self._wait_for(sending, context):
                 return Outcome(conversation.steps, [*turns, (stop, [])], stored, tasks)
             turn = sending.result()
+            if kill_at == BETWEEN and turns and (turns[0][0], turn.state) == ("message", "completed"):
+                # A slow restart has queued the message, so the reply has come as a task (docs/queue.md).
+                assert client.get(turn.task).text == turn.text
+                turn = turn._replace(task="", state="message")
             state = f"error {turn.text[:300]}" if turn.state == "error" else turn.state
             turns.append((state, sorted({*conversation.names_in(turn.text)})))
             task, context = turn.task, turn.context or context
