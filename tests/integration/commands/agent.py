@@ -267,7 +267,8 @@ class Agent(BaseHTTPRequestHandler):
         message = call["params"]["message"]
         task, context = str(uuid.uuid4()), message.get("contextId") or str(uuid.uuid4())
         self.event(envelope, task={"id": task, "contextId": context, "status": {"state": "TASK_STATE_WORKING"}})
-        work(message["parts"][0]["text"], os.environ["WORK"].replace("{context}", context))
+        steps = message["parts"][0]["text"].splitlines()[-1]  # a transcript may precede them
+        work(steps, os.environ["WORK"].replace("{context}", context))
         ids = {"taskId": task, "contextId": context}
         self.event(envelope, statusUpdate=ids | {"status": {"state": "TASK_STATE_COMPLETED"}})
 

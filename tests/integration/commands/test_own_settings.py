@@ -227,8 +227,7 @@ async def test_a_browser_reaches_nothing_for_a_restored_turn(bench, company, bro
     await bench.send("hold", contextId="one")
     bench.kill_agent()
 
-    await bench.end()
-
+    assert await bench.results() == []
     assert visits(company) == 1
 
 
