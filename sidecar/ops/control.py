@@ -143,15 +143,16 @@ def control_app(  # noqa: PLR0913
 def reviews_route(config: Config, operators: Operators) -> Route:
     """Returns the route that lists the open reviews with their advice, as ``review list --json`` does."""
 
-    def read() -> list[Any]:
-        from sidecar.ops import readonly, tasks  # noqa: PLC0415 - not needed to start
+    def read() -> dict[str, Any]:
+        from sidecar.ops import listing, readonly, tasks  # noqa: PLC0415 - not needed to start
 
         with readonly.open_journals(config.store.url) as reader:
-            return [*tasks.open_reviews(reader, arguments_of(config, control_options(config)))]
+            reviews = [*tasks.open_reviews(reader, arguments_of(config, control_options(config)))]
+            return {"reviews": reviews} | ({"partial": True} if listing.is_partial(reader) else {})
 
     async def endpoint(_: Request) -> Response:
         try:
-            return response(Answer(200, JSON, write({"reviews": await asyncio.to_thread(read)})))
+            return response(Answer(200, JSON, write(await asyncio.to_thread(read))))
         except SidecarError as error:
             return response(problem(HTTPStatus.SERVICE_UNAVAILABLE, str(error), error.code))
 

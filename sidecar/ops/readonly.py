@@ -18,7 +18,8 @@ from sidecar.ops.calls import calls
 from sidecar.ops.evidence import evidence, replay
 from sidecar.ops.files import write_files
 from sidecar.ops.inspect import CommandOutput, JournalReader, list_undelivered
-from sidecar.ops.reviews import CONTROL_OPTIONS, command_arguments, require_journals
+from sidecar.ops.listing import warn_if_partial
+from sidecar.ops.reviews import CONTROL_OPTIONS, command_arguments
 from sidecar.ops.summary import show_summary
 from sidecar.ops.verify import export_lines
 from sidecar.store.backends import backend_for
@@ -53,7 +54,7 @@ def read(screen: CommandOutput, config: Config, args: argparse.Namespace) -> int
         if args.command in _ABOUT_ONE:
             return _ABOUT_ONE[args.command](reader, screen, args.task)
         if args.command == "tasks":
-            require_journals(reader.value(CONTROL_OPTIONS))
+            warn_if_partial(reader)
         if args.command == "tasks" and args.untold:
             return list_undelivered(reader, screen)
         if args.command == "tasks":

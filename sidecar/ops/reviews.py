@@ -18,7 +18,7 @@ from bridge.journal import Entry, Kind
 from bridge.jsontext import parse, parse_stored, write
 from sidecar.config import OPTIONS, Config
 from sidecar.config.options import LOOPBACK_FOR_WILDCARD, authority
-from sidecar.errors import ConfigError, StoreError
+from sidecar.errors import StoreError
 from sidecar.ports.store import KeyValue
 from sidecar.records import Json
 from sidecar.util.command_line import visible
@@ -48,9 +48,10 @@ def control_options(config: Config) -> dict[str, str]:
 
 async def note_control_options(store: KeyValue, config: Config) -> None:
     """Stores a sidecar's ``control_options``. Without them, advice has only the options of its own command."""
-    if not (config.control_port or config.join):
+    if not (config.control_port or config.join or config.pair):
         return
-    value = write(control_options(config) | {"send": _address(config), "joins": bool(config.join)}).decode()
+    layout = {"joins": bool(config.join), "pair": bool(config.pair)}
+    value = write(control_options(config) | {"send": _address(config), **layout}).decode()
     try:
         if await store.get_value(CONTROL_OPTIONS) != value:
             await store.put_value(CONTROL_OPTIONS, value)
@@ -88,16 +89,6 @@ def command_arguments(config: Config, flags: Mapping[str, object], noted: str | 
     options = {name: value for name, value in options.items() if name not in config.explicit}
     options |= {name: str(flags[name]) for name in _PASSED if flags.get(name) is not None}
     return arguments_of(config, options)[0 if flags.get("store.url") else 2 :]
-
-
-def require_journals(noted: str | None) -> None:
-    """Raises ``ConfigError`` if the stored ``CONTROL_OPTIONS`` are a non-voter's, whose lists are always empty."""
-    with suppress(BridgeError, AttributeError):
-        if parse(noted or "{}").get("joins"):
-            raise ConfigError(
-                "this store has no tasks to list: its sidecar joins a cluster, and keeps no journals",
-                "open this sidecar's console, or run the command at the cluster's peers",
-            )
 
 
 def send_arguments(noted: str | None) -> list[str]:

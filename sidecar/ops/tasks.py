@@ -36,8 +36,9 @@ from sidecar.ops.calls import print_questioned
 from sidecar.ops.client import current_operator, report_failed_order, send_task_order
 from sidecar.ops.helptext import LOCAL_TOOLS
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput, JournalReader
+from sidecar.ops.listing import warn_if_partial
 from sidecar.ops.readonly import open_journals
-from sidecar.ops.reviews import CONTROL_OPTIONS, advice_lines, command_arguments, open_review, require_journals
+from sidecar.ops.reviews import CONTROL_OPTIONS, advice_lines, command_arguments, open_review
 from sidecar.ops.summary import show_summary
 from sidecar.ops.timeline import day
 from sidecar.ops.verify import fold_valid_prefix
@@ -68,6 +69,7 @@ def run_task_command(screen: CommandOutput, config: Config, args: argparse.Names
             options = command_arguments(config, vars(args), reader.value(CONTROL_OPTIONS))
             if action == "show":
                 return show_review(reader, screen, args.task, options)
+            warn_if_partial(reader)
             if args.command == "review":
                 return list_reviews(reader, screen, options)
             found = _listed(reader, {State.FAILED, State.EXPIRED}, _dead_letter)
@@ -263,7 +265,6 @@ def results(values: Sequence[str], steps: Iterable[str]) -> Json:
 def _listed(
     reader: JournalReader, states: set[State], extract: Callable[[Sequence[Entry]], Json | None]
 ) -> Iterator[Json]:
-    require_journals(reader.value(CONTROL_OPTIONS))
     for view in reader.views():
         details = _read_details(reader, view, extract) if view.state in states else None
         if details is not None or (State.REVIEW in states and view.state not in FINAL):
