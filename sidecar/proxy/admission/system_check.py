@@ -73,6 +73,7 @@ class SystemCheck:
         self._next: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._has_failed = self._has_other_writes = False
+        self._sees_agent = False  # at the last look
 
     def is_server(self, pid: int) -> bool:
         """Returns whether a process has received a run's message."""
@@ -82,9 +83,9 @@ class SystemCheck:
         """Notes a process that is about to work on a run's message. Returns whether it is new."""
         if is_new := (pid, namespace) not in self._servers:
             self._servers[pid, namespace] = None
-        if is_new and run is not None:  # the writes of its start are no run's
-            self._runs.discard(run)
-            await self.watch(run)
+        if is_new or not self._sees_agent:  # the writes of its start are no run's, so no run may write yet
+            self._runs -= {run}
+            await (self.look() if run is None else self.watch(run))
         return is_new
 
     def note_claim(self, target: str) -> None:
@@ -151,8 +152,10 @@ class SystemCheck:
     async def _look(self) -> None:
         async with self._looking:
             self._next = None
-            runs = [each for each in self._runs if each.is_wanted]
+            # Until the agent has been seen, its runs wait in ``note_server``, or have yet to arrive.
+            runs = [each for each in self._runs if each.is_wanted and self._sees_agent]
             is_in_function, found = self._running[StepKind.FUNCTION], await self._findings()
+            self._sees_agent = bool(found.directory)
             for run in runs:
                 run.left_open = run.left_open.union(each.path for each in found.writes) & {*found.open_files}
             uses = [*self._unexplained(found)]
@@ -211,7 +214,7 @@ class SystemCheck:
             if not self._has_failed:
                 log.warning("the agent's files and sockets cannot be checked", exc_info=True)
             self._has_failed = True
-            return Findings([], [], self.directory, 0.0)
+            return Findings([], [], self.directory if self._sees_agent else "", 0.0)
         return Findings([], [], "", 0.0)
 
     def _unexplained(self, found: Findings) -> Iterator[Use]:

@@ -1,13 +1,16 @@
 """The system shows the writes and connections of native code, which no hook sees."""
 
 import os
+import re
 import socket
 import sys
+from pathlib import Path
 
+import psutil
 import pytest
 
 from bridge.a2a.protocol.extension import FORGOTTEN
-from sidecar.testing.processes import Process, free_port
+from sidecar.testing.processes import Process, free_port, wait_for
 from tests.integration.launch.conftest import Attached, Launched
 from tests.integration.local.test_protection import REVIEW, review_of
 from tests.matrix import matrix
@@ -38,6 +41,31 @@ async def test_a_write_just_before_the_death_holds_the_rerun(gated, file):
 
     [place] = (await review_of(gated, seen.task_id))["places"]
     assert (gated.files / place).read_text().strip() == "row"
+
+
+@pytest.mark.parametrize(("code", "verdict"), [(WRITES["open"], "protected_except"), ("1", "protected")])
+async def test_a_new_process_is_checked_for_all_its_first_tasks_but_not_for_its_start(gated, code, verdict):
+    await gated.start(gated.agent(at_start=f"{KEPT}; {WRITES['open']}"))
+    await gated.judged("1")
+    await gated.restart_agent()
+    agent, tasks = psutil.Process(gated.sidecar.notes("start")[-1]["pid"]), []
+    [port] = [each.laddr.port for each in agent.net_connections() if each.status == psutil.CONN_LISTEN]
+
+    agent.suspend()
+    for _ in range(4):
+        tasks.append(gated.send(code))
+        await wait_for(lambda: unread_requests(port) >= len(tasks))
+    agent.resume()
+
+    for seen in tasks:
+        await gated.result(seen)
+    assert [(await gated.protection(each)).verdict for each in tasks] == [verdict] * 4
+
+
+def unread_requests(port):
+    """Counts the established connections to a port that have bytes in their receive queue."""
+    rows = Path("/proc/net/tcp").read_text()
+    return len(re.findall(rf":{port:04X} \S+ 01 \w+:0*[1-9A-F]", rows))
 
 
 @pytest.mark.parametrize(("name", "rows", "is_forgotten"), [("rows.bin", 1, True), (".cache/a", 2, False)])
