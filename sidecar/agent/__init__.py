@@ -12,7 +12,7 @@ It finds the agent's card, picks a binding and version, and presents every agent
     dialects                    encoding of requests and answers over HTTP, for 1.0 and 0.3
     stream, poll                streamed runs and polled runs
     sse, responses              parsing of streams and answers; classification of failures
-    client, headers             HTTP connections and header filtering
+    client, pool, headers       HTTP connections and header filtering
     passthrough, gate           proxying of requests that are not A2A; the front's view of the agent
 """
 

@@ -11,20 +11,18 @@ import asyncio
 import errno
 import logging
 import socket
-import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 import aiohttp
-from aiohttp.connector import Connection
-from aiohttp.tracing import Trace
 from yarl import URL
 
 from bridge.a2a.protocol.faults import REFUSALS
 from sidecar.agent.address import HOPS_MAX, REDIRECTS, AgentAddress, CardView, Redirects
 from sidecar.agent.dialects import Request
 from sidecar.agent.headers import query_for, request_headers, response_headers
+from sidecar.agent.pool import Pool, PooledResponse
 from sidecar.agent.responses import FAULTS, decode, excerpt, run_end_for_error
 from sidecar.config import Config
 from sidecar.config.secret_files import read_authorization
@@ -124,40 +122,6 @@ class AgentSettings:
     def sizes(self) -> SizeLimits:
         """The size limits for single events and for whole Tasks."""
         return SizeLimits(self.event_bytes_max, self.answer_bytes_max)
-
-
-_LATE_S, _BUSY_SHARE = 0.05, 0.1
-"""The event loop counts as too busy if a timeout fires this late and the loop has used this share of a core."""
-
-
-class Pool(aiohttp.TCPConnector):
-    """A connection pool that reports its size, and does not blame the agent for this process's own delays."""
-
-    async def connect(
-        self,
-        req: aiohttp.ClientRequest,
-        traces: list[Trace],
-        timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109
-    ) -> Connection:
-        """Returns a connection. Tries again, for longer, if the event loop was too busy to notice one."""
-        began, cpu_before = time.monotonic(), time.thread_time()
-        try:
-            return await super().connect(req, traces, timeout)
-        except TimeoutError:
-            took, cpu = time.monotonic() - began, time.thread_time() - cpu_before
-            if took < (timeout.sock_connect or 0) + _LATE_S or cpu < took * _BUSY_SHARE:
-                raise
-        return await super().connect(req, traces, aiohttp.ClientTimeout(sock_connect=4 * took))
-
-    @property
-    def in_use(self) -> int:
-        """The number of connections that are serving a request or being opened for one."""
-        return len(self._acquired)
-
-    @property
-    def idle(self) -> int:
-        """The number of connections that are waiting for a request."""
-        return sum(map(len, self._conns.values()))
 
 
 class AgentHttpClient:
@@ -400,6 +364,7 @@ def encoding_problem(response: aiohttp.ClientResponse) -> RunEnd | None:
 def _session(connector: aiohttp.TCPConnector, settings: AgentSettings) -> aiohttp.ClientSession:
     return aiohttp.ClientSession(
         connector=connector,
+        response_class=PooledResponse if isinstance(connector, Pool) else aiohttp.ClientResponse,
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,
         timeout=aiohttp.ClientTimeout(total=None, sock_connect=settings.connect_timeout_s),

@@ -51,7 +51,7 @@ class HttpBinding(Binding):
             return await run_decoder(partial(self._wire_format.answer, operation), decode(body), len(body))
         finally:
             reservation.release(keep=reserved)
-            response.close()  # a fully read answer has already released its connection
+            response.close()  # a fully read answer leaves its connection to the pool
 
     def stream(
         self, operation: str, params: Json, headers: Mapping[str, str], on_end: RunEndCallback

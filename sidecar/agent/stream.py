@@ -15,9 +15,11 @@ from typing import Any, TypeVar
 
 import aiohttp
 
+from bridge.a2a.protocol.dialect import INPUT_REQUIRED, final_of, state_of
 from sidecar.agent.binding import RunEndCallback
 from sidecar.agent.client import encoding_problem, failure_of
 from sidecar.agent.dialects import WireFormat, run_decoder
+from sidecar.agent.pool import PooledResponse
 from sidecar.agent.responses import FAULTS, excerpt, run_end_for_error
 from sidecar.agent.sse import BodyParser
 from sidecar.config.options import is_loopback
@@ -155,7 +157,7 @@ class StreamRun(Run):
 
     async def _receive(self) -> AsyncGenerator[list[Json]]:
         try:
-            response: aiohttp.ClientResponse = await self._wait(self._pending)
+            response: PooledResponse = await self._wait(self._pending)
         except FAULTS as fault:
             self._ended = run_end_for_error(fault)
             return
@@ -169,6 +171,7 @@ class StreamRun(Run):
         async with aclosing(self._stream(response.content)) as streamed:
             async for batch in streamed:
                 got_event = True
+                response.ends_in_question = _is_question(batch[-1])
                 yield batch
         if self._ended.kind is EndKind.CLEAN:
             is_alive, is_local = partial(_peer_is_alive, response), is_loopback(response.url.host or "")
@@ -229,6 +232,10 @@ class StreamRun(Run):
     async def _await_interval(self, content: aiohttp.StreamReader, size: int) -> None:
         if not (content.is_eof() or memory.current().urgent):  # a timeout would take the wait for silence
             await self._pacer.after_read(id(self), size)
+
+
+def _is_question(event: Json) -> bool:
+    return state_of(event) == INPUT_REQUIRED and final_of(event) is not False
 
 
 async def _read_in_turn(content: aiohttp.StreamReader) -> bytes:

@@ -11,6 +11,7 @@ import json
 import re
 import shutil
 import sys
+import time
 import uuid
 from pathlib import Path
 
@@ -26,6 +27,8 @@ VARYING = re.compile(
     r'|(?<="pid": )\d+|(?<="contentLength": )\d+'
 )
 """Ids, times, the shell's process id, and the length of a result that quotes it."""
+THINKS_S = 8
+"""A person's time for an approval: longer than the sidecar or Node uses an idle connection."""
 
 
 def converse(agent, at_first_question):
@@ -44,6 +47,8 @@ def converse(agent, at_first_question):
         approved |= new
         if len(turns) == 1:
             at_first_question()
+        elif len(turns) == 2:
+            time.sleep(THINKS_S)
     return ids["taskId"], turns, [*approved.values()]
 
 
@@ -73,7 +78,8 @@ def do_task(command, directory, model, tracker, *, sidecar, kills=""):
             "file": (workspace / "hello.txt").read_text(),
         }
         calls, log = agent.calls(task) if sidecar else [], agent.log()
-    shutil.rmtree(directory)  # both runs have the same paths
+    if not sidecar:  # both runs have the same paths
+        shutil.rmtree(directory)
     return {"seen": json.loads(VARYING.sub("0", json.dumps(seen))), "calls": calls, "log": log, "cpu_s": cpu_s}
 
 

@@ -1,0 +1,120 @@
+"""The pool of HTTP connections to the agent.
+
+An agent may cancel a waiting task when the connection of its message closes, as Gemini CLI does. So a connection
+that has carried a question *lingers*: no other request uses it, and the agent closes it. That needs a server that
+announces its idle limit, as Node's does, since any other may serve only one connection at a time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Any, cast
+
+import aiohttp
+from aiohttp.client_proto import ResponseHandler
+from aiohttp.client_reqrep import ConnectionKey
+from aiohttp.connector import Connection
+from aiohttp.tracing import Trace
+
+_LINGER_S = 120.0
+"""Above the idle limits of Node (5 s) and Fastify (72 s)."""
+_HELD_S = 1.0
+"""A connection that was held for longer after its answer is too near the agent's idle limit to be used again."""
+_LATE_S, _BUSY_SHARE = 0.05, 0.1
+"""The event loop counts as too busy if a timeout fires this late and the loop has used this share of a core."""
+
+
+class Pool(aiohttp.TCPConnector):
+    """A connection pool that reports its size, and does not blame the agent for this process's own delays.
+
+    Attributes:
+        agent_closes_idle: a response has announced that with ``Keep-Alive``.
+    """
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self.agent_closes_idle = False
+        self._lingering: dict[ResponseHandler, asyncio.TimerHandle] = {}
+
+    async def connect(
+        self,
+        req: aiohttp.ClientRequest,
+        traces: list[Trace],
+        timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109
+    ) -> Connection:
+        """Returns a connection. Tries again, for longer, if the event loop was too busy to notice one."""
+        began, cpu_before = time.monotonic(), time.thread_time()
+        try:
+            return await super().connect(req, traces, timeout)
+        except TimeoutError:
+            took, cpu = time.monotonic() - began, time.thread_time() - cpu_before
+            if took < (timeout.sock_connect or 0) + _LATE_S or cpu < took * _BUSY_SHARE:
+                raise
+        return await super().connect(req, traces, aiohttp.ClientTimeout(sock_connect=4 * took))
+
+    @property
+    def in_use(self) -> int:
+        """The number of connections that are serving a request or being opened for one."""
+        return len(self._acquired)
+
+    @property
+    def idle(self) -> int:
+        """The number of connections that are waiting for a request."""
+        return sum(map(len, self._conns.values()))
+
+    def linger(self, protocol: ResponseHandler) -> None:
+        """Keeps a connection open and unused once it is released."""
+        self._lingering[protocol] = self._loop.call_later(_LINGER_S, self._end_lingering, protocol)
+
+    def _end_lingering(self, protocol: ResponseHandler) -> None:
+        self._lingering.pop(protocol).cancel()
+        protocol.close()
+
+    def _release(self, key: ConnectionKey, protocol: ResponseHandler, *, should_close: bool = False) -> None:
+        if protocol in self._lingering:
+            self._release_acquired(key, protocol)
+        else:
+            super()._release(key, protocol, should_close=should_close)
+
+    async def close(self, *, abort_ssl: bool = False) -> None:
+        """Closes all connections, also those that linger."""
+        for protocol in [*self._lingering]:
+            self._end_lingering(protocol)
+        await super().close(abort_ssl=abort_ssl)
+
+
+class PooledResponse(aiohttp.ClientResponse):
+    """A response that holds its connection until ``close``, if that may have to linger.
+
+    Attributes:
+        ends_in_question: set by its reader.
+    """
+
+    ends_in_question = False
+    _pool: Pool | None = None
+    _ended_at = float("-inf")
+
+    async def start(self, connection: Connection) -> aiohttp.ClientResponse:
+        """Reads the head."""
+        await super().start(connection)
+        pool = cast("Pool", connection._connector)  # noqa: SLF001
+        pool.agent_closes_idle |= "Keep-Alive" in self.headers
+        if pool.agent_closes_idle:
+            self._pool = pool
+        else:
+            self.content.on_eof(super()._response_eof)
+        return self
+
+    def _response_eof(self) -> None:
+        """Replaces aiohttp's release of the connection, which comes before the last event has been read."""
+        self._ended_at = time.monotonic()
+
+    def close(self) -> None:
+        """Lets the connection linger, returns it to the pool, or closes it."""
+        if self._pool is not None and self.connection is not None and self.connection.protocol is not None:
+            if self.ends_in_question:
+                self._pool.linger(self.connection.protocol)
+            elif time.monotonic() < self._ended_at + _HELD_S:
+                self.release()
+        super().close()
