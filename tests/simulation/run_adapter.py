@@ -634,7 +634,9 @@ ACTIONS: dict[type[do.Action], Callable[[RunAdapter, Any], object]] = {
     do.ReplyError: RunAdapter._reply_error,
     do.Expire: RunAdapter._reply_error,
     do.RefuseMessage: RunAdapter._refuse_message,
-    do.Suspend: lambda self, action: self.relay.append(Kind.SUSPENDED, {"state": action.state}),
+    do.Suspend: lambda self, action: self.relay.append(
+        Kind.SUSPENDED, self.relay.run.suspension(action.state).body
+    ),
     do.ReleaseClients: lambda self, _: self.relay.append(
         Kind.ANSWERED, answered.encode(answered.ClientsReleased())
     ),

@@ -82,10 +82,22 @@ class Suspend:
 
     Attributes:
         repeated: public id to agent id, for artifacts that a re-run reproduced without showing anything.
+        unused: the numbers of the questions whose recorded answers the run has not been sent.
     """
 
     state: str
     repeated: dict[str, str] | None = None
+    unused: tuple[int, ...] = ()
+
+    @property
+    def body(self) -> Json:
+        """The body of its entry."""
+        body: Json = {"state": self.state}
+        if self.repeated is not None:
+            body["repeated"] = self.repeated
+        if self.unused:
+            body["unused"] = [*self.unused]
+        return body
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,10 +168,8 @@ def _draft(outcome: Rewind | Step | Receipts | Suspend | Finish | Reply) -> Draf
             return Draft(Kind.STEP, write({"state": state, "receipts": list(receipts), "position": position}))
         case Receipts(receipts=receipts):
             return Draft(Kind.STEP, write({"receipts": list(receipts)}))
-        case Suspend(state=state, repeated=repeated):
-            return Draft(
-                Kind.SUSPENDED, write({"state": state, **({} if repeated is None else {"repeated": repeated})})
-            )
+        case Suspend(body=body):
+            return Draft(Kind.SUSPENDED, write(body))
         case Finish(kind=kind, event=event, reason=reason, stored=stored):
             return Draft(kind, _body(event, reason=reason, stored=stored))
         case Reply(event=last):

@@ -45,6 +45,7 @@ from bridge.a2a.reconciliation.stored_task import unstreamed
 from bridge.a2a.task.listing import is_withdrawn
 from bridge.a2a.task.statuses import is_bare, same_message, same_status
 from bridge.a2a.turns.turn_end import CLOSING, INTERIM
+from bridge.journal import Kind
 from bridge.jsontext import Json
 
 __all__ = [
@@ -263,10 +264,16 @@ class RunReconciler:
             return self._emit(Finish(TERMINAL_KIND[state], {"task": task}, reason))
         outcomes = self._show_initial_task()
         if state not in TERMINAL_KIND:
-            return [*outcomes, *self._emit(Show(self._status_event(status))), Suspend(state)]
+            return [*outcomes, *self._emit(Show(self._status_event(status))), self.suspension(state)]
         kept = [public for public, each in self.shown.artifacts.items() if not is_withdrawn(each.head)]
         event = with_artifact_order(self._status_event(status), self.shown, kept)
         return [*outcomes, *self._emit(Finish(TERMINAL_KIND[state], event, reason))]
+
+    def suspension(self, state: str, repeated: dict[str, str] | None = None) -> Suspend:
+        """Returns the outcome for a wait. A reconciler that is rebuilt after it replays no answer twice."""
+        outcome = Suspend(state, repeated, self._statuses.unused_questions)
+        self.shown.apply(Kind.SUSPENDED, outcome.body)
+        return outcome
 
     def _dispatch(self, event: Json) -> list[Outcome]:
         task = event.get("task")
@@ -336,7 +343,7 @@ class RunReconciler:
             if "message" not in status or self.shown.questions[-1].status.get("message"):
                 return self._suspend(None)
         elif self._statuses.repeats_question(status) and (final_of(event) is None or not self.at_interim_question):
-            return [Suspend(INPUT_REQUIRED)]
+            return [self.suspension(INPUT_REQUIRED)]
         self._statuses.went_on()
         state = status.get("state") or ""
         self._statuses.record_status(status)
@@ -367,7 +374,7 @@ class RunReconciler:
             outcomes += self._statuses.show_question(question)
         return [
             *outcomes,
-            Suspend(INPUT_REQUIRED, None if self._artifacts is None else self._artifacts.own_repeats()),
+            self.suspension(INPUT_REQUIRED, None if self._artifacts is None else self._artifacts.own_repeats()),
         ]
 
     def _with_step(self, outcomes: list[Outcome], marks: Marks) -> list[Outcome]:

@@ -91,6 +91,7 @@ class ShownOutput:
         own: public id to agent id, for the artifacts to which the current run has shown output. For these, the
             shown content equals the run's content, so no separate position is recorded.
         earlier_questions: number of questions before the current run began.
+        replayable: those of them whose answers it had not been sent when it last waited; None before it has.
         run_showed_status: the current run has shown a status, so it has caught up with all of ``statuses``.
         receipts: receipts of all steps, oldest first.
         replies: Messages that were shown before any Task.
@@ -120,6 +121,7 @@ class ShownOutput:
     replies: list[Json] = field(default_factory=list)
     finished: Kind | None = None
     unloaded: bool = False
+    replayable: set[int] | None = None
 
     @classmethod
     def fold(cls, entries: Iterable[Entry]) -> ShownOutput:
@@ -150,8 +152,8 @@ class ShownOutput:
             self.receipts += body["receipts"]
             if "state" in body:
                 self.step(body["state"], body["receipts"], body["position"])
-        elif kind is Kind.SUSPENDED and "repeated" in body:
-            self.caught_up(body["repeated"])
+        elif kind is Kind.SUSPENDED:
+            self._suspended(body)
         elif kind is Kind.RESOLVED:
             self.receipts = resolved_receipts(self.receipts, body.get("effects") or ())
         elif kind in TERMINAL and self.finished is None:  # later terminal entries only seal the first
@@ -264,6 +266,7 @@ class ShownOutput:
         self.own = {}
         self.message_ids = set()
         self.earlier_questions = len(self.questions)
+        self.replayable = None
         self.run_showed_status = False
 
     @property
@@ -298,6 +301,12 @@ class ShownOutput:
         """Records that a waiting re-run has produced all shown output, including artifacts it only repeated."""
         self.own.update(repeated)
         self.run_showed_status = True
+
+    def _suspended(self, body: Json) -> None:
+        unused = {*body.get("unused", ())}
+        self.replayable = unused if self.replayable is None else self.replayable & unused
+        if "repeated" in body:
+            self.caught_up(body["repeated"])
 
     def _bound(self, body: Json) -> None:
         if body.get("fresh"):

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, WORKING
 from bridge.a2a.reconciliation.outcomes import Outcome, Rewind, Show
-from bridge.a2a.reconciliation.shown import ShownOutput
+from bridge.a2a.reconciliation.shown import ShownOutput, history_contains
 from bridge.a2a.task.statuses import same_message, same_status
 from bridge.jsontext import Json
 
@@ -40,7 +40,8 @@ class StatusReconciler:
             self._cursor = len(shown.statuses)
             self.pending = len(shown.questions) - 1 if shown.open else None
         self.open_question = self.pending
-        self._used_questions.update(dict.fromkeys(range(shown.earlier_questions, len(shown.questions))))
+        replayable = range(shown.earlier_questions) if shown.replayable is None else shown.replayable
+        self._used_questions |= {each: None for each in range(len(shown.questions)) if each not in replayable}
         self._by_message_id: dict[str, Json] = {}
         self._last: Json | None = None
         # Index in the shown statuses up to which the last snapshot's history was matched.
@@ -64,8 +65,13 @@ class StatusReconciler:
     @property
     def unused_answers(self) -> int:
         """The number of client answers from earlier runs that have not been replayed to this run."""
+        return len(self.unused_questions)
+
+    @property
+    def unused_questions(self) -> tuple[int, ...]:
+        """The numbers of the questions that have those answers."""
         questions = () if self._fresh else enumerate(self._shown.questions)
-        return sum(number not in self._used_questions and bool(question.answer) for number, question in questions)
+        return tuple(number for number, each in questions if each.answer and number not in self._used_questions)
 
     def went_on(self) -> None:
         """Records that the run is no longer waiting at a question."""
@@ -166,6 +172,7 @@ class StatusReconciler:
         Yields:
             Statuses to show. The caller must show each one before it requests the next.
         """
+        self._use_answers_in(task)
         messages = [each for each in task.get("history") or () if each.get("role") == "ROLE_AGENT"]
         known = max((index + 1 for index, each in enumerate(messages) if self.has_message(each)), default=0)
         if self.has_message((task.get("status") or {}).get("message")):
@@ -284,6 +291,13 @@ class StatusReconciler:
                 self._used_questions[number] = seen[number] = None
                 return True
         return False
+
+    def _use_answers_in(self, task: Json) -> None:
+        """Marks the answers in a Task's history as used, if their questions have no message that would show it."""
+        for number in self.unused_questions:
+            question = self._shown.questions[number]
+            if question.answer and not question.status.get("message") and history_contains(task, question.answer):
+                self._used_questions[number] = None
 
     def _wait_at(self, number: int) -> None:
         self._used_questions[number] = None

@@ -87,7 +87,7 @@ class RunFinisher:
             case do.RefuseMessage(request, error):
                 self._refuse(relay, request, error)
             case do.Suspend(state):
-                self._write(Kind.SUSPENDED, {"state": state})
+                self._write(Kind.SUSPENDED, relay.run.suspension(state).body)
             case do.AskForCredentials():
                 relay.write_status(AUTH_REQUIRED, notices.CREDENTIALS)
                 self._env.observer.count("credentials_refused")

@@ -281,7 +281,7 @@ class Relay:
     def suspend_at_question(self) -> None:
         """Takes an interim input-required, if the run is at one, for the question that ends the turn."""
         if self.at_interim_question:
-            self._journal([], [Suspend(INPUT_REQUIRED)])
+            self._journal([], [self.run.suspension(INPUT_REQUIRED)])
 
     def open_side_response(self) -> SideResponse:
         """Returns a ``SideResponse`` for a message sent during the run, to pass to ``take_side_response``."""
