@@ -19,6 +19,7 @@ from aiohttp.tracing import Trace
 
 _LINGER_S = 120.0
 """Above the idle limits of Node (5 s) and Fastify (72 s)."""
+_LINGERING_MAX = 512
 _HELD_S = 1.0
 """A connection that was held for longer after its answer is too near the agent's idle limit to be used again."""
 _LATE_S, _BUSY_SHARE = 0.05, 0.1
@@ -65,6 +66,8 @@ class Pool(aiohttp.TCPConnector):
 
     def linger(self, protocol: ResponseHandler) -> None:
         """Keeps a connection open and unused once it is released."""
+        if len(self._lingering) >= _LINGERING_MAX:
+            self._end_lingering(next(iter(self._lingering)))
         self._lingering[protocol] = self._loop.call_later(_LINGER_S, self._end_lingering, protocol)
 
     def _end_lingering(self, protocol: ResponseHandler) -> None:

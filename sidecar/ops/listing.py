@@ -38,6 +38,6 @@ def warn_if_partial(reader: JournalReader) -> None:
     """Says on standard error if the store ``is_partial``."""
     if is_partial(reader):
         sys.stderr.write(
-            "dhp-sidecar: this list lacks the tasks that only other hosts store; "
+            "dhp-sidecar: this list may lack tasks that only other hosts store; "
             "run the command there too, or open a sidecar's console\n"
         )

@@ -1,7 +1,9 @@
-"""A local server's file is not charged to an agent only because that is committing to its own database."""
+"""Which runs the system check charges with a changed file."""
 
+import asyncio
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -22,3 +24,30 @@ def test_a_closed_file_beside_an_open_database(effects, evidence, is_charged):
     found = Findings([Write("/app/shop.db", False, False, False, evidence)], [], "/app", 0, ("/app/tasks.db",))
     [use] = check._unexplained(found)
     assert (Fact.UNCOUNTED not in use.facts) == is_charged
+
+
+async def test_a_run_is_charged_by_a_look_that_was_queued_before_its_release():
+    config = SimpleNamespace(store_path=Path("/state/journal.db"), attaches=False)
+    check = SystemCheck(SimpleNamespace(config=config), on_use := AsyncMock())
+    first, second = (Mock(left_open=frozenset()) for _ in range(2))
+    looks = asyncio.Queue()
+
+    def findings():
+        looks.put_nowait(answer := asyncio.Future())
+        return answer
+
+    def wrote(path):
+        return Findings([Write(path, False, False, False, Evidence.CERTAIN)], [], "/app", 0)
+
+    check._findings = findings
+    released = asyncio.create_task(check.note_server(7, "", first))
+    look = await looks.get()
+    waiting = asyncio.create_task(check.note_server(7, "", second))
+    await asyncio.sleep(0)
+    look.set_result(wrote("/app/at-start"))
+    await released
+    (await looks.get()).set_result(wrote("/app/row"))
+    await waiting
+    check._timer.cancel()
+
+    assert [(each.args[0], each.args[1].target) for each in on_use.call_args_list] == [(first, "/app/row")]

@@ -91,7 +91,7 @@ class ShownOutput:
         own: public id to agent id, for the artifacts to which the current run has shown output. For these, the
             shown content equals the run's content, so no separate position is recorded.
         earlier_questions: number of questions before the current run began.
-        replayable: those of them whose answers it had not been sent when it last waited; None before it has.
+        replayable: the numbers of the questions with unused answers at the run's last suspension, if it had one.
         run_showed_status: the current run has shown a status, so it has caught up with all of ``statuses``.
         receipts: receipts of all steps, oldest first.
         replies: Messages that were shown before any Task.

@@ -42,6 +42,9 @@ class StatusReconciler:
         self.open_question = self.pending
         replayable = range(shown.earlier_questions) if shown.replayable is None else shown.replayable
         self._used_questions |= {each: None for each in range(len(shown.questions)) if each not in replayable}
+        for number in self.unused_questions if shown.run_showed_status else ():
+            if any(each is shown.questions[number].status for each in shown.statuses):  # the run has passed it
+                self._used_questions[number] = None
         self._by_message_id: dict[str, Json] = {}
         self._last: Json | None = None
         # Index in the shown statuses up to which the last snapshot's history was matched.
@@ -69,7 +72,7 @@ class StatusReconciler:
 
     @property
     def unused_questions(self) -> tuple[int, ...]:
-        """The numbers of the questions that have those answers."""
+        """The numbers of the questions whose recorded answers this run has not been sent."""
         questions = () if self._fresh else enumerate(self._shown.questions)
         return tuple(number for number, each in questions if each.answer and number not in self._used_questions)
 
@@ -293,7 +296,7 @@ class StatusReconciler:
         return False
 
     def _use_answers_in(self, task: Json) -> None:
-        """Marks the answers in a Task's history as used, if their questions have no message that would show it."""
+        """Marks the answers in a Task's history as used, for questions without a message. See ``_use``."""
         for number in self.unused_questions:
             question = self._shown.questions[number]
             if question.answer and not question.status.get("message") and history_contains(task, question.answer):

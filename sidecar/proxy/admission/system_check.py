@@ -73,7 +73,7 @@ class SystemCheck:
         self._next: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._has_failed = self._has_other_writes = False
-        self._sees_agent = False  # at the last look
+        self._sees_agent = False  # until it does, runs wait in ``note_server`` or have yet to arrive
 
     def is_server(self, pid: int) -> bool:
         """Returns whether a process has received a run's message."""
@@ -86,6 +86,7 @@ class SystemCheck:
         if is_new or not self._sees_agent:  # the writes of its start are no run's, so no run may write yet
             self._runs -= {run}
             await (self.look() if run is None else self.watch(run))
+            self._sees_agent = True  # even if that look has failed
         return is_new
 
     def note_claim(self, target: str) -> None:
@@ -152,9 +153,9 @@ class SystemCheck:
     async def _look(self) -> None:
         async with self._looking:
             self._next = None
-            # Until the agent has been seen, its runs wait in ``note_server``, or have yet to arrive.
-            runs = [each for each in self._runs if each.is_wanted and self._sees_agent]
+            runs = self._runs_at_work()
             is_in_function, found = self._running[StepKind.FUNCTION], await self._findings()
+            runs |= self._runs_at_work()  # those that the last look has released may have written already
             self._sees_agent = bool(found.directory)
             for run in runs:
                 run.left_open = run.left_open.union(each.path for each in found.writes) & {*found.open_files}
@@ -166,7 +167,7 @@ class SystemCheck:
             if not found.directory:  # the agent has died, and may have repeated those uses since the last look
                 uses += self._earlier_uses
                 self._earlier_uses.clear()
-                self._runs -= {*runs}
+                self._runs -= runs
             self.directory = found.directory or self.directory
             if uses:
                 await asyncio.gather(*(self._charge(run, uses) for run in runs))
@@ -174,6 +175,9 @@ class SystemCheck:
                 self._timer.cancel()
             pause_s = max(PAUSE_S, min(found.cpu_s / CPU_SHARE, 10 * PAUSE_S))
             self._timer = asyncio.get_running_loop().call_later(pause_s, self._look_if_at_work)
+
+    def _runs_at_work(self) -> set[Run]:
+        return {each for each in self._runs if each.is_wanted and self._sees_agent}
 
     def _look_if_at_work(self) -> None:
         self._runs = {each for each in self._runs if each.is_wanted}

@@ -41,6 +41,15 @@ def test_an_answer_that_the_run_has_not_had_outlasts_its_wait():
     assert story.tell(asks("Ship?")) == ["replay"]
 
 
+def test_new_output_shows_that_the_run_has_had_the_answers_before_it():
+    story = rerun_after("Pay?")
+    assert story.tell(asks("Pay?"), status("WORKING", "paid")) == ["replay", "working paid"]
+
+    story.restart(fresh=False)
+
+    assert story.tell(asks("Pay?"))[-1] == "suspend"
+
+
 def test_the_agents_history_shows_that_it_has_had_the_answer_to_a_question_without_text():
     story = rerun_after(None)
     assert story.tell(asks(None)) == ["replay"]
