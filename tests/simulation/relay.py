@@ -63,7 +63,7 @@ class Relay:
     def bind(self, *, fresh: bool) -> None:
         """Journals which agent has the run."""
         body = {"endpoint": self._hand.car.agent.name, "task": self.agent_task, "context": "C", "fresh": fresh}
-        self.append(Kind.BOUND, body)
+        self.append(Kind.BOUND, body | self.run.record_replay())
 
     def take(self, told: Told, stored: Json | None) -> on.Input:
         """Journals an event, after the artifacts that only the agent's stored Task has."""

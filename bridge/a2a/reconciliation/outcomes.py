@@ -132,7 +132,7 @@ Outcome = Show | Rewind | Step | Receipts | Replay | Suspend | Finish | Reply
 
 
 def drafts(outcomes: Iterable[Outcome]) -> list[Draft]:
-    """Returns the journal drafts for outcomes, in order. A replay has none: its input is already journalled."""
+    """Returns the journal drafts for outcomes, in order. A replay is journalled with its request."""
     written: list[Draft] = []
     for outcome in outcomes:
         if isinstance(outcome, Show):

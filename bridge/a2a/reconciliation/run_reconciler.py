@@ -149,6 +149,8 @@ class RunReconciler:
             The body of the ``input`` entry; None if the agent is not waiting at an answered question.
         """
         number, status = self._statuses.open_question, task.get("status") or {}
+        if self._statuses.asks_anew(task):
+            return None
         if number is not None and same_status(self.shown.questions[number].status, status):
             # The last question may have the same text but a different answer.
             answer = self.shown.questions[number].answer
@@ -161,6 +163,13 @@ class RunReconciler:
         self.shown.begin_at_turn()
         self._artifacts = ArtifactReconciler(self.shown)
         self._statuses = StatusReconciler(self.shown, fresh=False)
+
+    def record_replay(self) -> Json:
+        """Spends the answer of the last ``Replay``; returns the members for its request's ``bound`` entry."""
+        replay, self._statuses.replay = self._statuses.replay, None
+        members = {} if replay is None else {"replayed": replay._asdict()}
+        self.shown.apply(Kind.BOUND, members)
+        return members
 
     def answer_sent(self) -> None:
         """Records that the run was sent its answer, so that later checkpoints have no pending question.
@@ -209,7 +218,9 @@ class RunReconciler:
         for event in artifact_differences(task, self._artifact_state):
             outcomes += self._artifact(event)
         status = task.get("status") or {}
-        if self._is_answered(task):
+        if (replay := self._statuses.unconfirmed_replay(status)) is not None:
+            is_new = self._statuses.settle_replay(replay, task)
+        elif self._is_answered(task):
             is_new = self._statuses.is_next_question(status)
         else:
             is_new = not (is_bare(status) or self._statuses.overtake(status))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from bridge.a2a.protocol.dialect import (
     AUTH_REQUIRED,
@@ -68,6 +68,22 @@ class Question:
         return not (final is False and self.final is True)
 
 
+class ReplayedAnswer(NamedTuple):
+    """The ``replayed`` member of a ``bound`` entry. It precedes the send, so the answer may never have arrived.
+
+    Attributes:
+        question: the number of the question whose recorded answer is sent.
+        cursor: how many of the shown statuses the run had emitted.
+        message_id: that of the question as this run asked it, or "".
+        timestamp: that of the same status, or "".
+    """
+
+    question: int
+    cursor: int
+    message_id: str
+    timestamp: str
+
+
 @dataclass(slots=True, eq=False, repr=False)
 class ShownOutput:
     """The output of one task that clients have been shown.
@@ -91,7 +107,8 @@ class ShownOutput:
         own: public id to agent id, for the artifacts to which the current run has shown output. For these, the
             shown content equals the run's content, so no separate position is recorded.
         earlier_questions: number of questions before the current run began.
-        replayable: the numbers of the questions with unused answers at the run's last suspension, if it had one.
+        replayable: the numbers of the questions whose answers the run may still be sent; None for all.
+        last_replay: the run's last replayed answer, unless the journal shows that the run is past it.
         run_showed_status: the current run has shown a status, so it has caught up with all of ``statuses``.
         receipts: receipts of all steps, oldest first.
         replies: Messages that were shown before any Task.
@@ -122,6 +139,7 @@ class ShownOutput:
     finished: Kind | None = None
     unloaded: bool = False
     replayable: set[int] | None = None
+    last_replay: ReplayedAnswer | None = None
 
     @classmethod
     def fold(cls, entries: Iterable[Entry]) -> ShownOutput:
@@ -205,6 +223,8 @@ class ShownOutput:
         """Records a committed checkpoint as the point from which the next run starts (the cut)."""
         self.cut = read_cut(self, state, receipts, position)
         self.unasked = []
+        if "pending" in position:
+            self.last_replay = None
 
     def unload(self) -> None:
         """Drops the artifacts' parts, and the statuses except questions and the current one."""
@@ -266,7 +286,7 @@ class ShownOutput:
         self.own = {}
         self.message_ids = set()
         self.earlier_questions = len(self.questions)
-        self.replayable = None
+        self.replayable = self.last_replay = None
         self.run_showed_status = False
 
     @property
@@ -300,7 +320,7 @@ class ShownOutput:
     def caught_up(self, repeated: dict[str, str]) -> None:
         """Records that a waiting re-run has produced all shown output, including artifacts it only repeated."""
         self.own.update(repeated)
-        self.run_showed_status = True
+        self.run_showed_status, self.last_replay = True, None
 
     def _suspended(self, body: Json) -> None:
         unused = {*body.get("unused", ())}
@@ -313,6 +333,11 @@ class ShownOutput:
             self.begin_run()
         elif body.get("from_turn") and not self.from_turn:
             self.begin_at_turn()
+        if replayed := body.get("replayed"):
+            self.last_replay = ReplayedAnswer(*(replayed[name] for name in ReplayedAnswer._fields))
+            if self.replayable is None:
+                self.replayable = {*range(self.earlier_questions)}
+            self.replayable.discard(self.last_replay.question)
 
     def _input(self, body: Json) -> None:
         self.inputs.append(body)
@@ -353,7 +378,7 @@ class ShownOutput:
     def _show_status(self, status: Json, final: bool | None = None) -> None:
         self.status = status
         self.statuses.append(status)
-        self.run_showed_status = True
+        self.run_showed_status, self.last_replay = True, None
         message = status.get("message")
         if message:
             self.message_ids.add(message.get("messageId") or "")

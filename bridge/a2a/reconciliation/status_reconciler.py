@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED, WORKING
 from bridge.a2a.reconciliation.outcomes import Outcome, Rewind, Show
-from bridge.a2a.reconciliation.shown import ShownOutput, history_contains
+from bridge.a2a.reconciliation.shown import ReplayedAnswer, ShownOutput, history_contains
 from bridge.a2a.task.statuses import same_message, same_status
 from bridge.jsontext import Json
 
@@ -27,6 +27,7 @@ class StatusReconciler:
         pending: number of the question at which the run waits; None once it has continued or was sent the answer.
         open_question: like ``pending``, but cleared only by the run's next output, because a sent answer may be
             lost.
+        replay: the recorded answer that was taken last, until it is journalled.
     """
 
     def __init__(self, shown: ShownOutput, *, fresh: bool) -> None:
@@ -40,8 +41,15 @@ class StatusReconciler:
             self._cursor = len(shown.statuses)
             self.pending = len(shown.questions) - 1 if shown.open else None
         self.open_question = self.pending
+        self.replay: ReplayedAnswer | None = None
+        # The last replay before this reconciler was built. Only the agent's Task can tell whether it arrived.
+        self._unconfirmed = shown.last_replay
+        if self._unconfirmed is not None:
+            self._cursor = max(self._cursor, self._unconfirmed.cursor)
+            self.pending, self.open_question = None, self._unconfirmed.question
         replayable = range(shown.earlier_questions) if shown.replayable is None else shown.replayable
         self._used_questions |= {each: None for each in range(len(shown.questions)) if each not in replayable}
+        # Releases up to 0.4.0 did not journal their replays.
         for number in self.unused_questions if shown.run_showed_status else ():
             if any(each is shown.questions[number].status for each in shown.statuses):  # the run has passed it
                 self._used_questions[number] = None
@@ -117,6 +125,7 @@ class StatusReconciler:
         outcomes = [*self.rewind(), Show(event)]
         self._shown.apply_outcome(Show(event))
         self._cursor += 1
+        self._unconfirmed = None
         return outcomes
 
     def answered_question(self, status: Json, final: bool | None) -> int | None:
@@ -134,7 +143,35 @@ class StatusReconciler:
         if self._repeats(status):  # which may move the cursor itself
             self._cursor += 1
         self._wait_at(number)
+        self.replay = ReplayedAnswer(number, self._cursor, _id_of(status), status.get("timestamp") or "")
         return self._shown.questions[number].answer
+
+    def unconfirmed_replay(self, status: Json) -> ReplayedAnswer | None:
+        """Returns the unconfirmed replay, if the status has the words of its question."""
+        replay = self._unconfirmed
+        return replay if replay and same_status(self._shown.questions[replay.question].status, status) else None
+
+    def asks_anew(self, task: Json) -> bool:
+        """Whether the Task may be at a later question in the same words as that of the unconfirmed replay."""
+        status = task.get("status") or {}
+        if (replay := self.unconfirmed_replay(status)) is None:
+            return False
+        times = {replay.timestamp, status.get("timestamp") or ""} - {""}
+        before_last = {"history": (task.get("history") or [])[:-1]}
+        return replay.message_id != _id_of(status) or len(times) == 2 or self._has_arrived(replay, before_last)
+
+    def settle_replay(self, replay: ReplayedAnswer, task: Json) -> bool:
+        """Moves to the question of a Task that has an ``unconfirmed_replay``; returns whether it is a new one."""
+        status = task["status"]
+        if not self.asks_anew(task):
+            self.open_question = replay.question
+            return False
+        reuses_id = bool(replay.message_id) and replay.message_id == _id_of(status)
+        if reuses_id or not self._has_arrived(replay, task):
+            # It may still be the same question, which the next recorded answer would not fit. So ask the client.
+            self._used_questions |= dict.fromkeys(self.unused_questions)
+        self._walked = self._cursor
+        return not self._is_watched(status)
 
     def repeats_question(self, status: Json) -> bool:
         """Whether the run is repeating its pending question, which is also the one that clients currently see."""
@@ -302,9 +339,14 @@ class StatusReconciler:
             if question.answer and not question.status.get("message") and history_contains(task, question.answer):
                 self._used_questions[number] = None
 
+    def _has_arrived(self, replay: ReplayedAnswer, task: Json) -> bool:
+        answer = self._shown.questions[replay.question].answer
+        return answer is not None and history_contains(task, answer)
+
     def _wait_at(self, number: int) -> None:
         self._used_questions[number] = None
         self.pending = self.open_question = number
+        self._unconfirmed = None
 
 
 def _passes(status: Json) -> bool:

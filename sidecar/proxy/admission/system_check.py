@@ -73,7 +73,9 @@ class SystemCheck:
         self._next: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._has_failed = self._has_other_writes = False
-        self._sees_agent = False  # until it does, runs wait in ``note_server`` or have yet to arrive
+        self._sees_agent = (
+            False  # until a look finds the agent, runs wait in ``note_server`` or have yet to arrive
+        )
 
     def is_server(self, pid: int) -> bool:
         """Returns whether a process has received a run's message."""
@@ -155,7 +157,7 @@ class SystemCheck:
             self._next = None
             runs = self._runs_at_work()
             is_in_function, found = self._running[StepKind.FUNCTION], await self._findings()
-            runs |= self._runs_at_work()  # those that the last look has released may have written already
+            runs |= self._runs_at_work()  # runs that the last look has released may have written already
             self._sees_agent = bool(found.directory)
             for run in runs:
                 run.left_open = run.left_open.union(each.path for each in found.writes) & {*found.open_files}

@@ -158,7 +158,7 @@ class Relay:
         if fresh:
             self._notices.begin_run(was_accepted=not self._notice_unrecorded)
             self._observed, self._notice_unrecorded = {}, False
-        return self._bound(fresh=fresh, more=hook if fresh else None)
+        return self._bound(fresh=fresh, more=hook if fresh else self.run.record_replay())
 
     def set_context(self, name: str, tasks: Mapping[str, str], known: Mapping[str, str]) -> None:
         """Sets the agent's ids for the context that the first message names (see ``lookups.AgentContext``)."""

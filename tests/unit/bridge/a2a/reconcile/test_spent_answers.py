@@ -4,6 +4,8 @@ import pytest
 
 from tests.unit.bridge.a2a.support.reconcile_events import Story, message, status, task
 
+YES = message("yes", "i1", "ROLE_USER")
+
 
 def asks(text):
     return status("INPUT_REQUIRED", text)
@@ -55,6 +57,86 @@ def test_the_agents_history_shows_that_it_has_had_the_answer_to_a_question_witho
     assert story.tell(asks(None)) == ["replay"]
 
     story.restart(fresh=False)
-    story.tell({"task": task("WORKING", history=[message("yes", "i1", "ROLE_USER")])})
+    story.tell({"task": task("WORKING", history=[YES])})
 
     assert story.tell(asks(None))[-1] == "suspend"
+
+
+def asked(text, number):
+    """The status of an agent that keeps no history, at one of its questions."""
+    told = {"state": "TASK_STATE_INPUT_REQUIRED", "timestamp": f"2026-01-01T00:00:0{number}Z"}
+    return told | ({"message": message(text, f"q{number}")} if text else {})
+
+
+def waiting(text, number, *history):
+    return {**task("WORKING", history=[*history]), "status": asked(text, number)}
+
+
+def restarted_after_replay(text, answers, replays=1):
+    story = rerun_after(*[text] * answers)
+    for number in range(1, replays + 1):
+        assert story.tell({"statusUpdate": {"status": asked(text, number)}}) == ["replay"]
+        story.send_replay()
+    story.restart(fresh=False)
+    return story
+
+
+@pytest.mark.parametrize("text", ["Pay?", None])
+def test_a_restart_right_after_a_replay_does_not_renew_the_answer(text):
+    story = restarted_after_replay(text, answers=1)
+
+    assert story.tell({"task": task("WORKING")}, asks(text))[-1] == "suspend"
+
+
+@pytest.mark.parametrize("text", ["Pay?", None])
+def test_a_question_that_was_asked_during_the_restart_goes_to_the_client(text):
+    story = restarted_after_replay(text, answers=1)
+
+    assert story.run.owes(waiting(text, 2)) is None
+    assert story.tell({"task": waiting(text, 2)})[-1] == "suspend"
+    assert story.run.owes(waiting(text, 2)) is None
+
+
+@pytest.mark.parametrize("text", ["Pay?", None])
+@pytest.mark.parametrize("replays", [1, 2, 3])
+def test_a_replay_that_never_arrived_is_owed(text, replays):
+    story = restarted_after_replay(text, answers=3, replays=replays)
+
+    assert story.tell({"task": waiting(text, replays)}) == []
+    assert story.run.owes(waiting(text, replays))["id"] == f"i{replays}"
+    assert story.run.unused_answers == 3 - replays
+
+
+def test_an_agent_that_has_the_answer_and_still_shows_the_question_is_sent_nothing():
+    story = restarted_after_replay("Pay?", answers=2)
+    stored = waiting("Pay?", 1, YES)
+
+    assert story.tell({"task": stored}) == []
+    assert story.run.owes(stored) is None
+
+
+@pytest.mark.parametrize(
+    "stored", [waiting("Pay?", 2, YES), waiting(None, 2, YES), waiting(None, 1, YES, message("paid", "p"))]
+)
+def test_the_next_question_gets_the_next_answer(stored):
+    story = restarted_after_replay("Pay?" if "message" in stored["status"] else None, answers=2)
+
+    *_, replay = story.run.snapshot(stored)
+
+    assert replay.message["id"] == "i2"
+
+
+@pytest.mark.parametrize("text", ["Pay?", None])
+def test_the_client_is_asked_if_no_history_proves_that_the_replay_arrived(text):
+    story = restarted_after_replay(text, answers=2)
+
+    assert story.tell({"task": waiting(text, 2)})[-1] == "suspend"
+
+
+@pytest.mark.parametrize("history", [[], [YES], [message("Pay?", "q1"), YES]])
+def test_the_client_is_asked_if_a_later_question_reuses_the_id(history):
+    story = restarted_after_replay("Pay?", answers=2)
+    stored = waiting("Pay?", 2, *history)
+    stored["status"]["message"]["messageId"] = "q1"
+
+    assert story.tell({"task": stored})[-1] == "suspend"

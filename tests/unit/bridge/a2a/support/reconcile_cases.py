@@ -114,7 +114,7 @@ class Case:
                 if step is not None:
                     event, saved = step
                     before = copy.deepcopy(event)
-                    self._take(run.receive(event, NO_MARKS if saved is None else Marks(saved)), agent, event)
+                    self._take(run, run.receive(event, NO_MARKS if saved is None else Marks(saved)), agent, event)
                     assert event == before, "the agent's event was changed"
             if self.finished:
                 return True
@@ -134,7 +134,7 @@ class Case:
             self.missed = True
         self._limits(before, agent.state.made, agent.state.ids)
         self.passed_over = self.passed_over or not (run.fresh or self.deterministic)
-        self._take(run.snapshot(agent.task()), agent, None)
+        self._take(run, run.snapshot(agent.task()), agent, None)
         if agent.state.waiting and not self.shown.open and self.shown.questions[-1].answer:
             # Recorded, but the sidecar that should have passed it on is gone.
             agent.answer(self.shown.questions[-1].answer["message"])
@@ -164,7 +164,7 @@ class Case:
         self.shown.apply(kind, body)
         self._journal([Draft(kind, write(body))])
 
-    def _take(self, outcomes: list[Outcome], agent: Agent, event: Json | None) -> None:
+    def _take(self, run: RunReconciler, outcomes: list[Outcome], agent: Agent, event: Json | None) -> None:
         self._journal(drafts(outcomes))
         rewound: str | None = None
         for outcome in outcomes:
@@ -181,6 +181,7 @@ class Case:
                 promise_exact(self, outcome, agent)
                 rewound = None
             elif isinstance(outcome, Replay):
+                self._journal([Draft(Kind.BOUND, write({"fresh": False, **run.record_replay()}))])
                 agent.answer(outcome.message["message"])
             elif isinstance(outcome, Suspend):
                 assert agent.state.waiting

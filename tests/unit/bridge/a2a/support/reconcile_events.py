@@ -63,6 +63,10 @@ class Story:
         self.run.shown.apply(Kind.INPUT, body)
         self.drafts.append(Draft(Kind.INPUT, write(body)))
 
+    def send_replay(self) -> None:
+        self.drafts.append(Draft(Kind.BOUND, write({"fresh": False, **self.run.record_replay()})))
+        self.run.answer_sent()
+
     def shown(self) -> ShownOutput:
         return ShownOutput.fold(chain(tip_of("T", []), Fence(1, "s"), 0, self.drafts))
 
