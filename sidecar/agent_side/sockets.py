@@ -17,12 +17,13 @@ import psutil
 
 from bridge.calls.services.coding_agents import DEVICES
 from sidecar.agent_side.tree import ProcessTree
-from sidecar.util.host import PORTABLE
+from sidecar.util.host import PORTABLE, SOCKET_PREFIX
 
 DNS_PORT = 53
 _LIST_EVERY_S = 2.0
 """How long the list of processes, and what was read of their sockets, is used."""
 _HOOKED = re.compile(r"python|pypy|node")
+_SIDECAR_SOCKET = re.compile(rf"/proc/self/fd/\d+/{SOCKET_PREFIX}[0-9a-f]+")
 # linux/netlink.h, sock_diag.h and unix_diag.h
 SOCK_DIAG, BY_FAMILY, _REQUEST, _SHOW_NAME_AND_PEER, _NAME, _PEER = 4, 20, 1, 5, 0, 2
 _HEADERS_BYTES = 32
@@ -152,7 +153,7 @@ def _socket_inodes(pid: int) -> set[int]:
 
 
 def unix_servers(inodes: Collection[int], agents: Collection[int]) -> Iterator[str]:
-    """Yields the names of the Unix sockets that some sockets are connected to, unless those are the ``agents``.
+    """Yields the names of some sockets' Unix peers, except the ``agents`` and the sidecar's own.
 
     ``/proc`` does not show a Unix socket's peer, so this asks the kernel as ``ss`` does.
     """
@@ -166,7 +167,7 @@ def unix_servers(inodes: Collection[int], agents: Collection[int]) -> Iterator[s
             peer = struct.unpack("=I", own[_PEER])[0] if _PEER in own and _NAME not in own else 0
             if peer and peer not in agents and (name := _unix_facts(kernel, peer).get(_NAME)):
                 path = name.rstrip(b"\0").replace(b"\0", b"@").decode(errors="replace")
-                if not re.fullmatch(DEVICES, path):
+                if not (re.fullmatch(DEVICES, path) or _SIDECAR_SOCKET.fullmatch(path)):
                     yield path
 
 

@@ -36,7 +36,7 @@ def listen_at(path: Path) -> socket.socket:
             probe.setblocking(False)
             if not path.is_symlink() and not probe.connect_ex(str(directory / path.name)):
                 raise ConfigError(f"another sidecar listens at {path}", "give each its own --attach directory")
-            partial = directory / secrets.token_hex(6)
+            partial = directory / f"{host.SOCKET_PREFIX}{secrets.token_hex(4)}"
             listener = socket.create_server(str(partial), family=socket.AF_UNIX, backlog=BACKLOG)
             _open_to_all(partial)
             partial.replace(directory / path.name)

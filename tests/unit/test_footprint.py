@@ -10,7 +10,9 @@ import pytest
 
 from sidecar.agent_side import workers
 from sidecar.agent_side.footprint import Footprint, Scope
+from sidecar.agent_side.sockets import unix_servers
 from sidecar.agent_side.tree import ProcessTree
+from sidecar.util.unix_sockets import listen_at
 
 
 def test_a_file_is_another_programs_only_while_that_has_it_open_for_writing(tmp_path):
@@ -37,3 +39,16 @@ def test_a_ports_holders_are_the_processes_that_listen_there(monkeypatch, has_ne
         tree = SimpleNamespace(members=lambda: {*map(psutil.Process, (os.getpid(), heir.pid, other.pid))})
         assert workers.holders(tree, server.getsockname()[1]) == {os.getpid(), heir.pid}
         assert workers.holders(tree, None) == set()
+
+
+@pytest.mark.parametrize(("is_sidecars", "servers"), [(True, []), (False, ["served"])])
+def test_the_sidecars_own_socket_is_none_of_the_agents_servers(tmp_path, monkeypatch, is_sidecars, servers):
+    monkeypatch.chdir(tmp_path)
+    if is_sidecars:
+        server = listen_at(tmp_path / "served")
+    else:
+        server = socket.create_server("served", family=socket.AF_UNIX)
+    with server, socket.socket(socket.AF_UNIX) as client:
+        client.connect("served")
+        with server.accept()[0]:
+            assert [*unix_servers([os.fstat(client.fileno()).st_ino], ())] == servers

@@ -73,9 +73,8 @@ class SystemCheck:
         self._next: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._has_failed = self._has_other_writes = False
-        self._sees_agent = (
-            False  # until a look finds the agent, runs wait in ``note_server`` or have yet to arrive
-        )
+        # Until a look finds the agent, runs wait in ``note_server`` or have yet to arrive.
+        self._sees_agent = False
 
     def is_server(self, pid: int) -> bool:
         """Returns whether a process has received a run's message."""
