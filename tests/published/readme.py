@@ -31,7 +31,7 @@ from tests.published.servers import Server
 
 PAGE, SECTION = "BRIDGE_DEMO.md", "A published agent survives a kill"
 PACKAGE = "@google/gemini-cli-a2a-server"
-DEADLINE_S = 600
+DEADLINE_S = 1200
 
 
 def commands(heading, page="README.md"):

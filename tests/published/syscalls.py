@@ -143,6 +143,8 @@ class Trace:
 
 
 def _real(path):
+    if path.is_relative_to("/proc/self"):  # here it would lead to the checker's own files
+        return str(path)
     return os.path.normpath(path.parent.resolve() / path.name)
 
 
