@@ -322,6 +322,8 @@ _SOCKET_DIRECTORY_BYTES: Final = 64
 """A Unix socket's whole path may have 103 bytes on macOS, and 107 on Linux."""
 
 _DATAGRAM_BUFFER_BYTES: Final = 1 << 18
+SOCKET_PREFIX: Final = "dhp-"
+"""Begins the name to which a sidecar binds a Unix socket. The kernel still reports that name after a rename."""
 _SHORT_PATHS: Final = Path("/tmp")  # noqa: S108 - TMPDIR is long on macOS; the directory in it is checked
 
 
