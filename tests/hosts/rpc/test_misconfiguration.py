@@ -83,7 +83,8 @@ async def test_two_clusters_that_point_at_each_other(stage: Stage) -> None:
     await wait_for(
         lambda: logged(b, f"peer at {address(c)} refuses this sidecar: the two sidecars belong to different")
     )
-    ((level, told),) = logged(b, "different clusters")
+    # The warning about a slow renewal may quote the refusal.
+    ((level, told),) = (each for each in logged(b, "different clusters") if each[1].startswith("peer at"))
     assert (level, told.endswith("; remove each sidecar's address from the other's --peers")) == (
         "warning",
         True,
