@@ -43,6 +43,7 @@ class Handoff:
         step: body of that entry.
         bound: body of the last ``bound`` entry, which names the agent that has or had the run.
         inputs: bodies of the client's follow-up messages, in order.
+        input_positions: the journal position of each of ``inputs``.
         due: inputs since the last ``bound`` or ``suspended``, by position; no agent is known to have them yet.
         refused: the inputs that the agent refused.
         grants: bodies of the ``answered`` entries about credentials, in order.
@@ -76,6 +77,7 @@ class Handoff:
     bound: Body | None = None
     inputs: list[Body] = field(default_factory=list)
     due: dict[int, Body] = field(default_factory=dict)
+    input_positions: list[int] = field(default_factory=list, kw_only=True)
     refused: list[Body] = field(default_factory=list)
     grants: list[Body] = field(default_factory=list)
     cancel: Body | None = None
@@ -274,6 +276,7 @@ def _on_orphaned(handoff: Handoff, entry: Entry, body: Body) -> None:
 def _input(handoff: Handoff, entry: Entry, body: Body) -> None:
     _text(entry, body, "id")
     handoff.inputs.append(body)
+    handoff.input_positions.append(entry.seq)
     if handoff.state is State.RUNNING:
         handoff.coverage.obstacles.add("it got a message while its agent was working")
     handoff.exempt += 2 * len(entry.body or b"")

@@ -295,12 +295,14 @@ class TaskRead(Input):
         owed: the recorded answer to the question at which the agent waits.
         missing: those of ``ReadTask.undelivered`` that its history lacks.
         waits: it waits at the question that clients see.
+        unconfirmed: ``owed``, if the agent may have it. Its position is 0 if clients are past its question.
     """
 
     new: bool = False
     owed: Json | None = None
     missing: tuple[Request, ...] = ()
     waits: bool = False
+    unconfirmed: Request | None = None
 
 
 @dataclass(frozen=True, slots=True)

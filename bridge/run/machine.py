@@ -139,7 +139,8 @@ TABLE: Final = (
         "DONE",
     ),
     # Reattaching.
-    _row("REATTACHING", on.TaskRead, to.task_read, "STREAMING COMMITTING QUEUED SUSPENDED HOLDING ENDING"),
+    _row("REATTACHING", on.TaskRead, to.task_read,
+         "STREAMING COMMITTING QUEUED SUSPENDED HOLDING ENDING BACKING_OFF"),
     _row("REATTACHING", on.TaskMissing, to.task_missing, "HOLDING ENDING SUSPENDED DONE"),
     _row("REATTACHING", on.ReadFailed, to.read_failed, "BACKING_OFF AGENT_LOST SUSPENDED DONE"),
     _row("BACKING_OFF", on.Slept, to.backed_off, "REATTACHING COMMITTING QUEUED"),

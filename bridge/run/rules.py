@@ -19,6 +19,8 @@ QUIET_MS = 3_000
 """How long clients wait for a terminal status after a stream has closed behind a result."""
 UNREAD_MS = 10_000
 """How long clients wait for a completed Task that the agent fails to show."""
+CONFIRM_MS = 30_000
+"""How long an agent has to show that it received an answer whose request was cut off."""
 SECOND_READ_MS = 50
 LAG_MS = 160
 """The longest pause between reads before an agent that has never shown a Task counts as keeping none."""

@@ -159,7 +159,9 @@ class ToReview:
 
 @dataclass(frozen=True, slots=True)
 class ToRerun:
-    """Run the task again at this sidecar's agent."""
+    """Run the task again at this sidecar's agent. A run that is still ``alive`` there is canceled first."""
+
+    alive: bool = False
 
 
 Exit = ToOrphan | ToReview | ToRerun
@@ -180,7 +182,7 @@ class Run(NamedTuple):
         forwarded: the messages that the run was sent beside its stream.
         resent: those of lost runs, which the re-run is sent as replays.
         undelivered: messages that an earlier request may not have delivered; None once the agent's Task is read.
-        recheck: a forwarded message may have moved the task past its question.
+        recheck: a forwarded message or an earlier answer may have moved the task past its question.
         early_ends: ``rules.early_end`` of earlier runs that closed their streams cleanly and were then unknown.
         broken: the number of requests in a row whose connection broke before any event.
         pause_ms: the last pause between two reads of the agent's Task.
@@ -189,6 +191,7 @@ class Run(NamedTuple):
         quiet: nothing new has arrived since a stream closed after a result.
         recording: the proxy attributes calls to this run.
         drain_noted: the journal says that this sidecar is shutting down.
+        confirm_until_ms: the end of the wait for a sign that an answer has arrived; 0 before that wait.
     """
 
     phase: RunPhase = RunPhase.IDLE
@@ -211,6 +214,7 @@ class Run(NamedTuple):
     quiet: bool = False
     recording: bool = False
     drain_noted: bool = False
+    confirm_until_ms: int = 0
 
 
 class Facts(Protocol):

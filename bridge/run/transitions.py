@@ -39,6 +39,14 @@ ALREADY_ANSWERED = error_object(
 TURN_ENDED = error_object(
     "UnsupportedOperation", "The agent's turn ended before it could take this message. It was not delivered."
 )
+ANSWER_UNCONFIRMED = error_object(
+    "UnsupportedOperation",
+    "The request with this answer was cut off, and the agent still shows the question. "
+    "It may have used the answer. To go on, answer again with a new messageId.",
+)
+QUESTION_PASSED = error_object(
+    "UnsupportedOperation", "The agent seems to have gone on with an earlier answer. This one was not delivered."
+)
 UNCONFIRMED = error_object(
     "UnsupportedOperation", "The agent's turn ended before it confirmed this message. It may not have been used."
 )
@@ -188,6 +196,7 @@ def _commit(run: Run, request: Request, facts: Facts) -> Step:
         end=None,
         quiet=False,
         pause_ms=0,
+        confirm_until_ms=0,
         answer=None,
         queued=tuple(each for each in queued if not each.carries(request)),
         undelivered=tuple(each for each in facts.due if not any(map(each.carries, own))),
@@ -566,7 +575,8 @@ def _refuse_answer(run: Run, end: StreamEnd, facts: Facts) -> Step:
     may_be_used = facts.replaying or (facts.attempts > 1 and facts.may_rerun)  # by an earlier run
     if may_be_used and end.how is Close.BROKEN:
         return _run_again(run, facts)
-    return _suspend(run, do.RefuseMessage(run.request, end.error), do.Suspend(INPUT_REQUIRED))
+    refusal, recheck = do.RefuseMessage(run.request, end.error), run.recheck or end.error == QUESTION_PASSED
+    return _suspend(run._replace(recheck=recheck), refusal, do.Suspend(INPUT_REQUIRED))
 
 
 def _not_resumed(run: Run, end: StreamEnd, facts: Facts) -> Step:
@@ -591,6 +601,8 @@ def _read_task(run: Run) -> Step:
 def task_read(run: Run, reply: on.TaskRead, facts: Facts) -> Step:
     """Delivers the messages that the agent lacks, and subscribes to the run."""
     check_delivery, end = run.undelivered is not None, run.end
+    if check_delivery and end is None and reply.unconfirmed is not None and facts.state is not State.SUSPENDED:
+        return _await_confirmation(run, reply.unconfirmed, facts)
     run = _progress(run._replace(end=None, undelivered=None), new=reply.new)
     if facts.state is State.SUSPENDED:
         return _suspend(run)
@@ -604,6 +616,17 @@ def task_read(run: Run, reply: on.TaskRead, facts: Facts) -> Step:
         for each in reply.missing:
             run = _queue(run, each)
     return _forward_queued(run._replace(phase=RunPhase.STREAMING, streaming=True), facts, do.Subscribe())
+
+
+def _await_confirmation(run: Run, answer_: Request, facts: Facts) -> Step:
+    """Never sends the answer again: the Python SDK lists it only at the agent's next event, and runs each copy."""
+    until = run.confirm_until_ms or facts.now_ms + rules.CONFIRM_MS
+    if facts.now_ms < until:
+        warning = do.Warn("answer_unconfirmed", f"{rules.CONFIRM_MS // 1000} s")
+        return _after([] if run.confirm_until_ms else [warning], _back_off(run._replace(confirm_until_ms=until)))
+    if answer_.position:
+        return _suspend(run, do.RefuseMessage(answer_, ANSWER_UNCONFIRMED), do.Suspend(INPUT_REQUIRED))
+    return _run_again(run, facts, alive=True)
 
 
 def read_failed(run: Run, reply: on.ReadFailed, _: Facts) -> Step:
@@ -663,9 +686,9 @@ def _run_is_gone(run: Run, missing: on.TaskMissing, facts: Facts) -> Step:
     return _run_again(run, facts)
 
 
-def _run_again(run: Run, facts: Facts) -> Step:
+def _run_again(run: Run, facts: Facts, *, alive: bool = False) -> Step:
     if facts.may_rerun:
-        return _give_up(run, ToRerun())
+        return _give_up(run, ToRerun(alive))
     return _enter(run, RunPhase.ENDING, do.DeadLetter("run_forgotten"))
 
 
@@ -746,7 +769,8 @@ def _exit(run: Run, facts: Facts) -> Step:
     if isinstance(exit_, ToOrphan):
         return _suspend(run) if suspended and not exit_.planned else _orphan(run, exit_, facts)
     if not isinstance(exit_, ToReview):
-        return _rerun(run, Request(RequestKind.RESUME), facts)
+        cancel = [do.CancelRun(), do.Detach(alive=True)] if exit_ is not None and exit_.alive else []
+        return _after(cancel, _rerun(run, Request(RequestKind.RESUME), facts))
     if exit_.body in (NO_PROGRESS, HUNG_AGAIN) and suspended:
         return _suspend(run)
     if exit_.body is not None:

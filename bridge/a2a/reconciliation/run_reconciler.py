@@ -137,7 +137,7 @@ class RunReconciler:
             self._artifacts, self._artifacts_unloaded = ArtifactReconciler(self.shown), False
 
     def owes(self, task: Json) -> Json | None:
-        """Returns the recorded answer that the agent never received, judging by the question in its Task.
+        """Returns the recorded answer that the agent seems to lack, judging by the question in its Task.
 
         This is the answer to the last question, or a replay that was lost with its request or with the previous
         owner.
@@ -156,6 +156,16 @@ class RunReconciler:
             answer = self.shown.questions[number].answer
             return None if answer is None or history_contains(task, answer) else answer
         return self.shown.undelivered_answer(task)
+
+    def is_past_question(self, task: Json) -> bool:
+        """Whether the agent's Task shows that the run has left the last question that clients were asked."""
+        asked, status = self.shown.questions[-1].status, task.get("status") or {}
+        if not same_status(asked, status) or self._statuses.asks_anew(task):
+            return True
+        if len(self.shown.questions) == self.shown.earlier_questions:
+            return False  # the shown id and time are those of an earlier run
+        ids = {(each.get("message") or {}).get("messageId") for each in (asked, status)}
+        return len(ids) == 2 or len({asked.get("timestamp"), status.get("timestamp")} - {None}) == 2
 
     def begin_at_turn(self) -> None:
         """Makes a new run begin with the last answer, which is then ``owed`` (see ``ShownOutput``)."""
@@ -176,7 +186,7 @@ class RunReconciler:
 
         An agent that checkpoints before it says anything more shows no sign of that itself.
         """
-        self._statuses.pending = None
+        self._statuses.pending = self._statuses.replay = None
 
     def receive(self, event: Json, marks: Marks = NO_MARKS) -> list[Outcome]:
         """Reconciles one event from the running agent.
@@ -355,6 +365,8 @@ class RunReconciler:
                 return self._suspend(None)
         elif self._statuses.repeats_question(status) and (final_of(event) is None or not self.at_interim_question):
             return [self.suspension(INPUT_REQUIRED)]
+        elif self._statuses.restates_replayed(status, final_of(event)):
+            return []
         self._statuses.went_on()
         state = status.get("state") or ""
         self._statuses.record_status(status)

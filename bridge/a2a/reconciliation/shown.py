@@ -57,11 +57,13 @@ class Question:
     Attributes:
         answer: body of the ``input`` entry that answered it.
         final: the agent's A2A 0.3 flag. If it is False, the status may only have reported progress.
+        refusals: the errors with which answers to it were refused.
     """
 
     status: Json
     answer: Json | None = None
     final: bool | None = None
+    refusals: tuple[Json, ...] = ()
 
     def may_match(self, final: bool | None) -> bool:
         """Whether an input-required with this flag may repeat it: progress never repeats a definite question."""
@@ -108,6 +110,8 @@ class ShownOutput:
             shown content equals the run's content, so no separate position is recorded.
         earlier_questions: number of questions before the current run began.
         replayable: the numbers of the questions whose answers the run may still be sent; None for all.
+        forfeited: those whose answers the run has given up in doubt.
+        replaced: those that any run gave up before the client answered anew. They are never replayed.
         last_replay: the run's last replayed answer, unless the journal shows that the run is past it.
         run_showed_status: the current run has shown a status, so it has caught up with all of ``statuses``.
         receipts: receipts of all steps, oldest first.
@@ -140,6 +144,8 @@ class ShownOutput:
     unloaded: bool = False
     replayable: set[int] | None = None
     last_replay: ReplayedAnswer | None = None
+    forfeited: set[int] = field(default_factory=set)
+    replaced: set[int] = field(default_factory=set)
 
     @classmethod
     def fold(cls, entries: Iterable[Entry]) -> ShownOutput:
@@ -163,7 +169,7 @@ class ShownOutput:
         elif kind is Kind.INPUT:
             self._input(body)
         elif kind is Kind.ANSWERED and isinstance(record := answered.decode(body), answered.InputRefused):
-            self._undo_refused_input(record.message_id)
+            self._undo_refused_input(record.message_id, record.error)
         elif kind is Kind.BOUND:
             self._bound(body)
         elif kind is Kind.STEP:
@@ -287,6 +293,7 @@ class ShownOutput:
         self.message_ids = set()
         self.earlier_questions = len(self.questions)
         self.replayable = self.last_replay = None
+        self.forfeited = set()
         self.run_showed_status = False
 
     @property
@@ -324,6 +331,8 @@ class ShownOutput:
 
     def _suspended(self, body: Json) -> None:
         unused = {*body.get("unused", ())}
+        unsent = (self.replayable or set()) - unused - {*(self.base.used if self.base else ())}
+        self.forfeited |= {number for number in unsent if self.questions[number].answer}
         self.replayable = unused if self.replayable is None else self.replayable & unused
         if "repeated" in body:
             self.caught_up(body["repeated"])
@@ -343,17 +352,19 @@ class ShownOutput:
         self.inputs.append(body)
         if self.open:
             self.questions[-1].answer = body
+            self.replaced |= self.forfeited
             self.turn_start = read_cut(self, None, (), {"same": True, "pending": len(self.questions) - 1})
             self.open = False
         elif (self.status or {}).get("state") != AUTH_REQUIRED:  # input for auth-required is never replayed
             self.unasked.append(body)
 
-    def _undo_refused_input(self, message_id: str) -> None:
+    def _undo_refused_input(self, message_id: str, error: Json) -> None:
         """Undoes the effect of a follow-up message that the agent rejected; reopens the question it answered."""
         self.unasked = [each for each in self.unasked if each["id"] != message_id]
         last = self.questions[-1] if self.questions else None
         if last and last.status is self.status and last.answer and last.answer["id"] == message_id:
             last.answer, self.open = None, True
+            last.refusals += (error,)
 
     def _show_artifact(self, update: Json, agent: str | None, replaces: int | None) -> None:
         chunk = update.get("artifact") or {}

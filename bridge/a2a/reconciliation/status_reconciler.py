@@ -49,6 +49,7 @@ class StatusReconciler:
             self.pending, self.open_question = None, self._unconfirmed.question
         replayable = range(shown.earlier_questions) if shown.replayable is None else shown.replayable
         self._used_questions |= {each: None for each in range(len(shown.questions)) if each not in replayable}
+        self._used_questions |= dict.fromkeys(sorted(shown.replaced))
         # Releases up to 0.4.0 did not journal their replays.
         for number in self.unused_questions if shown.run_showed_status else ():
             if any(each is shown.questions[number].status for each in shown.statuses):  # the run has passed it
@@ -131,6 +132,8 @@ class StatusReconciler:
     def answered_question(self, status: Json, final: bool | None) -> int | None:
         """Returns the number of the oldest identical question whose answer is unused, if any."""
         for number, question in () if self._fresh else enumerate(self._shown.questions):
+            if question.refusals and not question.answer and same_status(question.status, status):
+                return None  # the later answers belong to later questions
             is_unused = number not in self._used_questions and question.answer
             if is_unused and question.may_match(final) and same_status(question.status, status):
                 return number
@@ -169,9 +172,39 @@ class StatusReconciler:
         reuses_id = bool(replay.message_id) and replay.message_id == _id_of(status)
         if reuses_id or not self._has_arrived(replay, task):
             # It may still be the same question, which the next recorded answer would not fit. So ask the client.
-            self._used_questions |= dict.fromkeys(self.unused_questions)
+            self._forfeit_answers()
+        self.went_on()
         self._walked = self._cursor
         return not self._is_watched(status)
+
+    def restates_replayed(self, status: Json, final: bool | None) -> bool:
+        """Whether a status only restates the question of the last replay. In doubt, the client will be asked."""
+        if (replay := self.replay or self._shown.last_replay) is None:
+            return False
+        question = self._shown.questions[replay.question]
+        if not (question.may_match(final) and same_status(question.status, status)):
+            return False
+        message_id, timestamp = _id_of(status), status.get("timestamp") or ""
+        has_next_answer = self.answered_question(status, final) is not None
+        if has_next_answer and self.replay is not None:  # the last answer has not been sent yet
+            self._skip_unanswered(status)
+            self.replay = ReplayedAnswer(replay.question, self._cursor, message_id, timestamp)
+            self.record_status(status)
+            return True
+        is_copy = bool(message_id and timestamp) and (message_id, timestamp) == (
+            replay.message_id,
+            replay.timestamp,
+        )
+        if self.open_question != replay.question and not is_copy:
+            return False
+        if not final and self._skip_unanswered(status):
+            self.record_status(status)
+            return True
+        is_later = len({replay.timestamp, timestamp} - {""}) == 2
+        is_another = message_id != replay.message_id if message_id else is_later
+        if has_next_answer and not is_another:
+            self._forfeit_answers()
+        return False
 
     def repeats_question(self, status: Json) -> bool:
         """Whether the run is repeating its pending question, which is also the one that clients currently see."""
@@ -190,12 +223,13 @@ class StatusReconciler:
         if not self._repeats(status):
             return None
         shown_status = self._shown.statuses[self._cursor]
-        number = next(n for n, question in enumerate(self._shown.questions) if question.status is shown_status)
-        if self._shown.questions[number].answer:
+        number = self._question_at_cursor()
+        question, is_open = self._shown.questions[number], self._shown.open and shown_status is self._shown.status
+        if question.answer or (question.refusals and not is_open):  # the run may have used a refused answer
             return None
         self._cursor += 1
         self._wait_at(number)
-        return self._shown.open and shown_status is self._shown.status
+        return is_open
 
     def show_question(self, event: Json) -> list[Outcome]:
         """Shows a question and records that the run waits at it."""
@@ -275,6 +309,24 @@ class StatusReconciler:
             return False
         self._cursor = at
         return True
+
+    def _forfeit_answers(self) -> None:
+        """Gives up the unused answers, because it is unknown which of the run's questions they would meet."""
+        self._used_questions |= dict.fromkeys(self.unused_questions)
+
+    def _skip_unanswered(self, status: Json) -> bool:
+        """Advances the cursor if the earlier run asked this question there and went on without an answer."""
+        if not self._repeats(status):
+            return False
+        question = self._shown.questions[self._question_at_cursor()]
+        if question.answer or question.refusals or question.status is self._shown.status:
+            return False
+        self._cursor += 1
+        return True
+
+    def _question_at_cursor(self) -> int:
+        status = self._shown.statuses[self._cursor]
+        return next(number for number, question in enumerate(self._shown.questions) if question.status is status)
 
     def _floor(self) -> int:
         """Returns the number of statuses that were shown before this run's starting checkpoint."""

@@ -53,6 +53,7 @@ _WARNINGS = {
         logging.WARNING,
         "task %s stays open until its agent shows the completed Task (%s); see agent.streams_everything",
     ),
+    "answer_unconfirmed": (logging.WARNING, "task %s: waiting up to %s for a sign that its agent got an answer"),
     "resume_failed": (logging.WARNING, "task %s: resuming failed at the agent: %s"),
     "task_unread": (logging.INFO, "task %s: its agent does not answer: %s"),
 }

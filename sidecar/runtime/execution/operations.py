@@ -24,6 +24,7 @@ from bridge.run import actions as do
 from bridge.run import inputs as on
 from bridge.run.rules import CANCEL_GRACE_MS, LAG_MS
 from bridge.run.state import Close, Request, RequestKind, StreamEnd
+from bridge.run.transitions import ANSWER_UNCONFIRMED, QUESTION_PASSED
 from sidecar.errors import AgentError, AgentLacksOperation, AgentTimeout, AgentUnavailable, ConfigError
 from sidecar.failpoints import reach
 from sidecar.ports import AgentRun, Probe
@@ -311,6 +312,8 @@ class AgentOperations:
         self._delivery = None
         if request.kind is RequestKind.FOLLOW and self.restorer.must_ask_again():
             return on.StreamEnded(StreamEnd(Close.FAILED, error=_QUESTION_LOST))
+        if request.kind is RequestKind.FOLLOW and await self._has_passed_question(request):
+            return on.StreamEnded(StreamEnd(Close.FAILED, error=QUESTION_PASSED))
         message = await self._message(request)
         if request.starts_run:
             has_waited = await self.restorer.before_send(self._process, self.client.recorded_run)
@@ -337,6 +340,17 @@ class AgentOperations:
             run = await self.client.start(message, request, begun=shown.begun and not is_placeholder)
         del message  # it may be large, and the first event may be hours away
         return await self._follow(run, None)
+
+    async def _has_passed_question(self, request: Request) -> bool:
+        """Returns whether the agent has gone on with an unconfirmed answer, which this one is meant to replace."""
+        relay, questions = self.relay, self.relay.run.shown.questions
+        refusals = questions[-1].refusals if questions and questions[-1].answer == request.input else ()
+        if ANSWER_UNCONFIRMED not in refusals or QUESTION_PASSED in refusals:
+            return False
+        task = None
+        with suppress(AgentError):  # expired credentials must not block the answer that renews them
+            task = await self.client.get(relay.ids.agent_task)
+        return task is not None and relay.ids.may_name(task) and relay.is_past_question(task)
 
     def _is_stopped(self) -> bool:
         return self._close_requested or self._journal.handoff.cancel_pending
@@ -489,9 +503,21 @@ class AgentOperations:
         if relay.entry_count > entries_before:
             self._note_progress()
         waits = relay.run.shown.awaits(task) and not relay.run.at_interim_question
-        return relay.outcome or on.TaskRead(
-            relay.entry_count > entries_before, relay.run.owes(task), missing, waits
-        )
+        owed = relay.run.owes(task)
+        unconfirmed = None if owed is None else self._unconfirmed(owed, operation.undelivered)
+        return relay.outcome or on.TaskRead(relay.entry_count > entries_before, owed, missing, waits, unconfirmed)
+
+    def _unconfirmed(self, answer: Json, unsent: Sequence[Request]) -> Request | None:
+        """Returns ``TaskRead.unconfirmed``: None if the answer was never sent, or only to a dead process."""
+        handoff, shown = self._journal.handoff, self.relay.run.shown
+        if self._has_died() or any(each.input["id"] == answer["id"] for each in unsent):
+            return None
+        question = shown.questions[-1]
+        if question.answer is not answer or question.status is not shown.status:
+            return Request(RequestKind.FOLLOW, answer)
+        inputs = zip(handoff.input_positions, handoff.inputs, strict=True)
+        positions = (at for at, each in inputs if each["id"] == answer["id"] and not handoff.was_refused(each))
+        return Request(RequestKind.FOLLOW, answer, position=max(positions, default=0))
 
     async def complete(self, operation: do.Complete) -> on.Ended | on.InDoubt:
         """Carries out ``Complete``."""

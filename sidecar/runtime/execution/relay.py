@@ -325,6 +325,10 @@ class Relay:
             return
         self._journal(binding, outcomes, task)
 
+    def is_past_question(self, task: Json) -> bool:
+        """Like ``RunReconciler.is_past_question``, for a Task as the agent sent it."""
+        return self.run.is_past_question(self._to_public({**task, "contextId": ""}))
+
     def write_status(self, state: str, text: str) -> None:
         """Ends or suspends the task with a status written by the sidecar, such as after a cancel or a fault."""
         if not self.is_terminal:

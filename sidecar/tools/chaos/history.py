@@ -219,7 +219,9 @@ class Record:
         return any(a <= end and begin <= b for a, b in self._struck.get(action, []))
 
     def _sort(self) -> None:
-        messages_sent: dict[tuple[str, str], None] = {}
+        # The agent never works silently, so an answer that it has not confirmed must be absent from its result.
+        unconfirmed = (op for op in self.ops if op.error and "may have used the answer" in str(op.end))
+        messages_sent = {(op.task, op.note.get("message")): None for op in unconfirmed}
         for op in self.ops:
             task = op.task
             if op.method.startswith("Send"):

@@ -93,7 +93,10 @@ class StormClient:
         while seen.state == INPUT_REQUIRED:
             await asyncio.sleep(self._dice.uniform(0, 2))
             self._nonces += 1
-            seen = await self._follow(self._message(f"answer {self.name} {self._nonces}", taskId=seen.task))
+            task = seen.task
+            seen = await self._follow(self._message(f"answer {self.name} {self._nonces}", taskId=task))
+            if seen.error == "-32004":  # a fault may have cut the answer off, so that the question is open again
+                seen = await self._retry(GatewayClient.get, task)
 
     async def _block(self) -> None:
         await self._insist(self._message(self._script(self._kind(), steps=8)), repeat=True)

@@ -238,9 +238,10 @@ async def test_the_stream_of_a_later_message_is_let_go_after_the_task_has_ended(
         await wait_for(lambda: agent.open <= 1, 15)
 
 
-@pytest.mark.parametrize("lost", [1, 2])
-async def test_a_replayed_answer_that_is_lost_in_transit_is_resent(stage: Stage, lost: int) -> None:
-    """A forgotten run restarts and asks again; the replayed answer is lost before the agent reads it."""
+@pytest.mark.timeout(180)
+@pytest.mark.parametrize("lost", [1, pytest.param(2, marks=pytest.mark.matrix)])
+async def test_a_replayed_answer_that_is_lost_in_transit_goes_to_a_new_run(stage: Stage, lost: int) -> None:
+    """A forgotten run restarts and asks again; the replayed answer meets a reset connection."""
     question = {"messageId": "m", "role": "ROLE_AGENT", "parts": [{"text": "why?"}]}
     asking = {"state": "TASK_STATE_INPUT_REQUIRED", "message": question}
     runs, breaks = 0, 1 + lost
@@ -249,9 +250,11 @@ async def test_a_replayed_answer_that_is_lost_in_transit_is_resent(stage: Stage,
         nonlocal runs, breaks
         names, params = {"taskId": f"t{runs}", "contextId": "c1"}, exchange.rpc["params"]
         if exchange.rpc["method"] == "GetTask":
-            known = params["id"] == "t2"
-            body = {"id": "t2", "contextId": "c1", "status": asking}
+            known = params["id"] != "t1"
+            body = {"id": params["id"], "contextId": "c1", "status": asking}
             await exchange.answer(exchange.frame(body if known else None, None if known else NOT_FOUND))
+        elif exchange.rpc["method"] == "CancelTask":
+            await exchange.answer(exchange.frame(error=NOT_FOUND))
         elif exchange.rpc["method"] == "SubscribeToTask":
             await exchange.head()
             await exchange.end()  # it waits: there is nothing to follow
@@ -279,11 +282,13 @@ async def test_a_replayed_answer_that_is_lost_in_transit_is_resent(stage: Stage,
         first = stage.send(a, "begin")
         await first.ended()
         second = stage.send(a, "because", taskId=first.task_id)
-        await second.ended()
+        await second.ended(100)
         assert second.completed
         assert second.said == []  # nobody is asked twice
         sent = [each.rpc["params"] for each in agent.requests if each.rpc["method"] == "SendStreamingMessage"]
         texts = [each["message"]["parts"][0]["text"] for each in sent]
-        assert texts == ["begin", "because", "begin", *["because"] * (lost + 1)]
+        assert texts == ["begin", "because"] * (lost + 2)
+        canceled = [each.rpc["params"]["id"] for each in agent.requests if each.rpc["method"] == "CancelTask"]
+        assert canceled == ["t2", "t3"][:lost]
         assert (await stage.kinds(first.task_id)).count("input") == 1
         await stage.verify()

@@ -14,9 +14,11 @@ from bridge.run.inputs import ReadError
 from bridge.run.state import Close, Request, RequestKind, StreamEnd, TurnShape
 from bridge.run.transitions import (
     ALREADY_ANSWERED,
+    ANSWER_UNCONFIRMED,
     CANCELED_TEXT,
     HUNG_AGAIN,
     NO_PROGRESS,
+    QUESTION_PASSED,
     TURN_ENDED,
     UNCONFIRMED,
     UNPROVEN_END,
@@ -128,6 +130,18 @@ BREAKS_AGAIN = [
     *BREAKS,
 ]
 BREAKS_FOR_GOOD = [*ANSWERED, *BREAKS, *BREAKS_AGAIN, *BREAKS_AGAIN]
+CUT_OFF = on.TaskRead(owed=YES.input, unconfirmed=YES)
+UNCONFIRMED_FOR_GOOD = [
+    *ANSWERED,
+    *BREAKS,
+    {"now_ms": 0},
+    (CUT_OFF, "backing_off", do.Warn("answer_unconfirmed", "30 s"), do.Sleep(20)),
+    (on.Slept(), "reattaching", do.ReadTask()),
+    {"now_ms": 29_999},
+    (CUT_OFF, "backing_off", do.Sleep(40)),
+    (on.Slept(), "reattaching", do.ReadTask()),
+    {"now_ms": 30_000},
+]
 REFUSES_YES = (
     do.RefuseMessage(replace(YES, kind=RequestKind.REATTACH), ERROR),
     do.Suspend(INPUT_REQUIRED),
@@ -612,6 +626,31 @@ TRANSCRIPTS = {
             do.RefuseMessage(YES, NOT_FOUND),
             do.Suspend(INPUT_REQUIRED),
             DETACH,
+        ),
+    ],
+    "an answer that may have arrived is refused, and not sent again": [
+        *UNCONFIRMED_FOR_GOOD,
+        (CUT_OFF, "suspended", do.RefuseMessage(YES, ANSWER_UNCONFIRMED), do.Suspend(INPUT_REQUIRED), DETACH),
+    ],
+    "an agent that shows late that it has the answer is followed": [
+        *UNCONFIRMED_FOR_GOOD,
+        (on.TaskRead(new=True), "streaming", do.Subscribe()),
+    ],
+    "a replay that may have arrived cancels its run and begins another": [
+        *UNCONFIRMED_FOR_GOOD,
+        (replace(CUT_OFF, unconfirmed=OWED), "holding", *HOLD),
+        (on.CallsHeld(), "preparing", do.CancelRun(), ZOMBIE, DETACH, do.Prepare()),
+    ],
+    "a task catches up with an agent that has passed the question": [
+        *ANSWERED,
+        (ends(Close.FAILED, error=QUESTION_PASSED), "probing", do.Probe()),
+        (
+            on.Probed(),
+            "suspended",
+            do.RefuseMessage(YES, QUESTION_PASSED),
+            do.Suspend(INPUT_REQUIRED),
+            DETACH,
+            do.Deliver(on.Start(REATTACH)),
         ),
     ],
     "an answer that was lost on its way is sent again": [

@@ -2,6 +2,7 @@
 
 import pytest
 
+from bridge.lifecycle import answered
 from tests.unit.bridge.a2a.support.reconcile_events import Story, message, status, task
 
 YES = message("yes", "i1", "ROLE_USER")
@@ -140,3 +141,95 @@ def test_the_client_is_asked_if_a_later_question_reuses_the_id(history):
     stored["status"]["message"]["messageId"] = "q1"
 
     assert story.tell({"task": stored})[-1] == "suspend"
+
+
+def streams(text, number):
+    return {"statusUpdate": {"status": asked(text, number)}}
+
+
+@pytest.mark.parametrize("second", [1, 2])
+def test_a_question_that_is_restated_before_its_replay_takes_one_answer(second):
+    story = rerun_after("Pay?", "Pay?")
+
+    assert story.tell(streams("Pay?", 1), streams("Pay?", second)) == ["replay"]
+    assert story.run.owed["id"] == "i1"
+    assert story.run.unused_answers == 1
+
+
+@pytest.mark.parametrize("question", [streams("Pay?", 1), streams(None, 1), asks("Pay?"), asks(None)])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_question_that_is_restated_after_its_replay_does_not_get_the_next_answer(question, restarts):
+    story = rerun_after(*["Pay?" if "message" in question["statusUpdate"]["status"] else None] * 3)
+    story.tell(question)
+    story.send_replay()
+    if restarts:
+        story.restart(fresh=False)
+
+    assert story.tell(question)[-1] == "suspend"
+    assert not story.restart(fresh=False).recalls
+
+
+@pytest.mark.parametrize("text", ["Pay?", None])
+@pytest.mark.parametrize("echo_is_new", [False, True])
+def test_an_agent_that_echoes_each_question_gets_its_answers_in_order(text, echo_is_new):
+    story = Story()
+    for number in (1, 3):
+        story.tell(streams(text, number))
+        story.answer("yes", number)
+        story.tell(streams(text, number + echo_is_new), status("WORKING", "paid"))
+    story.again()
+
+    for number in (1, 3):
+        assert story.tell(streams(text, number)) == ["replay"]
+        assert story.run.owed["id"] == f"i{number}"
+        story.send_replay()
+        assert story.tell(streams(text, number + echo_is_new), status("WORKING", "paid")) == []
+
+
+@pytest.mark.parametrize("between", [[], [status("WORKING")]])
+def test_the_echo_of_a_restated_question_does_not_get_the_next_answer(between):
+    story = rerun_after("Pay?", "Pay?")
+    assert story.tell(streams("Pay?", 1), *between, streams("Pay?", 2)) == ["replay"]
+    story.send_replay()
+
+    assert story.tell(*between, streams("Pay?", 2))[-1] == "suspend"
+
+
+def test_a_later_run_gets_the_new_answer_in_place_of_one_that_was_given_up():
+    story = restarted_after_replay("Pay?", answers=2)
+    assert story.tell({"task": waiting("Pay?", 2)})[-1] == "suspend"
+    story.answer("no", 3)
+    story.again()
+
+    for number, answer in enumerate(["i1", "i3"], 5):
+        assert story.tell(streams("Pay?", number)) == ["replay"]
+        assert story.run.owed["id"] == answer
+        story.send_replay()
+    assert story.tell(streams("Pay?", 7))[-1] == "suspend"
+
+
+def with_refused_answer():
+    story = Story()
+    story.tell(streams("Pay?", 1))
+    story.answer("yes")
+    story.drafts.append(answered.draft(answered.InputRefused("i1", 1, {"code": -32004})))
+    story.restart(fresh=True)
+    return story
+
+
+def test_the_task_shows_whether_the_run_has_gone_on_with_a_refused_answer():
+    story = with_refused_answer()
+    run = story.run
+
+    assert not run.is_past_question(waiting("Pay?", 1))
+    assert all(map(run.is_past_question, [waiting("Pay?", 2), waiting("Delete?", 1), task("COMPLETED")]))
+    assert not story.again().is_past_question(waiting("Pay?", 2))
+
+
+def test_a_rerun_asks_the_client_where_an_earlier_run_went_on_with_a_refused_answer():
+    story = with_refused_answer()
+    story.tell(status("WORKING", "paid"), streams("Pay?", 3))
+    story.answer("no", 2)
+    story.again()
+
+    assert story.tell(streams("Pay?", 2))[-2:] == ["input_required Pay?", "suspend"]
