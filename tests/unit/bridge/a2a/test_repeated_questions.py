@@ -20,6 +20,7 @@ def test_only_its_time_tells_the_next_question_from_the_answered_one():
 
     run = story.again()
     story.tell(asking(3))
+    story.send_replay()
     assert (story.tell(asking(3, 1)), run.unused_answers) == ([], 1)
     story.tell(asking(4, 1))
     assert (run.unused_answers, len(story.shown().questions)) == (0, 2)
