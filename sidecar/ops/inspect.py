@@ -512,7 +512,10 @@ def verify_store(reader: JournalReader, screen: CommandOutput, prefix: str = "")
     chosen = [resolve(reader, prefix)] if prefix else reader.find("")
     if not chosen and not screen.json:
         screen.line("no tasks")
-    return _report(screen, (verdict_of(reader, task) for task in chosen), [], "chain, transitions and views hold")
+    verdicts = ((task, verdict_of(reader, task)) for task in chosen)
+    # A task's retention period may end after it was listed.
+    kept = (each for task, each in verdicts if each.entries or reader.find(task))
+    return _report(screen, kept, [], "chain, transitions and views hold")
 
 
 def verify_export(screen: CommandOutput, lines: Iterable[bytes]) -> int:

@@ -187,6 +187,16 @@ def test_the_whole_store_is_verified(shelf: MemoryReader) -> None:
     assert verify_store(shelf, screen(), OTHER) == 1
 
 
+@pytest.mark.parametrize(("listed_later", "status"), [([], 0), (["gone"], 1)])
+def test_an_empty_journal_is_wrong_unless_its_task_was_deleted_meanwhile(shelf, monkeypatch, listed_later, status):
+    monkeypatch.setattr(shelf, "find", lambda prefix: listed_later if prefix else ["gone"])
+    monkeypatch.setattr(shelf, "entries", lambda _: [])
+    for name in ("tip", "view", "shown_seq"):
+        monkeypatch.setattr(shelf, name, lambda _: None)
+
+    assert verify_store(shelf, screen()) == status
+
+
 def test_a_journal_that_is_being_written_is_not_reported_broken(shelf: MemoryReader) -> None:
     class Busy(MemoryReader):
         reads = 0
