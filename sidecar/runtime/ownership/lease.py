@@ -261,7 +261,8 @@ class Drainer:
                 self._handovers[owner] = spawn(owner.drain(is_overdue=is_overdue))
         if self._handovers:
             return True
-        if has_standby or self._env.config.gateway:  # a gateway's responses go on when a sidecar is ready again
+        # A gateway's responses go on when a sidecar is ready again. A namesake may have started during the read.
+        if has_standby or self._env.config.gateway or self._lease.superseded:
             return responses() > 0
         return not is_overdue and self._link.ready and any(each.working for each in owners)
 
