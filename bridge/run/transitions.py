@@ -602,7 +602,9 @@ def task_read(run: Run, reply: on.TaskRead, facts: Facts) -> Step:
     """Delivers the messages that the agent lacks, and subscribes to the run."""
     check_delivery, end = run.undelivered is not None, run.end
     if check_delivery and end is None and reply.unconfirmed is not None and facts.state is not State.SUSPENDED:
-        return _await_confirmation(run, reply.unconfirmed, facts)
+        unsent = (*run.queued, *filter(None, [run.answer]))
+        if not any(map(reply.unconfirmed.carries, unsent)):
+            return _await_confirmation(run, reply.unconfirmed, facts)
     run = _progress(run._replace(end=None, undelivered=None), new=reply.new)
     if facts.state is State.SUSPENDED:
         return _suspend(run)

@@ -60,7 +60,7 @@ async def test_an_invalid_answer_is_reported_to_every_kind_of_client(stage: Stag
 
 
 async def test_a_connection_that_breaks_before_a_response_is_reopened(stage: Stage) -> None:
-    """The process that had the request is gone, another one stands in its place: nobody has refused anything."""
+    """A first message is sent again. An answer is left to the client, since the agent may be working on it."""
     question = status(INPUT_REQUIRED, "which?")
     asks = stream(task(WORKING), question)
     waits = task(INPUT_REQUIRED, status=question["statusUpdate"]["status"])["task"]
@@ -74,6 +74,9 @@ async def test_a_connection_that_breaks_before_a_response_is_reopened(stage: Sta
         asked = stage.stream(sidecar, "SendStreamingMessage", message("hello"))
         await asked.ended()
         assert asked.state == INPUT_REQUIRED, asked
+        cut_off = stage.stream(sidecar, "SendStreamingMessage", message("this one", taskId=asked.task_id))
+        await cut_off.answered(60)
+        assert "may have used the answer" in cut_off.rpc_error["message"]
         answered = stage.stream(sidecar, "SendStreamingMessage", message("this one", taskId=asked.task_id))
         await answered.ended()
         assert answered.state == COMPLETED, answered

@@ -632,6 +632,11 @@ TRANSCRIPTS = {
         *UNCONFIRMED_FOR_GOOD,
         (CUT_OFF, "suspended", do.RefuseMessage(YES, ANSWER_UNCONFIRMED), do.Suspend(INPUT_REQUIRED), DETACH),
     ],
+    "an answer that comes while the agent's Task is read is sent at once": [
+        *TAKEN_OVER,
+        (on.Message(YES), "reattaching"),
+        (CUT_OFF, "committing", do.Bind(OWED)),
+    ],
     "an agent that shows late that it has the answer is followed": [
         *UNCONFIRMED_FOR_GOOD,
         (on.TaskRead(new=True), "streaming", do.Subscribe()),
