@@ -32,6 +32,8 @@ ROOT = Path(__file__).resolve().parent.parent
 REPORTS = ROOT / "build" / "tests"
 LINES_RETOLD = 20
 HANGS = 6
+STARVED_S = 1800
+"""How much longer a background suite may take, since it gets hardly any CPU on a slow machine."""
 MATRIX_FACTOR = 3
 """How many times its budget a suite may take with its full matrices."""
 
@@ -241,6 +243,7 @@ def run(suite: Suite) -> Result:
     # Hundreds of sidecars start in these tests: each would compile everything where Python may not keep it.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
     budget_s = suite.budget_s * (1 if "not matrix" in suite.marks else MATRIX_FACTOR)
+    limit_s = budget_s * HANGS + (STARVED_S if suite.background else 0)
     begin = time.monotonic()
     log = REPORTS / f"{suite.name}.log"
     with log.open("w") as file:
@@ -248,14 +251,14 @@ def run(suite: Suite) -> Result:
         output = file if suite.background or suite.paired else None
         process = subprocess.Popen(command, cwd=ROOT, env=environment, stdout=output)
     with process:
-        stopping = threading.Timer(budget_s * HANGS, process.kill)
+        stopping = threading.Timer(limit_s, process.kill)
         stopping.daemon = True
         stopping.start()
         _, status, usage = os.wait4(process.pid, 0)  # other load changes CPU time less than elapsed time
         process.returncode = os.waitstatus_to_exitcode(status)
         stopping.cancel()
     seconds = time.monotonic() - begin
-    hangs = seconds >= budget_s * HANGS
+    hangs = seconds >= limit_s
     state, words = ("failed", "stopped: it hangs") if hangs else judge(process.returncode, report)
     if earlier:
         state, words = "ok" if state == "skipped" else state, f"{words}; {earlier} tests passed before"
