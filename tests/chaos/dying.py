@@ -17,6 +17,7 @@ from typing import Any
 import httpx
 
 from bridge.lifecycle.handoff import Handoff
+from bridge.run.rules import CONFIRM_MS
 from tests.integration.support.recording import Json, Recording
 from tests.integration.support.stage import SidecarProcess, Stage, message, wait_for
 
@@ -100,6 +101,18 @@ class Cast:
     async def _streaming(self, params: Json, sidecar: SidecarProcess) -> str:
         seen = self.stage.stream(sidecar, "SendStreamingMessage", params)
         await self._over(seen)
+        if "may have used the answer" in str(seen.rpc_error):
+            # Only a sidecar that died alone, between its commit and its request, may be unsure of an answer.
+            assert self.deaths
+            assert not self.both
+            sent = params["message"]
+            assert not any(
+                line["text"] == sent["parts"][0]["text"] for each in self.agents for line in each.journal()
+            )
+            seen = self.stage.stream(
+                sidecar, "SendStreamingMessage", {"message": sent | {"messageId": uuid.uuid4().hex}}
+            )
+            await self._over(seen)
         if seen.error is None and seen.rpc_error is None:
             assert seen.state in (COMPLETED, CANCELED, INPUT_REQUIRED), seen
             said = [text for text in seen.said if text.startswith("step")]
@@ -110,7 +123,7 @@ class Cast:
         return ""
 
     async def _over(self, seen: Recording) -> None:
-        await wait_for(lambda: seen.done, PATIENCE_S, f"the stream ends: {seen}")
+        await wait_for(lambda: seen.done, PATIENCE_S + CONFIRM_MS / 1000, f"the stream ends: {seen}")
 
     async def _blocking(self, params: Json, sidecar: SidecarProcess) -> str:
         try:

@@ -18,7 +18,7 @@ from tests.chaos.dying import PATIENCE_S, Cast, plain, tagged
 from tests.integration.support.recording import Json
 from tests.integration.support.stage import wait_for
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
 AT_ONCE = 4
 WORK = "steps=5 pace=0.03"
 LONGER = "steps=12 pace=0.1"
