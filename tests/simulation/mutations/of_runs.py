@@ -120,8 +120,8 @@ RUNS = (
         (
             Edit(
                 "bridge.a2a.reconciliation.run_reconciler",
-                'shows no sign of that itself.\n        """\n        self._statuses.pending = None',
-                'shows no sign of that itself.\n        """',
+                "self._statuses.pending = self._statuses.replay = None",
+                "self._statuses.replay = None",
             ),
         ),
         Worlds(having={"errands": True}),
