@@ -110,8 +110,8 @@ class ShownOutput:
             shown content equals the run's content, so no separate position is recorded.
         earlier_questions: number of questions before the current run began.
         replayable: the numbers of the questions whose answers the run may still be sent; None for all.
-        forfeited: those whose answers the run has given up in doubt.
-        replaced: those that any run gave up before the client answered anew. They are never replayed.
+        forfeited: the numbers of the questions whose answers this run cannot safely replay.
+        replaced: the ``forfeited`` numbers of all runs in which the client answered again. No run replays them.
         last_replay: the run's last replayed answer, unless the journal shows that the run is past it.
         run_showed_status: the current run has shown a status, so it has caught up with all of ``statuses``.
         receipts: receipts of all steps, oldest first.
