@@ -33,7 +33,7 @@ ENDS = ("completed", "review", "failed")
 
 @pytest.fixture(scope="module")
 def site(model, tmp_path_factory):
-    """The fake providers, and two hosts, each with its recording options and a launcher under ``exec``."""
+    """The fake providers, an MCP server, and two hosts with recording options and a launcher under ``exec``."""
     directory = tmp_path_factory.mktemp("model_clients")
     write_files(directory, ["localhost"])
     with ExitStack() as stack:
@@ -55,8 +55,10 @@ def site(model, tmp_path_factory):
             launcher = stack.enter_context(closing(Launcher("model_clients", home, model, under=under, **own)))
             env = record | {"SSL_CERT_FILE": str(directory / "ca.pem")}
             hosts.append(SimpleNamespace(launcher=launcher, env=env, port=free_port()))
+        tools = hosts[0].launcher.start("tools", [str(PROGRAMS / "mcp_server.py"), str(mcp_port)], directory)
+        stack.callback(tools.kill)
         yield SimpleNamespace(
-            servers=[plain.url, secure.url, directory / "ca.pem"], mcp_port=mcp_port, hosts=hosts
+            servers=[plain.url, secure.url, directory / "ca.pem"], tools=tools, mcp_port=mcp_port, hosts=hosts
         )
 
 
@@ -71,13 +73,12 @@ class Trial:
     def __init__(self, site, stage):
         self.site, self.stage = site, stage
         self.traffic = Providers.traffic = Traffic()
-        self.agents, self.sidecars, self.tools, self.task = [], [], None, ""
+        self.agents, self.sidecars, self.task = [], [], ""
+        self._earlier_tool_output = site.tools.output
 
     async def begin(self, scenario, *, standby=True):
         if scenario.startswith("mcp"):
-            port = self.site.mcp_port
-            self.tools = self._start(self.site.hosts[0], "tools", "mcp_server.py", port)
-            await wait_for(lambda: self.stage.web.get(f"http://127.0.0.1:{port}/ready"), SLOW_S)
+            await wait_for(self._probe_tools, SLOW_S, "the MCP server answers")
         for host in self.site.hosts[: 1 + standby]:
             self.start_agent(host)
             options = {"agent": f"http://127.0.0.1:{host.port}", "store": self.stage.store_url}
@@ -91,10 +92,12 @@ class Trial:
 
     def start_agent(self, host):
         life = len(self.agents)
-        self.agents.append(self._start(host, f"agent{life}", "agent.py", host.port, *self.site.servers, life))
+        arguments = [str(each) for each in (PROGRAMS / "agent.py", host.port, *self.site.servers, life)]
+        self.agents.append(host.launcher.start(f"agent{life}", arguments, self.stage.directory))
 
-    def _start(self, host, name, program, *arguments):
-        return host.launcher.start(name, [str(PROGRAMS / program), *map(str, arguments)], self.stage.directory)
+    async def _probe_tools(self):
+        assert self.site.tools.alive, self.site.tools.output
+        return await self.stage.web.get(f"http://127.0.0.1:{self.site.mcp_port}/ready")
 
     async def said(self, line):
         """Waits until the first agent has printed a line."""
@@ -140,7 +143,7 @@ class Trial:
     @property
     def given(self):
         """The answers that the providers and tools have given."""
-        lines = self.tools.output.splitlines() if self.tools else []
+        lines = self.site.tools.output.removeprefix(self._earlier_tool_output).splitlines()
         return self.traffic.given + [each for each in lines if each.startswith("receipt")]
 
     def assert_replayed(self, handoff, count):
@@ -151,8 +154,9 @@ class Trial:
     def close(self):
         self.traffic.released.set()
         self.traffic.over.set()
-        for process in filter(None, [*self.agents, self.tools]):
-            process.kill()
+        for agent in self.agents:
+            agent.kill()
+        for process in (*self.agents, self.site.tools):
             sys.stderr.write(f"== {process.name}\n{process.output[-4000:]}\n")  # shown if the test fails
 
 
