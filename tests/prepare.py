@@ -57,6 +57,7 @@ GROUPS = {
         **{name: step for name, step in FRAMEWORKS.items() if name not in FRAMEWORKS_IN_CI},
         **{f"suite of {name}": step for name, step in SUITES.items() if name not in python_suites.LIBRARIES_IN_CI},
         **{f"coding agent {name}": each.install for name, each in (AGENTS | DEFAULTS).items()},
+        "native stores": partial(overlay, INTEGRATION / "gate" / "native_stores.txt"),
     },
 }
 
