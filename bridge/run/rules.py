@@ -76,6 +76,14 @@ def nothing_is_stored(unread: ResultUnread, run: Run, facts: Facts) -> bool:
     return is_denied or unread.error is ReadError.UNSUPPORTED
 
 
+def may_resend_first(facts: Facts) -> bool:
+    """Whether a first message that the agent may have begun can be sent again within the same run.
+
+    Only a new run gets recorded calls replayed, shuts the earlier one out, and can be forbidden or reviewed.
+    """
+    return facts.may_rerun and not facts.records_calls and not facts.has_unsettled_calls(rerun=True)
+
+
 def may_remake_result(unread: ResultUnread, run: Run, facts: Facts) -> bool:
     """Returns whether a task that its agent has completed may run again, for want of the stored Task.
 

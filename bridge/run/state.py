@@ -256,6 +256,10 @@ class Facts(Protocol):
         """Returns whether a new run, or else the same run going on, could repeat a recorded effect."""
 
     @property
+    def records_calls(self) -> bool:
+        """Whether the recording proxy is on."""
+
+    @property
     def is_hooked(self) -> bool:
         """Whether the hook has watched the run, so that its calls are recorded and its other effects known."""
 

@@ -536,6 +536,8 @@ def probed(run: Run, reply: on.Probed, facts: Facts) -> Step:
     if run.responded:
         missing = on.TaskMissing(supported=False, same_process=reply.same_process, restarted=reply.restarted)
         return _run_is_gone(run, missing, facts)
+    if end.how is Close.BROKEN and request.kind is RequestKind.BEGIN and not rules.may_resend_first(facts):
+        return _run_again(run, facts, alive=not reply.restarted)
     if end.how is Close.BROKEN and request.kind is not RequestKind.RESUME and run.broken < rules.BROKEN_MAX:
         # The process that got the request may have been replaced by a new one.
         run = run._replace(broken=run.broken + 1, end=None)

@@ -53,7 +53,7 @@ class Facts:
     """The simulator's ``bridge.run.state.Facts``."""
 
     has_agent, needs_credentials, absent_timeout_ms = True, False, ABSENT_MS
-    may_await_restart = False
+    may_await_restart = records_calls = False
     is_hooked = has_unrecorded_uses = has_checkpoint = is_child = omits_terminal_status = False
 
     def __init__(self, hand: Hand, relay: Relay) -> None:

@@ -75,8 +75,12 @@ class LiveFacts:
         return rerun and not is_decided and self._env.review_of_unrecorded(self._handoff) is not None
 
     @property
+    def records_calls(self) -> bool:
+        return self._env.config.recording
+
+    @property
     def is_hooked(self) -> bool:
-        return "hooked" in (self._handoff.bound or ()) and self._env.config.recording
+        return "hooked" in (self._handoff.bound or ()) and self.records_calls
 
     @property
     def has_unrecorded_uses(self) -> bool:

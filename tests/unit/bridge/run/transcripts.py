@@ -37,6 +37,7 @@ class Known:
     fence: int = 3
     may_rerun: bool = True
     unsettled: bool = False
+    records_calls: bool = False
     is_hooked: bool = False
     has_unrecorded_uses: bool = False
     has_checkpoint: bool = False
@@ -267,6 +268,26 @@ TRANSCRIPTS = {
         *SENT,
         (ends(Close.BROKEN), "probing", do.Probe()),
         (on.Probed(), "committing", do.Bind(BEGIN)),
+    ],
+    "a broken first request whose calls are recorded gets a new run": [
+        *SENT,
+        {"records_calls": True},
+        (ends(Close.BROKEN), "probing", do.Probe()),
+        (on.Probed(), "holding", *HOLD),
+        (on.CallsHeld(), "preparing", do.CancelRun(), ZOMBIE, DETACH, do.Prepare()),
+    ],
+    "a broken first request is not repeated where re-runs are forbidden": [
+        *SENT,
+        {"may_rerun": False},
+        (ends(Close.BROKEN), "probing", do.Probe()),
+        (on.Probed(), "ending", do.DeadLetter("run_forgotten")),
+    ],
+    "a broken first request is not repeated without a review that is due": [
+        *SENT,
+        {"unsettled": True},
+        (ends(Close.BROKEN), "probing", do.Probe()),
+        (on.Probed(restarted=True), "holding", *HOLD),
+        (on.CallsHeld(), "review", do.ReviewCalls(True), DETACH),
     ],
     "the agent's error answers the first message": [
         *SENT,
