@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import NamedTuple
@@ -11,7 +12,7 @@ import psutil
 
 from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.steps.orders import script_of
-from sidecar.agent_side.tree import ProcessTree, variable_of
+from sidecar.agent_side.tree import KILL_POLL_S, KILL_WITHIN_S, ProcessTree, variable_of
 
 COMMAND, RUN = "DHP_HOOK_COMMAND", "DHP_HOOK_RUN"
 """The hook sets the first for each program that a task starts, and the second unless it can get work later."""
@@ -42,11 +43,32 @@ def server_at(tree: ProcessTree, host: str, port: int) -> Server | None:
 
 
 def client_at(tree: ProcessTree, port: int) -> Program | None:
-    """Returns the agent's program that is connected from a loopback port."""
+    """Returns the agent's program that is connected from a loopback port.
+
+    A dying process loses the variables that name its run before its sockets close, so its call would go out as
+    that of no task. This waits for such processes, after which the proxy sees that the caller has hung up.
+    """
+    members: Collection[psutil.Process] = ()
     with suppress(psutil.Error, OSError):
-        if process := with_socket(tree.members(), port, psutil.CONN_ESTABLISHED):
-            return Program(process.name(), process.cmdline(), process.environ())
+        members = tree.members()
+        if process := with_socket(members, port, psutil.CONN_ESTABLISHED):
+            program = Program(process.name(), process.cmdline(), process.environ())
+            if not _is_dying(process):
+                return program
+    deadline = time.monotonic() + KILL_WITHIN_S
+    while (members := [*filter(_is_dying, members)]) and time.monotonic() < deadline:
+        time.sleep(KILL_POLL_S)
     return None
+
+
+def _is_dying(process: psutil.Process) -> bool:
+    """Returns whether a process has lost its memory, but may still have open files."""
+    with suppress(psutil.Error, OSError):
+        try:
+            return not process.cmdline()
+        except psutil.ZombieProcess:  # its main thread has ended
+            return process.num_threads() > 1
+    return False
 
 
 def owner_of(tree: ProcessTree, ends: tuple[tuple[str, int], tuple[str, int]]) -> int | None:

@@ -5,6 +5,7 @@ import shutil
 import signal
 import sys
 from contextlib import suppress
+from pathlib import Path
 
 import psutil
 import pytest
@@ -24,6 +25,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
 with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
     print(server.server_port, flush=True)
     server.serve_forever()
+"""
+# The kernel frees a killed process's memory, and with it its variables, before it closes its sockets.
+SLOW_TO_DIE = """\
+import http.client, mmap, sys, threading, urllib.request
+for _ in range({threads}):
+    threading.Thread(target=threading.Event().wait, daemon=True).start()
+memory = mmap.mmap(-1, {megabytes} * 2**20, mmap.MAP_SHARED | mmap.MAP_POPULATE)
+getresponse = http.client.HTTPConnection.getresponse
+http.client.HTTPConnection.getresponse = lambda connection: print("sent") or getresponse(connection)
+urllib.request.urlopen(sys.argv[1], b"x")
 """
 
 
@@ -142,6 +153,37 @@ async def test_the_cli_of_a_dead_agent_starts_no_command(bench):
 
     assert [(await bench.end(each)).state for each in tasks] == ["completed"] * 2
     assert (bench.count("early"), bench.count("late"), len(bench.calls)) == (1, 1, 2)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize(
+    ("megabytes", "threads"), [(1, 0), pytest.param(2048, 0, marks=matrix), pytest.param(2048, 8, marks=matrix)]
+)
+async def test_a_call_that_outlives_its_cli_and_its_run_is_not_sent(bench, megabytes, threads):
+    script = program(bench, "pay.py", SLOW_TO_DIE.format(megabytes=megabytes, threads=threads))
+    wait = f"until [ -e {bench.stage.directory}/go ]; do sleep 0.01; done"
+    pay = f"exec {sys.executable} -ISu {script} {bench.url}/pay > {bench.outside}/sent"
+    cli = program(bench, "codex", f"#!/bin/sh\necho $$ >> {bench.outside}/pids\n{wait}\n{pay}\n")
+    await bench.start()
+    await bench.send({"sh": [cli], "how": "run"})
+    [process] = await processes_of_cli(bench)
+    keeper = psutil.Process(bench.sidecar.notes("start")[-1]["pid"]).parent()
+    sidecar = psutil.Process(bench.sidecar.pid)
+
+    keeper.suspend()
+    try:
+        bench.kill_agent()
+        await wait_for(lambda: reasons(bench))
+        sidecar.suspend()
+        bench.stage.go()
+        await wait_for(lambda: bench.count("sent"))
+        process.kill()
+        await wait_for(lambda: not Path(f"/proc/{process.pid}/cmdline").read_bytes())
+    finally:
+        sidecar.resume()
+        keeper.resume()
+
+    assert ((await bench.end()).state, bench.calls) == ("completed", ["/pay"])
 
 
 @pytest.mark.parametrize("language", ["python", pytest.param("node", marks=matrix)])
