@@ -1,9 +1,9 @@
 """The typed records that journals store as ``answered`` entries.
 
 ``answered`` is the one kind that every release accepts in every state and that changes none, so it carries all the
-records that need no transition. Only ``ResponseSent`` and ``InputRefused`` name a client's message. The others put
-a fixed tag into ``messageId``, which older releases require. A client may choose such a tag as its message's id,
-so ``decode`` looks at the other fields first.
+records that need no transition. Only ``ResponseSent`` and ``InputRefused`` put a message's id into
+``messageId``. The others put a fixed tag there, which older releases require. A client may choose such a tag as
+its message's id, so ``decode`` looks at the other fields first.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 
 Body = dict[str, Any]
+ForwardStage = Literal["held", "sent", "settled"]
 
 GRANT: Final = "credentials"
 """The tag of the three records about credentials."""
@@ -42,6 +43,25 @@ class InputRefused:
     position: int
     error: Body
     withdrawn: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Forwarding:
+    """The delivery stage of an unprompted message in the newest run. An agent's history may show it too late.
+
+    Attributes:
+        input: the message's ``input_key``.
+        stage: "held" until it is sent. "sent" is durable before the request. "settled" once the agent has
+            responded, and any further output belongs to the run's own stream.
+    """
+
+    input: str
+    stage: ForwardStage
+
+
+def input_key(body: Body) -> str:
+    """Names an input's message. An id can be reused, and a position can change until it is committed."""
+    return f"{body.get('digest', '')} {body['id']}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +158,7 @@ class Inherited:
 Record = (
     ResponseSent | InputRefused | CredentialsAccepted | CredentialsInForce | OpenToAll | ContextReserved
     | HeadersReceived | ClientsReleased | Stopping | InboxItemConsumed | Hooked | Unobserved | Inherited
+    | Forwarding
 )  # fmt: skip
 
 _FIXED: Final[dict[Record, Body]] = {
@@ -167,6 +188,8 @@ def encode(record: Record) -> Body:
         case InputRefused(message_id, position, error, withdrawn):
             body = {"messageId": message_id, "input": position, "error": error}
             return {**body, "withdrawn": True} if withdrawn else body
+        case Forwarding(key, stage):
+            return {"messageId": "forwarding", "of": key, "stage": stage}
         case CredentialsAccepted(at, stored):
             return {"messageId": GRANT, "at": at, **stored}
         case CredentialsInForce(headers):
@@ -193,6 +216,8 @@ def decode(body: Body) -> Record:
         if body.get("sent"):
             return CredentialsInForce(body["headers"])
         return CredentialsAccepted(body.get("at"), {k: v for k, v in body.items() if k not in ("messageId", "at")})
+    if "stage" in body:
+        return Forwarding(body["of"], body["stage"])
     if "addresses" in body:
         return Unobserved(tuple(body["addresses"]))
     if "uses" in body:

@@ -15,6 +15,7 @@ from bridge.errors import BrokenChain, IllegalTransition
 from bridge.journal import NO_FENCE, REVIEWS, TERMINAL, UNLOADED, Entry, Fence, Kind, Tip, check_link, genesis
 from bridge.jsontext import parse_stored
 from bridge.lifecycle import answered
+from bridge.lifecycle.answered import ForwardStage
 from bridge.lifecycle.attempts import AttemptPhase, ExemptRuns
 from bridge.lifecycle.coverage import Coverage
 from bridge.lifecycle.push import PUSHES, Body, Outbox, apply_push_entry
@@ -45,6 +46,7 @@ class Handoff:
         inputs: bodies of the client's follow-up messages, in order.
         input_positions: the journal position of each of ``inputs``.
         due: inputs since the last ``bound`` or ``suspended``, by position; no agent is known to have them yet.
+        forwards: the stage of each unprompted message of the newest run's turn, by ``answered.input_key``.
         refused: the inputs that the agent refused.
         grants: bodies of the ``answered`` entries about credentials, in order.
         cancel: body of the first ``cancel`` entry; the request survives a change of owner.
@@ -78,6 +80,7 @@ class Handoff:
     inputs: list[Body] = field(default_factory=list)
     due: dict[int, Body] = field(default_factory=dict)
     input_positions: list[int] = field(default_factory=list, kw_only=True)
+    forwards: dict[str, ForwardStage] = field(default_factory=dict, kw_only=True)
     refused: list[Body] = field(default_factory=list)
     grants: list[Body] = field(default_factory=list)
     cancel: Body | None = None
@@ -260,6 +263,10 @@ def _bound(handoff: Handoff, entry: Entry, body: Body) -> None:
     handoff.bound, handoff.due, handoff.called = body, {}, False
     handoff.accepted = handoff.accepted or bool(body.get("task"))
     handoff.coverage.on_bound(body)
+    if body.get("fresh"):
+        handoff.forwards = {}
+    elif not body.get("marks"):  # an owner before 0.5.0 sends without marking
+        handoff.forwards = {key: "sent" if stage == "held" else stage for key, stage in handoff.forwards.items()}
 
 
 def _on_orphaned(handoff: Handoff, entry: Entry, body: Body) -> None:
@@ -293,7 +300,7 @@ def _step(handoff: Handoff, entry: Entry, body: Body) -> None:
 
 def _on_suspended(handoff: Handoff, _: Entry, __: Body) -> None:
     # A message sent before the agent's question does not answer it and must not resume the task.
-    handoff.due = {}
+    handoff.due, handoff.forwards = {}, {}
 
 
 def _cancel(handoff: Handoff, _: Entry, body: Body) -> None:
@@ -310,6 +317,8 @@ def _on_answered(handoff: Handoff, entry: Entry, body: Body) -> None:
         case answered.InputRefused(message_id):
             named = [each for each in handoff.inputs if each["id"] == message_id]
             handoff.refused += [each for each in named if not handoff.was_refused(each)][-1:]
+        case answered.Forwarding(key, stage):
+            handoff.forwards[key] = stage
         case answered.HeadersReceived(cookies=str(cookies)):
             handoff.cookies = cookies
         case answered.CredentialsAccepted() | answered.CredentialsInForce() | answered.OpenToAll():

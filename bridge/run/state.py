@@ -67,7 +67,7 @@ class Request:
         headers: the headers of the connected caller, if there is one.
         position: the journal position of the ``input`` entry, or 0 for a replay.
         since: for a takeover, the monotonic time at which the task was first seen without an owner.
-        unasked: it replays a message that the client sent to an earlier run unprompted.
+        unasked: it replays a message that the client sent unprompted, to an earlier run or owner.
     """
 
     kind: RequestKind

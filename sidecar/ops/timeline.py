@@ -385,6 +385,8 @@ def _describe_answered(body: Json) -> str:
     match answered.decode(body):
         case answered.Hooked():
             return "the hook watches this run"
+        case answered.Forwarding(key, stage):
+            return f"message {visible(key.partition(' ')[2], 40)} is {visible(stage)}"
         case answered.Unobserved(addresses):
             return visible(f"not recorded: the agent has a connection to {', '.join(addresses)}", _CALL_MAX)
         case _:

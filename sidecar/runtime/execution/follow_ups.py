@@ -1,7 +1,8 @@
 """Forwarding of later messages to a running task, on a request separate from the stream being followed.
 
 The agent answers either within the run or with another task of its own, whose events the relay also journals. The
-run's end is held back while an answer may be starting.
+run's end is held back while an answer may be starting. A message that may have reached a run is never sent to it
+again.
 """
 
 from __future__ import annotations
@@ -9,17 +10,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES, final_of, state_of
 from bridge.a2a.reconciliation.shown import history_contains
-from bridge.lifecycle.states import State
+from bridge.lifecycle.answered import ForwardStage, input_key
+from bridge.lifecycle.states import GIVEN_UP, State
 from bridge.run import inputs as on
 from bridge.run.state import Request
 from sidecar.ports import AgentRun, EndKind
 from sidecar.records import Json
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.execution.calls import TaskAgentClient
+from sidecar.runtime.execution.forward_marks import mark, marked
 from sidecar.runtime.execution.output import OutputUnavailable, TaskOutput
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.journals.journal import OwnedJournal
@@ -40,26 +43,74 @@ class FollowUps:
         client: calls the agent with the client's credentials.
         journal: the handoff's journal, owned by this session.
         output: the task's output in memory.
+        unasked: ``ShownOutput.unasked``, as an earlier owner has left it.
 
     Attributes:
         feed: gives the run machine an input, while a run is followed.
     """
 
     def __init__(
-        self, client: TaskAgentClient, journal: OwnedJournal, background: BackgroundTasks, output: TaskOutput
-    ) -> None:
+        self, client: TaskAgentClient, journal: OwnedJournal, background: BackgroundTasks, output: TaskOutput,
+        unasked: Sequence[Json],
+    ) -> None:  # fmt: skip
         self._client, self._journal, self._background, self._output = client, journal, background, output
         self._in_order = asyncio.Lock()
         self._pending_responses: set[asyncio.Event] = set()
         self._unconfirmed: dict[asyncio.Event, tuple[Request, Relay]] = {}
         self.feed: Callable[[on.Input], None] | None = None
+        self._inherited = [*marked(journal.handoff, unasked)]
+        self._taken_over: set[int] = set()
+
+    def begin_run(self, replays: Sequence[Json]) -> None:
+        """Notes the messages that a new run has yet to be sent."""
+        self._inherited = []
+        if replays:
+            self._journal.write([mark(each, "held") for each in replays])
+
+    def mark_inherited(self) -> None:
+        """Marks the messages that an older release has left, before a binding counts them as delivered."""
+        if marks := [mark(each.input, stage) for each, stage in self._inherited if self._stage(each) is None]:
+            self._journal.write(marks)
+
+    def reattach(
+        self, due: Sequence[Request], task: Json, relay: Relay, *, ends_turn: bool
+    ) -> tuple[Request, ...]:
+        """Queues the earlier owner's held messages and tracks its sent ones. Returns the rest that is unsent."""
+        inherited, self._inherited = self._inherited, []
+        for request, stage in inherited:
+            self._taken_over.add(request.position)
+            if stage == "held" and not ends_turn and self.feed is not None:
+                self.feed(on.Message(request))
+            elif stage != "settled" and not history_contains(task, request.input):
+                self._unconfirmed[asyncio.Event()] = request, relay
+        others = (each for each in due if each.position not in self._taken_over)
+        unsent = (each for each in others if self._stage(each) in (None, "held"))
+        return tuple(each for each in unsent if not history_contains(task, each.input))
+
+    def _stage(self, request: Request) -> ForwardStage | None:
+        return self._journal.handoff.forwards.get(input_key(request.input))
+
+    def _mark(self, request: Request, attempt: int, stage: ForwardStage) -> bool:
+        """Journals a message's stage. Returns False if the run that it is meant for is over."""
+        handoff = self._journal.handoff
+        if handoff.attempts != attempt or handoff.state in GIVEN_UP or handoff.terminal is not None:
+            return False
+        self._journal.write([mark(request.input, stage)])
+        return True
 
     async def forward(
         self, request: Request, relay: Relay, message: Callable[[], Awaitable[Json]],
         feed: Callable[[on.Input], None],
     ) -> on.Forwarded | None:  # fmt: skip
         """Sends one message to the agent and journals the answer. Returns None if it is too late to send it."""
-        take, responded = partial(relay.take_side_response, relay.open_side_response()), asyncio.Event()
+        side, responded, attempt = relay.open_side_response(), asyncio.Event(), self._journal.handoff.attempts
+        settle = cache(partial(self._mark, request, attempt, "settled"))  # once: an equal message may follow
+
+        def take(batch: Sequence[Json]) -> None:
+            relay.take_side_response(side, batch)
+            if not side.at_work:
+                settle()
+
         earlier = [*self._pending_responses] if request.unasked else []  # concurrent replays must keep their order
         self._pending_responses.add(responded)
         self._unconfirmed[responded] = request, relay
@@ -68,9 +119,13 @@ class FollowUps:
             if earlier and (relay.is_terminal or self._journal.handoff.state is State.SUSPENDED):
                 return None  # the run has ended, or would mistake this message for an answer
             async with self._in_order:  # a message waits for its commit, and maybe for the output to be loaded
-                if not await self._journal.written(request.position):
+                if not await self._journal.written():  # a replay waits for the binding of its run
                     return None
                 params = await message()
+                if not self._mark(request, attempt, "sent") or not await self._journal.written():
+                    return None
+            if request.position and responded not in self._unconfirmed:
+                return None  # the turn's end has refused it meanwhile
             run = await self._client.start(params, request)
             reading = self._background.start(self._read(run, relay, take, responded, feed))
             while not (reading.done() or relay.is_terminal or self._journal.lost.is_set()):
@@ -84,6 +139,8 @@ class FollowUps:
         refused = end is not None and (end.error is not None or end.response is not None)
         if end is not None and (refused or end.kind is EndKind.CLEAN):
             self._unconfirmed.pop(responded, None)
+            if not (refused or side.at_work):
+                settle()
         return on.Forwarded(request, self._client.error(end) if end is not None and refused else None)
 
     async def before_end(
@@ -103,7 +160,8 @@ class FollowUps:
             await _await_response_starts([*self._pending_responses], RESPONSE_START_TIMEOUT_S)
         sent, self._unconfirmed = [each for each, to in self._unconfirmed.values() if to is relay], {}
         if self.feed is not None:
-            unconfirmed = (each for each in sent if not history_contains(stored or {}, each.input))
+            task = stored or batch[-1].get("task") or {}
+            unconfirmed = (each for each in sent if not history_contains(task, each.input))
             self.feed(on.TurnClosing((*missing, *unconfirmed), ends_task=not states.isdisjoint(TERMINAL_STATES)))
 
     async def _read(

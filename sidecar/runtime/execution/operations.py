@@ -12,10 +12,9 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 
-from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, FAILED, TERMINAL_STATES, state_of
+from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, FAILED, INPUT_REQUIRED, TERMINAL_STATES, state_of
 from bridge.a2a.protocol.faults import error_object
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY, TRANSCRIPT
-from bridge.a2a.reconciliation.shown import history_contains
 from bridge.a2a.turns.overlap import OverlapFilter
 from bridge.calls.stored.ledger import REVIEW_ENTRY
 from bridge.journal import Draft, Kind
@@ -81,7 +80,7 @@ class AgentOperations:
         self.client, self.output, self.restorer = client, output, restorer
         self.relay = requests.relay(viewer)
         self.progress_at = self._requested_at = env.clock.monotonic()
-        self._follow_ups = FollowUps(client, journal, background, output)
+        self._follow_ups = FollowUps(client, journal, background, output, self.relay.run.shown.unasked)
         self._conversation: ConversationCheck | None = None
         self._earlier = EarlierTasks()
         self._process: AgentProcess | None = None  # the one whose memory was checked for the newest run
@@ -133,12 +132,15 @@ class AgentOperations:
         if request.kind is RequestKind.FOLLOW:
             self._adopt_rehearsal()
             relay.ids.rebind()
+        elif request.kind is RequestKind.REATTACH:
+            self._follow_ups.mark_inherited()
         bound = relay.begin_request(fresh=request.starts_run, hook=self._agent.hook_members)
         if not is_bound_already:
             journal.write([bound], self._viewer.row)
         if self._env.config.reviews_unrecorded and not journal.handoff.coverage.asks_review:
             journal.write([Draft(Kind.CALL, write(REVIEW_ENTRY))])
         if request.starts_run:
+            self._follow_ups.begin_run(relay.run.shown.unasked)
             relay.note_local_changes()
             relay.note_repeats(self._env.config)
             self._process = self._agent.process
@@ -495,8 +497,13 @@ class AgentOperations:
         self._overlap, entries_before = OverlapFilter(task), relay.entry_count
         if self._conversation is not None:
             await self._conversation.before_end(relay.ids.agent_task)
-        missing = tuple(each for each in operation.undelivered if not history_contains(task, each.input))
-        if state_of({"task": task}) in TERMINAL_STATES:
+        state = state_of({"task": task})
+        is_new_question = state == INPUT_REQUIRED and self._viewer.fold.state not in ENDS_STREAM
+        ends_turn = state in TERMINAL_STATES or (
+            is_new_question and not (relay.run.recalls or relay.run.owes(task))
+        )
+        missing = self._follow_ups.reattach(operation.undelivered, task, relay, ends_turn=ends_turn)
+        if ends_turn:
             await self._follow_ups.before_end([{"task": task}], relay, task, missing)
         async with self.output.loaded(relay.run):
             relay.snapshot(task)

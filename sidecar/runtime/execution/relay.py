@@ -491,6 +491,8 @@ class Relay:
         body = {"endpoint": self._endpoint, "task": task, "context": context, "fresh": fresh}
         if self.run.shown.from_turn:
             body["from_turn"] = True
+        if self.journal.handoff.forwards:
+            body["marks"] = True
         return Draft(Kind.BOUND, write(body | self._observed | (more or {}) | self._notices.of_run))
 
     def _journal(self, binding: list[Draft], outcomes: list[Outcome], stored: Json | None = None) -> None:

@@ -25,6 +25,7 @@ from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.driver import RunDriver
 from sidecar.runtime.execution.facts import due_messages
+from sidecar.runtime.execution.forward_marks import mark
 from sidecar.runtime.execution.operations import CANCEL_GRACE_S
 from sidecar.runtime.journals import notices
 from sidecar.runtime.journals.bindings import BindingCache
@@ -238,7 +239,10 @@ class Owner:
             self._driver.agent.relay.suspend_at_question()
         was_suspended = self.journal.handoff.state is State.SUSPENDED
         earlier = next(iter(due_messages(self.journal.handoff)), None)
-        position = self.write([Draft(Kind.INPUT, write(body))], [replace(key, generation=generation)], inbox)
+        drafts, position = [Draft(Kind.INPUT, write(body))], self.journal.handoff.tip.seq + 1
+        if not (was_suspended or self._driver.agent.relay.run.shown.open):
+            drafts.append(mark(body, "settled" if already_delivered else "held"))
+        self.write(drafts, [replace(key, generation=generation)], inbox)
         if was_suspended and self.viewer.fold.state == AUTH_REQUIRED and HEADERS in body:
             self.write([answered.draft(put_in_force(body))])  # the task waits for just these
         self._driver.agent.relay.note_input(body)

@@ -17,6 +17,7 @@ STORED = [
     (answered.InputRefused("m", 7, {"code": 1}, False), b'{"messageId":"m","input":7,"error":{"code":1}}'),
     (answered.CredentialsAccepted(5, {"headers": "h"}), b'{"messageId":"credentials","at":5,"headers":"h"}'),
     (answered.CredentialsInForce("h"), b'{"messageId":"credentials","sent":true,"headers":"h"}'),
+    (answered.Forwarding("d m", "sent"), b'{"messageId":"forwarding","of":"d m","stage":"sent"}'),
     (answered.OpenToAll(), b'{"messageId":"credentials","open":true}'),
     (answered.ContextReserved(), b'{"messageId":"context"}'),
     (

@@ -1,0 +1,154 @@
+"""An unprompted message reaches a run once, or its sender is told, wherever the sidecar alone is killed."""
+
+import asyncio
+
+import pytest
+
+from tests.integration.support.raw_agent import RawAgent
+from tests.integration.support.scripted import (
+    COMPLETED,
+    INPUT_REQUIRED,
+    WORKING,
+    Play,
+    answer,
+    in_turn,
+    status,
+    stream,
+    task,
+)
+from tests.integration.support.stage import message, wait_for
+from tests.matrix import matrix
+
+pytestmark = pytest.mark.timeout(180)
+
+AT_WORK = stream(task(WORKING), end=False)
+RESPONSES = {
+    "none": stream(end=False),
+    "the same task": AT_WORK,
+    "another task": stream(task(WORKING, id="t2"), end=False),
+}
+
+
+class Agent(Play):
+    """Works until ``end``, and keeps no history. It responds to its messages with ``responses``, in turn."""
+
+    def __init__(self, *responses):
+        stored = answer(task(WORKING)["task"])
+        super().__init__(SendStreamingMessage=in_turn(*responses), GetTask=stored, SubscribeToTask=self.follow)
+        self._ending = asyncio.Queue()
+
+    async def follow(self, exchange):
+        await exchange.head()
+        await exchange.event(task(WORKING))
+        await exchange.event(status(WORKING, "still at it"))
+        await exchange.event(await self._ending.get())
+        await exchange.end()
+
+    def end(self, state=COMPLETED, **fields):
+        self.parts["GetTask"] = answer(task(state, **fields)["task"])
+        self._ending.put_nowait(status(state))
+
+    @property
+    def texts(self):
+        return [each["message"]["parts"][0]["text"] for each in self.sent]
+
+
+async def send_more(stage, agent, failpoints=""):
+    """Returns the sidecar, and the parameters of a message that is on its way to a working task."""
+    sidecar = stage.sidecar(agent.url, failpoints=failpoints)
+    await stage.ready()
+    seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
+    await seen.reaches(WORKING)
+    more = message("more", taskId=seen.task_id)
+    stage.stream(sidecar, "SendStreamingMessage", more)
+    return sidecar, more
+
+
+async def journal_has(stage, more, text):
+    return any(text in each.body for each in await stage.journal(more["message"]["taskId"]))
+
+
+async def retry_and_end(stage, sidecar, script, more, **fields):
+    """Starts the sidecar again, and returns the response to the sender's retry once the agent has ended."""
+    await stage.restart(sidecar)
+    retry = stage.stream(sidecar, "SendStreamingMessage", more)
+    await wait_for(lambda: retry.frames and "SubscribeToTask" in script.asked, 60)
+    script.end(**fields)
+    await wait_for(lambda: retry.rpc_error or retry.completed, 60)
+    await stage.verify()
+    return retry
+
+
+SENT = [
+    ("none", False, False),
+    ("the same task", False, True),
+    ("none", True, True),
+    ("another task", False, False),
+]
+
+
+@pytest.mark.parametrize(("response", "is_listed_late", "is_confirmed"), matrix(SENT, SENT[:2]))
+async def test_a_sent_message_is_not_sent_again(stage, response, is_listed_late, is_confirmed):
+    script = Agent(AT_WORK, RESPONSES[response])
+    async with RawAgent(script) as agent:
+        sidecar, more = await send_more(stage, agent)
+        await wait_for(lambda: len(script.sent) == 2)
+        if response == "the same task":
+            await wait_for(lambda: journal_has(stage, more, b'"settled"'))
+        sidecar.kill()
+
+        retry = await retry_and_end(stage, sidecar, script, more, history=[more["message"]] * is_listed_late)
+
+        assert script.texts == ["go", "more"]
+        assert retry.completed if is_confirmed else "may not have been used" in str(retry.rpc_error)
+
+
+async def test_an_unsent_message_outlives_two_kills(stage):
+    script = Agent(AT_WORK)
+    async with RawAgent(script) as agent:
+        sidecar, more = await send_more(stage, agent, "input.after_commit=kill")
+        await wait_for(lambda: not sidecar.alive, 30)
+        sidecar.start("request.before_send=kill")
+        await wait_for(lambda: not sidecar.alive, 60)
+        assert script.texts == ["go"]
+
+        retry = await retry_and_end(stage, sidecar, script, more)
+
+        assert (script.texts, retry.completed) == (["go", "more"], True)
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("state", [COMPLETED, INPUT_REQUIRED])
+async def test_an_unsent_message_is_refused_if_the_turn_has_ended_meanwhile(stage, state):
+    script = Agent(AT_WORK)
+    async with RawAgent(script) as agent:
+        sidecar, more = await send_more(stage, agent, "input.after_commit=kill")
+        await wait_for(lambda: not sidecar.alive, 30)
+        script.end(state)
+
+        await stage.restart(sidecar)
+
+        await wait_for(lambda: journal_has(stage, more, state.encode()), 60)
+        assert await journal_has(stage, more, b"may not have been used")
+        assert script.texts == ["go"]
+
+
+@pytest.mark.matrix
+async def test_a_rerun_gets_a_message_whose_replay_was_still_to_come(stage):
+    async def begin_again(exchange):
+        script.parts["GetTask"] = stored
+        await stream(task(WORKING), status(WORKING, "again"), end=False)(exchange)
+
+    script = Agent(AT_WORK, AT_WORK, begin_again, AT_WORK)
+    async with RawAgent(script) as agent:
+        sidecar, more = await send_more(stage, agent)
+        await wait_for(lambda: len(script.sent) == 2)
+        sidecar.kill()
+        stored = script.parts.pop("GetTask")
+        sidecar.start("bound.after_commit=kill:3")  # the reattachment, the re-run, and its task's id
+        await wait_for(lambda: not sidecar.alive, 60)
+        assert script.texts == ["go", "more", "go"]
+
+        retry = await retry_and_end(stage, sidecar, script, more)
+
+        assert (script.texts, retry.completed) == (["go", "more", "go", "more"], True)
