@@ -5,6 +5,7 @@
 
 const childProcess = require('node:child_process');
 const { randomBytes } = require('node:crypto');
+const { setImmediate } = require('node:timers');
 const background = require('../background.cjs');
 const commands = require('../commands.cjs');
 const { noteOutputs, noteProgram } = require('./fs.cjs');
@@ -125,6 +126,11 @@ function withEnvironment(args, isShell) {
   return env === given ? undefined : Object.assign([...args], { [at]: { ...options, env } });
 }
 
+/** Delays node-pty's exit callback past one read. It drops unread output after 200 ms, even if it could not read. */
+function afterNextRead(onExit) {
+  return (...status) => setImmediate(() => setImmediate(onExit, ...status));
+}
+
 /** node-pty starts its children in native code, from a list of variables. */
 function coverTerminals(addon) {
   if (
@@ -139,7 +145,8 @@ function coverTerminals(addon) {
     if (!pairs) return original.apply(this, args);
     const [file, words, , cwd, , , uid] = args;
     const start = withStandIn({ file, args: [file, ...words], envPairs: pairs, cwd, uid: uid < 0 ? null : uid });
-    return original.apply(this, Object.assign([...args], [start.file, start.args.slice(1), pairs]));
+    const given = args.map((each) => (typeof each === 'function' ? afterNextRead(each) : each));
+    return original.apply(this, Object.assign(given, [start.file, start.args.slice(1), pairs]));
   });
 }
 
