@@ -54,3 +54,17 @@ def test_a_client_may_use_a_tag_as_its_message_id(tag):
     for record in (answered.ResponseSent(tag), answered.InputRefused(tag, 3, {"code": 1})):
         assert answered.decode(answered.encode(record)) == record
         assert folded(record).grants == []
+
+
+@pytest.mark.parametrize(
+    ("binding", "stages"),
+    [({"marks": True}, ["held", "settled"]), ({}, ["sent", "settled"]), ({"fresh": True}, [])],
+)
+def test_a_message_stays_held_only_in_its_run_and_under_an_owner_that_marks(binding, stages):
+    marks = [(Kind.ANSWERED, answered.encode(answered.Forwarding(each, each))) for each in ("held", "settled")]
+    handoff = Handoff.fold(TASK, journal(Kind.DISPATCHED, Kind.CLAIMED, *marks, (Kind.BOUND, binding)))
+    assert [*handoff.forwards.values()] == stages
+
+
+def test_messages_with_one_id_and_other_content_have_their_own_marks():
+    assert answered.input_key({"id": "m", "digest": "a"}) != answered.input_key({"id": "m", "digest": "b"})
