@@ -228,7 +228,7 @@ RELEASE_S = 1.0
 REVALIDATE_TIMEOUT_S, REVALIDATE_LEASES = 0.5, 1 / 6
 """How long a caller that finds the lease lapsed waits for slow voters: the longer of the two.
 
-It must stay well below a lease, the time for which a restarted host has priority for its tasks.
+It must stay well below the time for which a restarted host has priority for its tasks.
 """
 
 IDLE_AFTER_MS = 5_000

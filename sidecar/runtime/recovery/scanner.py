@@ -195,6 +195,10 @@ class KeyedJobRunner:
 # The facts beyond the journal that ``bridge.lifecycle.recovery`` needs to decide about a handoff.
 
 
+PRIORITY_LEASES = 2
+"""How long a returned owner goes first. Restarted voters refuse all claims for one lease, its own too."""
+
+
 class SituationBuilder:
     """Builds the ``Situation`` for a recovery decision."""
 
@@ -204,6 +208,13 @@ class SituationBuilder:
         self._env, self._lease, self._agent, self._store = env, lease, agent, store
         self._limits = limits
         self._absent_since: float | None = None
+        self._available_since: dict[str, float] = {}
+
+    def note_available(self, names: Collection[str]) -> None:
+        """Records the sidecars that could claim a task. A lapse of this one's lease restarts their time."""
+        now = self._env.clock.monotonic()
+        earlier = {} if self._lease.lapsed else self._available_since
+        self._available_since = {name: earlier.get(name, now) for name in names}
 
     def note_agents(self, *, ready: bool) -> None:
         """Records whether any sidecar of the group has a ready agent."""
@@ -230,7 +241,9 @@ class SituationBuilder:
         if not owned_here and handoff.owner in order and not given_up:
             # The previous owner is back and its run may have survived: give it time to claim first.
             order = [handoff.owner, *(each for each in order if each != handoff.owner)]
-            waited_ms = max(0, orphaned_ms - int(self._env.config.dead_after_s * 1000))
+            now = self._env.clock.monotonic()
+            chance_s = min(orphaned_ms / 1000, now - self._available_since.get(handoff.owner, now))
+            waited_ms = max(0, int((chance_s - PRIORITY_LEASES * self._env.config.dead_after_s) * 1000))
         if (chosen := _intended_owner(entries)) in order and chosen != self._lease.name:
             # The chosen sidecar goes first. If it does not claim, any other may, including the last owner.
             order, owned_here = [chosen, *(each for each in order if each != chosen)], False
@@ -435,6 +448,7 @@ class RecoveryScanner:
         self._sessions = {row.session: row for row in sessions}
         live_sessions, fit = {row.session for row in self._peers.alive(sessions)}, self._peers.available(sessions)
         self._facts.note_agents(ready=self._agent.link.ready or bool(fit) or self._peers.was_cut_off)
+        self._facts.note_available([each.name for each in fit])
         with_inbox = set(await self._store.inbox_waiting())
         with_pending = with_inbox | self.inbox_consumer.pending_cancels
         # A sidecar without an agent need not read journals while another sidecar has one.

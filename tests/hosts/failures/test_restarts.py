@@ -50,6 +50,23 @@ async def test_the_whole_cluster_is_restarted_and_the_run_that_lived_through_it_
     await verify(stage, hosts)
 
 
+async def test_an_owner_that_brings_the_majority_back_keeps_its_living_runs(stage: Stage) -> None:
+    """The standby has seen the orphans for longer, and the restarted voter refuses both claimants at first."""
+    agents = [stage.agent("long"), stage.agent("long")]
+    owner, standby, gate = cluster(stage, [*agents, None], **LEASE)
+    await stage.ready()
+    streams = [stage.send(owner, f"{TEXT} number={at}") for at in range(6)]
+    await asyncio.gather(*(each.at_least(5) for each in streams))
+    for each in (gate, standby, owner):
+        each.kill()
+    standby.start()
+    await wait_for(lambda: "recovery failed" in standby.log.read_text(), what="the standby tries to claim")
+    await stage.restart(owner)
+    stage.go()
+    await asyncio.gather(*(wait_for(partial(completed, stage, owner, each.task_id)) for each in streams))
+    assert [len(each.journal()) for each in agents] == [len(streams), 0]
+
+
 @pytest.mark.matrix
 async def test_a_rolling_restart_of_the_hosts_is_not_noticed_at_the_third(stage: Stage) -> None:
     agents = [stage.agent("long"), stage.agent("long")]
