@@ -99,8 +99,9 @@ class ShownOutput:
         questions: in the order in which they were asked.
         open: the last question is the current status and has no answer.
         inputs: bodies of ``input`` entries.
-        unasked: the inputs since the last step and the last question that were neither answers nor refused. A run
-            that resumes from the cut has not seen them and will not ask for them.
+        unasked: the inputs since the last question that were not answers, refused, or sent before the last step.
+            A run that resumes from the cut has not seen them and will not ask for them.
+        unsent: the ``answered.input_key`` of the inputs that the current run has not been sent.
         message_ids: ids of the messages that the current run has shown.
         cut: the last step.
         base: the step from which the current run began.
@@ -146,6 +147,7 @@ class ShownOutput:
     last_replay: ReplayedAnswer | None = None
     forfeited: set[int] = field(default_factory=set)
     replaced: set[int] = field(default_factory=set)
+    unsent: set[str] = field(default_factory=set)
 
     @classmethod
     def fold(cls, entries: Iterable[Entry]) -> ShownOutput:
@@ -168,8 +170,8 @@ class ShownOutput:
             self.rewind(body.get("status"))
         elif kind is Kind.INPUT:
             self._input(body)
-        elif kind is Kind.ANSWERED and isinstance(record := answered.decode(body), answered.InputRefused):
-            self._undo_refused_input(record.message_id, record.error)
+        elif kind is Kind.ANSWERED:
+            self._answered(answered.decode(body))
         elif kind is Kind.BOUND:
             self._bound(body)
         elif kind is Kind.STEP:
@@ -228,7 +230,8 @@ class ShownOutput:
     def step(self, state: Any, receipts: list[Any], position: Json) -> None:
         """Records a committed checkpoint as the point from which the next run starts (the cut)."""
         self.cut = read_cut(self, state, receipts, position)
-        self.unasked = []
+        newest = {answered.input_key(each): each for each in self.unasked}  # an earlier equal message was sent
+        self.unasked = [each for key, each in newest.items() if key in self.unsent]
         if "pending" in position:
             self.last_replay = None
 
@@ -337,7 +340,20 @@ class ShownOutput:
         if "repeated" in body:
             self.caught_up(body["repeated"])
 
+    def _answered(self, record: answered.Record) -> None:
+        match record:
+            case answered.InputRefused(message_id, _, error):
+                self._undo_refused_input(message_id, error)
+            case answered.Forwarding(key, "held"):
+                self.unsent.add(key)
+            case answered.Forwarding(key):
+                self.unsent.discard(key)
+            case _:
+                pass
+
     def _bound(self, body: Json) -> None:
+        if not body.get("marks"):  # an owner before 0.5.0 sends without marking
+            self.unsent.clear()
         if body.get("fresh"):
             self.begin_run()
         elif body.get("from_turn") and not self.from_turn:

@@ -90,11 +90,7 @@ class RunFinisher:
             case do.Suspend(state):
                 self._write(Kind.SUSPENDED, relay.run.suspension(state).body)
             case do.AskForCredentials():
-                relay.write_status(AUTH_REQUIRED, notices.CREDENTIALS)
-                self._env.observer.count("credentials_refused")
-                self._log(
-                    logging.WARNING, "task %s: the agent refuses the client's credentials; waiting for new ones"
-                )
+                self._ask_for_credentials(relay)
             case do.ReleaseClients():
                 self._write(Kind.ANSWERED, answered.encode(answered.ClientsReleased()))
             case do.NoteDrain():
@@ -113,6 +109,13 @@ class RunFinisher:
                 self._log(*_WARNINGS[code], detail)
             case _:
                 raise NotImplementedError(action)
+
+    def _ask_for_credentials(self, relay: Relay) -> None:
+        # A suspension clears the delivery marks, but here the agent's turn goes on.
+        marks = [answered.draft(answered.Forwarding(*each)) for each in self._journal.handoff.forwards.items()]
+        relay.write_status(AUTH_REQUIRED, notices.CREDENTIALS, then=marks)
+        self._env.observer.count("credentials_refused")
+        self._log(logging.WARNING, "task %s: the agent refuses the client's credentials; waiting for new ones")
 
     def enqueue(self, headers: Mapping[str, str], home: str, pause_ms: int) -> None:
         """Carries out ``Enqueue``. ``headers`` are those of the first message."""

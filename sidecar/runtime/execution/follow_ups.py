@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import cache, partial
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES, final_of, state_of
-from bridge.a2a.reconciliation.shown import history_contains
+from bridge.a2a.reconciliation.shown import ShownOutput, history_contains
 from bridge.lifecycle.answered import ForwardStage, input_key
 from bridge.lifecycle.states import GIVEN_UP, State
 from bridge.run import inputs as on
@@ -43,7 +43,7 @@ class FollowUps:
         client: calls the agent with the client's credentials.
         journal: the handoff's journal, owned by this session.
         output: the task's output in memory.
-        unasked: ``ShownOutput.unasked``, as an earlier owner has left it.
+        shown: the output that clients have seen, which all runs of the task share.
 
     Attributes:
         feed: gives the run machine an input, while a run is followed.
@@ -51,26 +51,27 @@ class FollowUps:
 
     def __init__(
         self, client: TaskAgentClient, journal: OwnedJournal, background: BackgroundTasks, output: TaskOutput,
-        unasked: Sequence[Json],
+        shown: ShownOutput,
     ) -> None:  # fmt: skip
         self._client, self._journal, self._background, self._output = client, journal, background, output
         self._in_order = asyncio.Lock()
         self._pending_responses: set[asyncio.Event] = set()
         self._unconfirmed: dict[asyncio.Event, tuple[Request, Relay]] = {}
         self.feed: Callable[[on.Input], None] | None = None
-        self._inherited = [*marked(journal.handoff, unasked)]
+        self._shown = shown
+        self._inherited = [*marked(journal.handoff, shown.unasked)]
         self._taken_over: set[int] = set()
 
-    def begin_run(self, replays: Sequence[Json]) -> None:
+    def begin_run(self) -> None:
         """Notes the messages that a new run has yet to be sent."""
         self._inherited = []
-        if replays:
-            self._journal.write([mark(each, "held") for each in replays])
+        if replays := self._shown.unasked:
+            self._journal.write([mark(self._shown, each, "held") for each in replays])
 
     def mark_inherited(self) -> None:
         """Marks the messages that an older release has left, before a binding counts them as delivered."""
-        if marks := [mark(each.input, stage) for each, stage in self._inherited if self._stage(each) is None]:
-            self._journal.write(marks)
+        if unmarked := [(each.input, stage) for each, stage in self._inherited if self._stage(each) is None]:
+            self._journal.write([mark(self._shown, body, stage) for body, stage in unmarked])
 
     def reattach(
         self, due: Sequence[Request], task: Json, relay: Relay, *, ends_turn: bool
@@ -95,7 +96,7 @@ class FollowUps:
         handoff = self._journal.handoff
         if handoff.attempts != attempt or handoff.state in GIVEN_UP or handoff.terminal is not None:
             return False
-        self._journal.write([mark(request.input, stage)])
+        self._journal.write([mark(self._shown, request.input, stage)])
         return True
 
     async def forward(

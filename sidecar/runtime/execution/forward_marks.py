@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from bridge.journal import Draft
-from bridge.lifecycle.answered import Forwarding, ForwardStage, draft, input_key
+from bridge.a2a.reconciliation.shown import ShownOutput
+from bridge.journal import Draft, Kind
+from bridge.lifecycle.answered import Forwarding, ForwardStage, draft, encode, input_key
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.run.state import Request, RequestKind
 from sidecar.records import Json
 
 
-def mark(body: Json, stage: ForwardStage) -> Draft:
-    """Returns the entry that moves the message of an ``input`` entry to a stage."""
-    return draft(Forwarding(input_key(body), stage))
+def mark(shown: ShownOutput, body: Json, stage: ForwardStage) -> Draft:
+    """Moves the message of an ``input`` entry to a stage, and returns the entry that the caller must journal."""
+    record = Forwarding(input_key(body), stage)
+    shown.apply(Kind.ANSWERED, encode(record))
+    return draft(record)
 
 
 def marked(handoff: Handoff, unasked: Sequence[Json]) -> Iterator[tuple[Request, ForwardStage]]:

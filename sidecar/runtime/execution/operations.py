@@ -80,7 +80,7 @@ class AgentOperations:
         self.client, self.output, self.restorer = client, output, restorer
         self.relay = requests.relay(viewer)
         self.progress_at = self._requested_at = env.clock.monotonic()
-        self._follow_ups = FollowUps(client, journal, background, output, self.relay.run.shown.unasked)
+        self._follow_ups = FollowUps(client, journal, background, output, self.relay.run.shown)
         self._conversation: ConversationCheck | None = None
         self._earlier = EarlierTasks()
         self._process: AgentProcess | None = None  # the one whose memory was checked for the newest run
@@ -140,7 +140,7 @@ class AgentOperations:
         if self._env.config.reviews_unrecorded and not journal.handoff.coverage.asks_review:
             journal.write([Draft(Kind.CALL, write(REVIEW_ENTRY))])
         if request.starts_run:
-            self._follow_ups.begin_run(relay.run.shown.unasked)
+            self._follow_ups.begin_run()
             relay.note_local_changes()
             relay.note_repeats(self._env.config)
             self._process = self._agent.process

@@ -329,8 +329,8 @@ class Relay:
         """Like ``RunReconciler.is_past_question``, for a Task as the agent sent it."""
         return self.run.is_past_question(self._to_public({**task, "contextId": ""}))
 
-    def write_status(self, state: str, text: str) -> None:
-        """Ends or suspends the task with a status written by the sidecar, such as after a cancel or a fault."""
+    def write_status(self, state: str, text: str, then: Sequence[Draft] = ()) -> None:
+        """Ends or suspends the task with the sidecar's own status. ``then`` follows in the same commit."""
         if not self.is_terminal:
             message = {
                 "messageId": f"{self.journal.task_id}-{self.journal.handoff.tip.seq}",
@@ -345,6 +345,7 @@ class Relay:
                 self.run.sidecar_status(
                     state, message if text else None, reason=text or None, in_review=in_review
                 ),
+                then=then,
             )
 
     def write_review(self, kind: Kind, body: Json, inbox: Sequence[int] = ()) -> None:
@@ -495,7 +496,9 @@ class Relay:
             body["marks"] = True
         return Draft(Kind.BOUND, write(body | self._observed | (more or {}) | self._notices.of_run))
 
-    def _journal(self, binding: list[Draft], outcomes: list[Outcome], stored: Json | None = None) -> None:
+    def _journal(
+        self, binding: list[Draft], outcomes: list[Outcome], stored: Json | None = None, then: Sequence[Draft] = ()
+    ) -> None:
         fold = self.viewer.fold
         if self._notice_unrecorded and (binding or outcomes):
             binding = binding or [self._bound(fresh=False)]
@@ -519,7 +522,7 @@ class Relay:
             ends_turn = ends_turn or isinstance(outcome, _ENDS_TURN)
         if stored is not None and outcomes and isinstance(outcomes[-1], Finish | Suspend):
             self._patch(outcomes, stored)
-        written = [*self._with_resume_binding([*binding, *drafts(outcomes)])]
+        written = [*self._with_resume_binding([*binding, *drafts(outcomes)]), *then]
         if written:
             # Mid-stream events may wait to share a disk write. Entries that end a turn may not.
             self._write(written, may_wait=not ends_turn)

@@ -240,8 +240,9 @@ class Owner:
         was_suspended = self.journal.handoff.state is State.SUSPENDED
         earlier = next(iter(due_messages(self.journal.handoff)), None)
         drafts, position = [Draft(Kind.INPUT, write(body))], self.journal.handoff.tip.seq + 1
-        if not (was_suspended or self._driver.agent.relay.run.shown.open):
-            drafts.append(mark(body, "settled" if already_delivered else "held"))
+        shown = self._driver.agent.relay.run.shown
+        if not (was_suspended or shown.open):
+            drafts.append(mark(shown, body, "settled" if already_delivered else "held"))
         self.write(drafts, [replace(key, generation=generation)], inbox)
         if was_suspended and self.viewer.fold.state == AUTH_REQUIRED and HEADERS in body:
             self.write([answered.draft(put_in_force(body))])  # the task waits for just these

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from bridge.journal import Kind
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import (
     COMPLETED,
@@ -152,3 +153,40 @@ async def test_a_rerun_gets_a_message_whose_replay_was_still_to_come(stage):
         retry = await retry_and_end(stage, sidecar, script, more)
 
         assert (script.texts, retry.completed) == (["go", "more", "go", "more"], True)
+
+
+async def test_a_checkpoint_does_not_cover_a_message_that_was_sent_after_it(stage):
+    checkpoint = status(WORKING, "saved", metadata={"urn:dhp:a2a:durable-handoff:v1/checkpoint": 1})
+    script = Agent(AT_WORK, AT_WORK, stream(checkpoint, end=False), AT_WORK)
+    del script.parts["GetTask"]  # so each restart begins a new run
+    async with RawAgent(script) as agent:
+        sidecar, more = await send_more(stage, agent)
+        for runs in (1, 2):
+            await wait_for(lambda runs=runs: script.texts == ["go", "more"] * runs, 60)
+            sidecar.kill()
+            await stage.restart(sidecar)
+
+        assert Kind.STEP in [each.kind for each in await stage.journal(more["message"]["taskId"])]
+        await wait_for(lambda: script.texts == ["go", "more"] * 3, what="the third run has the message")
+
+
+async def test_an_unsent_message_outlives_a_kill_during_the_wait_for_credentials(stage):
+    script = Agent(AT_WORK)
+    async with RawAgent(script) as agent:
+        sidecar, more = await send_more(stage, agent, "input.after_commit=kill")
+        await wait_for(lambda: not sidecar.alive, 30)
+        stored = script.parts["GetTask"]
+        script.parts["GetTask"] = lambda exchange: exchange.answer(b"{}", status=401)
+        await stage.restart(sidecar)
+        await wait_for(lambda: journal_has(stage, more, b"AUTH_REQUIRED"), 60)
+        sidecar.kill()
+        script.parts["GetTask"] = stored
+        await stage.restart(sidecar)
+
+        renewal = message("renewed", taskId=more["message"]["taskId"])
+        seen = stage.stream(sidecar, "SendStreamingMessage", renewal)
+        await wait_for(lambda: "more" in script.texts, what="the agent has the message")
+        script.end()
+
+        await seen.reaches(COMPLETED)
+        assert script.texts == ["go", "more"]

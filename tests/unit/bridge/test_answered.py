@@ -2,6 +2,7 @@
 
 import pytest
 
+from bridge.a2a.reconciliation.shown import ShownOutput
 from bridge.journal import Kind
 from bridge.jsontext import parse
 from bridge.lifecycle import answered
@@ -68,3 +69,25 @@ def test_a_message_stays_held_only_in_its_run_and_under_an_owner_that_marks(bind
 
 def test_messages_with_one_id_and_other_content_have_their_own_marks():
     assert answered.input_key({"id": "m", "digest": "a"}) != answered.input_key({"id": "m", "digest": "b"})
+
+
+BODY = {"id": "m", "digest": "d"}
+INPUT, STEP = (Kind.INPUT, BODY), (Kind.STEP, {"state": 1, "receipts": [], "position": {"same": True}})
+HELD, SENT = ((Kind.ANSWERED, answered.encode(answered.Forwarding("d m", each))) for each in ("held", "sent"))
+CHECKPOINTS = {
+    "sent before it": ([SENT, STEP], 0),
+    "sent after it": ([STEP, SENT], 1),
+    "sent between two": ([STEP, SENT, STEP], 0),
+    "held across two": ([STEP, (Kind.ANSWERED, {"messageId": "late"}), STEP], 1),
+    "held across a reattachment": ([(Kind.BOUND, {"marks": True}), STEP], 1),
+    "sent by an older release": ([(Kind.BOUND, {}), STEP], 0),
+    "an equal message is held": ([SENT, INPUT, HELD, STEP], 1),
+}
+
+
+@pytest.mark.parametrize(("entries", "replays"), CHECKPOINTS.values(), ids=CHECKPOINTS)
+def test_a_checkpoint_covers_only_the_messages_that_were_sent_before_it(entries, replays):
+    shown = ShownOutput()
+    for kind, body in (INPUT, HELD, *entries):
+        shown.apply(kind, body)
+    assert shown.unasked == [BODY] * replays
