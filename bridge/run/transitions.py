@@ -277,7 +277,7 @@ def result_unread(run: Run, reply: on.ResultUnread, facts: Facts) -> Step:
         return _too_large(run, reply.detail)
     is_following = run.phase in (RunPhase.FINISHING, RunPhase.ASKED)
     if is_following and reply.error is on.ReadError.REFUSED:
-        return _suspend(run, do.AskForCredentials())
+        return _ask_for_credentials(run)
     if is_following and not rules.read_is_futile(reply, run, facts):
         return _await_result(run, reply)
     if rules.handover_awaits_result(reply, run, facts):
@@ -477,6 +477,12 @@ def question_closed(run: Run, _: on.Input, facts: Facts) -> Step:
     return _bind(run, Request(RequestKind.REATTACH), facts)
 
 
+def _ask_for_credentials(run: Run) -> Step:
+    """Suspends the task, but not the agent's turn. Replays stay queued, since they have no sender to refuse."""
+    suspended, actions = _suspend(run, do.AskForCredentials())
+    return suspended._replace(queued=tuple(each for each in run.queued if not each.position)), actions
+
+
 def _suspend(run: Run, *appends: do.Action) -> Step:
     suspended, actions = _leave(run, RunPhase.SUSPENDED, *_refusals(run), *appends)
     if run.answer is not None:
@@ -583,7 +589,7 @@ def _refuse_answer(run: Run, end: StreamEnd, facts: Facts) -> Step:
 
 def _not_resumed(run: Run, end: StreamEnd, facts: Facts) -> Step:
     if end.refuses_caller:
-        return _suspend(run, do.AskForCredentials())
+        return _ask_for_credentials(run)
     # A busy agent has not begun the run, so no attempt is used up.
     retry = ToOrphan("resume_failed", {"unsent": True} if end.busy else {})
     retry = replace(retry, pause_ms=rules.retry_pause_ms(end, facts))
@@ -638,7 +644,7 @@ def read_failed(run: Run, reply: on.ReadFailed, _: Facts) -> Step:
     if reply.error is on.ReadError.UNAVAILABLE:
         return _enter(run, RunPhase.AGENT_LOST, do.AwaitDrain())
     if reply.error is on.ReadError.REFUSED:
-        return _suspend(run, do.AskForCredentials())
+        return _ask_for_credentials(run)
     if reply.error is on.ReadError.TOO_LARGE:
         return _too_large(run, reply.detail)
     # A silent agent may be restarting behind its socket. Without a pause, ``quiet_timeout`` keeps clients waiting.

@@ -101,7 +101,7 @@ class ShownOutput:
         inputs: bodies of ``input`` entries.
         unasked: the inputs since the last question that were not answers, refused, or sent before the last step.
             A run that resumes from the cut has not seen them and will not ask for them.
-        unsent: the ``answered.input_key`` of the inputs that the current run has not been sent.
+        held: the ``answered.input_key`` of the inputs that the current run has not been sent.
         message_ids: ids of the messages that the current run has shown.
         cut: the last step.
         base: the step from which the current run began.
@@ -147,7 +147,7 @@ class ShownOutput:
     last_replay: ReplayedAnswer | None = None
     forfeited: set[int] = field(default_factory=set)
     replaced: set[int] = field(default_factory=set)
-    unsent: set[str] = field(default_factory=set)
+    held: set[str] = field(default_factory=set)
 
     @classmethod
     def fold(cls, entries: Iterable[Entry]) -> ShownOutput:
@@ -230,8 +230,8 @@ class ShownOutput:
     def step(self, state: Any, receipts: list[Any], position: Json) -> None:
         """Records a committed checkpoint as the point from which the next run starts (the cut)."""
         self.cut = read_cut(self, state, receipts, position)
-        newest = {answered.input_key(each): each for each in self.unasked}  # an earlier equal message was sent
-        self.unasked = [each for key, each in newest.items() if key in self.unsent]
+        newest = {answered.input_key(each): at for at, each in enumerate(self.unasked)}  # equal ones share a mark
+        self.unasked = [self.unasked[at] for at in sorted(newest[key] for key in self.held & newest.keys())]
         if "pending" in position:
             self.last_replay = None
 
@@ -345,15 +345,15 @@ class ShownOutput:
             case answered.InputRefused(message_id, _, error):
                 self._undo_refused_input(message_id, error)
             case answered.Forwarding(key, "held"):
-                self.unsent.add(key)
+                self.held.add(key)
             case answered.Forwarding(key):
-                self.unsent.discard(key)
+                self.held.discard(key)
             case _:
                 pass
 
     def _bound(self, body: Json) -> None:
         if not body.get("marks"):  # an owner before 0.5.0 sends without marking
-            self.unsent.clear()
+            self.held.clear()
         if body.get("fresh"):
             self.begin_run()
         elif body.get("from_turn") and not self.from_turn:

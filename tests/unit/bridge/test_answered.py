@@ -91,3 +91,11 @@ def test_a_checkpoint_covers_only_the_messages_that_were_sent_before_it(entries,
     for kind, body in (INPUT, HELD, *entries):
         shown.apply(kind, body)
     assert shown.unasked == [BODY] * replays
+
+
+def test_held_messages_keep_their_order_at_a_checkpoint():
+    shown, other = ShownOutput(), {"id": "n", "digest": "d"}
+    between = (Kind.INPUT, other), (Kind.ANSWERED, answered.encode(answered.Forwarding("d n", "held")))
+    for kind, body in (INPUT, SENT, *between, INPUT, HELD, STEP):
+        shown.apply(kind, body)
+    assert shown.unasked == [other, BODY]
