@@ -265,8 +265,8 @@ def _bound(handoff: Handoff, entry: Entry, body: Body) -> None:
     handoff.coverage.on_bound(body)
     if body.get("fresh"):
         handoff.forwards = {}
-    elif not body.get("marks"):  # an owner before 0.5.0 sends without marking
-        handoff.forwards = {key: "sent" if stage == "held" else stage for key, stage in handoff.forwards.items()}
+    elif not body.get("marks"):
+        handoff.forwards = answered.under_older_owner(handoff.forwards)
 
 
 def _on_orphaned(handoff: Handoff, entry: Entry, body: Body) -> None:

@@ -101,7 +101,8 @@ class ShownOutput:
         inputs: bodies of ``input`` entries.
         unasked: the inputs since the last question that were not answers, refused, or sent before the last step.
             A run that resumes from the cut has not seen them and will not ask for them.
-        held: the ``answered.input_key`` of the inputs that the current run has not been sent.
+        unconfirmed: the inputs that were sent, but had no response at the last step. It may not contain them.
+        stages: the newest mark of each unprompted input, by ``answered.input_key``. They outlast their run.
         message_ids: ids of the messages that the current run has shown.
         cut: the last step.
         base: the step from which the current run began.
@@ -147,7 +148,8 @@ class ShownOutput:
     last_replay: ReplayedAnswer | None = None
     forfeited: set[int] = field(default_factory=set)
     replaced: set[int] = field(default_factory=set)
-    held: set[str] = field(default_factory=set)
+    unconfirmed: list[Json] = field(default_factory=list)
+    stages: dict[str, answered.ForwardStage] = field(default_factory=dict)
 
     @classmethod
     def fold(cls, entries: Iterable[Entry]) -> ShownOutput:
@@ -230,10 +232,15 @@ class ShownOutput:
     def step(self, state: Any, receipts: list[Any], position: Json) -> None:
         """Records a committed checkpoint as the point from which the next run starts (the cut)."""
         self.cut = read_cut(self, state, receipts, position)
-        newest = {answered.input_key(each): at for at, each in enumerate(self.unasked)}  # equal ones share a mark
-        self.unasked = [self.unasked[at] for at in sorted(newest[key] for key in self.held & newest.keys())]
+        self.unasked, self.unconfirmed = self._inputs_at("held"), self._inputs_at("sent")
         if "pending" in position:
             self.last_replay = None
+
+    def _inputs_at(self, stage: answered.ForwardStage) -> list[Json]:
+        inputs = [*self.unconfirmed, *self.unasked]
+        newest = {answered.input_key(each): at for at, each in enumerate(inputs)}  # equal ones share a mark
+        positions = sorted(at for key, at in newest.items() if self.stages.get(key) == stage)
+        return [inputs[at] for at in positions]
 
     def unload(self) -> None:
         """Drops the artifacts' parts, and the statuses except questions and the current one."""
@@ -344,16 +351,14 @@ class ShownOutput:
         match record:
             case answered.InputRefused(message_id, _, error):
                 self._undo_refused_input(message_id, error)
-            case answered.Forwarding(key, "held"):
-                self.held.add(key)
-            case answered.Forwarding(key):
-                self.held.discard(key)
+            case answered.Forwarding(key, stage):
+                self.stages[key] = stage
             case _:
                 pass
 
     def _bound(self, body: Json) -> None:
-        if not body.get("marks"):  # an owner before 0.5.0 sends without marking
-            self.held.clear()
+        if not body.get("marks"):
+            self.stages = answered.under_older_owner(self.stages)
         if body.get("fresh"):
             self.begin_run()
         elif body.get("from_turn") and not self.from_turn:
@@ -377,6 +382,7 @@ class ShownOutput:
     def _undo_refused_input(self, message_id: str, error: Json) -> None:
         """Undoes the effect of a follow-up message that the agent rejected; reopens the question it answered."""
         self.unasked = [each for each in self.unasked if each["id"] != message_id]
+        self.unconfirmed = [each for each in self.unconfirmed if each["id"] != message_id]
         last = self.questions[-1] if self.questions else None
         if last and last.status is self.status and last.answer and last.answer["id"] == message_id:
             last.answer, self.open = None, True
@@ -413,7 +419,7 @@ class ShownOutput:
         if self.open:
             self.questions.append(Question(status, final=final))
             if final is not False:
-                self.unasked = []
+                self.unasked, self.unconfirmed = [], []
 
     def _show_task(self, task: Json) -> None:
         self.begun = True

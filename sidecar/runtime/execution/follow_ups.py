@@ -62,11 +62,18 @@ class FollowUps:
         self._inherited = [*marked(journal.handoff, shown.unasked)]
         self._taken_over: set[int] = set()
 
-    def begin_run(self) -> None:
-        """Notes the messages that a new run has yet to be sent."""
+    def begin_run(self, relay: Relay) -> None:
+        """Notes the messages that a new run has yet to be sent, and those that its checkpoint may lack."""
         self._inherited = []
-        if replays := self._shown.unasked:
-            self._journal.write([mark(self._shown, each, "held") for each in replays])
+        shown = self._shown
+        marks = [mark(shown, each, "sent") for each in shown.unconfirmed]
+        marks += [mark(shown, each, "held") for each in shown.unasked]
+        if not marks:
+            return
+        self._journal.write(marks)
+        for request, stage in marked(self._journal.handoff, shown.unasked):
+            if stage == "sent" and (request, relay) not in self._unconfirmed.values():
+                self._unconfirmed[asyncio.Event()] = request, relay
 
     def mark_inherited(self) -> None:
         """Marks the messages that an older release has left, before a binding counts them as delivered."""

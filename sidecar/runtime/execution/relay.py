@@ -492,7 +492,7 @@ class Relay:
         body = {"endpoint": self._endpoint, "task": task, "context": context, "fresh": fresh}
         if self.run.shown.from_turn:
             body["from_turn"] = True
-        if self.journal.handoff.forwards or self.run.shown.held:
+        if self.journal.handoff.forwards or self.run.shown.stages:
             body["marks"] = True
         return Draft(Kind.BOUND, write(body | self._observed | (more or {}) | self._notices.of_run))
 

@@ -23,6 +23,7 @@ from tests.matrix import matrix
 pytestmark = pytest.mark.timeout(180)
 
 AT_WORK = stream(task(WORKING), end=False)
+CHECKPOINT = status(WORKING, "saved", metadata={"urn:dhp:a2a:durable-handoff:v1/checkpoint": 1})
 RESPONSES = {
     "none": stream(end=False),
     "the same task": AT_WORK,
@@ -36,18 +37,18 @@ class Agent(Play):
     def __init__(self, *responses):
         stored = answer(task(WORKING)["task"])
         super().__init__(SendStreamingMessage=in_turn(*responses), GetTask=stored, SubscribeToTask=self.follow)
-        self._ending = asyncio.Queue()
+        self._ending = asyncio.get_running_loop().create_future()
 
     async def follow(self, exchange):
         await exchange.head()
         await exchange.event(task(WORKING))
         await exchange.event(status(WORKING, "still at it"))
-        await exchange.event(await self._ending.get())
+        await exchange.event(await asyncio.shield(self._ending))
         await exchange.end()
 
     def end(self, state=COMPLETED, **fields):
         self.parts["GetTask"] = answer(task(state, **fields)["task"])
-        self._ending.put_nowait(status(state))
+        self._ending.set_result(status(state))
 
     @property
     def texts(self):
@@ -156,8 +157,7 @@ async def test_a_rerun_gets_a_message_whose_replay_was_still_to_come(stage):
 
 
 async def test_a_checkpoint_does_not_cover_a_message_that_was_sent_after_it(stage):
-    checkpoint = status(WORKING, "saved", metadata={"urn:dhp:a2a:durable-handoff:v1/checkpoint": 1})
-    script = Agent(AT_WORK, AT_WORK, stream(checkpoint, end=False), AT_WORK)
+    script = Agent(AT_WORK, AT_WORK, stream(CHECKPOINT, end=False), AT_WORK)
     del script.parts["GetTask"]  # so each restart begins a new run
     async with RawAgent(script) as agent:
         sidecar, more = await send_more(stage, agent)
@@ -168,6 +168,59 @@ async def test_a_checkpoint_does_not_cover_a_message_that_was_sent_after_it(stag
 
         assert Kind.STEP in [each.kind for each in await stage.journal(more["message"]["taskId"])]
         await wait_for(lambda: script.texts == ["go", "more"] * 3, what="the third run has the message")
+
+
+class SavingAgent(Agent):
+    """Its first run saves a checkpoint at ``save`` and is lost at ``lose``. Its second run works until ``end``."""
+
+    def __init__(self, response):
+        super().__init__(self.first_run, response, self.second_run)
+        self.save, self.lose = asyncio.Event(), asyncio.Event()
+        self._lookups = {name: self.parts.pop(name) for name in ("GetTask", "SubscribeToTask")}
+
+    async def first_run(self, exchange):
+        await exchange.head()
+        await exchange.event(task(WORKING))
+        await self.save.wait()
+        await exchange.event(CHECKPOINT)
+        await self.lose.wait()
+        await exchange.end()
+
+    async def second_run(self, exchange):
+        self.parts.update(self._lookups)
+        await self.follow(exchange)
+
+
+SAVED = [(*each, loss) for each in SENT for loss in ("the run", "the sidecar too", "the run, then the sidecar")]
+
+
+@pytest.mark.parametrize(("response", "is_listed_late", "is_confirmed", "loss"), matrix(SAVED, SAVED[:1]))
+async def test_a_checkpoint_does_not_confirm_a_message(stage, response, is_listed_late, is_confirmed, loss):
+    script = SavingAgent(RESPONSES[response])
+    async with RawAgent(script) as agent:
+        sidecar, more = await send_more(stage, agent)
+        await wait_for(lambda: len(script.sent) == 2)
+        if response == "the same task":
+            await wait_for(lambda: journal_has(stage, more, b'"settled"'))
+        script.save.set()
+        await wait_for(lambda: journal_has(stage, more, b'"saved"'))
+
+        if loss == "the sidecar too":
+            sidecar.kill()
+            await stage.restart(sidecar)
+        else:
+            script.lose.set()
+        await wait_for(lambda: journal_has(stage, more, b"still at it"), 60)
+        if loss == "the run, then the sidecar":
+            sidecar.kill()
+            await stage.restart(sidecar)
+        retry = stage.stream(sidecar, "SendStreamingMessage", more)
+        await wait_for(lambda: retry.frames, 60)
+        script.end(history=[more["message"]] * is_listed_late)
+
+        await wait_for(lambda: retry.rpc_error or retry.completed, 60)
+        assert script.texts == ["go", "more", "go"]
+        assert retry.completed if is_confirmed else "may not have been used" in str(retry.rpc_error)
 
 
 async def test_an_unsent_message_outlives_a_kill_during_the_wait_for_credentials(stage):

@@ -93,6 +93,29 @@ def test_a_checkpoint_covers_only_the_messages_that_were_sent_before_it(entries,
     assert shown.unasked == [BODY] * replays
 
 
+SETTLED = (Kind.ANSWERED, answered.encode(answered.Forwarding("d m", "settled")))
+REFUSED = (Kind.ANSWERED, answered.encode(answered.InputRefused("m", 1, {"code": -32004})))
+QUESTION = (Kind.EVENT, {"event": {"statusUpdate": {"status": {"state": "TASK_STATE_INPUT_REQUIRED"}}}})
+DOUBTS = {
+    "no response": ([SENT, STEP, STEP], True),
+    "a response before it": ([SENT, SETTLED, STEP], False),
+    "a response after it": ([SENT, STEP, SETTLED], True),
+    "a response before the next": ([SENT, STEP, SETTLED, STEP], False),
+    "sent after it": ([STEP, SENT], False),
+    "sent by an older release": ([(Kind.BOUND, {}), STEP], True),
+    "refused": ([SENT, STEP, REFUSED], False),
+    "of an earlier turn": ([SENT, STEP, QUESTION], False),
+}
+
+
+@pytest.mark.parametrize(("entries", "is_in_doubt"), DOUBTS.values(), ids=DOUBTS)
+def test_a_checkpoint_may_lack_a_message_that_had_no_response(entries, is_in_doubt):
+    shown = ShownOutput()
+    for kind, body in (INPUT, HELD, *entries):
+        shown.apply(kind, body)
+    assert shown.unconfirmed == [BODY] * is_in_doubt
+
+
 def test_held_messages_keep_their_order_at_a_checkpoint():
     shown, other = ShownOutput(), {"id": "n", "digest": "d"}
     between = (Kind.INPUT, other), (Kind.ANSWERED, answered.encode(answered.Forwarding("d n", "held")))
