@@ -412,7 +412,8 @@ def turn_closing(run: Run, command: on.TurnClosing, facts: Facts) -> Step:
     if command.ends_task and run.answer is not None and run.answer.kind is RequestKind.FOLLOW:
         refusals.append(do.RefuseMessage(run.answer, TURN_ENDED))
         run = run._replace(answer=None)
-    unconfirmed = (each for each in command.unconfirmed if not any(map(each.carries, run.queued)))
+    refused = {each.position for each in run.queued}
+    unconfirmed = (each for each in command.unconfirmed if each.position not in refused)
     refusals += [do.RefuseMessage(each, UNCONFIRMED) for each in unconfirmed if each.position]
     return run._replace(queued=()), refusals
 

@@ -101,7 +101,7 @@ class ShownOutput:
         inputs: bodies of ``input`` entries.
         unasked: the inputs since the last question that were not answers, refused, or sent before the last step.
             A run that resumes from the cut has not seen them and will not ask for them.
-        unconfirmed: the inputs that were sent, but had no response at the last step. It may not contain them.
+        unconfirmed: the inputs that were ``sent`` but not settled at the last step, which may lack them.
         stages: the newest mark of each unprompted input, by ``answered.input_key``. They outlast their run.
         message_ids: ids of the messages that the current run has shown.
         cut: the last step.

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import cache, partial
 
-from bridge.a2a.protocol.dialect import ENDS_STREAM, TERMINAL_STATES, final_of, state_of
+from bridge.a2a.protocol.dialect import COMPLETED, ENDS_STREAM, TERMINAL_STATES, final_of, state_of
 from bridge.a2a.reconciliation.shown import ShownOutput, history_contains
 from bridge.lifecycle.answered import ForwardStage, input_key
 from bridge.lifecycle.states import GIVEN_UP, State
@@ -61,19 +61,17 @@ class FollowUps:
         self._shown = shown
         self._inherited = [*marked(journal.handoff, shown.unasked)]
         self._taken_over: set[int] = set()
+        self._carried: set[str] = set()  # keys of the lost run's messages to which this run has not responded
 
-    def begin_run(self, relay: Relay) -> None:
+    def begin_run(self) -> None:
         """Notes the messages that a new run has yet to be sent, and those that its checkpoint may lack."""
         self._inherited = []
         shown = self._shown
         marks = [mark(shown, each, "sent") for each in shown.unconfirmed]
         marks += [mark(shown, each, "held") for each in shown.unasked]
-        if not marks:
-            return
-        self._journal.write(marks)
-        for request, stage in marked(self._journal.handoff, shown.unasked):
-            if stage == "sent" and (request, relay) not in self._unconfirmed.values():
-                self._unconfirmed[asyncio.Event()] = request, relay
+        self._carried = {input_key(each) for each in (*shown.unconfirmed, *shown.unasked)}
+        if marks:
+            self._journal.write(marks)
 
     def mark_inherited(self) -> None:
         """Marks the messages that an older release has left, before a binding counts them as delivered."""
@@ -113,8 +111,10 @@ class FollowUps:
         """Sends one message to the agent and journals the answer. Returns None if it is too late to send it."""
         side, responded, attempt = relay.open_side_response(), asyncio.Event(), self._journal.handoff.attempts
         settle = cache(partial(self._mark, request, attempt, "settled"))  # once: an equal message may follow
+        carried = self._carried  # a late response must not count for the next run
 
         def take(batch: Sequence[Json]) -> None:
+            carried.discard(input_key(request.input))
             relay.take_side_response(side, batch)
             if not side.at_work:
                 settle()
@@ -169,8 +169,22 @@ class FollowUps:
         sent, self._unconfirmed = [each for each, to in self._unconfirmed.values() if to is relay], {}
         if self.feed is not None:
             task = stored or batch[-1].get("task") or {}
-            unconfirmed = (each for each in sent if not history_contains(task, each.input))
+            in_doubt = {each.position: each for each in (*self._take_carried(states, relay), *sent)}
+            unconfirmed = (each for each in in_doubt.values() if not history_contains(task, each.input))
             self.feed(on.TurnClosing((*missing, *unconfirmed), ends_task=not states.isdisjoint(TERMINAL_STATES)))
+
+    def _take_carried(self, states: set[str | None], relay: Relay) -> list[Request]:
+        """Returns the lost run's messages that this turn's result may lack."""
+        if not self._carried:
+            return []
+        asks_client = states.isdisjoint(TERMINAL_STATES) and not relay.run.recalls
+        if not (COMPLETED in states or asks_client):
+            return []
+        carried, self._carried = self._carried, set()
+        unsettled = (
+            each for each, stage in marked(self._journal.handoff, self._shown.unasked) if stage != "settled"
+        )
+        return [each for each in unsettled if input_key(each.input) in carried]
 
     async def _read(
         self, run: AgentRun, relay: Relay, take: Callable[[Sequence[Json]], None], responded: asyncio.Event,

@@ -140,7 +140,7 @@ class AgentOperations:
         if self._env.config.reviews_unrecorded and not journal.handoff.coverage.asks_review:
             journal.write([Draft(Kind.CALL, write(REVIEW_ENTRY))])
         if request.starts_run:
-            self._follow_ups.begin_run(relay)
+            self._follow_ups.begin_run()
             relay.note_local_changes()
             relay.note_repeats(self._env.config)
             self._process = self._agent.process

@@ -55,13 +55,17 @@ class Agent(Play):
         return [each["message"]["parts"][0]["text"] for each in self.sent]
 
 
-async def send_more(stage, agent, failpoints=""):
-    """Returns the sidecar, and the parameters of a message that is on its way to a working task."""
+async def begin(stage, agent, failpoints=""):
+    """Returns the sidecar, and the parameters of a message for its working task."""
     sidecar = stage.sidecar(agent.url, failpoints=failpoints)
     await stage.ready()
     seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
     await seen.reaches(WORKING)
-    more = message("more", taskId=seen.task_id)
+    return sidecar, message("more", taskId=seen.task_id)
+
+
+async def send_more(stage, agent, failpoints=""):
+    sidecar, more = await begin(stage, agent, failpoints)
     stage.stream(sidecar, "SendStreamingMessage", more)
     return sidecar, more
 
@@ -221,6 +225,41 @@ async def test_a_checkpoint_does_not_confirm_a_message(stage, response, is_liste
         await wait_for(lambda: retry.rpc_error or retry.completed, 60)
         assert script.texts == ["go", "more", "go"]
         assert retry.completed if is_confirmed else "may not have been used" in str(retry.rpc_error)
+
+
+REPLAYS = {"refused": False, "too late": False, "none": False, "the same task": True}
+
+
+@pytest.mark.parametrize("response", matrix(REPLAYS, ["too late"]))
+async def test_a_sender_is_told_if_the_rerun_does_not_take_its_message(stage, response):
+    async def first_run(exchange):
+        await exchange.head()
+        await exchange.event(task(WORKING))
+        await is_lost.wait()
+        await exchange.end()
+
+    async def second_run(exchange):
+        if response == "too late":
+            script.end()
+            await stream(task(COMPLETED))(exchange)
+        else:
+            await script.follow(exchange)
+
+    is_lost, refusal = asyncio.Event(), answer(error={"code": -32602, "message": "no"})
+    script = Agent(first_run, AT_WORK, second_run, RESPONSES.get(response, refusal))
+    del script.parts["GetTask"], script.parts["SubscribeToTask"]
+    async with RawAgent(script) as agent:
+        sidecar, more = await begin(stage, agent)
+        sender = stage.stream(sidecar, "SendStreamingMessage", more)
+        await wait_for(lambda: journal_has(stage, more, b'"settled"'))
+
+        is_lost.set()
+        if response != "too late":
+            await wait_for(lambda: script.texts == ["go", "more"] * 2, 60)
+            script.end()
+
+        await wait_for(lambda: sender.rpc_error or sender.completed, 60)
+        assert sender.completed if REPLAYS[response] else "may not have been used" in str(sender.rpc_error)
 
 
 async def test_an_unsent_message_outlives_a_kill_during_the_wait_for_credentials(stage):
