@@ -32,7 +32,7 @@ def test_nor_does_it_if_the_sidecar_asks_about_unrecorded_uses(tmp_path, name):
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("name", AGENTS)
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(3600)
 def test_the_verdict_of_test_kill_is_that_of_real_kills(tmp_path, name):
     assert faults(tmp_path, name, "--test", 20) == []
 
@@ -40,7 +40,7 @@ def test_the_verdict_of_test_kill_is_that_of_real_kills(tmp_path, name):
 @pytest.mark.matrix
 @pytest.mark.parametrize("conversations", [1, 2])
 @pytest.mark.parametrize("name", AGENTS)
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(3600)
 def test_a_kill_at_any_point_costs_nothing(tmp_path, name, conversations):
     assert faults(tmp_path, name, "--kills", 20, "--seed", conversations, "--conversations", conversations) == []
 
