@@ -89,6 +89,8 @@ class FollowUps:
                 self.feed(on.Message(request))
             elif stage != "settled" and not history_contains(task, request.input):
                 self._unconfirmed[asyncio.Event()] = request, relay
+            elif stage == "sent":
+                self._mark(request, self._journal.handoff.attempts, "settled")
         others = (each for each in due if each.position not in self._taken_over)
         unsent = (each for each in others if self._stage(each) in (None, "held"))
         return tuple(each for each in unsent if not history_contains(task, each.input))
@@ -132,7 +134,7 @@ class FollowUps:
                 params = await message()
                 if not self._mark(request, attempt, "sent") or not await self._journal.written():
                     return None
-            if request.position and responded not in self._unconfirmed:
+            if responded not in self._unconfirmed:
                 return None  # the turn's end has refused it meanwhile
             run = await self._client.start(params, request)
             reading = self._background.start(self._read(run, relay, take, responded, feed))

@@ -109,6 +109,21 @@ async def test_a_sent_message_is_not_sent_again(stage, response, is_listed_late,
         assert retry.completed if is_confirmed else "may not have been used" in str(retry.rpc_error)
 
 
+@pytest.mark.matrix
+async def test_a_message_that_the_agent_lists_after_a_restart_is_settled(stage):
+    script = Agent(AT_WORK, RESPONSES["none"])
+    async with RawAgent(script) as agent:
+        sidecar, more = await send_more(stage, agent)
+        await wait_for(lambda: len(script.sent) == 2)
+        sidecar.kill()
+        script.parts["GetTask"] = answer(task(WORKING, history=[more["message"]])["task"])
+
+        retry = await retry_and_end(stage, sidecar, script, more)
+
+        assert retry.completed
+        assert await journal_has(stage, more, b'"settled"')
+
+
 async def test_an_unsent_message_outlives_two_kills(stage):
     script = Agent(AT_WORK)
     async with RawAgent(script) as agent:
