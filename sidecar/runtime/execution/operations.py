@@ -31,7 +31,7 @@ from sidecar.records import Json
 from sidecar.resources import memory
 from sidecar.runtime.agent_state.local_agent import AgentProcess, LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup
-from sidecar.runtime.agent_state.runs import Turn
+from sidecar.runtime.agent_state.runs import Turn, token_of_run
 from sidecar.runtime.agent_state.workers import SEVERAL_WORKERS, Delivery
 from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
@@ -91,6 +91,7 @@ class AgentOperations:
         self._listeners: frozenset[object] = frozenset()
         self._refused_at: int | None = None  # the link's, when this owner last sent a message
         self._close_requested = False
+        self._is_takeover = False  # the last request follows a run that had no owner
         self._cancelling: asyncio.Task[None] | None = None
         self._workspace, restorer.on_turn = workspace, self._note_progress
         if workspace is not None:
@@ -127,6 +128,7 @@ class AgentOperations:
         journal, relay = self._journal, self.relay
         self._close_requested = False
         self._note_progress()
+        self._is_takeover = request.kind is RequestKind.REATTACH and request.since is not None
         await self._agent.workers.check()
         is_bound_already = self._requests.is_bound_already(request.kind)
         if request.kind is RequestKind.FOLLOW:
@@ -474,6 +476,8 @@ class AgentOperations:
 
     async def read_task(self, operation: do.ReadTask) -> on.Input:
         """Carries out ``ReadTask``."""
+        if self._was_refused_a_call():
+            return on.ReadFailed(on.ReadError.UNAVAILABLE, "a call of the run was refused while it had no owner")
         relay = self.relay
         await self.client.guard_output(relay)
         if self.client.recorded_run is not None:
@@ -546,6 +550,12 @@ class AgentOperations:
         if not self._listeners or self._stream.proxied:
             return None
         return not self._listeners <= await self._agent.link.listeners()
+
+    def _was_refused_a_call(self) -> bool:
+        """Repeats the sweep's check of ``refused_runs``: the proxy refuses calls until the binding is durable."""
+        handoff = self._journal.handoff
+        was_refused = token_of_run(handoff.task_id, handoff.attempts) in self._agent.refused_runs
+        return was_refused and self._is_takeover and not handoff.cancel_pending
 
     def _has_died(self) -> bool:
         """Returns whether a supervised agent has ended since it was sent the run's last message."""

@@ -9,8 +9,9 @@ import pytest
 
 from tests.integration.support.puppet import DROPPED, Upstream, command, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.scripted import CANCELED, WORKING
+from tests.integration.support.scripted import CANCELED, COMPLETED, FAILED, WORKING
 from tests.integration.support.stage import message, wait_for
+from tests.matrix import matrix
 
 
 @pytest.fixture
@@ -118,6 +119,31 @@ async def test_a_run_whose_sidecar_is_restarted_may_retry_its_effects_without_do
         retried = await wait_for(lambda: run.call("/shop/pay", {"do": ["hang"]}, headers={}))
         assert (retried.status_code, len(upstream.calls)) == (409, 4)
         assert "review" in await stage.kinds(seen.task_id)
+
+
+@pytest.mark.parametrize("state", matrix([FAILED, COMPLETED, WORKING], [FAILED]))
+async def test_a_run_begins_again_if_a_call_is_refused_during_the_reattachment(stage, upstream, state):
+    binding, commit = stage.directory / "binding", stage.directory / "commit"
+    async with puppet_behind_sidecar(stage, upstream.url) as (agent, sidecar):
+        await stage.ready()
+        seen = stage.send(sidecar, "pay")
+        run = await agent.next_run()
+        await seen.reaches(WORKING)
+        paid = await run.call("/shop/pay", {})
+        sidecar.kill()
+        binding.touch()
+        sidecar.start(f"bound.before_commit=hold-while:{binding},store.before_commit=hold-while:{commit}")
+        await wait_for(lambda: "looking for its run" in sidecar.log.read_text(), 60)
+        binding.rename(commit)
+
+        assert (await wait_for(lambda: run.ask("next"))).status_code == 409
+        run.state = state
+        commit.unlink()
+
+        rerun = await agent.next_run()
+        assert (await rerun.call("/shop/pay", {})).content == paid.content
+        assert (await run.call("/shop/pay", {})).status_code == 409
+        assert len(upstream.calls) == 1
 
 
 async def test_a_clients_trace_still_names_its_run_after_a_restart_of_the_sidecar(stage, upstream):
