@@ -188,7 +188,7 @@ class JournalRecorder:
                 await StepCall(self._env, self._shared, journal, driver, parsed._replace(send=send)).answer()
         except CallRefused as refusal:
             if refusal.reason == "fenced" and not run.has_finished:
-                self._attribution.note_refusal(run.token)
+                await self._attribution.note_refusal(run.token)
             raise
 
     async def _certain_run(self, origin: Origin, parsed: ParsedCall) -> Run | None:

@@ -28,6 +28,7 @@ from sidecar.ports import KeyValue, WorkScan
 from sidecar.proxy.admission.refusals import note_refused_effect
 from sidecar.recording.journal import NOTE_COMMIT_S, CallRefused, fenced
 from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.refused_runs import save_refusal
 from sidecar.runtime.agent_state.runs import Run, Runs, Zombie, messages_of, token_of_run
 from sidecar.runtime.agent_state.traces import TraceReservations
 from sidecar.runtime.agent_state.workers import Admission
@@ -266,7 +267,7 @@ class Attribution:
             if time.monotonic() > deadline:
                 if (zombie := runs.zombies.get(token)) is not None:
                     zombie.seen_at = time.monotonic() if not zombie.ended else zombie.seen_at
-                self.note_refusal(token)
+                await self.note_refusal(token)
                 raise fenced()
             await asyncio.sleep(POLL_S)
         return run
@@ -340,9 +341,9 @@ class Attribution:
             with suppress(StoreError):
                 await self._store.put_value(self._agent.late_use_key, str(self._env.clock.wall_ms()))
 
-    def note_refusal(self, token: str) -> None:
+    async def note_refusal(self, token: str) -> None:
         """Notes that a run's call is refused because its task is not owned here."""
-        self._agent.refused_runs[token] = None
+        await save_refusal(self._agent, self._store, token)
 
     def _uncertain(self, runs: list[Run], reason: Doubt) -> Origin:
         self._env.observer.count("calls.unattributed", reason=reason.value)

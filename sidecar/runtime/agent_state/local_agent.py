@@ -74,6 +74,7 @@ class LocalAgent:
         protected_until: the monotonic time until which it counts as refusing anonymous callers.
         refused_runs: the tokens of its runs that the proxy has refused a call for want of an owner. Such a run may
             fail for that reason alone, so it is run again instead of being reattached to.
+        saving_refusals: lets one call at a time store them.
     """
 
     def __init__(self, env: Environment, link: AgentLink) -> None:
@@ -87,6 +88,7 @@ class LocalAgent:
         self.listener_search = asyncio.Lock()
         self.protected_until = 0.0
         self.refused_runs = BoundedDict[str, None](REFUSED_RUNS_MAX)
+        self.saving_refusals = asyncio.Lock()
         self.restoring = WeakValueDictionary[str, asyncio.Lock]()
         self.interrupted = BoundedDict[str, int](REFUSED_RUNS_MAX)
         self._process: AgentProcess | None = None
@@ -99,6 +101,12 @@ class LocalAgent:
                 self.link.refused_at, secrets.token_hex(8) if self._env.is_supervised else ""
             )
         return self._process
+
+    @property
+    def runs_end_with_sidecar(self) -> bool:
+        """Whether a keeper ends them. With a command and a URL, the server may be no process of that command."""
+        config = self._env.config
+        return self._env.is_supervised and (config.attaches or not config.agent.url)
 
     @property
     def hook_members(self) -> Json:

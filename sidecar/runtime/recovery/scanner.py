@@ -42,11 +42,12 @@ from bridge.lifecycle.states import FINAL, State
 from bridge.lifecycle.summary import WORKING
 from bridge.lifecycle.work import is_worker_journal
 from sidecar.errors import SidecarError, StoreError
-from sidecar.ports import Inbox, JournalStore, WorkScan
+from sidecar.ports import Inbox, JournalStore, KeyValue, WorkScan
 from sidecar.records import Caller, HandoffRow, SessionRow
 from sidecar.resources import memory
 from sidecar.runtime.agent_state.cards import OF_COMMAND
 from sidecar.runtime.agent_state.local_agent import LocalAgent
+from sidecar.runtime.agent_state.refused_runs import load_refusal
 from sidecar.runtime.agent_state.runs import token_of_run
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals import notices
@@ -277,10 +278,8 @@ class SituationBuilder:
         if token_of_run(handoff.task_id, handoff.attempts) in self._agent.refused_runs:
             return BoundRun.GONE
         # A supervised agent's run ends with its sidecar, although the agent's store may still call it working.
-        config, last = self._env.config, next(each for each in reversed(entries) if each.kind is Kind.BOUND)
-        # With a command and a URL, the server may be no process of that command.
-        is_own = self._env.is_supervised and (config.attaches or not config.agent.url)
-        died = is_own and last.fence.session != self._lease.session
+        last = next(each for each in reversed(entries) if each.kind is Kind.BOUND)
+        died = self._agent.runs_end_with_sidecar and last.fence.session != self._lease.session
         return BoundRun.GONE if died else BoundRun.UNKNOWN
 
     def _unacknowledged_ms(self, handoff: Handoff, entries: Sequence[Entry], orphaned_ms: int) -> int:
@@ -332,7 +331,7 @@ _NEEDS_SLOT = ("no_slot", "not_first", "no_agent", "last_attempt")
 _EVIDENCE_LABELS = {Evidence.LOCK_FREED: "lock"}
 
 
-class RecoveryStore(WorkScan, Inbox, JournalStore, Protocol):
+class RecoveryStore(WorkScan, Inbox, JournalStore, KeyValue, Protocol):
     """The store operations that ``RecoveryScanner`` uses."""
 
 
@@ -577,6 +576,7 @@ class RecoveryScanner:
             self._slots.stop_keeping(row.task)
             return
         home = await self._home_of(handoff) if dequeues else ""
+        await load_refusal(self._agent, self._store, handoff)
         # There is no await from here to the reservation of the slot.
         context = _context_of(handoff, entries) if self._slots.is_limited else ""
         decision: Decision = Wait("other_group")

@@ -146,6 +146,27 @@ async def test_a_run_begins_again_if_a_call_is_refused_during_the_reattachment(s
         assert len(upstream.calls) == 1
 
 
+@pytest.mark.parametrize("state", matrix([FAILED, COMPLETED, WORKING], [COMPLETED]))
+async def test_a_run_begins_again_if_an_earlier_sidecar_has_refused_its_call(stage, upstream, state):
+    async with puppet_behind_sidecar(stage, upstream.url) as (agent, sidecar):
+        await stage.ready()
+        seen = stage.send(sidecar, "pay")
+        run = await agent.next_run()
+        await seen.reaches(WORKING)
+        paid = await run.call("/shop/pay", {})
+        sidecar.kill()
+        sidecar.start("claim.before_commit=fail:1")
+
+        assert (await wait_for(lambda: run.ask("next"), 60)).status_code == 409
+        run.state = state
+        sidecar.kill()
+        sidecar.start()
+
+        rerun = await agent.next_run()
+        assert (await rerun.call("/shop/pay", {})).content == paid.content
+        assert len(upstream.calls) == 1
+
+
 async def test_a_clients_trace_still_names_its_run_after_a_restart_of_the_sidecar(stage, upstream):
     async def begin():
         seen = stage.stream(sidecar, "SendStreamingMessage", message("pay"), traceparent=trace)

@@ -179,7 +179,7 @@ class World:
         env = SimpleNamespace(config=config(), clock=self, observer=observer, may_repeat=lambda _: True)
         env.agent_side = AgentSideClient()
         attribution = SimpleNamespace(
-            origin_of=self.origin_of, at_work=lambda *_: nullcontext(), note_refusal=lambda _: None,
+            origin_of=self.origin_of, at_work=lambda *_: nullcontext(), note_refusal=lambda _: asyncio.sleep(0),
             old_session=lambda *_: "", runs_of=lambda _: [self.run], with_token=self.with_token,
             is_over=lambda _: asyncio.sleep(0),
             note_late_use=lambda _: asyncio.sleep(0), note_refused_effect=lambda *_: asyncio.sleep(0),
