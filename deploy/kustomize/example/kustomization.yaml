@@ -17,6 +17,7 @@ configMapGenerator:
     literals:
       - DHP_SIDECAR_AGENT=http://127.0.0.1:9000
       - DHP_SIDECAR_PUBLIC_URL=http://writer
+      # In an upgrade, add this one last, or running tasks wait for a review. See docs/reference/upgrades.md.
       - DHP_SIDECAR_UNRECORDED=review
       # Omit these two if the agent authenticates its callers.
       - DHP_SIDECAR_AUTH__MODE=token

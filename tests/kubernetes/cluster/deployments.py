@@ -121,7 +121,7 @@ class Component:
         kustomization["images"] = [
             {"name": "dhp-sidecar", "newName": values["repository"], "newTag": values["tag"]}
         ]
-        if components is not None:  # the agent is not attached, so every re-run would need a review
+        if components is not None:  # a re-run would need a review if its task began unattached
             kustomization["components"][1:] = components
             kustomization["configMapGenerator"][0]["literals"].remove("DHP_SIDECAR_UNRECORDED=review")
         lease = [f"DHP_SIDECAR_LEASE__TTL_MS={LEASE_MS}"] if LEASE_MS else []
@@ -155,11 +155,16 @@ class Load:
         self.namespace.start_pod(self.name, [container("clients", script("clients.py"), env=env)])
         until(lambda: len(self._values("began")) >= CLIENTS, "all clients are at work")
 
-    def assert_unharmed(self, event):
+    def assert_unharmed(self, event, meanwhile=lambda: None):
         """Waits for the rollout and for every task begun so far. None may be lost, nor fail at a gateway."""
         self.namespace.settle()
         begun = {*self._values("began")}
-        until(lambda: begun <= {*self._values("ended")}, "the tasks end")
+
+        def have_ended():
+            meanwhile()
+            return begun <= {*self._values("ended")}
+
+        until(have_ended, "the tasks end")
         lines = self._lines()
         new, self._judged = lines[self._judged :], len(lines)
         errors, ended = ([each for each in new if key in each] for key in ("error", "ended"))

@@ -9,11 +9,12 @@ import json
 import re
 import time
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
 from tests.hosts.support.release import checked_out
-from tests.kubernetes.cluster.deployments import LONG, NAME, Component, Load, Release, database
+from tests.kubernetes.cluster.deployments import CLIENTS, LONG, NAME, Component, Load, Release, database
 from tests.kubernetes.cluster.namespace import setting, until
 
 pytestmark = pytest.mark.timeout(3600)
@@ -160,7 +161,7 @@ class Upgrades:
         load = Load(deployment, RECONNECT="1" * (version == "0.2.0"))
         with one_voter_at_a_time(deployment):
             deployment.apply()
-        load.assert_unharmed("the upgrade")
+        self.await_upgrade(deployment, load)
         assert self._images(deployment) == {setting("IMAGE")}
         with one_voter_at_a_time(deployment):
             if is_chart:
@@ -169,6 +170,9 @@ class Upgrades:
                 namespace.kubectl("rollout", "undo", f"deployment/{NAME}")
         load.assert_unharmed("the rollback")
         assert self._images(deployment) == {old_image}
+
+    def await_upgrade(self, deployment, load):
+        load.assert_unharmed("the upgrade")
 
     def _images(self, deployment):
         found = deployment.namespace.get("pods", "-l", deployment.agents)["items"]
@@ -213,7 +217,38 @@ class TestPostgresUpgrade(Postgres, Upgrades):
 
 
 class TestComponentUpgrade(Kustomized, Upgrades):
-    pass
+    """The new example turns on ``unrecorded=review``, and the old one has not observed the runs that move."""
+
+    def await_upgrade(self, deployment, load):
+        deployment.namespace.settle()
+        pod, reasons = pods(deployment, deployment.agents)[0], []
+        review = partial(
+            deployment.namespace.kubectl, "exec", pod, "-c", "dhp-sidecar", "--", "dhp-sidecar", "review"
+        )
+
+        def allow_reruns():
+            for each in map(json.loads, review("list", "--json").splitlines()):
+                reasons.append((each["reason"], "unobserved" in each))
+                review("resolve", each["task"])
+
+        load.assert_unharmed("the upgrade", meanwhile=allow_reruns)
+        assert {*reasons} == {("unrecorded", True)}
+        assert len(reasons) <= CLIENTS
+
+
+class TestComponentUpgradeInSteps(Kustomized):
+    def test_the_documented_order_needs_no_review(self, deployment, tmp_path_factory):
+        old_image, deployment.pace = setting("OLD_IMAGE"), LONG
+        released = checked_out(old_image.rpartition(":")[2], tmp_path_factory, ["deploy"])
+        deployment.apply(old_image, released / "deploy")
+        deployment.namespace.settle()
+        load = Load(deployment)
+        deployment.apply(components=[])
+        load.assert_unharmed("the upgrade")
+        deployment.apply(components=["../dhp-attach"])
+        load.assert_unharmed("attaching")
+        deployment.apply()
+        load.assert_unharmed("turning on reviews")
 
 
 def test_required_spreading_puts_no_two_voters_on_one_node(namespace):
