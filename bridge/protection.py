@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses
+from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses, unreplayable_uses
 from bridge.admission import FORGETS, Admitted, Basis, Exempt, Verb, as_journalled, is_declared
 from bridge.admission import settings_directory as settings_directory  # noqa: PLC0414 - released here
 from bridge.advice import described, repeatable_option
@@ -97,6 +97,17 @@ def moves_without_repeat(handoff: Handoff, repeatable: Sequence[str], home: str)
     if coverage.has_gap or coverage.is_unconfirmed:
         return bool(handoff.cut) and not coverage.asks_review
     return not repeated_uses(handoff, repeatable, home)
+
+
+def remaking_repeats(handoff: Handoff, repeatable: Sequence[str], *, is_hooked: bool) -> bool:
+    """Returns whether a completed task would repeat a use if it ran again for its lost result.
+
+    What a replay allows, such as the start of a coding agent, is allowed here if the journal has every step.
+    """
+    coverage = handoff.coverage
+    is_whole = is_hooked and not (coverage.has_gap or coverage.further or coverage.unreplayable)
+    find_uses = unreplayable_uses if is_whole else unrecorded_uses
+    return bool(find_uses(handoff.calls, repeatable, is_hooked=is_hooked))
 
 
 def remedy(use: Use) -> str:

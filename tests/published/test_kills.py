@@ -4,7 +4,7 @@ import pytest
 
 from tests.matrix import matrix
 from tests.published import coding_agents, isolation
-from tests.published.coding_agents import resumed
+from tests.published.coding_agents import completed, resumed
 from tests.published.coding_agents.catalog import AGENTS
 
 WITH_CLI = [name for name, each in AGENTS.items() if each.cli]
@@ -58,6 +58,14 @@ def test_a_kill_in_a_resumed_session_costs_nothing(tmp_path, name, victim):
     AGENTS[name].install()
     [row] = isolation.output_of(resumed.__name__, name, victim, tmp_path)
     assert (row["runs"], row["faults"]) == (2, [])
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("name", ["claude", "codex", "pi"])
+def test_a_kill_before_the_result_is_read_costs_nothing(tmp_path, name):
+    AGENTS[name].install()
+    [row] = isolation.output_of(completed.__name__, name, tmp_path)
+    assert (row["state"], row["faults"]) == ("completed", [])
 
 
 @pytest.mark.matrix

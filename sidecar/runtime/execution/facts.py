@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 from bridge.a2a.protocol.dialect import AUTH_REQUIRED
 from bridge.a2a.reconciliation.shown import ShownOutput
-from bridge.a2a.turns.repeats import unrecorded_uses
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
+from bridge.protection import remaking_repeats
 from bridge.run.state import Request, RequestKind
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.environment import Environment
@@ -85,7 +85,7 @@ class LiveFacts:
     @property
     def has_unrecorded_uses(self) -> bool:
         repeatable = self._env.config.record.rules().repeatable
-        return bool(unrecorded_uses(self._handoff.calls, repeatable, is_hooked=self.is_hooked))
+        return remaking_repeats(self._handoff, repeatable, is_hooked=self.is_hooked)
 
     @property
     def has_checkpoint(self) -> bool:

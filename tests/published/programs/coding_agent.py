@@ -8,6 +8,7 @@ With ``SESSIONS=memory``, it keeps that note in its memory.
 import asyncio
 import json
 import os
+import signal
 import sys
 from pathlib import Path
 from subprocess import PIPE
@@ -138,6 +139,15 @@ class Executor(AgentExecutor):
         await TaskUpdater(event_queue, context.task_id, context.context_id).cancel()
 
 
+class Handler(DefaultRequestHandler):
+    async def on_get_task(self, params, context):
+        """Stops the process before it shows a result, if the test wants to kill it there."""
+        task = await super().on_get_task(params, context)
+        if task and task.artifacts and (Path.home() / "stop-before-result").exists():
+            signal.raise_signal(signal.SIGSTOP)
+        return task
+
+
 port = int(sys.argv[2])
 interface = AgentInterface(url=f"http://127.0.0.1:{port}/rpc", protocol_binding="JSONRPC", protocol_version="1.0")
 card = AgentCard(
@@ -145,6 +155,6 @@ card = AgentCard(
     default_output_modes=["text"], capabilities=AgentCapabilities(streaming=True),
     supported_interfaces=[interface],
 )  # fmt: skip
-handler = DefaultRequestHandler(agent_executor=Executor(), task_store=InMemoryTaskStore(), agent_card=card)
+handler = Handler(agent_executor=Executor(), task_store=InMemoryTaskStore(), agent_card=card)
 app = Starlette(routes=[*create_agent_card_routes(card), *create_jsonrpc_routes(handler, "/rpc")])
 uvicorn.run(app, host="127.0.0.1", port=port)

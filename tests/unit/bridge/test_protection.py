@@ -22,6 +22,7 @@ from bridge.protection import (
     is_effect,
     last_late_use,
     moves_without_repeat,
+    remaking_repeats,
     review_before_rerun,
 )
 
@@ -181,6 +182,23 @@ def test_the_user_is_told_of_each_assumption_and_each_cost(rule):
     assert ("/orders" in str(found.lines + found.assumptions)) is (rule.basis is Basis.ASSUMED or bool(rule.cost))
     assert (found.headline == "protected") is (not rule.cost)
     assert bool(unreplayable_uses(handoff.calls, (), is_hooked=True)) is (rule.cost == FORGETS)
+
+
+@pytest.mark.parametrize(
+    ("entries", "repeats"),
+    [
+        ([], False),
+        ([used("declared:1")], False),
+        ([used("redis:6379")], True),
+        ([call("outside", use=["started", "codex"], rule="coding-agent")], True),
+        ([call("unprotected", reason="it is too large")], True),
+        ([CLAIMED, FRESH, NAMED, CLAIMED, KNOWN], True),
+    ],
+)
+def test_a_coding_agent_remakes_a_lost_result_only_from_a_whole_journal(entries, repeats):
+    handoff = fold(KNOWN, call("outside", use=["started", "pi"], rule="replayed-agent"), *entries)
+    assert remaking_repeats(handoff, ["declared:1"], is_hooked=True) is repeats
+    assert remaking_repeats(handoff, ["declared:1"], is_hooked=False)
 
 
 def test_a_missing_system_check_is_shown_and_changes_no_verdict():
