@@ -1,5 +1,7 @@
 """A published coding agent that is killed pays for no call twice, and commits, files and pushes once."""
 
+import sys
+
 import pytest
 
 from tests.matrix import matrix
@@ -14,6 +16,7 @@ def faults(directory, name, *options):
     AGENTS[name].install()
     rows = isolation.output_of(coding_agents.__name__, name, "--json", "--keep", directory, *options)
     assert rows
+    sys.stdout.writelines(f"{each}\n" for each in rows if each["faults"])  # pytest abridges a compared list
     if name == "qwen" and {fault for each in rows for fault in each["faults"]} == {"a commit is displaced"}:
         pytest.xfail("a re-run writes Qwen Code's git note again, and the spare one stays in refs/dhp-sidecar")
     return [each for each in rows if each["faults"]]
