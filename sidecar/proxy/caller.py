@@ -42,12 +42,16 @@ class Caller:
         self._connection, self._client = connection, client
         self._command: asyncio.Task[CommandSession | None] | None = None
         self._pid: int | None = None if proxy.private else 0
+        self._agent = proxy.processes.agent  # a restart may come before its call is attributed
 
     async def with_origin(self, request: Request, server: Origin, listener: ServerOwner | None) -> Request:
         """Adds the run and the step of the command that makes a call, or the run that has started its program."""
+        command, token = await self._own_command(), dict(request.headers).get("dhp-run", "")
+        names_active_run = any(each.token == token for each in self._recorder.runs_of(token))
+        if not names_active_run and (command is None or command.may_serve_others):
+            request = replace(request, is_orphaned=self._is_orphaned)
         if (commands := self._proxy.commands) is None:
             return request
-        command, token = await self._own_command(), dict(request.headers).get("dhp-run", "")
         caller_held.set(None if command is None or command.may_serve_others else command.held)
         if command is not None or commands.has_coding_agents or not token:
             request = replace(request, on_model_call=self._note_model_call)
@@ -71,6 +75,10 @@ class Caller:
                 await commands.coding_agents.note_work(env, runs[0])
             return with_header(request, "dhp-run", f"{env[CODING_AGENT]}?")
         return request
+
+    async def _is_orphaned(self) -> bool:
+        processes = self._proxy.processes
+        return await processes.has_ended(self._agent or processes.agent)
 
     async def _note_model_call(self, runs: Sequence[Run], body: object) -> None:
         if (commands := self._proxy.commands) is not None and (pid := await self.process_id()):

@@ -85,6 +85,7 @@ class Request:
         sharers: for a transaction, the tokens of all runs that have written in it.
         client_port: for an HTTP request, the local port of the process that makes it.
         on_model_call: is given the possible runs and the parsed body if it is one, before it is matched.
+        is_orphaned: for a call without a sure sign of its run, returns whether its caller's agent has died.
     """
 
     target: str
@@ -103,6 +104,7 @@ class Request:
     sharers: Sequence[str] = ()
     client_port: int = 0
     on_model_call: Callable[[Sequence[Run], object], Awaitable[None]] | None = None
+    is_orphaned: Callable[[], Awaitable[bool]] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,7 @@ from bridge.steps.history import History
 from bridge.steps.kinds import mcp
 from bridge.steps.kinds.catalog import kind_of
 from bridge.steps.kinds.value import Report
+from sidecar.agent_side.tree import KILL_WITHIN_S
 from sidecar.errors import StoreError
 from sidecar.ports import AgentLink, EntryReader, KeyValue, PushSender
 from sidecar.proxy.admission.attribution import Attribution, Origin
@@ -132,6 +133,7 @@ class JournalRecorder:
     async def _answer(self, parsed: ParsedCall) -> None:
         """Finds a call's run. If that finishes before the call is sent, it is treated as background work."""
         origin, is_sent = await self._attribution.origin_of(parsed.call, parsed.headers), False
+        await self._drop_if_orphaned(origin, parsed.request)
 
         def send(request: Request) -> AbstractAsyncContextManager[Response]:
             nonlocal is_sent
@@ -150,6 +152,22 @@ class JournalRecorder:
                 if each.follows_others or not each.detached.is_set():  # a re-run may have taken a recording
                     raise
             await self._answer(parsed)
+
+    async def _drop_if_orphaned(self, origin: Origin, request: Request) -> None:
+        """Leaves the call of a dead agent's program unanswered until that is killed, so that it cannot react.
+
+        Its run may have ended already, and so be missing from ``origin``. The call would then count as another
+        task's, or be sent unrecorded and again by the re-run.
+
+        Raises:
+            ConnectionError: it is such a call.
+        """
+        if self._lease.draining and not origin.runs:  # a server that shuts down may outlast its launcher
+            return
+        if request.is_orphaned is not None and await request.is_orphaned():
+            log.info("a call to %s is not sent, because its agent has died", request.target)
+            await wait_for_event(request.hung_up, KILL_WITHIN_S)
+            raise ConnectionResetError("the agent has died")
 
     async def _answer_from(self, origin: Origin, parsed: ParsedCall) -> None:
         call, send, runs = parsed.call, parsed.send, origin.runs

@@ -56,8 +56,8 @@ async def processes_of_cli(bench):
     return [psutil.Process(int(each)) for each in (bench.outside / "pids").read_text().split()]
 
 
-async def reasons(bench):
-    entries = await bench.stage.journal(bench.task)
+async def reasons(bench, task=None):
+    entries = await bench.stage.journal(task or bench.task)
     return [json.loads(each.body)["reason"] for each in entries if each.kind == "orphaned"]
 
 
