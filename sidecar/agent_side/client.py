@@ -137,6 +137,7 @@ class AgentSideClient:
         outputs: the files of its standard output and error.
         container: names the agent's container, whose files end with it; "" if it is the sidecar's.
         is_unattached: the agent should have a keeper, but serves without one.
+        is_stopping: the agent is left down the next time that it ends.
     """
 
     def __init__(self, user: User = SIDECAR) -> None:
@@ -145,6 +146,7 @@ class AgentSideClient:
         self.tree, self.pid = ProcessTree(), 0
         self.home = self.directory = self.container = ""
         self.is_unattached, self.outputs = False, list[str]()
+        self.is_stopping = False
 
     def use_keeper(self, channel: Channel, tree: ProcessTree) -> None:
         """Sends all later calls to a new keeper."""

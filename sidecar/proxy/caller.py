@@ -42,7 +42,7 @@ class Caller:
         self._connection, self._client = connection, client
         self._command: asyncio.Task[CommandSession | None] | None = None
         self._pid: int | None = None if proxy.private else 0
-        self._agent = proxy.processes.agent  # a restart may come before its call is attributed
+        self._agent = proxy.side.pid  # a restart may come before its call is attributed
 
     async def with_origin(self, request: Request, server: Origin, listener: ServerOwner | None) -> Request:
         """Adds the run and the step of the command that makes a call, or the run that has started its program."""
@@ -77,8 +77,10 @@ class Caller:
         return request
 
     async def _is_orphaned(self) -> bool:
-        processes = self._proxy.processes
-        return await processes.has_ended(self._agent or processes.agent)
+        side = self._proxy.side
+        if side.is_stopping and not self._recorder.runs_of(""):  # a server's last calls may outlast its launcher
+            return False
+        return await self._proxy.processes.has_ended(self._agent or side.pid)
 
     async def _note_model_call(self, runs: Sequence[Run], body: object) -> None:
         if (commands := self._proxy.commands) is not None and (pid := await self.process_id()):

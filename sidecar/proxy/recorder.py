@@ -133,7 +133,7 @@ class JournalRecorder:
     async def _answer(self, parsed: ParsedCall) -> None:
         """Finds a call's run. If that finishes before the call is sent, it is treated as background work."""
         origin, is_sent = await self._attribution.origin_of(parsed.call, parsed.headers), False
-        await self._drop_if_orphaned(origin, parsed.request)
+        await _drop_if_orphaned(parsed.request)
 
         def send(request: Request) -> AbstractAsyncContextManager[Response]:
             nonlocal is_sent
@@ -152,22 +152,6 @@ class JournalRecorder:
                 if each.follows_others or not each.detached.is_set():  # a re-run may have taken a recording
                     raise
             await self._answer(parsed)
-
-    async def _drop_if_orphaned(self, origin: Origin, request: Request) -> None:
-        """Leaves the call of a dead agent's program unanswered until that is killed, so that it cannot react.
-
-        Its run may have ended already, and so be missing from ``origin``. The call would then count as another
-        task's, or be sent unrecorded and again by the re-run.
-
-        Raises:
-            ConnectionError: it is such a call.
-        """
-        if self._lease.draining and not origin.runs:  # a server that shuts down may outlast its launcher
-            return
-        if request.is_orphaned is not None and await request.is_orphaned():
-            log.info("a call to %s is not sent, because its agent has died", request.target)
-            await wait_for_event(request.hung_up, KILL_WITHIN_S)
-            raise ConnectionResetError("the agent has died")
 
     async def _answer_from(self, origin: Origin, parsed: ParsedCall) -> None:
         call, send, runs = parsed.call, parsed.send, origin.runs
@@ -440,6 +424,21 @@ class JournalRecorder:
             row = await self._store.handoff_row(task)
             return row is not None and not row.terminal
         return True
+
+
+async def _drop_if_orphaned(request: Request) -> None:
+    """Leaves the call of a dead agent's program unanswered until that is killed, so that it cannot react.
+
+    This must follow the attribution, which misses a run that has already ended with the agent. The call would then
+    count as another task's, or be sent unrecorded and again by the re-run.
+
+    Raises:
+        ConnectionError: it is such a call.
+    """
+    if request.is_orphaned is not None and await request.is_orphaned():
+        log.info("a call to %s is not sent, because its agent has died", request.target)
+        await wait_for_event(request.hung_up, KILL_WITHIN_S)
+        raise ConnectionResetError("the agent has died")
 
 
 def _is_warm_up(run: Run, parsed: ParsedCall, history: History) -> bool:

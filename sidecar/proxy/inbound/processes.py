@@ -32,11 +32,6 @@ class AgentProcesses:
         self._searching = asyncio.Lock()
         self._next_searches: dict[Origin, asyncio.Task[Server | None]] = {}
 
-    @property
-    def agent(self) -> int:
-        """The id of the agent's newest process, or 0 while that is not known."""
-        return self._side.pid
-
     async def has_ended(self, pid: int) -> bool:
         """Returns whether a process is known to have ended. An attached agent may outlive the connection to it."""
         return bool(pid) and not await self._side.ask_or(True, all_alive, [pid])

@@ -1,5 +1,6 @@
 """A dead agent's programs live on for a moment. Their calls must reach neither a server nor another task."""
 
+import signal
 import sys
 
 import psutil
@@ -85,3 +86,18 @@ async def test_an_orphans_call_is_sent_only_by_the_rerun(bench, started_by, path
     await call_after_the_agents_death(bench, task)
 
     assert ((await bench.end()).state, bench.calls) == ("completed", ["/first", path])
+
+
+@pytest.mark.parametrize("attached", [pytest.param(False, marks=matrix), True])
+async def test_a_last_call_at_a_planned_stop_is_sent(bench, attached):
+    flush = f"cat; curl -sd x {bench.url}/flush; exit"  # the input ends with the agent
+    script = f"#!/bin/sh\ntrap '{flush}' TERM\ntouch {bench.outside}/ready\nwhile :; do sleep 0.01; done\n"
+    bench.before += [f"ENGINE={program(bench, 'engine', script)}"]
+    await bench.start(attached=attached)
+    await wait_for((bench.outside / "ready").exists)
+    stopped = bench.sidecar.keeper if attached else bench.sidecar
+
+    stopped.signal(signal.SIGTERM)
+    await stopped.exited()
+
+    assert bench.calls == ["/flush"]
