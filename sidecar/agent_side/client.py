@@ -137,7 +137,7 @@ class AgentSideClient:
         outputs: the files of its standard output and error.
         container: names the agent's container, whose files end with it; "" if it is the sidecar's.
         is_unattached: the agent should have a keeper, but serves without one.
-        is_stopping: the agent is left down the next time that it ends.
+        stop_began_at: the monotonic time at which the last planned stop began, or 0.
     """
 
     def __init__(self, user: User = SIDECAR) -> None:
@@ -146,7 +146,7 @@ class AgentSideClient:
         self.tree, self.pid = ProcessTree(), 0
         self.home = self.directory = self.container = ""
         self.is_unattached, self.outputs = False, list[str]()
-        self.is_stopping = False
+        self.stop_began_at = 0.0
 
     def use_keeper(self, channel: Channel, tree: ProcessTree) -> None:
         """Sends all later calls to a new keeper."""

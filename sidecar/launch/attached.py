@@ -186,7 +186,7 @@ class AttachListener:
         supervision = Supervision(self._config, program, self._services)
         supervision.on_serving, self._own.memos.leave = self._own.memos.update, leave
         supervision.on_ended = lambda: self._note_end(os.getpid(), time.time_ns())
-        stopping = spawn(self._stop_when_told(channel, process))
+        stopping = spawn(self._stop_when_told(channel, supervision, process))
         try:
             end = await supervision.run(process, is_running=is_resumed)
         finally:
@@ -226,10 +226,10 @@ class AttachListener:
         log.warning("the agent has attached again; restarting its process, because %s", reason)
         return False
 
-    async def _stop_when_told(self, channel: Channel, process: AgentProcess) -> None:
+    async def _stop_when_told(self, channel: Channel, supervision: Supervision, process: AgentProcess) -> None:
         """Drains. An agent that is still busy then is killed, because it may fail its tasks as it stops."""
         await channel.stopping.wait()
-        self._side.is_stopping = True
+        supervision.stop_restarting()
         log.info("the agent has been told to stop; its tasks get up to %g s", self._config.drain_s)
         async with self._own.drainer.agent_drained():
             self._link.detach("the agent is stopping")

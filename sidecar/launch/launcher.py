@@ -55,7 +55,7 @@ class Launcher:
         await self._supervision.discovery.check_free()
         reaper = spawn(_reap_forever()) if os.getpid() == 1 else None
         try:
-            while not self._services.link.side.is_stopping:
+            while not self._supervision.is_stopping:
                 await self._end_keeper()  # it was killed
                 self._process = await self._start_keeper()
                 await self._supervision.run(self._process)
@@ -66,7 +66,7 @@ class Launcher:
 
     def stop_restarting(self) -> None:
         """Leaves the agent down the next time that it ends."""
-        self._services.link.side.is_stopping = True
+        self._supervision.stop_restarting()
 
     async def stop(self, kill_now: asyncio.Event) -> None:
         """Ends all of the agent's processes: SIGTERM, then SIGKILL after a grace period or at ``kill_now``."""

@@ -64,6 +64,7 @@ class Supervision:
     """Runs one program as the sidecar's agent.
 
     Attributes:
+        is_stopping: the agent is left down the next time that it ends.
         on_serving: called whenever a new process serves.
         on_ended: called whenever a process has ended, and what it has started has been killed.
     """
@@ -77,7 +78,7 @@ class Supervision:
         self._advises = config.recording and not config.offline
         self._has_url = bool(config.agent.url)
         self._restarts = Restarts()
-        self._side.is_stopping = self._has_served = False
+        self.is_stopping = self._has_served = False
         self.on_serving: Callable[[], None] = lambda: None
         self.on_ended: Callable[[], None] = lambda: None
         self._serving_since: float | None = None
@@ -91,6 +92,12 @@ class Supervision:
         self._worker_due = time.monotonic() + self._return_s
         with suppress(KeeperLost):
             await self._read_code()
+
+    def stop_restarting(self) -> None:
+        """Notes that a planned stop has begun."""
+        if not self.is_stopping:
+            self._side.stop_began_at = time.monotonic()
+        self.is_stopping = True
 
     def restart(self) -> None:
         """See ``workers.Supervisor``."""
@@ -112,7 +119,7 @@ class Supervision:
             except KeeperLost:
                 end = Exit(-signal.SIGKILL)
             await self._after(process, end)
-            if self._side.is_stopping or not process.has_keeper:
+            if self.is_stopping or not process.has_keeper:
                 return end
             is_running = False
 
@@ -149,7 +156,7 @@ class Supervision:
         """Cleans up after the agent's end, and waits until the next start is due."""
         self._link.detach()
         self._services.workers.command_ended()
-        if self._side.is_stopping:
+        if self.is_stopping:
             return
         served_s = None if self._serving_since is None else time.monotonic() - self._serving_since
         if served_s is not None:
@@ -196,7 +203,7 @@ class Supervision:
                 log.info("%s", line, extra=PLAIN)
         while True:
             await asyncio.sleep(WATCH_S)
-            if self._side.is_stopping:
+            if self.is_stopping:
                 continue
             await self._services.workers.check()
             if time.monotonic() > self._worker_due:

@@ -11,6 +11,7 @@ import psutil
 
 from bridge.calls.identity.attribution import is_run_token
 from bridge.calls.spend import leads_to_model
+from sidecar.agent_side.commands import all_alive
 from sidecar.agent_side.processes import CODING_AGENT, COMMAND, RUN
 from sidecar.agent_side.shells import DIRECTORY
 from sidecar.config.options import authority, is_loopback
@@ -77,10 +78,12 @@ class Caller:
         return request
 
     async def _is_orphaned(self) -> bool:
-        side = self._proxy.side
-        if side.is_stopping and not self._recorder.runs_of(""):  # a server's last calls may outlast its launcher
+        side, may_outlive_channel = self._proxy.side, self._proxy.config.attaches
+        agent = self._agent or side.pid
+        if not agent or await side.ask_or(may_outlive_channel, all_alive, [agent]):
             return False
-        return await self._proxy.processes.has_ended(self._agent or side.pid)
+        command = await self._own_command()
+        return command is None or not await command.is_worth_finishing()
 
     async def _note_model_call(self, runs: Sequence[Run], body: object) -> None:
         if (commands := self._proxy.commands) is not None and (pid := await self.process_id()):

@@ -133,7 +133,7 @@ class JournalRecorder:
     async def _answer(self, parsed: ParsedCall) -> None:
         """Finds a call's run. If that finishes before the call is sent, it is treated as background work."""
         origin, is_sent = await self._attribution.origin_of(parsed.call, parsed.headers), False
-        await _drop_if_orphaned(parsed.request)
+        await self._drop_if_orphaned(parsed.request)
 
         def send(request: Request) -> AbstractAsyncContextManager[Response]:
             nonlocal is_sent
@@ -152,6 +152,23 @@ class JournalRecorder:
                 if each.follows_others or not each.detached.is_set():  # a re-run may have taken a recording
                     raise
             await self._answer(parsed)
+
+    async def _drop_if_orphaned(self, request: Request) -> None:
+        """Leaves the call of a dead agent's program unanswered until that program is killed.
+
+        This must follow the attribution, which misses a run that has already ended with the agent. The call would
+        then count as another task's, or be sent unrecorded and again by the re-run.
+
+        Raises:
+            ConnectionError: it is such a call.
+        """
+        if request.is_orphaned is None or not await request.is_orphaned():
+            return
+        if self._attribution.have_all_finished(since=self._env.agent_side.stop_began_at):
+            return  # at a planned stop, a server's last calls may outlast its launcher
+        log.info("a call to %s is not sent, because its agent has died", request.target)
+        await wait_for_event(request.hung_up, KILL_WITHIN_S)
+        raise ConnectionResetError("the agent has died")
 
     async def _answer_from(self, origin: Origin, parsed: ParsedCall) -> None:
         call, send, runs = parsed.call, parsed.send, origin.runs
@@ -216,6 +233,7 @@ class JournalRecorder:
         if not parsed.request.is_from_sidecar and (names_run or len(self._attribution.runs_of("")) == 1):
             with suppress(CallRefused, StoreError):
                 origin = await self._attribution.origin_of(parsed.call, parsed.headers)
+                await self._drop_if_orphaned(parsed.request)
                 if (run := await self._certain_run(origin, parsed)) is not None:
                     await self._answer_step(run, parsed)
                     return
@@ -424,21 +442,6 @@ class JournalRecorder:
             row = await self._store.handoff_row(task)
             return row is not None and not row.terminal
         return True
-
-
-async def _drop_if_orphaned(request: Request) -> None:
-    """Leaves the call of a dead agent's program unanswered until that is killed, so that it cannot react.
-
-    This must follow the attribution, which misses a run that has already ended with the agent. The call would then
-    count as another task's, or be sent unrecorded and again by the re-run.
-
-    Raises:
-        ConnectionError: it is such a call.
-    """
-    if request.is_orphaned is not None and await request.is_orphaned():
-        log.info("a call to %s is not sent, because its agent has died", request.target)
-        await wait_for_event(request.hung_up, KILL_WITHIN_S)
-        raise ConnectionResetError("the agent has died")
 
 
 def _is_warm_up(run: Run, parsed: ParsedCall, history: History) -> bool:

@@ -206,6 +206,10 @@ class Attribution:
         active = self._runs.active
         return [active[token]] if token in active else [*active.values()]
 
+    def have_all_finished(self, since: float) -> bool:
+        """Returns whether no run is active, and none has been lost since a monotonic time."""
+        return not self._runs.active and self._runs.lost_at < since
+
     def old_session(self, token: str, target: str, session: str) -> str:
         """Returns the MCP session that a re-run continues in place of its own, or "" if that is not certain."""
         runs = self.runs_of(token)

@@ -7,7 +7,6 @@ from enum import Enum, auto
 
 from sidecar.agent_side import processes
 from sidecar.agent_side.client import AgentSideClient
-from sidecar.agent_side.commands import all_alive
 from sidecar.agent_side.processes import Program, Server
 from sidecar.agent_side.programs import NetworkSettings, network_settings
 from sidecar.proxy.routes import Origin
@@ -31,10 +30,6 @@ class AgentProcesses:
         self._foreign_ports: set[int] = set()
         self._searching = asyncio.Lock()
         self._next_searches: dict[Origin, asyncio.Task[Server | None]] = {}
-
-    async def has_ended(self, pid: int) -> bool:
-        """Returns whether a process is known to have ended. An attached agent may outlive the connection to it."""
-        return bool(pid) and not await self._side.ask_or(True, all_alive, [pid])
 
     async def listener(self, server: Origin, client_port: int = 0, *, is_open: bool = False) -> ServerOwner:
         """Returns whose server is at an address, as seen from the proxy's client at ``client_port``.

@@ -454,6 +454,7 @@ class Runs:
         finished: those of them that finished by themselves, oldest first, without rehearsals.
         waiting: those of them that have ended a turn, and whose tasks may therefore run again.
         drained: the runs that a drain hands over. The next run would repeat their further unrecorded work.
+        lost_at: the monotonic time at which a run last ended unfinished, or 0.
         reserving: the slots in which ``traces.reserve_trace`` is at work.
         passes_state: whether the agent's calls carry their run's ``tracestate``; None before the first one.
         server_ids: returns a run's ``History.server_ids``.
@@ -475,6 +476,7 @@ class Runs:
         self.finished = BoundedDict[str, Finished](ENDED_MAX)
         self.waiting = BoundedDict[str, Run](ENDED_MAX)
         self.drained = BoundedDict[str, None](ENDED_MAX)
+        self.lost_at = 0.0
         self.reserving: set[str] = set()
         self.passes_state: bool | None = None
         self.uses: UseCheck | None = None
@@ -502,6 +504,8 @@ class Runs:
         del self.active[run.token]
         self.on_change(run)
         self.ended[run.token] = zombie is None and run.has_finished
+        if not self.ended[run.token]:
+            self.lost_at = time.monotonic()
         if run.journal is not None and (run.journal.handoff.cancel or run.journal.handoff.terminal):
             self.closed[run.token] = None
         if run.journal is not None and self.ended[run.token]:

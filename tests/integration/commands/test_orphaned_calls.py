@@ -45,12 +45,12 @@ async def send_call(bench, cli, url):
     return task
 
 
-async def call_after_the_agents_death(bench, task):
+async def call_after_the_agents_death(bench, has_run_ended):
     keeper = psutil.Process(bench.sidecar.notes("start")[-1]["pid"]).parent()
     keeper.suspend()  # as on a busy machine, the agent's other processes live on for a while
     try:
         bench.kill_agent()
-        await wait_for(lambda: reasons(bench, task))
+        await wait_for(has_run_ended)
         (bench.outside / "gate").touch()
         await wait_for((bench.outside / "sent").exists)
     finally:
@@ -65,7 +65,7 @@ async def test_an_orphans_model_call_does_not_end_another_tasks_command(bench, s
     other, pid = await bench.send({"sh": script}, contextId="other"), bench.files / "other/pid"
     first = await wait_for(lambda: pid.exists() and pid.read_text())
 
-    await call_after_the_agents_death(bench, caller)
+    await call_after_the_agents_death(bench, lambda: reasons(bench, caller))
     await wait_for(lambda: len(bench.sidecar.notes("start")) == 2)
 
     assert ((await bench.end(other)).state, pid.read_text()) == ("completed", first)
@@ -83,7 +83,7 @@ async def test_an_orphans_model_call_does_not_end_another_tasks_command(bench, s
 async def test_an_orphans_call_is_sent_only_by_the_rerun(bench, started_by, path, attached):
     task = await send_call(bench, await start(bench, started_by, attached=attached), bench.url + path)
 
-    await call_after_the_agents_death(bench, task)
+    await call_after_the_agents_death(bench, lambda: reasons(bench, task))
 
     assert ((await bench.end()).state, bench.calls) == ("completed", ["/first", path])
 
@@ -101,3 +101,17 @@ async def test_a_last_call_at_a_planned_stop_is_sent(bench, attached):
     await stopped.exited()
 
     assert bench.calls == ["/flush"]
+
+
+@matrix
+async def test_an_orphans_call_is_not_sent_after_a_kill_during_a_planned_stop(bench):
+    log = bench.stage.directory / "run0.log"
+    await send_call(bench, await start(bench, "boot"), f"{bench.url}/pay")
+    bench.sidecar.signal(signal.SIGTERM)
+    await wait_for(lambda: "stopping: 1 running" in log.read_text())
+
+    await call_after_the_agents_death(bench, lambda: "the drain has ended" in log.read_text())
+    await bench.sidecar.exited()
+    await bench.restart()
+
+    assert ((await bench.end()).state, bench.calls) == ("completed", ["/first", "/pay"])
