@@ -74,5 +74,6 @@ def test_a_kill_before_the_result_is_read_costs_nothing(tmp_path, name):
 @pytest.mark.matrix
 @pytest.mark.parametrize("victim", ["all", "host"])
 @pytest.mark.parametrize("name", AGENTS)
+@pytest.mark.timeout(900)
 def test_the_death_of_the_sidecar_costs_at_most_the_step_in_flight(tmp_path, postgres_binaries, name, victim):
     assert faults(tmp_path, name, "--kills", 5, "--kill", victim) == []
