@@ -365,6 +365,12 @@ def admit(use: Use, policy: Policy) -> Admitted | Exempt:
     return rule or Admitted.UNRECORDED
 
 
+def may_act_later(use: Use, answer: Admitted | Exempt) -> bool:
+    """Returns whether a use may set other work going, which the agent may then wait for."""
+    is_declared_work = answer is DECLARED and use.verb not in FILE_VERBS
+    return answer is Admitted.UNRECORDED or is_declared_work or use.verb == Verb.OWN_SERVER
+
+
 def as_journalled(verb: str, target: str, rule: str | None, home: str) -> Admitted | Exempt:
     """Returns the answer for a use in a journal. An unknown rule, from a later release, exempts nothing.
 

@@ -369,7 +369,7 @@ def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
         handoff.exempt += len(entry.body or b"")
     elif body.get("phase") == "fork":  # nor do the entries that a fork has copied count
         handoff.exempt = max(handoff.exempt, handoff.size)
-    else:  # an agent may ask its rate limiter's store before it turns a request away
+    elif "waits" not in body:  # an agent may wait, or ask its rate limiter's store, before it turns a request away
         handoff.called |= body.get("phase") not in ("unrecorded", "outside", "grant", "memory")
 
 

@@ -65,6 +65,7 @@ class History:
         targets: those of all recordings, used or not.
         before_question: the last step that a run had made when it asked a question, or 0.
         last_act: the position of the last step or output before this run. Nothing has used a later read.
+        last_asked: the newest recording of an earlier run that this run has taken, or None.
         last_ms: the wall-clock time of the last entry of an earlier run's steps.
     """
 
@@ -82,6 +83,7 @@ class History:
         self.is_overruled, self.last_ms = False, 0
         self.before_question = self._last_made = 0
         self.last_act, self._acted_at = inf, 0
+        self.last_asked: Recording | None = None
         self._contexts: set[str] = set()  # that children are known to have
         self._open: OrderedDict[int, Recording] = OrderedDict()
         self._delivered: deque[Recording] = deque(maxlen=_DELIVERED_KEPT)
@@ -133,7 +135,7 @@ class History:
         """Applies an entry that was written before this object was made, with its ``sealed`` members opened."""
         self._note_act(position, kind, body)
         if kind is Kind.CALL and body["phase"] in (CallPhase.INTENT, CallPhase.HELD):
-            self._apply_intent(body, at)
+            self._apply_intent(position, body, at)
         elif kind is Kind.CALL and body["phase"] == CallPhase.OVERRULED:
             self.is_overruled = True
         elif kind is Kind.CALL and (recording := self._open.get(body["call"])) is not None:
@@ -181,7 +183,7 @@ class History:
         self.ids.clear()
         self._resumes_at = position
 
-    def _apply_intent(self, body: Mapping[str, Any], at: int) -> None:
+    def _apply_intent(self, position: int, body: Mapping[str, Any], at: int) -> None:
         self._note_ids(body)
         before, begun = self._open.get(body["call"]), Recording.of(body)
         self._open[begun.call] = begun
@@ -192,7 +194,7 @@ class History:
         self._last_made = max(self._last_made, begun.call)
         self.outdate(body.get("outdated", ()))
         self._turn_ms = at if self._turn_ms is None else self._turn_ms
-        begun.asked_ms, begun.offset_ms = at, at - self._turn_ms
+        begun.asked_at, begun.asked_ms, begun.offset_ms = position, at, at - self._turn_ms
         if (retried := self._open.get(body.get("retries", 0))) is not None:
             retried.is_retried = True
             self._close_if_retried(retried)
@@ -446,6 +448,8 @@ class History:
             found.is_given_twice = call.is_optional
         if not call.is_optional:
             self._reached = max(self._reached, inf if found is None else found.call)
+            if found is not None and found.asked_at > self.asked_at(from_turn=False):
+                self.last_asked = found
         self._repeats = [
             each for each in self._repeats if each is not found and (call.is_retry or not each.is_for(call))
         ]
@@ -567,6 +571,22 @@ class History:
             due.popleft()
         return due[0] if due and due[0].call < before else None
 
+    def asked_at(self, *, from_turn: bool) -> int:
+        """Returns the position of the newest intent that the run has repeated, or has begun after."""
+        return max(self.begins_at(from_turn=from_turn), self.last_asked.asked_at if self.last_asked else 0)
+
+    def due_at(self, answers: int | None, *, from_turn: bool) -> float:
+        """Returns the position of the oldest step or client's answer that the run has yet to reach, or ``inf``.
+
+        The arguments are those of ``unused_effects``.
+        """
+        first = self.begins_at(from_turn=from_turn)
+        due = (each for each in self._open.values() if each.call > first and not each.is_optional)
+        return min(next((each.call for each in due if self._is_due(each)), inf), self._input_at(answers))
+
+    def _input_at(self, answers: int | None) -> float:
+        return self._inputs[answers] if answers is not None and answers < len(self._inputs) else inf
+
     def _is_due(self, recording: Recording) -> bool:
         is_left_out = recording.is_waived or recording.is_withheld or recording.missed or recording.parent
         return not is_left_out and (self._was_relied_on(recording) or self.replays_failure(recording))
@@ -588,8 +608,7 @@ class History:
             answers: only those before the client's next message, if the run has been given this many.
             from_turn: the run began with the client's last answer, and skips the turns before it.
         """
-        first = self._last_input if from_turn else 0
-        last = self._inputs[answers] if answers is not None and answers < len(self._inputs) else inf
+        first, last = self._last_input if from_turn else 0, self._input_at(answers)
         self._effects = deque(dict.fromkeys(each for each in self._effects if self._open.get(each.call) is each))
         return [
             each

@@ -20,12 +20,13 @@ from typing import Any, Final
 from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, STEPS_FORMAT, UNKNOWN_EFFECT, CallPhase, step_of
 from bridge.jsontext import Json
-from bridge.step_kinds import StepKind
+from bridge.step_kinds import COMMANDS, StepKind
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps import warm_up
 from bridge.steps.history import History
 from bridge.steps.inputs import Facts, Phase, Request
+from bridge.steps.kinds.wait import Progress
 from bridge.steps.model import Delivery, Ending, Outcome, Step
 from bridge.steps.records import Recording
 from bridge.steps.sessions import UNKNOWN
@@ -66,11 +67,33 @@ class Machine:
         self._progress_ms = 0
         self._released: Recording | None = None
         self._holds: list[Request] = []  # the requests that are held, or about to be
+        self._has_sent = self._has_redone = False
+        unseen = (each for each in history.unused.values() if not (each.is_followed or each.replaced))
+        self._unseen_at = max(
+            (each.outcome_at or inf for each in unseen if each.is_late or each.in_flight), default=0
+        )
 
     @property
     def heeds_output(self) -> bool:
         """Whether ``Output`` could change anything now. If not, the driver need not report it."""
         return bool(self._failures or self._waiting)
+
+    def progress(self, facts: Facts, answers: int | None) -> Progress:
+        """Returns how far the run has come, if it has been given this many of the client's answers."""
+        history, asked, given = self.history, self.history.last_asked, self._released
+        streams = (each for each in self._waiting if each.phase is Phase.STALLING and _taken(each).saw_stream)
+        held = (self._order(each) for each in self._waiting if each.phase is Phase.WAITING)
+        due_at = min([history.due_at(answers, from_turn=facts.from_turn), *held])
+        return Progress(
+            asked_at=history.asked_at(from_turn=facts.from_turn),
+            asked_ms=asked.asked_ms if asked else 0,
+            given_ms=given.ended_ms if given else 0,
+            is_relayed=given is not None and given.target == COMMANDS,
+            due_at=0 if self._replaying or any(streams) else due_at,
+            unseen_at=self._unseen_at,
+            has_sent=self._has_sent,
+            has_redone=self._has_redone,
+        )
 
     def advance(self, event: on.Input, facts: Facts) -> list[do.Action]:
         """Takes an event, and returns the actions to carry out in order.
@@ -374,6 +397,9 @@ class Machine:
     def _prepare(self, request: Request, facts: Facts) -> Actions:
         history, step, earlier = self.history, request.step, request.earlier
         request.phase = Phase.PREPARING
+        if not step.is_optional:
+            is_again = earlier is not None or history.due_at(None, from_turn=facts.from_turn) < inf
+            self._has_sent, self._has_redone = True, self._has_redone or is_again
         if request.hold or self._diverges(request, facts):
             is_fixed = facts.policy.on_divergence == "review" or history.repeats_original(step)
             if not (is_fixed or history.is_overruled):

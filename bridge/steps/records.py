@@ -55,6 +55,7 @@ class Recording:
         failed_at: the position of the entry that says that it has no answer to replay.
         server_failed: the agent got a server error, which the target may have stored under the idempotency key.
         asked_ms, ended_ms: the wall-clock times of its intent and of its outcome; 0 if it has none.
+        asked_at: the position of its last intent.
         offset_ms: how long after the first step of its turn it was asked for.
         ends: how its failure reached the agent, or None if that is not stored.
         saw_failure: the agent was given a failure, as opposed to hanging up or dying.
@@ -112,6 +113,7 @@ class Recording:
     server_failed: bool = False
     asked_ms: int = 0
     ended_ms: int = 0
+    asked_at: int = 0
     offset_ms: int = 0
     ends: Ending | None = None
     saw_failure: bool = False

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Protocol
 
 from bridge.admission import Fact, Use, Verb
@@ -46,7 +47,7 @@ from sidecar.proxy.outbound.children import Children
 from sidecar.proxy.replay import secret_reuse
 from sidecar.proxy.steps import OpenStep, StepRequest, run_step
 from sidecar.proxy.unknown_origin import OwnedJournalOf, UnattributedEffects
-from sidecar.recording.driver import StepDrivers
+from sidecar.recording.driver import StepDriver, StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, journal_unavailable
 from sidecar.recording.values import ValueJournal
 from sidecar.records import Json
@@ -338,6 +339,7 @@ class Recorder:
         """Journals a hook's report of draws, and returns the values of earlier runs for the request's ``scope``.
 
         The answer says whether the run ``follows`` its journal. It is empty if the hook should ask again later.
+        A re-run also learns whether it ``is_behind``, and the ``rests`` of its ``pending`` waits.
         """
         with suppress(CallRefused, StoreError):
             # An agent that reports may block its event loop, so it cannot wait for its sidecar to reattach.
@@ -352,6 +354,11 @@ class Recorder:
             if (report := Report.parse(request)) is not None:
                 values.record(report)
             taken = {} if scope is None else await values.take(str(scope), await self.recorded_ids(token))
+            if isinstance(driver := run.steps, StepDriver) and (run.follows_others or run.journal is None):
+                progress = driver.progress
+                taken["is_behind"] = progress.due_at < inf and not progress.has_sent
+                if report is not None and isinstance(pending := request.get("pending"), list):
+                    taken["rests"] = values.rests(report.process, [*map(str, pending)], progress)
             return taken | {"follows": not run.has_diverged}
         return {}
 

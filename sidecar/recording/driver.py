@@ -17,6 +17,7 @@ from bridge.steps.history import History
 from bridge.steps.kinds.lost_writes import ChangeCounter
 from bridge.steps.kinds.model import new_frames
 from bridge.steps.kinds.secret import ProcessSecrets
+from bridge.steps.kinds.wait import Progress
 from bridge.steps.machine import TURN_END, Machine
 from bridge.steps.model import Outcome, Step
 from sidecar.errors import StoreError
@@ -71,6 +72,13 @@ class StepDriver:
             is_halting=run.halting or run.detached.is_set(),
             owes_question=run.continues_others and turn.answers is not None, from_turn=turn.is_first,
         )  # fmt: skip
+
+    @property
+    def progress(self) -> Progress:
+        """How far the run has come in its journal."""
+        run = self._run
+        progress = self._machine.progress(self.facts, run.conversation.turn().answers)
+        return progress._replace(has_redone=progress.has_redone or run.has_diverged or run.uses.has_repeated)
 
     def begin(self, step: Step, overspent: str = "") -> PendingStep:
         """Returns a new request, for use as a context manager."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 
 from bridge.calls.identity.keys import Call
 from bridge.calls.stored.ledger import GATE_FORMAT, STEPS_FORMAT
@@ -12,6 +12,7 @@ from bridge.journal import CONTENT_BEGINS, Kind
 from bridge.jsontext import parse_stored
 from bridge.steps.kinds.secret import ProcessSecrets, Replayed
 from bridge.steps.kinds.value import READ_KINDS, DrawnValues, Report
+from bridge.steps.kinds.wait import Progress
 from sidecar.recording.journal import CallJournal
 from sidecar.records import Json
 from sidecar.runtime.agent_state.runs import HALT_S, POLL_S
@@ -48,15 +49,22 @@ class ValueJournal:
         self._secrets.add(self._run.user, self._run.token, self._values.given_marks())
         if process and self._run.journal is not None:  # so that a restarted sidecar gives them to no other
             self._append(self._values.body(process))
-        return {"process": process, "values": values}
+        return {"process": process, "values": values, "longest_wait_ms": self._values.waits_of(process).longest_ms}
 
     def record(self, report: Report, call: Call | None = None) -> None:
         """Appends a report's entries. The commit of the intent or the output that follows covers them."""
-        run = self._run
+        run, waits = self._run, []
+        if report.waits:
+            asked_at = run.history.asked_at(from_turn=run.conversation.turn().is_first) if run.history else 0
+            waits = self._values.waits_of(report.process).note(report.waits, asked_at)
         for body, private in (
-            self._values.record(report, call, run.conversation.previous) if run.journal is not None else ()
+            self._values.record(report, call, run.conversation.previous, waits) if run.journal is not None else ()
         ):
             self._append(body, private)
+
+    def rests(self, process: str, pending: Collection[str], progress: Progress) -> Json | None:
+        """See ``Waits.rests``."""
+        return self._values.waits_of(process).rests(pending, progress, self._journal.clock.wall_ms())
 
     async def record_call(self, report: Report, call: Call) -> bool:
         """Like ``record``. Returns whether the call uses a replayed secret for other content."""

@@ -9,6 +9,7 @@ The hook gives each draw a key, and reports it with the run's next call or befor
 - ``texts``: by key, how those secrets begin where they occurred; encrypted.
 - ``left``: the libraries' draws in this call that were made for the task that it is ``after``; encrypted. They are
   for that task's rehearsal.
+- ``waits``: the sleeps and timers that have begun or ended; see ``wait``. Such an entry counts as a step.
 - ``misused``: the keys of replayed secrets that have occurred in another call or output than before.
 - ``cleared``: the keys of replayed secrets whose outputs this run has repeated.
 - ``refused``: the label of a call or an output that was not sent. With ``shared``, it held another task's secrets,
@@ -27,7 +28,7 @@ without a new nonce, its hook posts ``encrypts``. An empty answer withholds it.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity.keys import Call
@@ -37,6 +38,7 @@ from bridge.journal import TERMINAL, Kind
 from bridge.jsontext import Json, object_at
 from bridge.review import DONE
 from bridge.steps.kinds.secret import Name, ShownSecrets, marks_of
+from bridge.steps.kinds.wait import Waits
 
 OUTPUT: Final = "output"
 """The ``content`` of a secret that has occurred in the agent's output."""
@@ -63,6 +65,7 @@ class Report(NamedTuple):
             a prompt: it may stay in the conversation, where a later turn does not know it for a reading.
         texts: how the secrets begin where they occur.
         left: the libraries' draws of the previous turn that occur in this call.
+        waits: the events of its waits, by number.
     """
 
     process: str
@@ -72,6 +75,7 @@ class Report(NamedTuple):
     reached: Json
     texts: Json
     left: Json
+    waits: Json = {}  # noqa: RUF012 - never changed
 
     @classmethod
     def parse(cls, found: object) -> Report | None:
@@ -117,6 +121,7 @@ class DrawnValues:
         self._announced: set[Name] = set()  # those in its outputs, which may still be on their way
         self._misused: set[Name] = set()
         self._has_checkpoint = self._is_offset = False
+        self._waits: dict[str, Waits] = {}  # by process
 
     # --- loading ----------------------------------------------------------------------------------------------
 
@@ -187,9 +192,9 @@ class DrawnValues:
         elif (
             not self._is_offset
             and (self._gets_secrets or "secret" not in body)
-            and body.keys() & {"clocks", "drawn", "sealed"}
+            and body.keys() & {"clocks", "drawn", "sealed", "waits"}
         ):
-            (self.entries if "copied" in body else self._unfollowed)[position] = body
+            (self.entries if body.keys() & {"copied", "waits"} else self._unfollowed)[position] = body
             for key, value in body.get("drawn", {}).items() if "secret" in body else ():
                 if marks := marks_of(body.get("texts", {}).get(key), value):
                     self.shown.add((process, key), marks)
@@ -218,10 +223,19 @@ class DrawnValues:
         process = min(alike, key=lambda each: each.partition(".")[2], default="")
         self._taken.add(process)
         values: Json = {}
-        for each in self.entries.values():
-            if each["process"] == process:
-                values |= each.get("clocks", {}) | each.get("drawn", {})
+        own = sorted((at, each) for at, each in self.entries.items() if each["process"] == process)
+        for _, each in own:
+            values |= each.get("clocks", {}) | each.get("drawn", {})
+        # A fork's copies are not in the order of their steps.
+        waits = [(at, each["waits"]) for at, each in own if "waits" in each and "copied" not in each]
+        self._waits[process] = Waits(self.run, waits)
         return process, values
+
+    def waits_of(self, process: str) -> Waits:
+        """Returns the waits of one of this run's processes."""
+        if process not in self._waits:
+            self._waits[process] = Waits(self.run)
+        return self._waits[process]
 
     def given_marks(self) -> list[frozenset[str]]:
         """Returns the marks of each secret that this run's processes have been given."""
@@ -286,8 +300,10 @@ class DrawnValues:
         """Returns the body of an entry about a process."""
         return {"phase": CallPhase.VALUES, "call": 0, "run": self.run, "process": process, **members}
 
-    def record(self, report: Report, call: Call | None, previous: str = "") -> list[NewEntry]:
-        """Returns the entries for the new part of a report, which came with a call or before an output."""
+    def record(
+        self, report: Report, call: Call | None, previous: str = "", waits: Sequence[object] = ()
+    ) -> list[NewEntry]:
+        """Returns the entries for the new part of a report, whose new events of waits are ``waits``."""
         process, content = report.process, _content(call)
         misused = [] if call is None else self.misused(report, call)
         reached = report.reached if call is not None and (call.effect or call.api in MODELS) else {}
@@ -295,8 +311,8 @@ class DrawnValues:
         secrets = {key: each for key, each in report.secrets.items() if key not in misused}
         (self._announced if call is None else self._in_place).update((process, key) for key in secrets)
         entries = []
-        if clocks or values:
-            public = {"clocks": clocks} if clocks else {}
+        if clocks or values or waits:
+            public = {name: each for name, each in (("clocks", clocks), ("waits", waits)) if each}
             entries.append(NewEntry(self.body(process, **public), {"drawn": values} if values else {}))
         if secrets := self._new(secrets, process, *content):
             texts = {key: each for key, each in report.texts.items() if key in secrets}

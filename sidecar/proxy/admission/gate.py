@@ -38,6 +38,7 @@ from bridge.admission import (
     admit,
     has_log_name,
     is_declared,
+    may_act_later,
     may_hold_question,
 )
 from bridge.calls.identity.keys import COMMANDS
@@ -292,6 +293,8 @@ class Gate:
             return {} if runs else {"idle": True}
         run = self._attribution.active(token)
         answer = admit(use, self._policy(run))
+        if run is not None and may_act_later(use, answer):
+            run.uses.has_repeated = True
         # A standby may lack the declaration of an address or a program, so that is journalled as a use.
         rule = (
             answer if isinstance(answer, Exempt) and (answer is not DECLARED or use.verb in FILE_VERBS) else None

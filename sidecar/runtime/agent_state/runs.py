@@ -348,6 +348,7 @@ class RunUses:
         is_muted: the hook has reported so many unrecorded files that it reports no more.
         exemptions: the rule, the verb and the target of each exempt use that is not journalled yet.
         watched_files: the files that an earlier run has appended to, if reading one could bring a question back.
+        has_repeated: the run has made a use that every run makes again, and whose result it may wait for.
     """
 
     note: Callable[[str, str, str], bool] = lambda _task, _verb, _name: False
@@ -358,6 +359,7 @@ class RunUses:
     is_muted: bool = False
     exemptions: dict[tuple[str, ...], None] = field(default_factory=dict)
     watched_files: Sequence[str] = ()
+    has_repeated: bool = False
 
 
 @dataclass(eq=False, slots=True)

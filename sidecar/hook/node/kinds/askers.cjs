@@ -7,7 +7,7 @@ const { COMMAND } = require('../core/proxy.cjs');
 const sources = require('../core/sources.cjs');
 
 /** They draw on behalf of their caller. */
-const HELPERS = /^(date-fns|dayjs|lodash(-es|\.\w+)?|luxon|moment|underscore)$/;
+const HELPERS = /^(@isaacs\/ttlcache|date-fns|dayjs|lodash(-es|\.\w+)?|lru-cache|luxon|moment|underscore)$/;
 /** So do these, and their entropy becomes an id and not a key. */
 const ID_MAKERS = /^(ksuid|nanoid|short-uuid|typeid-js|ulidx?|uuid|uuidv7)$/;
 /** They call the functions that the agent has given as the defaults of its columns. */

@@ -11,6 +11,7 @@ const { guarded } = require('../core/patching.cjs');
 const proxy = require('../core/proxy.cjs');
 const runs = require('../core/runs.cjs');
 const sites = require('./sites.cjs');
+const sources = require('../core/sources.cjs');
 
 const PATH = '/.dhp/values';
 /** How many draws of one line are recorded between two calls. */
@@ -26,11 +27,18 @@ const IDS_KEPT = 16;
 const NONCE_BYTES_MIN = 8;
 /** How many of the libraries' newest ids a call is searched for. */
 const UNSENT_IDS_MAX = 256;
+const UNSENT_READINGS_MAX = 256;
 const UNSTABLE = /[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d[\d:.]*|\d{10}[\d.]*|\/tmp\/\S+/gi;
 
 const { now } = Date;
-const { hrtime } = process;
+const { bigint: nanoseconds } = process.hrtime;
 const digest = (value) => createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 12);
+
+/** Returns the file of a frame's code, or its module in a bundle; undefined if a bundle does not say. */
+function moduleOf(frame) {
+  const module = sources.moduleOf(frame);
+  return module === '' ? frame.getFileName() : module;
+}
 
 /** Returns the names of a child's start and its arguments: as they are, and without the working directory. */
 function scopeOf(run) {
@@ -47,7 +55,16 @@ class Draws {
   static #hasReplayedSecret = false;
   /** The clock readings that the sidecar has not confirmed. Every call repeats them, because calls may overtake each other. */
   clocks = new Map();
+  /** Like `clocks`, for readings that no output waits for: those of monotonic clocks and of libraries. */
+  ticks = new Map();
   values = new Map();
+  /** Its `Waits`, once it has waited, and its `Clock` for each monotonic source that it has read. */
+  waits;
+  monotonic = new Map();
+  /** How many calls it has made. */
+  calls = 0;
+  /** The length of the longest wait of earlier runs, or 0. */
+  longestWaitMs = 0;
   /** The keys of the ids among them and of the newest others, by their text. */
   ids = new Map();
   secrets = [];
@@ -58,7 +75,7 @@ class Draws {
   /** The keys of the libraries' new ids that no call has had yet, by their text. */
   #unsentIds = new Map();
   #run;
-  #started = `${(BigInt(now()) * 1_000_000n + (hrtime.bigint() % 1_000_000n)).toString(16).padStart(16, '0')}${randomBytes(2).toString('hex')}`;
+  #started = `${(BigInt(now()) * 1_000_000n + (nanoseconds() % 1_000_000n)).toString(16).padStart(16, '0')}${randomBytes(2).toString('hex')}`;
   #process = '';
   #earlier;
   /** The keys of earlier draws, by each of their parts. */
@@ -70,7 +87,11 @@ class Draws {
   #follows = true;
   #mayHaveLeft = false;
   #tries = 0;
-  #calls = 0;
+  #isBehind;
+  /** The libraries' modules that have waited. */
+  #waiters = new Set();
+  /** The newest readings of the other modules, each with its module, by key. */
+  #unsentReadings = new Map();
   /** How the draws begin that no earlier run has had, in hex. */
   #newBytes = new Map();
   #ciphertexts = 0;
@@ -78,7 +99,7 @@ class Draws {
 
   constructor(run) {
     this.#run = run;
-    this.#mayEncrypt = !run.rerun;
+    [this.#mayEncrypt, this.#isBehind] = [!run.rerun, run.rerun];
   }
 
   /** This process's name among those of the task: that of the earlier one whose place it takes. */
@@ -103,7 +124,7 @@ class Draws {
   ownKey(frames, kind) {
     if (proxy.COMMAND) return this.lineKey(frames, kind);
     const names = frames.slice(0, 2).map((each) => sites.siteOf(each));
-    const places = [digest([kind, names]), ...(kind === 'now' ? [digest([kind, names[0]])] : [])];
+    const places = [digest([kind, names]), ...(/^(now|tick)/.test(kind) ? [digest([kind, names[0]])] : [])];
     return places.map((each) => this.#counted(each)).join(' ');
   }
 
@@ -125,8 +146,7 @@ class Draws {
 
   /** Takes the place of an earlier process, once. Without its values an effect diverges, which is safe. */
   fetch() {
-    const ask = () => proxy.ask(PATH, this.#run.token, JSON.stringify({ scope: scopeOf(this.#run) }));
-    return (this.fetched ??= ask().then((text) => this.#take(this.#read(text)), () => this.#take({})));
+    return (this.fetched ??= this.askLater({ scope: scopeOf(this.#run) }).then((answer) => this.#take(answer)));
   }
 
   #fetchNow() {
@@ -135,7 +155,8 @@ class Draws {
     this.#take(this.#ask({ scope: scopeOf(this.#run) }));
   }
 
-  #take({ values, process = '' }) {
+  #take({ values, process = '', longest_wait_ms: longestWaitMs = 0 }) {
+    this.longestWaitMs = longestWaitMs;
     if (!values) proxy.note('a re-run draws new values, because the recorded ones cannot be fetched');
     [this.#earlier, this.#process] = [new Map(Object.entries(values ?? {})), process];
     for (const key of this.#earlier.keys()) for (const part of key.split(' ')) this.#keys.set(part, key);
@@ -155,15 +176,38 @@ class Draws {
     return value === null ? undefined : [found, value];
   }
 
+  /** Returns the earlier draws that this run has not been given. */
+  earlierValues() {
+    this.#fetchNow();
+    return [...(this.#earlier?.values() ?? [])];
+  }
+
+  /** Whether a re-run has yet to repeat a recorded step. It may block. */
+  isBehind() {
+    if (this.#isBehind && this.#follows && this.#mayHaveLeft) this.#mayHaveLeft = !('follows' in this.#ask({}));
+    return this.#isBehind && this.#follows;
+  }
+
+  /** Whether the sidecar has taken none of the last reports, as for a run that has ended. */
+  get hasEnded() {
+    return this.#tries >= TRIES_MAX;
+  }
+
   #read(text) {
     const answer = text?.startsWith('{') ? JSON.parse(text) : {};
     this.#follows &&= answer.follows ?? true;
+    this.#isBehind = answer.is_behind ?? this.#isBehind;
     if (text) this.#tries = 'follows' in answer ? 0 : this.#tries + 1;
     return answer;
   }
 
   #ask(request) {
     return this.#read(proxy.askNow(PATH, this.#run.token, JSON.stringify(request)));
+  }
+
+  /** Returns a promise of the sidecar's answer, which is {} if there is none. */
+  askLater(request) {
+    return proxy.ask(PATH, this.#run.token, JSON.stringify(request)).then((text) => this.#read(text), () => ({}));
   }
 
   /** Returns the value of a draw of the agent's: an earlier run's, or else the new one, which is JSON. */
@@ -207,7 +251,33 @@ class Draws {
     const draw = this.earlier(key) ?? [key, value];
     this.#run.remember(this.sources, draw[1], [...(this.sources.get(draw[1]) ?? []).slice(-7), draw]);
     if (typeof value === 'string' && draw[1] === value) this.#run.remember(this.#unsentIds, value, key);
+    if (kind === 'now' && draw[1] === value) this.noteLibrarysReading(frames, key, value);
     return draw[1];
+  }
+
+  /**
+   * Keeps a library's reading. It is recorded if its module waits, since it may end a time budget. Another module of
+   * that library may sign requests with the clock.
+   */
+  noteLibrarysReading(frames, key, value) {
+    const module = moduleOf(frames[0]);
+    if (!this.#waiters.has(module)) {
+      const unsent = this.#unsentReadings.set(key, [module, value]);
+      if (unsent.size > UNSENT_READINGS_MAX) unsent.delete(unsent.keys().next().value);
+    } else if (!this.isRepeated(frames)) this.ticks.set(key, value);
+  }
+
+  /** Notes that a library's code waits, so that its module's readings are recorded. */
+  noteWaiter(frame) {
+    const waiter = moduleOf(frame);
+    if (!waiter || this.#waiters.has(waiter)) return;
+    this.#waiters.add(waiter);
+    for (const [key, [module, value]] of this.#unsentReadings) if (module === waiter) this.ticks.set(key, value);
+  }
+
+  /** Returns the readings that the sidecar has not confirmed. */
+  readings() {
+    return this.ticks.size ? new Map([...this.clocks, ...this.ticks]) : this.clocks;
   }
 
   /** Notes a draw that was not replayed. */
@@ -237,7 +307,7 @@ class Draws {
 
   /** Returns the members of DHP-Fresh for a call that is being made now. */
   reportOfCall(text, headers, body, varying) {
-    [this.#mayHaveLeft, this.stream] = [true, undefined];
+    [this.#mayHaveLeft, this.stream, this.calls] = [true, undefined, this.calls + 1];
     this.#repeats.clear();
     for (const [id, key] of [...this.#unsentIds].slice(-UNSENT_IDS_MAX).filter(([each]) => text.includes(each))) {
       this.#unsentIds.delete(id);
@@ -256,14 +326,13 @@ class Draws {
   /** Returns the libraries' draws that the previous turn has left in memory, and that a call now has. */
   #leftIn(text) {
     const { previous } = this.#run;
-    this.#calls += 1;
-    const found = previous?.draws && this.#calls <= LEFT_CALLS ? occurrences.inQuestion(previous, previous.draws.sources, text) : [];
+    const found = previous?.draws && this.calls <= LEFT_CALLS ? occurrences.inQuestion(previous, previous.draws.sources, text) : [];
     return new Map(found.filter(([key]) => !previous.sent.has(key)).slice(0, LEFT_MAX));
   }
 
   /** Reports the draws that an output may depend on. */
   beforeOutput(output) {
-    if (this.#tries >= TRIES_MAX) return; // the run has ended
+    if (this.hasEnded) return;
     // The answer to a poll comes here for each recent run.
     const hasNews = this.clocks.size || this.values.size || this.secrets.length || output.isQuestion;
     if (!hasNews && !(this.ids.size && output.taskIds.some((id) => this.ids.has(id)))) return;
@@ -283,14 +352,16 @@ class Draws {
   flush(secrets = {}) {
     const report = this.#report(secrets);
     if (report && !('follows' in this.#ask(report))) return false;
-    for (const each of [this.clocks, this.values]) each.clear();
+    for (const each of [this.clocks, this.ticks, this.values]) each.clear();
+    if (report?.waits) this.waits.confirm(report.waits);
     this.ids = new Map([...this.ids].slice(-IDS_KEPT));
     this.#reported = new Set(this.ids.values());
     return true;
   }
 
   #report(more = {}) {
-    const members = Object.entries({ clocks: this.clocks, values: this.values, ...more }).filter(([, each]) => each.size);
+    const all = { clocks: this.readings(), values: this.values, waits: this.waits?.unconfirmed(), ...more };
+    const members = Object.entries(all).filter(([, each]) => each?.size);
     if (!members.length) return undefined;
     return { process: this.process, ...Object.fromEntries(members.map(([name, each]) => [name, Object.fromEntries(each)])) };
   }

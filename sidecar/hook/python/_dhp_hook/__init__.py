@@ -133,6 +133,7 @@ VALUES = {
 }
 WORK = {
     "anyio.streams.memory": "anyio.patch",
+    "anyio.to_thread": "anyio.patch_threads",
     "asyncio.base_events": "asyncio.patch_loops",
     "asyncio.queues": "asyncio.patch_queues",
     "concurrent.futures.thread": "concurrent_futures.patch_thread_executor",
@@ -142,6 +143,14 @@ WORK = {
     "uvloop": "uvloop.patch_loop_class",
 }
 """These adapters follow each run through a process that serves several."""
+WAITS = {
+    "asyncio.base_events": "asyncio.patch_timers",
+    "asyncio.timeouts": "asyncio.patch_timeouts",
+    "threading": "threading.patch_events",
+    "time": "time.patch_waits",
+    "uvloop": "uvloop.patch_timers",
+}
+"""A command keeps its waits and its monotonic clocks: it may be a benchmark, and it is replayed whole."""
 _CLIENTS = ("aiohttp.patch_connector", "aiohttp.patch_writer", "http_client.", "httpcore.")
 """If one of these patches does not fit, its HTTP client must find the proxy through the environment."""
 _A2A_STORE = "a2a.server.tasks.database_task_store"
@@ -161,6 +170,7 @@ def install() -> None:
         runs.inherited[0].is_command = True
     later = [] if not runs.IS_COMMAND else [WORK] if description else [VALUES, WORK]
     runs.at_first_message += [variables.end_injection, lambda: on_import(*later), lambda: changes.watch()]
+    on_import({} if runs.IS_COMMAND else WAITS)  # first, so that ``WORK`` sees the program's own callbacks
     on_import(*(each for each in (CALLS, SERVERS, PROCESSES, VALUES, WORK) if each not in later))
     on_import(SIGNALS)
     if not runs.IS_COMMAND:

@@ -27,6 +27,9 @@ BY_SITE = "s"
 
 ORIGINALS = os.urandom, time.time_ns
 """The hook's own sources of randomness and time, from before they are patched."""
+monotonic = time.monotonic
+shift: "list[float]" = []
+"""Holds how far the agent's monotonic clock is ahead of the real one, once it is; see ``drawn.monotonic``."""
 
 at_first_message: "list[Callable[[], None]]" = []
 at_message: "list[Callable[[Run], None]]" = []
@@ -61,7 +64,9 @@ class Run:
         seconds: the readings of ``time.time()``, each with whether a library took it.
         calls_ms: the times of its newest calls. A restarted sidecar learns from them whether one has failed.
         has_message: this process has been sent one of its requests before the present one.
-        ticks: the readings of ``time.perf_counter()``, which are not replayed; see ``timings``.
+        ticks: the readings of ``time.perf_counter()``; see ``timings``.
+        jobs: while it has recorded waits, its functions for other threads, each with its thread once it runs.
+        has_other_processes: it has given work to a process, whose progress the hook cannot see.
     """
 
     def __init__(self, token: str, scope: str = "", *, rerun: bool = False) -> None:
@@ -82,7 +87,8 @@ class Run:
         self.calls_ms: list[int] = []
         self.own_ids: dict[str, None] = {}
         self._indexed: set[str] = set()
-        self.is_command = self.has_message = False
+        self.is_command = self.has_message = self.has_other_processes = False
+        self.jobs: Any = None
         self.previous: Run | None = None
         self.answers: Any = None
         self.drawn: Any = None

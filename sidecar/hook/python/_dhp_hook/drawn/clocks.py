@@ -55,6 +55,8 @@ def _drawn(run: runs.Run, frame: Any, name: str, value: Any) -> Any:
         value = chosen if is_stored_anyway else _with_fields(value, chosen)
     if key:
         run.remember(drawn.sources, handle(value), ((key, chosen),))
+        if chosen is new:
+            drawn.note_librarys_reading(frame, key, new, is_wall=True)
     return value
 
 

@@ -35,6 +35,7 @@ LIBRARY_SEED = "order"
 IDS_KEPT = 16
 UNSENT_IDS_MAX = 256
 """How many of the libraries' newest ids a call is searched for."""
+UNSENT_READINGS_MAX = 256
 LEFT_CALLS, LEFT_MAX = 8, 48
 """How many of a run's calls are searched for the previous turn's draws, and how many of those are reported."""
 NONCE_BYTES_MIN = 8
@@ -48,6 +49,10 @@ class Draws:
     Attributes:
         clocks, values: the draws that the sidecar has not confirmed, by key. Every call repeats them, because a
             parallel call may overtake the one that carried them first.
+        ticks: like ``clocks``, for readings that no output waits for: those of monotonic clocks and of libraries.
+        clock, waits: its ``monotonic.Clock`` and its ``waits.Waits``, once it has used them.
+        calls: how many calls it has made.
+        longest_wait_ms: the length of the longest wait of earlier runs, or 0.
         ids: the keys of the ids among them and of the newest others, by their text.
         unsent_ids: the keys of the libraries' new ids that no call has had yet, by their text.
         secrets: see ``occurrences.Secret``.
@@ -62,6 +67,10 @@ class Draws:
         self._started, self._process = f"{_time_ns():016x}{_urandom(2).hex()}", ""
         self.clocks: dict[str, Any] = {}
         self.values: dict[str, Any] = {}
+        self.ticks: dict[str, Any] = {}
+        self.clock: Any = None
+        self.waits: Any = None
+        self.calls = self.longest_wait_ms = 0
         self.ids: dict[str, str] = {}
         self.unsent_ids: dict[str, str] = {}
         self.secrets: list[Any] = []
@@ -72,7 +81,9 @@ class Draws:
         self._counters: dict[str, int] = {}
         self._repeats: dict[object, int] = {}
         self._streams: dict[object, list[Any]] = {}
-        self._follows, self._may_have_left, self._tries, self._calls = True, False, 0, 0
+        self._follows, self._may_have_left, self._tries, self._is_behind = True, False, 0, run.rerun
+        self._waiters: set[str] = set()  # the packages that have waited
+        self._unsent_readings: dict[str, tuple[str, Any]] = {}  # the others' newest ones, each with its package
         self._new_bytes: dict[bytes, None] = {}  # how the draws begin that no earlier run has had
         self._ciphertexts, self._may_encrypt = 0, not run.rerun
 
@@ -122,10 +133,11 @@ class Draws:
             with self._lock:
                 if self._earlier is None:
                     self._earlier = {}
-                    answer = self._ask({"scope": self._scope()})
+                    answer = self.ask({"scope": self._scope()})
                     if "values" not in answer:
                         log_once("a re-run draws new values, because the recorded ones cannot be fetched")
                     self._earlier, self._process = answer.get("values", {}), answer.get("process", "")
+                    self.longest_wait_ms = answer.get("longest_wait_ms", 0)
                     self._keys = {part: key for key in self._earlier for part in key.split(" ")}
 
     def earlier(self, key: str, *, is_secret: bool = False) -> "Draw | None":
@@ -138,13 +150,19 @@ class Draws:
             found = next((each for each in map(self._keys.get, key.split(" ")) if each in values), None)
             if found is not None and self._follows and (self._may_have_left or is_secret):
                 self._may_have_left = False
-                if "follows" not in self._ask({}):  # nobody can tell
+                if "follows" not in self.ask({}):  # nobody can tell
                     self._may_have_left = True
                     return None
             value = values.pop(found) if found is not None and self._follows else None
             return None if found is None or value is None else (found, value)
 
-    def _ask(self, request: "dict[str, Any]") -> "dict[str, Any]":
+    def is_behind(self) -> bool:
+        """Returns whether a re-run has yet to repeat a recorded step. It may block."""
+        if self._is_behind and self._follows and self._may_have_left:
+            self._may_have_left = "follows" not in self.ask({})
+        return self._is_behind and self._follows
+
+    def ask(self, request: "dict[str, Any]") -> "dict[str, Any]":
         """Returns the sidecar's answer, or {} if there is none. It blocks."""
         import json
 
@@ -153,6 +171,7 @@ class Draws:
         except (OSError, ValueError):
             return {}
         self._follows &= answer.get("follows", True)
+        self._is_behind = answer.get("is_behind", self._is_behind)
         self._tries = 0 if "follows" in answer else self._tries + 1
         return answer
 
@@ -200,6 +219,38 @@ class Draws:
         key = self.line_key(frame, kind)
         return self.earlier(key) or (key, new)
 
+    def note_librarys_reading(self, frame: Any, key: str, value: Any, *, is_wall: bool) -> None:
+        """Keeps a library's reading. It is recorded if that library waits, since it may end a time budget.
+
+        Another module of the library may sign requests with the wall clock, so there only the same module counts.
+        """
+        module = str(frame.f_globals.get("__name__"))
+        reader = f"{module}." if is_wall else module.partition(".")[0]
+        with self._lock:
+            if reader not in self._waiters:
+                self._unsent_readings[key] = reader, value
+                if len(self._unsent_readings) > UNSENT_READINGS_MAX:
+                    del self._unsent_readings[next(iter(self._unsent_readings))]
+            elif not self.is_repeated(frame):
+                self.ticks[key] = value
+
+    def note_waiter(self, module: str) -> None:
+        """Notes that a library's module waits, so that its readings are recorded."""
+        with self._lock:
+            self._waiters |= (readers := {f"{module}.", module.partition(".")[0]})
+            for key in [key for key, (reader, _) in self._unsent_readings.items() if reader in readers]:
+                self.ticks[key] = self._unsent_readings.pop(key)[1]
+
+    def note_tick(self, key: str, value: Any) -> None:
+        """Keeps a new reading of a monotonic clock for the next report."""
+        with self._lock:
+            self.ticks[key] = value
+
+    def readings(self) -> "dict[str, Any]":
+        """Returns the readings that the sidecar has not confirmed."""
+        with self._lock:
+            return self.clocks | self.ticks
+
     # --- ciphers ----------------------------------------------------------------------------------------------
 
     @property
@@ -227,7 +278,7 @@ class Draws:
         if Draws.has_replayed_secret and not (
             self._may_encrypt or any(each in self._new_bytes for each in starts)
         ):
-            if "follows" not in self._ask({"encrypts": True}):
+            if "follows" not in self.ask({"encrypts": True}):
                 raise Refused("dhp-sidecar has withheld a ciphertext, because its nonce may have been used before")
             self._may_encrypt = True
         self._ciphertexts += 1
@@ -240,7 +291,7 @@ class Draws:
         """Returns the members of ``DHP-Fresh`` for a call that is being made now."""
         import json
 
-        self._may_have_left = True
+        self._may_have_left, self.calls = True, self.calls + 1
         self._repeats.clear()
         for each in [each for each in [*self.unsent_ids][-UNSENT_IDS_MAX:] if each in text]:
             if key := self.unsent_ids.pop(each, ""):
@@ -249,7 +300,8 @@ class Draws:
         may_occur = self.secrets or (varying and self.sources)
         secrets, texts = occurrences.secrets_in(self.secrets, text, headers, body) if may_occur else ({}, [])
         reached = occurrences.sources_of(self.sources, varying) if may_occur else {}
-        if (self.clocks or self.values) and len(json.dumps(self._report())) > HEADER_BYTES_MAX:
+        has_draws = self.clocks or self.values or self.ticks or self.waits
+        if has_draws and len(json.dumps(self._report())) > HEADER_BYTES_MAX:
             self.flush()
         report = self._report(**secrets, reached=reached, left=self._left_in(text))
         if len(json.dumps([report, texts])) > 2 * HEADER_BYTES_MAX:  # these draws are not replayed
@@ -258,11 +310,16 @@ class Draws:
 
     def _left_in(self, text: str) -> "dict[str, Any]":
         """Returns the libraries' draws that the previous turn has left in memory, and that a call now has."""
-        previous, self._calls = self._run.previous, self._calls + 1
-        if previous is None or previous.drawn is None or self._calls > LEFT_CALLS:
+        previous = self._run.previous
+        if previous is None or previous.drawn is None or self.calls > LEFT_CALLS:
             return {}
         found = occurrences.in_question(previous, previous.drawn.sources, text)
         return dict([(key, value) for key, value in found.items() if key not in previous.sent][:LEFT_MAX])
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the sidecar has taken none of the last reports, as for a run that has ended."""
+        return self._tries >= TRIES_MAX
 
     @property
     def has_news(self) -> bool:
@@ -271,7 +328,7 @@ class Draws:
 
     def before_output(self, output: Any) -> None:
         """Reports the draws that an ``occurrences.Output`` may depend on."""
-        if self._tries >= TRIES_MAX:  # the run has ended
+        if self.has_ended:
             return
         if not (self.has_news or self.ids or output.is_question):
             return
@@ -293,17 +350,20 @@ class Draws:
     def flush(self, secrets: "dict[str, Any] | None" = None) -> bool:
         """Sends the unconfirmed draws to the sidecar, and returns whether it has them. It blocks."""
         with self._lock:
-            if (report := self._report(**secrets or {})) and "follows" not in self._ask(report):
+            if (report := self._report(**secrets or {})) and "follows" not in self.ask(report):
                 return False
+            if "waits" in report:
+                self.waits.confirm(report["waits"])
             self.ids = dict([*self.ids.items()][-IDS_KEPT:])
             self._reported = {*self.ids.values()}
             self._run.index_ids({each.replace("-", "") for each in self.ids})
-            self.clocks, self.values = {}, {}  # last, because ``has_news`` takes no lock
+            self.ticks, self.clocks, self.values = {}, {}, {}  # last, because ``has_news`` takes no lock
         return True
 
     def _report(self, **more: Any) -> "dict[str, Any]":
         with self._lock:
-            members = {"clocks": self.clocks, "values": self.values, **more}
+            members = {"clocks": self.readings(), "values": self.values, **more}
+            members["waits"] = self.waits.unconfirmed() if self.waits else {}
             report = {name: dict(each) for name, each in members.items() if each}
         return report and {"process": self.process, **report}
 

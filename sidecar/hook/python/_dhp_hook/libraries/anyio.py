@@ -1,7 +1,8 @@
-"""Covers anyio's streams."""
+"""Covers anyio's streams and threads."""
 
 from ..lazy import Any, Function
 from ..patching import wrap
+from ..work.background import as_job
 from ..work.queues import channel_of, note_creator, patch_async_get, patch_get, patch_put
 
 
@@ -22,3 +23,11 @@ def patch(module: Any) -> None:
         except BaseException:
             channel.remove(item)
             raise
+
+
+def patch_threads(module: Any) -> None:
+    """Covers ``anyio.to_thread``, whose threads outlast their jobs."""
+
+    @wrap(module, "run_sync")
+    async def run_sync(original: Function, func: Function, *args: Any, **kwargs: Any) -> Any:
+        return await original(as_job(func), *args, **kwargs)

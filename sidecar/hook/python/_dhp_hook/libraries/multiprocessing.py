@@ -23,6 +23,7 @@ def patch_process(module: Any) -> None:
     @wrap(module.BaseProcess, "start")
     def start(original: Function, process: Any) -> None:
         if (run := runs.current()) is not None:
+            run.has_other_processes = True
             with harmless:
                 process._dhp_run = description_of(run, getattr(process, "_args", ()), waits=False)
         with runs.using(None):

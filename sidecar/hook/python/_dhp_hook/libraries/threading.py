@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import sys
 from weakref import WeakKeyDictionary
 
 from .. import runs
+from ..drawn import timers
 from ..lazy import Any, Function
 from ..patching import Harmless, wrap
 from ..work import background
@@ -49,3 +51,11 @@ def patch(module: Any) -> None:
                 if thread in starts and starts[thread][1] is request:
                     starts[thread][0].is_joined = True
         return original(thread, *args, **kwargs)
+
+
+def patch_events(module: Any) -> None:
+    """Covers ``Event.wait``, with which a loop sleeps until it is told to stop."""
+
+    @wrap(module.Event, "wait")
+    def wait(original: Function, event: Any, timeout: Any = None) -> Any:
+        return timers.block(lambda seconds: original(event, seconds), timeout, sys._getframe(), is_sleep=False)

@@ -1,6 +1,9 @@
-"""Covers the wall clocks of ``time``, and notes the readings of ``perf_counter``."""
+"""Covers the clocks of ``time``, and its ``sleep``."""
+
+import sys
 
 from .. import runs
+from ..drawn import timers
 from ..drawn.clocks import (
     from_seconds,
     is_left_alone,
@@ -12,15 +15,15 @@ from ..drawn.clocks import (
     replace_entry,
     restore,
 )
-from ..lazy import TYPE_CHECKING, Any
-from ..patching import StandIn, before_import
+from ..lazy import TYPE_CHECKING, Any, Function
+from ..patching import StandIn, before_import, wrap
 
 if TYPE_CHECKING:
     from ..drawn.clocks import Observer
 
 
 def patch(module: Any) -> None:
-    """Covers the ``time`` module."""
+    """Covers the wall clocks."""
 
     def split(run: runs.Run, value: Any, args: "tuple[Any, ...]", _: object) -> None:
         if from_seconds(run, value, args) and origin_of_caller() != "python":
@@ -40,10 +43,21 @@ def patch(module: Any) -> None:
         "time": note_seconds, "time_ns": note_seconds, "localtime": split, "gmtime": split, "ctime": ctime,
         "asctime": asctime, "strftime": lambda run, text, args, _: asctime(run, text, args[1:], _),
     }  # fmt: skip
-    if not runs.IS_COMMAND:  # it may be a benchmark
-        observers["perf_counter"] = lambda run, value, *_: run.remember(run.ticks, value, None)
     before_import["_time_machine"] = restore
     for name, observer in () if is_left_alone() else observers.items():
         if type(original := getattr(module, name)) is type(len):
-            call = observed(original, observer, name * (name != "perf_counter"), name == "strftime")
+            call = observed(original, observer, name, name == "strftime")
             replace_entry(vars(module), name, StandIn(original, call))
+
+
+def patch_waits(module: Any) -> None:
+    """Covers ``sleep`` and the monotonic clocks."""
+    is_one_clock = module.get_clock_info("perf_counter") == module.get_clock_info("monotonic")
+    for name in ("monotonic", "perf_counter") if is_one_clock and not is_left_alone() else ():
+        for each in (name, f"{name}_ns"):
+            if type(original := getattr(module, each)) is type(len):
+                replace_entry(vars(module), each, StandIn(original, timers.clock(original)))
+
+    @wrap(module, "sleep")
+    def sleep(original: Function, seconds: Any, /) -> Any:
+        return timers.block(original, seconds, sys._getframe(), is_sleep=True)

@@ -2,8 +2,9 @@
 
 import sys
 
+from ..drawn import timers
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
-from ..patching import wrap
+from ..patching import like, replace, wrap
 from ..programs.processes import PIPE, harmless, options_of
 from ..variables import HOOK
 from ..work.background import patch_loop
@@ -18,6 +19,21 @@ else:
 def patch_loop_class(module: Any) -> None:
     """Covers the tasks and timers of uvloop."""
     patch_loop(module.Loop)
+
+
+def patch_timers(module: Any) -> None:
+    """Covers the clock and the timers of uvloop. Its ``call_at`` calls ``call_later``."""
+    kind, now = module.Loop, module.Loop.time
+    replace(kind, "time", like(now, lambda self: timers.reading(now(self), sys._getframe())))
+
+    @wrap(kind, "call_at")
+    def call_at(original: Function, loop: Any, when: Any, callback: Any, *args: Any, **kwargs: Any) -> Any:
+        return original(loop, timers.on_real_clock(when, sys._getframe()), callback, *args, **kwargs)
+
+    @wrap(kind, "call_later")
+    def call_later(original: Function, loop: Any, delay: Any, callback: Any, *args: Any, **kwargs: Any) -> Any:
+        callback, started = timers.timer(loop, delay, callback, args, kwargs, sys._getframe())
+        return started(original(loop, delay, callback, *args, **kwargs))
 
 
 def patch_subprocess(module: Any) -> None:

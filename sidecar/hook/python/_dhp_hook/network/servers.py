@@ -10,10 +10,11 @@ from ..patching import Harmless, Refused
 from ..work.foreign import request_of
 
 if TYPE_CHECKING:
-    from ..drawn import draws, occurrences
+    from ..drawn import draws, occurrences, waits
 else:
     draws = Lazy("drawn.draws")
     occurrences = Lazy("drawn.occurrences")
+    waits = Lazy("drawn.waits")
 
 
 def run_of(headers: Any, name: str = "dhp-run", rerun: str = "dhp-rerun") -> runs.Run | None:
@@ -21,6 +22,7 @@ def run_of(headers: Any, name: str = "dhp-run", rerun: str = "dhp-rerun") -> run
     run = runs.of_message(headers.get(name), headers.get(rerun), after)
     if run is not None and headers.get(rerun) == "1":
         draws.fetch_ids(run)
+        waits.begin_rerun(run)
     return run
 
 
@@ -40,6 +42,7 @@ async def run_of_async(headers: Any) -> runs.Run | None:
             fetched = loop.run_in_executor(executor, draws.fetch_ids, run)
             executor.shutdown(wait=False)
             await fetched
+            waits.begin_rerun(run)
     return run
 
 

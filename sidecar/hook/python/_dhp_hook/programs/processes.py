@@ -207,7 +207,8 @@ class _Job:
 
 def portable(function: Function, arguments: tuple[object, ...]) -> Function:
     """Returns a function that can be pickled together with the current run."""
-    run = runs.current()
+    if (run := runs.current()) is not None:
+        run.has_other_processes = True
     if (
         run is None
         or os.environ.get("DHP_PROXY") != variables.HOOK["DHP_PROXY"]

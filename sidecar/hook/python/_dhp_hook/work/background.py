@@ -235,6 +235,23 @@ def bound(function: Function, start: Start | None = None) -> Function:
             without_own_frames(error)
             raise
 
+    return as_job(call)
+
+
+def as_job(function: Function) -> Function:
+    """Returns a function for another thread. Until it has ended, a re-run's waits may be waiting for it."""
+    if (run := runs.current()) is None or (jobs := run.jobs) is None:
+        return function
+    job = Start()  # ``jobs`` holds it weakly, so a function that is never called drops out
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        jobs[job] = get_ident()
+        try:
+            return function(*args, **kwargs)
+        finally:
+            jobs.pop(job, None)
+
+    jobs[job] = 0
     return call
 
 

@@ -1,0 +1,204 @@
+"""Waits: decides when a re-run may end a sleep or a timer early, because an earlier run has served it.
+
+The hook reports events, numbered in their order. ``[SITE, LENGTH_MS, WALL_MS]`` begins a wait. ``[NUMBER]`` says that
+the wait with this number has run its length, and ``[-NUMBER]`` that it was cancelled. Events travel with the run's
+next call, so the position of their ``values`` entry tells which steps came before them. The entry's ``waits`` has
+them as ``[NAME, SITE, LENGTH_MS, WALL_MS]`` and ``[NAME, IS_SERVED]``.
+
+1. A served wait ends once the re-run has repeated all that came before its end: steps, outcomes and other waits.
+2. A cancelled wait keeps its length.
+3. A wait that the kill has cut keeps its length during the replay. Afterwards it lasts only for its rest.
+4. No wait ends early after work that has really run again, since the agent may be waiting for that work.
+
+The hook adds what only it can know: it ends a wait only while the run's threads and event loop are idle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from bridge.jsontext import Json
+
+QUIET_MS: Final = 1_000
+"""How long an idle re-run gets to begin a recorded wait, or to ask for its next step."""
+
+
+class Progress(NamedTuple):
+    """How far a re-run has come, by positions in the journal.
+
+    Attributes:
+        asked_at, asked_ms: the position and the wall-clock time of the newest intent that it has repeated.
+        given_ms: the wall-clock time of the newest outcome that it has been given.
+        is_relayed: that outcome is a command's, and reaches the agent late, through another process.
+        due_at: the oldest intent, outcome or client's answer that it has yet to repeat. 0 during a replay.
+        unseen_at: the newest outcome that an earlier run never got. It is ``inf`` if a step has none.
+        has_sent: it has sent a step.
+        has_redone: some work has really run again.
+    """
+
+    asked_at: int = 0
+    asked_ms: int = 0
+    given_ms: int = 0
+    is_relayed: bool = False
+    due_at: float = inf
+    unseen_at: float = 0
+    has_sent: bool = False
+    has_redone: bool = False
+
+
+@dataclass(eq=False, slots=True)
+class Wait:
+    """A recorded wait.
+
+    Attributes:
+        began_at, ended_at: the positions of the entries with its events. The second is 0 unless it was served.
+        began_nth, ended_nth: the numbers of those events among all recorded ones.
+    """
+
+    name: str
+    site: str
+    length_ms: int
+    began_ms: int
+    began_at: int
+    began_nth: int
+    ended_at: int = 0
+    ended_nth: int = 0
+    is_cancelled: bool = False
+
+    @property
+    def due_ms(self) -> int:
+        """The wall-clock time at which it has run its length."""
+        return self.began_ms + self.length_ms
+
+
+class Waits:
+    """The recorded waits of one process, and those of the run that repeats it.
+
+    Args:
+        run: the run's number.
+        entries: the position and the ``waits`` of each of the earlier runs' entries.
+
+    Attributes:
+        longest_ms: the length of the longest recorded wait, or 0 if there is none.
+    """
+
+    def __init__(self, run: int, entries: Iterable[tuple[int, list[Any]]] = ()) -> None:
+        recorded: dict[str, Wait] = {}
+        events = ((position, event) for position, each in entries for event in each)
+        for nth, (position, (name, *members)) in enumerate(events, 1):
+            if members[1:]:
+                site, length_ms, began_ms = members
+                recorded.setdefault(name, Wait(name, site, length_ms, began_ms, position, nth))
+            elif (wait := recorded.get(name)) is not None and not wait.ended_at:
+                wait.is_cancelled = not members[0]
+                wait.ended_at, wait.ended_nth = (0, 0) if wait.is_cancelled else (position, nth)
+        self._unused: dict[str, list[Wait]] = {}  # by site, oldest first
+        for wait in recorded.values():
+            self._unused.setdefault(wait.site, []).append(wait)
+        self.longest_ms = max((each.length_ms for each in recorded.values()), default=0)
+        self._run, self._last_number = run, 0
+        self._taken: dict[str, Wait] = {}  # by the numbers of this run's waits
+        self._strays: set[str] = set()  # waits without a recording, at a site that has some
+        self._absent: set[str] = set()  # the sites of recorded waits that this run has failed to begin
+        self._last_ended: Wait | None = None
+        self._reached_ms = 0  # the wall-clock time of the newest event that this run has repeated
+        self._quiet: tuple[object, int] = (None, 0)  # the run's state, and since when it has had it
+
+    def note(self, events: Mapping[str, Any], asked_at: int) -> list[list[Any]]:
+        """Takes a report's events, which it may have had before. Returns those that the journal lacks."""
+        new: list[list[Any]] = []
+        for number, event in sorted((int(key), each) for key, each in events.items() if _is_event(key, each)):
+            if number > self._last_number:
+                self._last_number = number
+                new += self._begin(str(number), event, asked_at) if event[1:] else self._end(event[0])
+        return new
+
+    def _begin(self, number: str, event: list[Any], asked_at: int) -> list[list[Any]]:
+        site, length_ms, _ = event
+        if (wait := self._match(self._unused.get(site, []), length_ms, asked_at)) is None:
+            self._strays.update([number] if site in self._unused else ())
+            return [[f"{self._run}.{number}", *event]]
+        self._unused[site].remove(wait)
+        self._taken[number], self._reached_ms = wait, max(self._reached_ms, wait.began_ms)
+        return []
+
+    def _match(self, unused: list[Wait], length_ms: int, asked_at: int) -> Wait | None:
+        """Returns the recording of a new wait.
+
+        A re-run leaves some out, such as the pause before a library's retry, and the beats during a call. So a
+        wait from before a repeated step matches only if it goes on from the last one, or has outlasted that step.
+        """
+        following = self._last_ended.ended_nth + 1 if self._last_ended else 0
+        ahead = []
+        for each in unused:
+            if each.began_nth == following and each.length_ms == length_ms:
+                return each
+            if each.began_at > asked_at:
+                if ahead and each.began_at > ahead[0].began_at:
+                    break
+                ahead.append(each)
+        lasting = (each for each in unused if each.ended_at > asked_at)
+        # Parallel branches may begin theirs in another order, and a library's jitter is not replayed.
+        return next(
+            (each for each in ahead if each.length_ms == length_ms), ahead[0] if ahead else next(lasting, None)
+        )
+
+    def _end(self, signed: int) -> list[list[Any]]:
+        number, is_served = str(abs(signed)), signed > 0
+        self._strays.discard(number)
+        if (wait := self._taken.pop(number, None)) is None:
+            return [[f"{self._run}.{number}", is_served]]
+        if is_served:
+            self._reached_ms = max(self._reached_ms, wait.due_ms)
+            self._last_ended = wait if wait.ended_at else None
+        is_known = wait.ended_at or (wait.is_cancelled and not is_served)
+        return [] if is_known else [[wait.name, is_served]]
+
+    def rests(self, pending: Collection[str], progress: Progress, wall_ms: int) -> Json | None:
+        """Returns how many milliseconds some pending waits still last, by number. None: all keep their length."""
+        taken = {number: self._taken[number] for number in pending if number in self._taken}
+        waits = {number: each for number, each in taken.items() if not each.is_cancelled}
+        missing = None if progress.has_sent else self._first_missing(progress.asked_at)
+        if progress.has_redone or not (waits or missing):
+            return None
+        if not waits:
+            return {}
+        if (state := (self._last_number, progress)) != self._quiet[0]:
+            self._quiet = state, wall_ms
+        is_quiet = wall_ms - self._quiet[1] >= QUIET_MS
+        has_strays = not self._strays.isdisjoint(pending)
+        served = [number for number, each in waits.items() if each.ended_at and not progress.has_sent]
+        if served:
+            number = min(served, key=lambda each: waits[each].ended_nth)
+            is_arriving = progress.is_relayed and progress.given_ms > waits[number].began_ms and not is_quiet
+            if waits[number].ended_at > progress.due_at or has_strays or is_arriving:
+                return {}
+            if missing is None or missing.began_nth > waits[number].ended_nth:
+                return {number: 0}
+        elif progress.due_at < inf:
+            return {}
+        if missing is not None:  # it may belong to a loop that only the process's first task starts
+            self._absent.update([missing.site] if is_quiet else ())
+            return {}
+        first = min(waits.values(), key=lambda each: each.due_ms)
+        now_ms = max(self._reached_ms, progress.asked_ms)
+        # The outage counts only if the run does nothing else. Otherwise the wait may be the time-out of that work.
+        if not (progress.has_sent or has_strays or taken != waits or progress.unseen_at > first.began_at):
+            if progress.given_ms > first.began_ms and not is_quiet:
+                return {}
+            now_ms = max(now_ms, min(wall_ms, first.due_ms))  # the later waits keep their distance
+        return {number: max(0, each.due_ms - now_ms) for number, each in waits.items()}
+
+    def _first_missing(self, asked_at: int) -> Wait | None:
+        """Returns the oldest recorded wait that the run has yet to begin."""
+        sites = (waits for site, waits in self._unused.items() if site not in self._absent)
+        firsts = (next((each for each in waits if each.began_at > asked_at), None) for waits in sites)
+        return min(filter(None, firsts), key=lambda each: each.began_nth, default=None)
+
+
+def _is_event(key: str, event: object) -> bool:
+    kinds = [*map(type, event)] if isinstance(event, list) else None
+    return key.isascii() and key.isdigit() and len(key) < 16 and kinds in ([int], [str, int, int])

@@ -1,0 +1,279 @@
+"""A re-run does not serve a wait again, and its monotonic clocks tell the truth.
+
+Each case is a task of one agent, so one kill serves them all. ``spent`` notes how long a block has taken, by a clock
+that the hook leaves alone. The tests compare that only with the length of a wait, which no load can shorten.
+"""
+
+import json
+import shutil
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.integration.support.origin import Handler, origin
+from tests.matrix import both_loops
+
+WAIT_S = 9
+CUT_S = 16
+NODE = ["node", Path(__file__).with_name("agent.cjs")]
+
+PYTHON_HEAD = """
+    import contextlib, threading
+    def call(path): return post(URL + path, {})
+    def later(path): return asyncio.to_thread(call, path)
+    @contextlib.contextmanager
+    def spent():
+        began = os.times().elapsed
+        yield
+        note(CASE, value=[began, os.times().elapsed])
+"""
+NODE_HEAD = """
+    const { setTimeout: pause, scheduler } = require('node:timers/promises');
+    const call = async (path, options) => (await fetch(URL + path, { method: 'POST', body: '{}', ...options })).text();
+    const sleep = (seconds) => new Promise((resolve) => setTimeout(resolve, seconds * 1000));
+    const real = () => require('node:os').uptime();
+    const spent = async (action) => {
+      const began = real();
+      const result = await action();
+      note(CASE, [began, real()]);
+      return result;
+    };
+"""
+
+SKIPPED = {
+    "sleep": (
+        "with spent(): await asyncio.sleep(WAIT)\ncall('/pay'); hold()",
+        "await spent(() => sleep(WAIT)); await call('/pay'); await hold();",
+    ),
+    "other sleep": (
+        "with spent(): time.sleep(WAIT)\ncall('/pay'); hold()",
+        "await spent(() => pause(WAIT * 1000)); await call('/pay'); await hold();",
+    ),
+    "third sleep": (
+        "with spent(): threading.Event().wait(WAIT)\ncall('/pay'); hold()",
+        "await spent(() => scheduler.wait(WAIT * 1000)); await call('/pay'); await hold();",
+    ),
+    "polling": (
+        """
+        with spent():
+            for _ in range(WAIT):
+                call('/poll')
+                await asyncio.sleep(1)
+        call('/pay'); hold()
+        """,
+        """
+        await spent(async () => { for (let n = 0; n < WAIT; n += 1) { await call('/poll'); await sleep(1); } });
+        await call('/pay'); await hold();
+        """,
+    ),
+    "heartbeat": (
+        """
+        beats = []
+        async def beat():
+            while True:
+                await asyncio.sleep(2)
+                beats.append(1)
+        beating = asyncio.create_task(beat())
+        with spent(): await asyncio.sleep(WAIT)
+        result = len(beats)
+        await later(f'/pay{result}'); hold()
+        """,
+        """
+        let beats = 0;
+        const beating = setInterval(() => (beats += 1), 2000);
+        await spent(() => sleep(WAIT));
+        clearInterval(beating);
+        await call(`/pay${beats}`); await hold();
+        return beats;
+        """,
+    ),
+    "budget": (
+        """
+        began, result = time.monotonic(), 0
+        with spent():
+            while time.monotonic() - began < WAIT:
+                call('/poll')
+                result += 1
+                await asyncio.sleep(WAIT / 2 + 0.1)
+        call(f'/pay{time.monotonic() - began}'); hold()
+        """,
+        """
+        const began = performance.now();
+        let count = 0;
+        await spent(async () => {
+          for (; performance.now() - began < WAIT * 1000; count += 1) { await call('/poll'); await sleep(WAIT / 2 + 0.1); }
+        });
+        await call(`/pay${performance.now() - began}`); await hold();
+        return count;
+        """,
+    ),
+    "time-out that fired": (
+        """
+        with spent():
+            try:
+                await asyncio.wait_for(asyncio.Event().wait(), WAIT)
+            except TimeoutError:
+                result = 'late'
+        call('/pay'); hold()
+        """,
+        """
+        const signal = AbortSignal.timeout(WAIT * 1000);
+        await spent(() => require('node:events').once(signal, 'abort'));
+        await call('/pay'); await hold();
+        return signal.reason.name;
+        """,
+    ),
+}
+KEPT = {
+    "sleep that lost": (
+        """
+        sleeping, calling = asyncio.create_task(asyncio.sleep(3)), asyncio.create_task(later('/slow'))
+        done, _ = await asyncio.wait([sleeping, calling], return_when='FIRST_COMPLETED')
+        result = calling in done and sleeping not in done
+        await sleeping
+        call('/pay'); hold()
+        """,
+        """
+        const sleeping = sleep(3);
+        const first = await Promise.race([sleeping.then(() => false), call('/slow').then(() => true)]);
+        await sleeping; await call('/pay'); await hold();
+        return first;
+        """,
+    ),
+    "sleep that won": (
+        """
+        sleeping, calling = asyncio.create_task(asyncio.sleep(0.2)), asyncio.create_task(later('/slower'))
+        done, _ = await asyncio.wait([sleeping, calling], return_when='FIRST_COMPLETED')
+        result = sleeping in done and calling not in done
+        await calling
+        call('/pay'); hold()
+        """,
+        """
+        const calling = call('/slower');
+        const first = await Promise.race([sleep(0.2).then(() => true), calling.then(() => false)]);
+        await calling; await call('/pay'); await hold();
+        return first;
+        """,
+    ),
+    "sleep that lost against a thread": (
+        """
+        import hashlib
+        hashing = asyncio.create_task(asyncio.to_thread(hashlib.pbkdf2_hmac, 'sha256', b'', b'', 400_000))
+        sleeping = asyncio.create_task(asyncio.sleep(WAIT - 1))
+        done, _ = await asyncio.wait([sleeping, hashing], return_when='FIRST_COMPLETED')
+        result = sleeping not in done
+        await sleeping
+        call('/pay'); hold()
+        """,
+        """
+        const hashing = require('node:util').promisify(require('node:crypto').pbkdf2)('', '', 400000, 32, 'sha256');
+        const sleeping = sleep(WAIT - 1);
+        const first = await Promise.race([sleeping.then(() => false), hashing.then(() => true)]);
+        await sleeping; await call('/pay'); await hold();
+        return first;
+        """,
+    ),
+    "time-out that did not fire": (
+        """
+        async with asyncio.timeout(WAIT * 3):
+            await later('/slow')
+            await asyncio.sleep(WAIT - 2)
+        result = True
+        call('/pay'); hold()
+        """,
+        """
+        let isInTime = true;
+        const timer = setTimeout(() => (isInTime = false), WAIT * 3000);
+        await call('/slow'); await sleep(WAIT - 2);
+        clearTimeout(timer);
+        await call('/pay'); await hold();
+        return isInTime;
+        """,
+    ),
+    "age": (
+        """
+        login, clocks = time.monotonic(), [time.perf_counter(), asyncio.get_running_loop().time()]
+        await asyncio.sleep(WAIT)
+        call('/pay'); hold()
+        ages = time.monotonic() - login, time.perf_counter() - clocks[0], asyncio.get_running_loop().time() - clocks[1]
+        result = all(WAIT <= each < 600 for each in ages)
+        """,
+        """
+        const read = () => [performance.now() / 1e3, Number(process.hrtime.bigint()) / 1e9, process.uptime()];
+        const [login, pair] = [read(), process.hrtime()];
+        await sleep(WAIT + 0.1); await call('/pay'); await hold();
+        const ages = [...read().map((each, at) => each - login[at]), process.hrtime(pair)[0]];
+        const isToday = Math.abs(performance.timeOrigin + performance.now() - Date.now()) < 5000;
+        return isToday && login.every((each) => each > 0) && ages.every((each) => each >= WAIT && each < 600);
+        """,
+    ),
+}
+PAUSES = {
+    "new pause": (
+        "call('/poll'); await asyncio.sleep(1); call('/pay'); hold()\nwith spent(): await asyncio.sleep(2)",
+        "await call('/poll'); await sleep(1); await call('/pay'); await hold(); await spent(() => sleep(2));",
+    ),
+    "cut": (
+        """
+        call('/pay'); note('hold'); note('cut began', value=os.times().elapsed)
+        with spent(): await asyncio.sleep(CUT)
+        """,
+        "await call('/pay'); note('hold'); note('cut began', real()); await spent(() => sleep(CUT));",
+    ),
+}
+
+
+class World(Handler):
+    def answer(self):
+        time.sleep({"/slow": 0.5, "/slower": 4}.get(self.path[self.path.rindex("/") :], 0))
+        self.respond(b"ok")
+
+
+@pytest.fixture
+def world():
+    with origin(World) as server:
+        yield server
+
+
+def send(local, world, case, code, *, is_node):
+    url = f"{world.url}/{case.replace(' ', '-')}"
+    names = {"URL": url, "CASE": case, "WAIT": WAIT_S, "CUT": CUT_S}
+    lines = [f"{'const ' * is_node}{name} = {json.dumps(value)};" for name, value in names.items()]
+    if not is_node:
+        return local.send(*lines, PYTHON_HEAD, code[0])
+    file = local.stage.directory / f"{case}.cjs"  # the hook takes only code in a file for the agent's
+    file.write_text("\n".join(["module.exports = async (note, hold) => {", *lines, NODE_HEAD, code[1], "};"]))
+    return local.send(f"return await require({str(file)!r})(note, hold);")
+
+
+async def kill_all_cases(local, world, *, is_node):
+    local.freezes_sidecar = True
+    cases = SKIPPED | KEPT | PAUSES
+    tasks = {case: send(local, world, case, code, is_node=is_node) for case, code in cases.items()}
+    await local.kill_agent(*tasks.values())
+    before = [path for _, path, *_ in world.seen]
+    results = {case: (await local.result(task)).lower().strip("'\"") for case, task in tasks.items()}
+
+    assert [path for _, path, *_ in world.seen] == before
+    assert {case: results[case] for case in KEPT} == dict.fromkeys(KEPT, "true")
+    assert (results["heartbeat"], results["budget"]) == (str(WAIT_S // 2), "2")
+    assert results["time-out that fired"] in ("late", "timeouterror")
+    spent = {case: [end - begin for begin, end in local.noted(case)] for case in SKIPPED | PAUSES}
+    assert {case: spent[case] for case in SKIPPED if not spent[case][0] > WAIT_S - 0.1 > spent[case][1]} == {}
+    assert spent["new pause"][0] > 1.9
+    if len(spent["cut"]) == 1:  # on a slow machine, the wait ends before the kill
+        assert local.noted("cut")[0][1] - local.noted("cut began")[0] > CUT_S - 0.1
+    assert spent["cut"][-1] < CUT_S - 1
+
+
+@both_loops()
+async def test_a_python_rerun_skips_served_waits_and_keeps_every_outcome(local, world):
+    await local.start()
+    await kill_all_cases(local, world, is_node=False)
+
+
+@pytest.mark.skipif(not shutil.which("node"), reason="Node.js is not installed")
+async def test_a_node_rerun_skips_served_waits_and_keeps_every_outcome(local, world):
+    await local.start(NODE)
+    await kill_all_cases(local, world, is_node=True)
