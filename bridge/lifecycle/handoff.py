@@ -369,8 +369,8 @@ def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
         handoff.exempt += len(entry.body or b"")
     elif body.get("phase") == "fork":  # nor do the entries that a fork has copied count
         handoff.exempt = max(handoff.exempt, handoff.size)
-    elif "waits" not in body:  # an agent may wait, or ask its rate limiter's store, before it turns a request away
-        handoff.called |= body.get("phase") not in ("unrecorded", "outside", "grant", "memory")
+    else:  # an agent's rate limiter may read the clock, or ask its store, before it turns a request away
+        handoff.called |= body.get("phase") not in ("unrecorded", "outside", "grant", "memory", "values")
 
 
 def _on_ended(handoff: Handoff, entry: Entry, _: Body) -> None:

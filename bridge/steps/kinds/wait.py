@@ -1,9 +1,9 @@
 """Waits: decides when a re-run may end a sleep or a timer early, because an earlier run has served it.
 
-The hook reports events, numbered in their order. ``[SITE, LENGTH_MS, WALL_MS]`` begins a wait. ``[NUMBER]`` says that
-the wait with this number has run its length, and ``[-NUMBER]`` that it was cancelled. Events travel with the run's
-next call, so the position of their ``values`` entry tells which steps came before them. The entry's ``waits`` has
-them as ``[NAME, SITE, LENGTH_MS, WALL_MS]`` and ``[NAME, IS_SERVED]``.
+The hook reports events, numbered in their order. ``[SITE, LENGTH_MS, WALL_MS]`` begins a wait. ``[NUMBER]`` says
+that the wait with this number has run its length, and ``[-NUMBER]`` that it was cancelled. Events travel with the
+run's next call, so the position of their ``values`` entry tells which steps came before them. The entry's
+``waits`` has them as ``[NAME, SITE, LENGTH_MS, WALL_MS]`` and ``[NAME, IS_SERVED]``.
 
 1. A served wait ends once the re-run has repeated all that came before its end: steps, outcomes and other waits.
 2. A cancelled wait keeps its length.

@@ -48,6 +48,11 @@ async function download(url) {
 async function produce(word, history) {
   const [, verb, argument] = /([^:]*):?(.*)/.exec(word);
   if (verb === 'cached') return ` ${(cache[argument] ??= await download(argument))}`;
+  if (verb === 'login') {
+    if (performance.now() > (cache.expiry ?? 0)) [cache.token, cache.expiry] = [await download(argument), performance.now() + 5000];
+    return ` ${cache.token}`;
+  }
+  if (verb === 'nap') await new Promise((resolve) => setTimeout(resolve, argument * 1000));
   if (verb === 'load') await import(`${DIRECTORY}/${argument}`);
   if (verb === 'require') require(`${DIRECTORY}/${argument}`);
   if (verb === 'warm' && !cache.version) {

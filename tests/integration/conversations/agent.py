@@ -26,7 +26,7 @@ DIRECTORY, STORE = Path(sys.argv[1]), sys.argv[2] if sys.argv[2:] else "memory"
 LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 IS_RESTARTED = os.fstat(LOG).st_size > 0
 histories, tasks, asking = defaultdict(list), {}, set()
-LIBRARY, JOBS = {}, deque()
+LIBRARY, JOBS, LOGIN = {}, deque(), {}
 STAMP = "import datetime, uuid\ndef stamp(): return f'{datetime.datetime.now().isoformat()} {uuid.uuid4()}'"
 exec(compile(STAMP, "site-packages/library.py", "exec"), LIBRARY)
 
@@ -179,7 +179,13 @@ def produce(word, history):
         from sidecar.worker import recorded
 
         return f" {recorded(repeatable=True)(read_cache)(argument)}"
-    if verb == "warm":
+    if verb == "login":
+        if not LOGIN or time.monotonic() - LOGIN["at"] > 5:
+            LOGIN.update(token=urllib.request.urlopen(argument).read().decode(), at=time.monotonic())
+        return f" {LOGIN['token']}"
+    if verb == "nap":
+        time.sleep(float(argument))
+    elif verb == "warm":
         warm_up()
     elif verb == "token":
         history[-1] += f"={secrets.token_hex(16)}"

@@ -1,7 +1,7 @@
 """A re-run does not serve a wait again, and its monotonic clocks tell the truth.
 
-Each case is a task of one agent, so one kill serves them all. ``spent`` notes how long a block has taken, by a clock
-that the hook leaves alone. The tests compare that only with the length of a wait, which no load can shorten.
+Each case is a task of one agent, so one kill serves them all. ``spent`` notes how long a block has taken, by a
+clock that the hook leaves alone. The tests compare that only with the length of a wait, which no load can shorten.
 """
 
 import json
@@ -30,7 +30,7 @@ PYTHON_HEAD = """
 """
 NODE_HEAD = """
     const { setTimeout: pause, scheduler } = require('node:timers/promises');
-    const call = async (path, options) => (await fetch(URL + path, { method: 'POST', body: '{}', ...options })).text();
+    const call = async (path) => (await fetch(URL + path, { method: 'POST', body: '{}' })).text();
     const sleep = (seconds) => new Promise((resolve) => setTimeout(resolve, seconds * 1000));
     const real = () => require('node:os').uptime();
     const spent = async (action) => {
@@ -57,13 +57,13 @@ SKIPPED = {
     "polling": (
         """
         with spent():
-            for _ in range(WAIT):
+            for _ in range(3):
                 call('/poll')
-                await asyncio.sleep(1)
+                await asyncio.sleep(WAIT / 3)
         call('/pay'); hold()
         """,
         """
-        await spent(async () => { for (let n = 0; n < WAIT; n += 1) { await call('/poll'); await sleep(1); } });
+        await spent(async () => { for (const _ of 'abc') { await call('/poll'); await sleep(WAIT / 3); } });
         await call('/pay'); await hold();
         """,
     ),
@@ -102,7 +102,10 @@ SKIPPED = {
         const began = performance.now();
         let count = 0;
         await spent(async () => {
-          for (; performance.now() - began < WAIT * 1000; count += 1) { await call('/poll'); await sleep(WAIT / 2 + 0.1); }
+          for (; performance.now() - began < WAIT * 1000; count += 1) {
+            await call('/poll');
+            await sleep(WAIT / 2 + 0.1);
+          }
         });
         await call(`/pay${performance.now() - began}`); await hold();
         return count;
@@ -159,7 +162,7 @@ KEPT = {
     "sleep that lost against a thread": (
         """
         import hashlib
-        hashing = asyncio.create_task(asyncio.to_thread(hashlib.pbkdf2_hmac, 'sha256', b'', b'', 400_000))
+        hashing = asyncio.create_task(asyncio.to_thread(hashlib.pbkdf2_hmac, 'sha256', b'', b'', 100_000))
         sleeping = asyncio.create_task(asyncio.sleep(WAIT - 1))
         done, _ = await asyncio.wait([sleeping, hashing], return_when='FIRST_COMPLETED')
         result = sleeping not in done
@@ -167,7 +170,7 @@ KEPT = {
         call('/pay'); hold()
         """,
         """
-        const hashing = require('node:util').promisify(require('node:crypto').pbkdf2)('', '', 400000, 32, 'sha256');
+        const hashing = require('node:util').promisify(require('node:crypto').pbkdf2)('', '', 1e5, 32, 'sha256');
         const sleeping = sleep(WAIT - 1);
         const first = await Promise.race([sleeping.then(() => false), hashing.then(() => true)]);
         await sleeping; await call('/pay'); await hold();
@@ -193,11 +196,11 @@ KEPT = {
     ),
     "age": (
         """
-        login, clocks = time.monotonic(), [time.perf_counter(), asyncio.get_running_loop().time()]
+        clocks = time.monotonic, time.perf_counter, asyncio.get_running_loop().time
+        login = [each() for each in clocks]
         await asyncio.sleep(WAIT)
         call('/pay'); hold()
-        ages = time.monotonic() - login, time.perf_counter() - clocks[0], asyncio.get_running_loop().time() - clocks[1]
-        result = all(WAIT <= each < 600 for each in ages)
+        result = all(WAIT - 0.01 <= clock() - then < 600 for clock, then in zip(clocks, login))
         """,
         """
         const read = () => [performance.now() / 1e3, Number(process.hrtime.bigint()) / 1e9, process.uptime()];

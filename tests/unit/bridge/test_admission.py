@@ -2,7 +2,7 @@
 
 import pytest
 
-from bridge.admission import Fact, Policy, Use, Verb, admit, may_hold_question
+from bridge.admission import Fact, Policy, Use, Verb, admit, may_act_later, may_hold_question
 
 POLICY = Policy(["cache:6379", "git"], "/srv/a", "/srv/a/.cache/logs/app")
 OWN, LIBRARY, SEEN = POLICY.directory, [Fact.LIBRARY], [Fact.SEEN, Fact.NO_RUN]
@@ -52,3 +52,8 @@ def test_the_gates_answer(use, answer):
 )
 def test_only_a_coding_agents_own_files_hold_no_question(path, package, may_hold):
     assert may_hold_question(Use(Verb.WROTE, f"/srv/a/{path}", LIBRARY, [package]), POLICY) == may_hold
+
+
+def test_a_wait_may_be_for_unrecorded_work_but_not_for_a_log():
+    uses = Use(Verb.STARTED, "make"), Use(Verb.STARTED, "git"), Use(Verb.CREATED, "/b/logs")
+    assert [may_act_later(each, admit(each, POLICY)) for each in uses] == [True, True, False]

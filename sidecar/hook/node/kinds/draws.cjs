@@ -32,6 +32,7 @@ const UNSTABLE = /[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{4}-\d\d-\d\d|\d
 
 const { now } = Date;
 const { bigint: nanoseconds } = process.hrtime;
+const lineOf = (frame) => `${frame.getFileName()}:${frame.getPosition()}`;
 const digest = (value) => createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 12);
 
 /** Returns the file of a frame's code, or its module in a bundle; undefined if a bundle does not say. */
@@ -55,7 +56,7 @@ class Draws {
   static #hasReplayedSecret = false;
   /** The clock readings that the sidecar has not confirmed. Every call repeats them, because calls may overtake each other. */
   clocks = new Map();
-  /** Like `clocks`, for readings that no output waits for: those of monotonic clocks and of libraries. */
+  /** Like `clocks`, for readings that no output waits for; see `noteTick`. */
   ticks = new Map();
   values = new Map();
   /** Its `Waits`, once it has waited, and its `Clock` for each monotonic source that it has read. */
@@ -136,7 +137,7 @@ class Draws {
 
   /** Counts a draw, and returns whether its line has drawn too often since the run's last call. */
   isRepeated([frame]) {
-    return this.#exceeds(`${frame.getFileName()}:${frame.getPosition()}`, REPEATS_MAX);
+    return this.#exceeds(lineOf(frame), REPEATS_MAX);
   }
 
   /** Counts a draw from a source, and returns whether the stack has been read too often for that. */
@@ -273,6 +274,15 @@ class Draws {
     if (!waiter || this.#waiters.has(waiter)) return;
     this.#waiters.add(waiter);
     for (const [key, [module, value]] of this.#unsentReadings) if (module === waiter) this.ticks.set(key, value);
+  }
+
+  /**
+   * Keeps the agent's new reading of a monotonic clock. A line's first one after a call may stamp that call's answer.
+   * The others must not hold up each token.
+   */
+  noteTick([frame], key, value) {
+    if (this.#repeats.get(lineOf(frame)) === 1) this.note(key, value, this.clocks);
+    else this.ticks.set(key, value);
   }
 
   /** Returns the readings that the sidecar has not confirmed. */

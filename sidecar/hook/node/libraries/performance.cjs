@@ -90,7 +90,7 @@ class Clock {
     let value = found ? this.#placed(found[1]) : this.#rounded(taken);
     if (found) [this.replayedAt, this.#spinning] = [draws.calls, new Map()];
     else if (this.lagMs > SAME_CLOCK_MS && this.#mayStayBehind(frames[0], taken)) value -= this.#rounded(this.#lag);
-    if (key && !found) draws.ticks.set(key, [value + this.shift, this.#distance - this.shift, source.kind]);
+    if (key && !found) draws.noteTick(frames, key, [value + this.shift, this.#distance - this.shift, source.kind]);
     this.#last = Math.max(this.#last, value);
     this.#lag = taken - this.#last;
     return this.#last + this.shift;

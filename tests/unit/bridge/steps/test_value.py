@@ -285,3 +285,14 @@ def test_a_restored_secret_belongs_to_its_conversation_and_is_shown_only_as_befo
     values.end_loading()
     assert values.check_output(shows("two"), "output")[-1]["shared"]
     assert "refused" not in values.check_output(shows("one"), "output")[-1]
+
+
+def test_waits_and_their_readings_are_given_to_a_rerun_although_no_step_has_followed():
+    journal = Journal()
+    events = journal.values.waits_of(".1").note({"1": ["poll", 5000, 7]}, 0)
+    assert journal.values.waits_of(".1").note({"1": ["poll", 5000, 7]}, 0) == []
+    for body, _ in journal.values.record(report(clocks={"k": [1.5, 2.5]}), None, waits=events):
+        journal.add(**body)
+    values = journal.rerun()
+    assert values.take("", []) == (".1", {"k": [1.5, 2.5]})
+    assert values.waits_of(".1").longest_ms == 5000

@@ -49,7 +49,7 @@ class Draws:
     Attributes:
         clocks, values: the draws that the sidecar has not confirmed, by key. Every call repeats them, because a
             parallel call may overtake the one that carried them first.
-        ticks: like ``clocks``, for readings that no output waits for: those of monotonic clocks and of libraries.
+        ticks: like ``clocks``, for readings that no output waits for; see ``note_tick``.
         clock, waits: its ``monotonic.Clock`` and its ``waits.Waits``, once it has used them.
         calls: how many calls it has made.
         longest_wait_ms: the length of the longest wait of earlier runs, or 0.
@@ -241,10 +241,16 @@ class Draws:
             for key in [key for key, (reader, _) in self._unsent_readings.items() if reader in readers]:
                 self.ticks[key] = self._unsent_readings.pop(key)[1]
 
-    def note_tick(self, key: str, value: Any) -> None:
-        """Keeps a new reading of a monotonic clock for the next report."""
-        with self._lock:
-            self.ticks[key] = value
+    def note_tick(self, frame: Any, key: str, value: Any) -> None:
+        """Keeps the agent's new reading of a monotonic clock for the next report.
+
+        A line's first one after a call may stamp that call's answer. The others must not hold up each token.
+        """
+        if self._repeats.get((id(frame.f_code), frame.f_lasti)) == 1:
+            self.note(key, value, is_clock=True)
+        else:
+            with self._lock:
+                self.ticks[key] = value
 
     def readings(self) -> "dict[str, Any]":
         """Returns the readings that the sidecar has not confirmed."""

@@ -69,7 +69,7 @@ class Clock:
         elif self.lag > SAME_CLOCK_S - self._shift and self._may_stay_behind(frame, taken):
             value -= _rounded(self.lag + self._shift)
         if key and not found:
-            drawn.note_tick(key, [value + self._shift, self._distance - self._shift])
+            drawn.note_tick(frame, key, [value + self._shift, self._distance - self._shift])
         self._last = max(self._last, value + self._shift)
         self.lag = taken - self._last if found or value < taken - SAME_CLOCK_S else -self._shift
         return self._last
