@@ -1,9 +1,11 @@
-"""What the step machine asks its driver to do."""
+"""What the step machine asks its driver to do, and what it tells it of a re-run."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from math import inf
+from typing import NamedTuple
 
 from bridge.jsontext import Json
 from bridge.steps.inputs import Request
@@ -107,3 +109,25 @@ class Refuse(Verdict):
 @dataclass(frozen=True, slots=True)
 class Close(Verdict):
     """Ends the request without anything more: breaks a step's connection, or lets a turn end."""
+
+
+class Progress(NamedTuple):
+    """How far a re-run has come, by positions in the journal.
+
+    Attributes:
+        asked_at, asked_ms: the position and the wall-clock time of the newest intent that it has repeated.
+        given_ms, given_target: the wall-clock time and the target of the newest outcome that it has been given.
+        due_at: the oldest intent, outcome or client's answer that it has yet to repeat. 0 during a replay.
+        unseen_at: the newest outcome that an earlier run never got. It is ``inf`` if a step has none.
+        has_sent: it has sent a step.
+        has_redone: some work has really run again.
+    """
+
+    asked_at: int = 0
+    asked_ms: int = 0
+    given_ms: int = 0
+    given_target: str = ""
+    due_at: float = inf
+    unseen_at: float = 0
+    has_sent: bool = False
+    has_redone: bool = False

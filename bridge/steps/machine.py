@@ -20,13 +20,12 @@ from typing import Any, Final
 from bridge.calls.identity.keys import Effect
 from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, STEPS_FORMAT, UNKNOWN_EFFECT, CallPhase, step_of
 from bridge.jsontext import Json
-from bridge.step_kinds import COMMANDS, StepKind
+from bridge.step_kinds import StepKind
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps import warm_up
 from bridge.steps.history import History
 from bridge.steps.inputs import Facts, Phase, Request
-from bridge.steps.kinds.wait import Progress
 from bridge.steps.model import Delivery, Ending, Outcome, Step
 from bridge.steps.records import Recording
 from bridge.steps.sessions import UNKNOWN
@@ -78,17 +77,17 @@ class Machine:
         """Whether ``Output`` could change anything now. If not, the driver need not report it."""
         return bool(self._failures or self._waiting)
 
-    def progress(self, facts: Facts, answers: int | None) -> Progress:
+    def progress(self, facts: Facts, answers: int | None) -> do.Progress:
         """Returns how far the run has come, if it has been given this many of the client's answers."""
         history, asked, given = self.history, self.history.last_asked, self._released
         streams = (each for each in self._waiting if each.phase is Phase.STALLING and _taken(each).saw_stream)
         held = (self._order(each) for each in self._waiting if each.phase is Phase.WAITING)
         due_at = min([history.due_at(answers, from_turn=facts.from_turn), *held])
-        return Progress(
+        return do.Progress(
             asked_at=history.asked_at(from_turn=facts.from_turn),
             asked_ms=asked.asked_ms if asked else 0,
             given_ms=given.ended_ms if given else 0,
-            is_relayed=given is not None and given.target == COMMANDS,
+            given_target=given.target if given else "",
             due_at=0 if self._replaying or any(streams) else due_at,
             unseen_at=self._unseen_at,
             has_sent=self._has_sent,

@@ -12,12 +12,12 @@ from bridge.calls.identity.local_output import LocalOutput
 from bridge.calls.stored.ledger import STEPS_FORMAT, STORED_SESSION, WORKSPACE
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
+from bridge.steps.actions import Progress
 from bridge.steps.deploys import Deploys
 from bridge.steps.history import History
 from bridge.steps.kinds.lost_writes import ChangeCounter
 from bridge.steps.kinds.model import new_frames
 from bridge.steps.kinds.secret import ProcessSecrets
-from bridge.steps.kinds.wait import Progress
 from bridge.steps.machine import TURN_END, Machine
 from bridge.steps.model import Outcome, Step
 from sidecar.errors import StoreError

@@ -10,9 +10,9 @@ from bridge.calls.identity.keys import Call
 from bridge.calls.stored.ledger import GATE_FORMAT, STEPS_FORMAT
 from bridge.journal import CONTENT_BEGINS, Kind
 from bridge.jsontext import parse_stored
+from bridge.steps.actions import Progress
 from bridge.steps.kinds.secret import ProcessSecrets, Replayed
 from bridge.steps.kinds.value import READ_KINDS, DrawnValues, Report
-from bridge.steps.kinds.wait import Progress
 from sidecar.recording.journal import CallJournal
 from sidecar.records import Json
 from sidecar.runtime.agent_state.runs import HALT_S, POLL_S

@@ -18,35 +18,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from math import inf
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from bridge.jsontext import Json
+from bridge.step_kinds import COMMANDS
+from bridge.steps.actions import Progress
 
 QUIET_MS: Final = 1_000
 """How long an idle re-run gets to begin a recorded wait, or to ask for its next step."""
-
-
-class Progress(NamedTuple):
-    """How far a re-run has come, by positions in the journal.
-
-    Attributes:
-        asked_at, asked_ms: the position and the wall-clock time of the newest intent that it has repeated.
-        given_ms: the wall-clock time of the newest outcome that it has been given.
-        is_relayed: that outcome is a command's, and reaches the agent late, through another process.
-        due_at: the oldest intent, outcome or client's answer that it has yet to repeat. 0 during a replay.
-        unseen_at: the newest outcome that an earlier run never got. It is ``inf`` if a step has none.
-        has_sent: it has sent a step.
-        has_redone: some work has really run again.
-    """
-
-    asked_at: int = 0
-    asked_ms: int = 0
-    given_ms: int = 0
-    is_relayed: bool = False
-    due_at: float = inf
-    unseen_at: float = 0
-    has_sent: bool = False
-    has_redone: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -132,7 +111,7 @@ class Waits:
         wait from before a repeated step matches only if it goes on from the last one, or has outlasted that step.
         """
         following = self._last_ended.ended_nth + 1 if self._last_ended else 0
-        ahead = []
+        ahead: list[Wait] = []
         for each in unused:
             if each.began_nth == following and each.length_ms == length_ms:
                 return each
@@ -173,8 +152,9 @@ class Waits:
         served = [number for number, each in waits.items() if each.ended_at and not progress.has_sent]
         if served:
             number = min(served, key=lambda each: waits[each].ended_nth)
-            is_arriving = progress.is_relayed and progress.given_ms > waits[number].began_ms and not is_quiet
-            if waits[number].ended_at > progress.due_at or has_strays or is_arriving:
+            # A command's outcome reaches the agent late, through another process.
+            raced_command = progress.given_target == COMMANDS and progress.given_ms > waits[number].began_ms
+            if waits[number].ended_at > progress.due_at or has_strays or (raced_command and not is_quiet):
                 return {}
             if missing is None or missing.began_nth > waits[number].ended_nth:
                 return {number: 0}

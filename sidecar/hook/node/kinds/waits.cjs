@@ -42,7 +42,9 @@ class Wait {
 
   /** @param {any} timer @param {number} number that of its first event, or 0 if it is not recorded */
   constructor(timer, number) {
-    [this.timer, this.number, this.until] = [timer, number, now() + timer._idleTimeout];
+    this.timer = timer;
+    this.number = number;
+    this.until = now() + timer._idleTimeout;
   }
 
   /** Ends it after this long at the latest. @param {number} restMs */
@@ -71,7 +73,8 @@ class Waits {
 
   /** @param {any} draws */
   constructor(draws) {
-    [this.#draws, this.process] = [draws, draws.process];
+    this.#draws = draws;
+    this.process = draws.process;
     /** Earlier runs have recorded waits, and the sidecar may still end one early. */
     this.mayShorten = draws.longestWaitMs > 0;
   }

@@ -47,7 +47,8 @@ class Clock {
 
   /** @param {any} draws @param {Source} source @param {number} taken */
   constructor(draws, source, taken) {
-    [this.#draws, this.#source] = [draws, source];
+    this.#draws = draws;
+    this.#source = source;
     this.#distance = this.#rounded(wallMs() * source.perMs - taken);
     // An old moment may lie before this clock's zero. Then the agent's clock goes on from the earlier process's.
     for (const recorded of draws.earlierValues().filter((/** @type {any} */ each) => each?.[2] === source.kind)) {

@@ -25,7 +25,7 @@ const timerWatch = createHook({
 
 /**
  * Returns the site of a timer that the caller of `above` sets, or '' if that timer keeps real time.
- * @param {any} draws @param {Function} above @param {boolean} isSleep
+ * @param {any} draws @param {any} above @param {boolean} isSleep
  */
 function siteOf(draws, above, isSleep) {
   const { frames = [], isOwn } = askerOf(above) ?? {};

@@ -4,7 +4,8 @@ import pytest
 
 from bridge.step_kinds import COMMANDS
 from bridge.steps import inputs as on
-from bridge.steps.kinds.wait import QUIET_MS, Progress, Waits
+from bridge.steps.actions import Progress
+from bridge.steps.kinds.wait import QUIET_MS, Waits
 from tests.unit.bridge.steps.transcripts import Task, effect, read
 
 LATE = 1_000_000
@@ -42,7 +43,10 @@ def test_a_first_run_journals_each_event_once_and_ignores_malformed_ones():
     waits = Waits(1)
     events = {"2": [1], "1": ["poll", 5000, 7], "x": [1], "3": ["poll"], "4": 4, "9" * 16: [1]}
     assert waits.note(events, 0) == [begin("1.1", at_ms=7), ["1.1", True]]
-    assert waits.note(events | {"5": ["poll", 60, 8], "6": [-5]}, 0) == [begin("1.5", "poll", 60, 8), ["1.5", False]]
+    assert waits.note(events | {"5": ["poll", 60, 8], "6": [-5]}, 0) == [
+        begin("1.5", "poll", 60, 8),
+        ["1.5", False],
+    ]
     assert (waits.longest_ms, waits.rests(["1"], Progress(), LATE)) == (0, None)
 
 
@@ -81,7 +85,7 @@ def test_a_wait_without_a_recording_holds_the_served_ones_of_its_site():
 
 def test_a_command_gets_a_moment_to_win_its_race_again():
     run = Rerun(at3=[begin("a"), ["a", True]])
-    number, given = run.begin(), {"given_ms": 1, "is_relayed": True}
+    number, given = run.begin(), {"given_ms": 1, "given_target": COMMANDS}
     assert [run.rests(LATE + each, **given) for each in (0, QUIET_MS)] == [{}, {number: 0}]
 
 
@@ -165,9 +169,9 @@ def test_the_machine_tells_how_far_a_rerun_has_come():
     task.rerun()
     assert progress_of(task) == Progress(due_at=2)
     task.make(read("a"))
-    assert (progress_of(task).asked_at, progress_of(task).given_ms, progress_of(task).is_relayed) == (2, 5, False)
+    assert (progress_of(task).asked_at, progress_of(task).given_ms) == (2, 5)
     task.make(effect(COMMANDS))
-    assert (progress_of(task).due_at, progress_of(task).is_relayed) == (inf, True)
+    assert (progress_of(task).due_at, progress_of(task).given_target) == (inf, COMMANDS)
     task.make(read("new"))
     assert (progress_of(task).has_sent, progress_of(task).has_redone) == (True, False)
 

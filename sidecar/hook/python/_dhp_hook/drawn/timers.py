@@ -87,7 +87,7 @@ def _begin(seconds: Any, frame: Any, *, is_sleep: bool, loop: Any = None) -> Any
 def block(sleep: Function, seconds: Any, frame: Any, *, is_sleep: bool) -> Any:
     """Calls a function that blocks for some seconds, or until it has a true result."""
     wait = None
-    if _work().run is not None and type(seconds) in (int, float) and seconds > 0:
+    if _work().run is not None and isinstance(seconds, (int, float)) and seconds > 0:
         with _harmless:
             wait = _begin(seconds, _outside_hook(frame), is_sleep=is_sleep)
     return sleep(seconds) if wait is None else wait.block(sleep)
@@ -95,7 +95,7 @@ def block(sleep: Function, seconds: Any, frame: Any, *, is_sleep: bool) -> Any:
 
 def timer(loop: Any, seconds: Any, callback: Any, args: Any, options: Any, frame: Any) -> "tuple[Any, Function]":
     """Returns the callback for an event loop's timer, and a function through which its handle must pass."""
-    if _work().run is not None and type(seconds) in (int, float) and seconds > 0 and callable(callback):
+    if _work().run is not None and isinstance(seconds, (int, float)) and seconds > 0 and callable(callback):
         with _harmless:
             frame = _outside_hook(frame)
             frame = _outside_hook(frame.f_back) if frame.f_code.co_name == "call_later" else frame

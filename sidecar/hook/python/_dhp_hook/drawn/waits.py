@@ -291,11 +291,14 @@ def _report_all() -> None:
 
 
 def _of(run: runs.Run) -> Waits | None:
-    if (drawn := draws.of(run)) is not None and drawn.waits is None:
+    if (drawn := draws.of(run)) is None:
+        return None
+    waits: Waits | None = drawn.waits
+    if waits is None:
         made = Waits(run, drawn)
         with runs.lock:
-            drawn.waits = drawn.waits or made  # another thread may have been faster
-    return drawn and drawn.waits
+            waits = drawn.waits = run.drawn.waits or made  # another thread may have been faster
+    return waits
 
 
 def begin_rerun(run: runs.Run) -> None:
