@@ -5,12 +5,16 @@ clock that the hook leaves alone. The tests compare that only with the length of
 """
 
 import json
+import os
 import shutil
+import signal
 import time
 from pathlib import Path
 
 import pytest
 
+from sidecar.testing.processes import wait_for
+from tests.integration.local.conftest import SLOW_S
 from tests.integration.support.origin import Handler, origin
 from tests.matrix import both_loops
 
@@ -19,7 +23,7 @@ CUT_S = 16
 NODE = ["node", Path(__file__).with_name("agent.cjs")]
 
 PYTHON_HEAD = """
-    import contextlib, threading
+    import anyio, contextlib, httpx, threading
     def call(path): return post(URL + path, {})
     def later(path): return asyncio.to_thread(call, path)
     @contextlib.contextmanager
@@ -64,6 +68,51 @@ SKIPPED = {
         """,
         """
         await spent(async () => { for (const _ of 'abc') { await call('/poll'); await sleep(WAIT / 3); } });
+        await call('/pay'); await hold();
+        """,
+    ),
+    "rate limit": (
+        """
+        with spent():
+            for _ in range(2):
+                try:
+                    result = call('/limited')
+                except urllib.error.HTTPError as error:
+                    time.sleep(int(error.headers['Retry-After']))
+        call('/pay'); hold()
+        """,
+        """
+        await spent(async () => {
+          for (let wait; (wait = (await fetch(`${URL}/limited`, { method: 'POST' })).headers.get('retry-after')); ) {
+            await sleep(wait);
+          }
+        });
+        await call('/pay'); await hold();
+        """,
+    ),
+    "parallel sleeps": (
+        """
+        async def branch(seconds):
+            await anyio.sleep(seconds)
+            return await later(f'/poll{seconds}')
+        with spent(): await asyncio.gather(branch(WAIT), branch(3), asyncio.sleep(5))
+        call('/pay'); hold()
+        """,
+        """
+        const branch = (seconds) => sleep(seconds).then(() => call(`/poll${seconds}`));
+        await spent(() => Promise.all([branch(WAIT), branch(3), sleep(5)]));
+        await call('/pay'); await hold();
+        """,
+    ),
+    "time-out of a call": (
+        """
+        async with httpx.AsyncClient(timeout=None) as client:
+            with spent(), anyio.move_on_after(WAIT):
+                await client.get(URL + '/never')
+        call('/pay'); hold()
+        """,
+        """
+        await spent(() => fetch(`${URL}/never`, { signal: AbortSignal.timeout(WAIT * 1000) }).catch(() => {}));
         await call('/pay'); await hold();
         """,
     ),
@@ -229,8 +278,14 @@ PAUSES = {
 
 class World(Handler):
     def answer(self):
-        time.sleep({"/slow": 0.5, "/slower": 4}.get(self.path[self.path.rindex("/") :], 0))
-        self.respond(b"ok")
+        name = self.path.rpartition("/")[2]
+        time.sleep({"slow": 0.5, "slower": 4}.get(name, 0))
+        if name == "never":
+            self.rfile.read()
+        elif name == "limited" and [path for _, path, *_ in self.server.seen].count(self.path) == 1:
+            self.respond(b"", 429, retry_after=WAIT_S)
+        else:
+            self.respond(b"ok")
 
 
 @pytest.fixture
@@ -280,3 +335,27 @@ async def test_a_python_rerun_skips_served_waits_and_keeps_every_outcome(local, 
 async def test_a_node_rerun_skips_served_waits_and_keeps_every_outcome(local, world):
     await local.start(NODE)
     await kill_all_cases(local, world, is_node=True)
+
+
+async def test_a_cut_wait_keeps_its_end_through_two_kills(local, world):
+    local.freezes_sidecar = True
+    await local.start()
+    code = """
+        with spent(): await asyncio.sleep(4)
+        call('/pay')
+        note('began', value=os.times().elapsed)
+        sleeping = asyncio.create_task(asyncio.sleep(CUT + 4))
+        await asyncio.sleep(3)
+        call('/poll'); note('slept')
+        await sleeping
+        note('ended', value=os.times().elapsed)
+    """
+    task = send(local, world, "twice", [code], is_node=False)
+    for count in (1, 2):
+        await wait_for(lambda: len(local.noted("slept")) == count, SLOW_S)  # noqa: B023
+        os.kill(local.sidecar.notes("start")[-1]["pid"], signal.SIGKILL)
+    await local.result(task)
+    [first, _, last], [ended] = local.noted("began"), local.noted("ended")
+    assert first + CUT_S + 3.9 < ended < last + CUT_S + 4
+    assert [end - begin < 3.9 for begin, end in local.noted("twice")] == [False, True, True]
+    assert len(world.seen) == 2
