@@ -358,7 +358,8 @@ class Recorder:
                 progress = driver.progress
                 taken["is_behind"] = progress.due_at < inf and not progress.has_sent
                 if report is not None and isinstance(pending := request.get("pending"), list):
-                    taken["rests"] = values.rests(report.process, [*map(str, pending)], progress)
+                    numbers, is_idle = [*map(str, pending)], request.get("idle") is True
+                    taken["rests"] = values.rests(report.process, numbers, progress, is_idle=is_idle)
             return taken | {"follows": not run.has_diverged}
         return {}
 

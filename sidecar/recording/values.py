@@ -62,9 +62,11 @@ class ValueJournal:
         ):
             self._append(body, private)
 
-    def rests(self, process: str, pending: Collection[str], progress: Progress) -> Json | None:
+    def rests(self, process: str, pending: Collection[str], progress: Progress, *, is_idle: bool) -> Json | None:
         """See ``Waits.rests``."""
-        return self._values.waits_of(process).rests(pending, progress, self._journal.clock.wall_ms())
+        return self._values.waits_of(process).rests(
+            pending, progress, self._journal.clock.wall_ms(), is_idle=is_idle
+        )
 
     async def record_call(self, report: Report, call: Call) -> bool:
         """Like ``record``. Returns whether the call uses a replayed secret for other content."""

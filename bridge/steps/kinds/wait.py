@@ -136,8 +136,11 @@ class Waits:
         is_known = wait.ended_at or (wait.is_cancelled and not is_served)
         return [] if is_known else [[wait.name, is_served]]
 
-    def rests(self, pending: Collection[str], progress: Progress, wall_ms: int) -> Json | None:
-        """Returns how many milliseconds some pending waits still last, by number. None: all keep their length."""
+    def rests(self, pending: Collection[str], progress: Progress, wall_ms: int, *, is_idle: bool) -> Json | None:
+        """Returns how many milliseconds some pending waits still last, by number. None: all keep their length.
+
+        With ``is_idle``, the hook has found the run idle since the last answer.
+        """
         taken = {number: self._taken[number] for number in pending if number in self._taken}
         waits = {number: each for number, each in taken.items() if not each.is_cancelled}
         missing = None if progress.has_sent else self._first_missing(progress.asked_at)
@@ -145,7 +148,7 @@ class Waits:
             return None
         if not waits:
             return {}
-        if (state := (self._last_number, progress)) != self._quiet[0]:
+        if (state := (self._last_number, progress)) != self._quiet[0] or not is_idle:
             self._quiet = state, wall_ms
         is_quiet = wall_ms - self._quiet[1] >= QUIET_MS
         has_strays = not self._strays.isdisjoint(pending)

@@ -107,8 +107,8 @@ SKIPPED = {
     "time-out of a call": (
         """
         async with httpx.AsyncClient(timeout=None) as client:
-            with spent(), anyio.move_on_after(WAIT):
-                await client.get(URL + '/never')
+            with spent(), contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(client.get(URL + '/never'), WAIT)
         call('/pay'); hold()
         """,
         """

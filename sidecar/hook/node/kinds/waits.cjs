@@ -69,6 +69,7 @@ class Waits {
   /** The readings before the first wait after a call. */
   #readings = { calls: -1, clocks: {} };
   #isPacing = false;
+  #wasIdle = false;
   #willReport = false;
 
   /** @param {any} draws */
@@ -199,11 +200,12 @@ class Waits {
   async #shortenNext(waits) {
     const state = () => `${this.#count} ${this.#draws.calls}`;
     const before = state();
-    const { rests } = await this.#send({ pending: waits.map((each) => each.number) });
+    const { rests } = await this.#send({ pending: waits.map((each) => each.number), idle: this.#wasIdle });
     this.mayShorten &&= Boolean(rests);
     const due = waits.filter((each) => rests?.[each.number] !== undefined);
     // The answer may follow an outcome that the agent has yet to read, so the check comes after it.
-    if (!(due.length && (await this.#isIdle()) && before === state())) return false;
+    this.#wasIdle = this.mayShorten && (await this.#isIdle()) && before === state();
+    if (!(due.length && this.#wasIdle)) return false;
     due.sort((one, other) => rests[one.number] - rests[other.number]);
     for (const each of due) each.shorten(rests[each.number]);
     return true;

@@ -35,8 +35,8 @@ class Rerun:
         self.pending.remove(number)
         self._note([int(number) if is_served else -int(number)])
 
-    def rests(self, wall_ms=LATE, **progress):
-        return self.waits.rests(self.pending, Progress(**progress), wall_ms)
+    def rests(self, wall_ms=LATE, *, is_idle=True, **progress):
+        return self.waits.rests(self.pending, Progress(**progress), wall_ms, is_idle=is_idle)
 
 
 def test_a_first_run_journals_each_event_once_and_ignores_malformed_ones():
@@ -47,7 +47,7 @@ def test_a_first_run_journals_each_event_once_and_ignores_malformed_ones():
         begin("1.5", "poll", 60, 8),
         ["1.5", False],
     ]
-    assert (waits.longest_ms, waits.rests(["1"], Progress(), LATE)) == (0, None)
+    assert (waits.longest_ms, waits.rests(["1"], Progress(), LATE, is_idle=True)) == (0, None)
 
 
 def test_a_served_wait_ends_once_the_steps_before_its_end_are_repeated():
@@ -72,6 +72,7 @@ def test_served_waits_end_in_their_recorded_order():
 def test_a_wait_that_the_rerun_never_begins_holds_the_others_only_for_a_moment():
     run = Rerun(at3=[begin("a"), begin("b", "cleaner"), ["a", True]])
     number = run.begin()
+    assert [run.rests(LATE - each, is_idle=False) for each in (9 * QUIET_MS, QUIET_MS, 0)] == [{}] * 3
     assert [run.rests(LATE + each) for each in (0, QUIET_MS, QUIET_MS)] == [{}, {}, {number: 0}]
 
 

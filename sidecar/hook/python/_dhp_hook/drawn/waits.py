@@ -133,7 +133,7 @@ class Waits:
         self.loops: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
         self.threads: set[int] = set()
         self._pending: dict[Wait, bool] = {}
-        self._count, self._is_pacing = 0, False
+        self._count, self._is_pacing, self._was_idle = 0, False, False
         self._readings: tuple[int, dict[str, Any]] = (-1, {})  # those before the first wait after a call
         if self.may_shorten:
             run.jobs = WeakKeyDictionary()
@@ -231,12 +231,13 @@ class Waits:
 
     def _shorten_next(self, waits: dict[str, Wait]) -> bool:
         state = self._count, self._drawn.calls
-        rests = self._send(pending=[*waits]).get("rests")
+        rests = self._send(pending=[*waits], idle=self._was_idle).get("rests")
         if rests is None or self._run.has_other_processes:
             self.may_shorten, self._run.jobs = False, None
             return False
         # The answer may follow an outcome that the agent has yet to read, so the check comes after it.
-        if not (rests and self._is_idle() and state == (self._count, self._drawn.calls)):
+        self._was_idle = self._is_idle() and state == (self._count, self._drawn.calls)
+        if not (rests and self._was_idle):
             return False
         for number in sorted(rests, key=rests.get):
             waits[number].shorten(rests[number] / 1000)
