@@ -275,6 +275,20 @@ CASES: Final[Mapping[str, Case]] = {
         "If it does no harm that a re-run repeats all of this database's writes, {declaration}.",
         subject="{call}, to the database as it is now",
     ),
+    "diverged/redis": Case(
+        MAY_SEND,
+        "A re-run has stopped before it used a database, because {use}. The command has not been sent.",
+        "Look at the keys that this task's earlier commands wrote; `dhp-sidecar calls` lists those. They are "
+        "replayed, and are not sent again.",
+        (
+            Choice(
+                "not_done", "The keys are there, you have put them back, or their loss does no harm",
+                "The next run goes on as if Redis had all its writes, and sends its new commands without asking.",
+            ),
+        ),
+        "Have Redis keep its data, with appendonly yes. " + _SQL_HARMLESS,
+        subject="{call}, to the database as it is now",
+    ),
     "session_lost": Case(
         MAY_SEND,
         "This conversation's earlier calls may have left state in an MCP session, such as a login, an open page "
@@ -532,6 +546,7 @@ def case_of(review: Mark, mark: Mark) -> Case:
         "sql_statement": is_sql and "use" in mark,
         "sql_replay": is_sql and "use" in mark,
         "sql": is_sql,
+        "redis": kind_of_entry(mark) is StepKind.REDIS and "use" in mark,
         "ended": "status" in mark,
         "command": "use" in mark or kind_of_entry(mark) is StepKind.COMMAND,
         "shared": "shared" in mark,
@@ -710,7 +725,8 @@ def _call_option(mark: Mark, call: str) -> str:
     if is_command:
         pieces = (re.sub(r"(\[[a-z]*)?\Z", _REDACTED, text, count=1) if is_cut else text).split(_REDACTED)
     else:
-        pieces = (text.partition("#")[0] if kind_of_entry(mark) is StepKind.MAIL else text).split("*")
+        is_whole_server = kind_of_entry(mark) in (StepKind.MAIL, StepKind.REDIS)
+        pieces = (text.partition("#")[0] if is_whole_server else text).split("*")
     pattern = "@commands#" * is_command + "*".join(map(_glob, pieces))
     if varied:
         return f"--record-repeatable {quoted(pattern.replace(_CHANGED, '*'))}"

@@ -32,6 +32,7 @@ class StepKind(StrEnum):
     COMMAND = "command"
     SQL = "sql"
     MAIL = "mail"
+    REDIS = "redis"
     CONNECTION = "connection"
 
 

@@ -36,6 +36,7 @@ class Facts(NamedTuple):
         is_halting: the run is about to be given up.
         owes_question: an earlier run asked a question that the client has answered, and this run has not yet.
         from_turn: the run began with the client's last answer.
+        objection: why its next live effect needs a review, or "".
     """
 
     now_ms: int
@@ -46,6 +47,7 @@ class Facts(NamedTuple):
     is_halting: bool = False
     owes_question: bool = False
     from_turn: bool = False
+    objection: str = ""
 
 
 class Phase(Enum):

@@ -371,6 +371,8 @@ class Machine:
             return True
         if not (step.effect.guarded and facts.policy.sends):
             return False
+        if self._objection(request, facts):
+            return True
         if earlier is None:
             is_escalation = request.escalates is not None
             return history.diverges(step) or is_behind(history, step, facts, is_escalation=is_escalation)
@@ -378,8 +380,15 @@ class Machine:
         is_open = (earlier.outcome is Outcome.UNKNOWN or earlier.resolved) and not (
             earlier.saw_failure or earlier.held_for == DIVERGED
         )
-        is_decided = history.may_replay(earlier) or history.needs_review(earlier)
-        return not (is_open or is_decided) and is_behind(history, step, facts)
+        return not (is_open or self._is_decided(request)) and is_behind(history, step, facts)
+
+    def _objection(self, request: Request, facts: Facts) -> str:
+        is_exempt = self._is_decided(request) or self.history.is_allowed() or not request.step.effect.guarded
+        return "" if is_exempt else facts.objection
+
+    def _is_decided(self, request: Request) -> bool:
+        history, earlier = self.history, request.earlier
+        return earlier is not None and (history.may_replay(earlier) or history.needs_review(earlier))
 
     def _reads_too_early(self, request: Request, facts: Facts) -> bool:
         history, step = self.history, request.step
@@ -389,9 +398,8 @@ class Machine:
         return warm_up.sees_effects(step, {each.target for each in unused if each.run != history.run})
 
     def _has_replaced_id(self, request: Request) -> bool:
-        history, earlier = self.history, request.earlier
-        is_decided = earlier is not None and (history.may_replay(earlier) or history.needs_review(earlier))
-        return not (is_decided or history.is_allowed()) and history.replaced_ids.forbid(request.step, earlier)
+        is_exempt = self._is_decided(request) or self.history.is_allowed()
+        return not is_exempt and self.history.replaced_ids.forbid(request.step, request.earlier)
 
     def _prepare(self, request: Request, facts: Facts) -> Actions:
         history, step, earlier = self.history, request.step, request.earlier
@@ -454,6 +462,7 @@ class Machine:
             self._holds.append(request)
             intent |= {"because": warm_up.TOO_EARLY} if self._reads_too_early(request, facts) else {}
             intent |= {"because": REPLACED_ID} if self._has_replaced_id(request) else {}
+            intent |= {"because": objection} if (objection := self._objection(request, facts)) else {}
             yield do.Hold(request, [intent | self._held_members(request.hold, facts)])
             return
         request.phase, request.own, request.asked_ms = Phase.SENT, Recording.of(intent), facts.now_ms

@@ -18,6 +18,7 @@ from sidecar.proxy.inbound.connection import Connection
 from sidecar.proxy.inbound.uploads import read_body
 from sidecar.proxy.kinds.functions import FunctionCall
 from sidecar.proxy.kinds.mail import MailCall
+from sidecar.proxy.kinds.redis import RedisCall
 from sidecar.proxy.kinds.stdio import StdioServers
 from sidecar.proxy.kinds.transactions import DatabaseSession, take_reads
 from sidecar.proxy.port import ProxyPort
@@ -31,7 +32,7 @@ JSON_TYPE = ("content-type", "application/json")
 NOTE_CHARACTERS_MAX = 500
 READS_BYTES_MAX = 16 << 20
 
-_STEPS = ("/.dhp/stdio", "/.dhp/function", "/.dhp/database", "/.dhp/mail")
+_STEPS = ("/.dhp/stdio", "/.dhp/function", "/.dhp/database", "/.dhp/mail", "/.dhp/redis")
 """Each of these takes the connection over, and speaks the protocol of its module in ``kinds``."""
 _QUESTIONS = ("/.dhp/foreign", "/.dhp/ids", "/.dhp/next")
 _REPORTS = (
@@ -88,6 +89,8 @@ class Endpoints:
         token, streams = headers.get("dhp-run", ""), await self._connection.hand_over()
         if path == "/.dhp/mail":
             await MailCall(self._recorder, token, streams, self._proxy.record.rules()).serve()
+        elif path == "/.dhp/redis":
+            await RedisCall(self._recorder, token, streams, self._proxy.record.rules()).serve()
         elif path == "/.dhp/database":
             await DatabaseSession(self._proxy.config, self._recorder, streams).serve()
         elif path == "/.dhp/function":

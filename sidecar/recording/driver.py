@@ -17,6 +17,7 @@ from bridge.steps.deploys import Deploys
 from bridge.steps.history import History
 from bridge.steps.kinds.lost_writes import ChangeCounter
 from bridge.steps.kinds.model import new_frames
+from bridge.steps.kinds.redis import LAPSED_LOCK, Locks
 from bridge.steps.kinds.secret import ProcessSecrets
 from bridge.steps.machine import TURN_END, Machine
 from bridge.steps.model import Outcome, Step
@@ -45,6 +46,8 @@ class StepDriver:
         frames: the texts that a coding agent puts around the results of commands.
         last_uses: by such a value, the position of the last answer that uses it. None until it is needed.
         transactions: the run's ``RunTransactions``, once it has used a database.
+        redis_servers: its ``kinds.redis.Server`` for each target.
+        locks: those in Redis that it has been given from recordings.
     """
 
     def __init__(
@@ -56,6 +59,8 @@ class StepDriver:
         self.local_output, self.frames = LocalOutput(), new_frames()
         self.last_uses: dict[str, int] | None = None
         self.transactions: object = None
+        self.redis_servers: dict[str, object] = {}
+        self.locks = Locks()
         self._pending: dict[on.Request, PendingStep] = {}
         self._timer: asyncio.TimerHandle | None = None
 
@@ -64,13 +69,14 @@ class StepDriver:
         """The run as it is now."""
         run, options, ledger = self._run, self._env.config.record, self._journal.ledger
         sends = not (run.journal is None or run.recorded_only or self._env.config.offline)
-        turn = run.conversation.turn()
+        turn, wall_ms = run.conversation.turn(), self._env.clock.wall_ms()
         return on.Facts(
-            int(self._env.clock.monotonic() * 1000), self._env.clock.wall_ms(),
+            int(self._env.clock.monotonic() * 1000), wall_ms,
             run.journal.handoff.tip.seq + 1 if run.journal is not None else 0,
             on.Policy(options.on_divergence, options.max_tokens, sends), ledger.tokens if ledger else 0,
             is_halting=run.halting or run.detached.is_set(),
             owes_question=run.continues_others and turn.answers is not None, from_turn=turn.is_first,
+            objection=LAPSED_LOCK if self.locks.has_lapsed(wall_ms) else "",
         )  # fmt: skip
 
     @property

@@ -14,7 +14,7 @@ from tests.architecture.sources import PRODUCT, sources
 ALLOWED = ("bridge/step_kinds.py", "bridge/steps/kinds/", "sidecar/proxy/kinds/", "sidecar/hook/")
 MARKS = re.compile(
     r"\b(FUNCTIONS|COMMANDS|DATABASES|STDIO_SERVERS)\b"
-    r"|'(POST )?(@recorded|@commands|sql:|stdio:)|'(RUN|SQL|SMTP|CONNECT) '"
+    r"|'(POST )?(@recorded|@commands|sql:|stdio:)|'(RUN|SQL|SMTP|REDIS|CONNECT) '"
 )
 PARSERS = ("startswith", "removeprefix", "partition", "split", "match", "fullmatch", "search")
 

@@ -130,6 +130,8 @@ It implies no other format.
 CHOSEN_ID_ENTRY: Final = FORMAT_ENTRY | {"format": CHOSEN_ID_FORMAT}
 BRANCH_FORMAT: Final = 11
 """The format of a task with a model call whose loose keys leave out a branch, which format 10 would miss."""
+REDIS_FORMAT: Final = 11
+"""The format of a task with a recorded Redis command. A reader of format 10 would send it again."""
 NEWEST_FORMAT: Final = 11
 """A task with a higher format is left to newer sidecars. The last release knows the formats up to 10."""
 

@@ -148,7 +148,7 @@ class Gate:
         return {} if self._attribution.runs_of("") else {"idle": True}
 
     async def _note_address(self, token: str, use: Use) -> Json:
-        address = await self._as_declared(use.target)
+        address = await self.as_declared(use.target)
         use = use._replace(target=address)
         return await self.note(token, use, write=lambda journal: journal.note_unrecorded(address))
 
@@ -181,7 +181,7 @@ class Gate:
                 return refusal
         return {}
 
-    async def _as_declared(self, address: str) -> str:
+    async def as_declared(self, address: str) -> str:
         """Returns the declared ``NAME:PORT`` that resolves to an address, or else the address itself."""
         host, _, port = address.rpartition(":")
         for each in () if is_declared(address, self._repeatable) else self._repeatable:

@@ -57,9 +57,12 @@ class FunctionCall(LocalPerformer):
             if (frame := await self._frames.get())[:1] == b"c":
                 await memory.reserve(memory.json_cost(frame, memory.ANSWER_COPIES))
                 with suppress(UpstreamFailed, ConnectionError):
-                    await self._recorder.answer(self._request(json.loads(frame[1:])))
+                    await self._answer(json.loads(frame[1:]))
         finally:
             reading.cancel()
+
+    async def _answer(self, asked: Json) -> None:
+        await self._recorder.answer(self._request(asked))
 
     async def _read(self) -> None:
         with suppress(OSError):

@@ -85,6 +85,11 @@ DATABASES = {
 DATABASES_ON_SOCKETS = {"asyncpg.connection": "asyncpg.patch"}
 """Without a keeper, ``SOCKETS`` reports the connections of these drivers."""
 MAIL = {"email.utils": "smtplib.patch_ids", "smtplib": "smtplib.patch"}
+REDIS = {
+    f"{package}.{module}": "redis.patch"
+    for package in ("redis", "valkey")
+    for module in ("connection", "asyncio.connection")
+}
 SESSIONS = {
     "agents.memory.session": "openai_agents.patch_sessions",
     "agents.run": "openai_agents.patch_runner",
@@ -176,7 +181,7 @@ def install() -> None:
     if not runs.IS_COMMAND:
         runs.at_message.append(lambda run: presence.on_message(run))
         on_import(SESSIONS)
-        on_import(MAIL, SOCKETS, NATIVE, DATABASES)
+        on_import(MAIL, REDIS, SOCKETS, NATIVE, DATABASES)
         on_import(DATABASES_ON_SOCKETS if variables.HOOK["DHP_PROXY_HOSTS"] == "*" else {})
 
 

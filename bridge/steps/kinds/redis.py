@@ -1,0 +1,267 @@
+"""One command, pipeline or transaction that the agent's own Redis client sends.
+
+A command is a list of arguments. An argument, or a string in a reply, is a text, or ``{bytes}`` in base64 if it is
+no UTF-8. An error in a reply is ``{error}``, with the server's line. Other types of replies are the hook's affair.
+
+An outcome has the ``replies``, or ``failed`` if the connection broke. That of a write also has the ``server``'s run
+id, and the ``keys`` as the write has left them. So a re-run can tell whether the server still has a write, and a
+lock its token. It has ``queue`` if the agent's own process takes its jobs from one of those keys.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+from hashlib import sha1
+from typing import Any, Final, NamedTuple
+
+from bridge.calls.identity import keys
+from bridge.calls.identity.fresh import FRESH_HEADER
+from bridge.calls.identity.keys import Call, CallContext, Effect
+from bridge.jsontext import Json, object_at, write
+from bridge.step_kinds import StepKind
+
+Command = Sequence[Any]
+
+IN_DOUBT, NOT_DONE = 500, 503
+"""The statuses of the outcomes that are no answers; see ``kinds.http``."""
+KEYS_MAX: Final = 64
+"""How many keys of one write are noted."""
+OWN_QUEUE: Final = (
+    "it has put a job into a queue that a worker in the agent's own process serves, so the job may have died with "
+    "that process, or may be delivered again"
+)
+LOST_WRITE: Final = "Redis has restarted, and may have lost what an earlier run wrote"
+LAPSED_LOCK: Final = "a lock that an earlier run took in Redis no longer holds its token, so others may hold it"
+
+_FRAMING: Final = ("MULTI", "EXEC")
+_SCRIPTS: Final = {"EVAL": "EVALSHA", "EVAL_RO": "EVALSHA_RO"}
+_WITH_KEY_COUNT: Final = ("EVAL", "EVALSHA", "FCALL")
+_WITH_PASSWORDS: Final = ("ACL", "CONFIG", "MIGRATE", "SENTINEL")
+_TURNED_AWAY: Final = ("NOSCRIPT", "MOVED", "ASK", "TRYAGAIN", "LOADING")
+"""A client hides these errors by trying again. Another process may not meet them."""
+_TOKEN_LENGTH_MIN: Final = 16
+_NAMES_SHOWN: Final = 4
+_PROBE: Final = """
+local key = KEYS[1]
+local function ask(name, ...) return redis.call(name, key, ...) end
+local kind, size, sample = ask('TYPE').ok, 0, {}
+if kind == 'none' then return {} end
+if kind == 'string' then
+  sample = {ask('GETRANGE', 0, 4095)}
+  if #sample[1] == 4096 then sample[2] = ask('STRLEN') end
+  if #sample[1] < 16 and sample[1]:match('^%d+$') then size = tonumber(sample[1]) end
+elseif kind == 'list' then size, sample = ask('LLEN'), {ask('LINDEX', 0), ask('LINDEX', -1)}
+elseif kind == 'stream' then size, sample = ask('XLEN'), {(ask('XREVRANGE', '+', '-', 'COUNT', 1)[1] or {})[1]}
+elseif kind == 'hash' then size = ask('HLEN'); if size <= 64 then sample = ask('HGETALL') end
+elseif kind == 'set' then size = ask('SCARD'); if size <= 64 then sample = ask('SMEMBERS') end
+elseif kind == 'zset' then size, sample = ask('ZCARD'), ask('ZRANGE', -32, -1, 'WITHSCORES') end
+if kind == 'hash' or kind == 'set' then table.sort(sample) end
+return {ask('PTTL'), size, redis.sha1hex(table.concat(sample, ' '))}
+"""
+"""Describes a key at a bounded cost, and changes nothing. The size of a counter is its value."""
+
+
+def name_of(command: Command) -> str:
+    """Returns a command's name."""
+    return str(command[0]).upper()
+
+
+class CommandTable:
+    """What one server has said of its commands."""
+
+    def __init__(self) -> None:
+        self._rows: dict[str, Any] = {}
+
+    def question(self, commands: Iterable[Command]) -> Command | None:
+        """Returns the command that asks about those which it does not know yet."""
+        names = sorted({*map(name_of, commands)} - {*self._rows, *_FRAMING})
+        return ["COMMAND", "INFO", *names] if names else None
+
+    def learn(self, question: Command, reply: object) -> None:
+        """Takes the reply to ``question``. If the server has refused it, every command is a write."""
+        rows = _items(reply)
+        self._rows |= dict.fromkeys(question[2:]) | dict(zip(question[2:], rows, strict=False))
+
+    def _row(self, command: Command) -> Sequence[Any]:
+        row = _items(self._rows.get(name_of(command)))
+        wanted = "|".join(map(str, command[:2])).lower()
+        return next((each for each in _items(row[9] if row[9:] else ()) if each[0] == wanted), row)
+
+    def is_read(self, command: Command) -> bool:
+        """Returns whether the server flags a command as ``readonly``."""
+        row = self._row(command)
+        return name_of(command) in _FRAMING or (len(row) > 2 and "readonly" in _items(row[2]))
+
+    def keys_of(self, command: Command) -> list[str]:
+        """Returns the keys that a command may write, as far as they are texts and have fixed places."""
+        row, found = self._row(command), list[Any]()
+        if name_of(command) in _WITH_KEY_COUNT and command[2:] and str(command[2]).isdecimal():
+            found = [*command[3 : 3 + int(command[2])]]
+        elif row[5:] and row[3] > 0 and not self.is_read(command):
+            first, last, step = row[3:6]
+            found = [*command[first : (last + 1) or None : step]]
+        return [each for each in found if isinstance(each, str)]
+
+
+def _items(reply: object) -> Sequence[Any]:
+    """Returns the items of an array or a set, and none of any other reply."""
+    items = object_at(reply).get("set", reply)
+    return items if isinstance(items, list) else ()
+
+
+def identify(asked: Json, table: CommandTable, context: CallContext, *, is_repeatable: bool) -> tuple[Call, bytes]:
+    """Identifies the hook's request, and returns the data that stands for it too."""
+    commands, target = asked["commands"], asked["server"]
+    data = write({"db": asked["db"], "commands": [*map(_steady, commands)]})
+    call = keys.describe_local(StepKind.REDIS, target, "REDIS /", data, {FRESH_HEADER: asked["fresh"]}, context)
+    names = [*dict.fromkeys(_SCRIPTS.get(each, each) for each in map(name_of, commands) if each not in _FRAMING)]
+    shown = "+".join(re.sub(r"[^\w.]", "_", each, flags=re.ASCII)[:24] for each in names[:_NAMES_SHOWN])
+    effect = Effect.REPEATABLE if is_repeatable else Effect.ONCE
+    return replace(
+        call,
+        label=f"REDIS {target}#{shown}",
+        effect=Effect.NONE if all(map(table.is_read, commands)) else effect,
+        private=() if {*names}.isdisjoint(_WITH_PASSWORDS) else ("commands",),
+    ), data
+
+
+def _steady(command: Command) -> Command:
+    """Returns a command without the parts that depend on the process which sends it."""
+    name, rest = name_of(command), [*command[1:]]
+    if name in _SCRIPTS and rest:  # a client may send a script's text only once for each connection
+        return [_SCRIPTS[name], _digest(rest[0]), *rest[1:]]
+    return [name, *(map(_without_sender, rest) if name == "LPUSH" else rest)]
+
+
+def _without_sender(argument: Any) -> Any:
+    """Returns a job of Celery's without its sender's process and trace, and any other argument as it is."""
+    is_job = isinstance(argument, str) and '"delivery_tag"' in argument
+    job = object_at(keys.parsed_body(argument.encode(), "") if is_job else None)
+    if "task" not in (headers := object_at(job, "headers")):
+        return argument
+    return {"body": job.get("body")} | {name: headers.get(name) for name in ("task", "id", "eta", "expires")}
+
+
+def _digest(argument: object) -> str:
+    return sha1(str(argument).encode(errors="replace"), usedforsecurity=False).hexdigest()
+
+
+def is_turned_away(replies: Sequence[Any]) -> bool:
+    """Returns whether the server has done nothing, and the client will try again by itself."""
+    return all(str(object_at(each).get("error")).startswith(_TURNED_AWAY) for each in replies)
+
+
+def given_replies(commands: Sequence[Command], result: object) -> list[Any]:
+    """Returns the replies for an operator's result: one command's reply, or a list with one for each command."""
+    inner = [each for each in commands if name_of(each) not in _FRAMING]
+    given = result if isinstance(result, list) and len(result) == len(inner) > 1 else [result] * len(inner)
+    replies = ["OK" if each == {} else write(each).decode() if isinstance(each, dict) else each for each in given]
+    return replies if len(inner) == len(commands) else aborted(commands)[:-1] + [replies]
+
+
+def is_transaction(commands: Sequence[Command]) -> bool:
+    """Returns whether some commands are one transaction."""
+    return (name_of(commands[0]), name_of(commands[-1])) == _FRAMING
+
+
+def aborted(commands: Sequence[Command]) -> list[Any]:
+    """Returns the replies to a transaction whose watched keys have changed."""
+    return ["OK", *["QUEUED"] * (len(commands) - 2), None]
+
+
+# --- the keys that a task has written ---------------------------------------------------------------------------
+
+SERVER_QUESTION: Final = ("INFO", "server")
+
+
+def run_id(reply: object) -> str:
+    """Returns the id that a server has until it restarts, or "" if it does not tell."""
+    found = re.search(r"run_id:(\w+)", str(reply))
+    return found[1][:12] if found else ""
+
+
+class KeyState(NamedTuple):
+    """A key at one moment. ``expires_ms`` is a wall-clock time or 0, and a missing key has no ``digest``."""
+
+    expires_ms: int = 0
+    size: int = 0
+    digest: str = ""
+
+    def is_kept_in(self, now: KeyState | None, wall_ms: int) -> bool:
+        """Returns whether a restarted server has this state, or a later one. ``now`` is None if it does not tell."""
+        if 0 < self.expires_ms <= wall_ms:
+            return True
+        if now is None or not self.digest:
+            return now is not None and bool(now.expires_ms or not now.digest)
+        return (now.digest, now.size) == (self.digest, self.size) or now.size > self.size
+
+
+def probe(key: str) -> Command:
+    """Returns the command that asks for a key's state."""
+    return ["EVAL", _PROBE, "1", key]
+
+
+def state_of(reply: object, wall_ms: int) -> KeyState | None:
+    """Returns the state in the reply to a ``probe``, or None if the server has refused that."""
+    if not isinstance(reply, list):
+        return None
+    return KeyState(wall_ms + reply[0] if reply[0] >= 0 else 0, reply[1], reply[2][:16]) if reply else KeyState()
+
+
+def states_in(outcome: Mapping[str, Any]) -> dict[str, KeyState]:
+    """Returns the keys of a write's outcome. One that the server did not describe counts as written."""
+    return {key: KeyState(*each) if each else KeyState(digest="?") for key, each in outcome.get("keys", ())}
+
+
+def in_doubt(outcomes: Iterable[Mapping[str, Any]], server: str) -> dict[str, KeyState]:
+    """Returns the keys that a task last wrote before the server's restart, from its writes' outcomes in order."""
+    last = {key: (each.get("server"), state) for each in outcomes for key, state in states_in(each).items()}
+    return {key: state for key, (wrote_to, state) in last.items() if wrote_to != server}
+
+
+class Locks:
+    """The locks that a re-run believes it holds, because it has been given an earlier run's replies.
+
+    A lock is an expiring key whose value is an argument of ``SET NX``, of ``SETNX``, or a token given to a script.
+    """
+
+    def __init__(self) -> None:
+        self._tokens: dict[tuple[str, str], str] = {}  # by database and key
+        self._held_until: dict[tuple[str, str], int] = {}
+
+    def note_replayed(
+        self, database: str, commands: Iterable[Command], states: Mapping[str, KeyState], last_ms: int
+    ) -> list[str]:
+        """Takes a replayed write. Returns the keys that it leaves locked beyond the earlier run's last step."""
+        tokens = {_digest(each)[:16] for command in commands for each in _possible_tokens(command)}
+        self._tokens |= {(database, key): each.digest for key, each in states.items() if each.digest in tokens}
+        locked = []
+        for key, state in states.items():
+            self._held_until.pop((database, key), None)
+            if self._tokens.get((database, key)) == state.digest and state.expires_ms > last_ms:
+                self._held_until[database, key] = 0
+                locked.append(key)
+        return locked
+
+    def note_found(self, database: str, key: str, state: KeyState | None) -> None:
+        """Takes the present state of a key that ``note_replayed`` has returned."""
+        if state is not None and state.digest == self._tokens[database, key]:
+            self._held_until[database, key] = state.expires_ms
+
+    def note_written(self, database: str, written: Iterable[str]) -> None:
+        """Takes a live write. It was sent while the locks held, so the run now deals with its keys by itself."""
+        for key in written:
+            self._held_until.pop((database, key), None)
+
+    def has_lapsed(self, wall_ms: int) -> bool:
+        """Returns whether some lock may have passed to another holder."""
+        return any(each <= wall_ms for each in self._held_until.values())
+
+
+def _possible_tokens(command: Command) -> Collection[Any]:
+    name, words = name_of(command), [str(each).upper() for each in command[3:]]
+    if name == "SETNX" or (name == "SET" and "NX" in words):
+        return command[2:3]
+    return [each for each in command[3:] if name in _WITH_KEY_COUNT and len(each) >= _TOKEN_LENGTH_MIN]

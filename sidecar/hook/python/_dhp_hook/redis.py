@@ -1,0 +1,169 @@
+"""Makes a Redis client's commands a recorded call. ``sidecar/proxy/kinds/redis.py`` describes the frames."""
+
+from __future__ import annotations
+
+import json
+import re
+from base64 import b64decode, b64encode
+from contextlib import closing, suppress
+from typing import Any
+
+from . import loops, runs
+from .drawn import fresh
+from .functions import PAUSE_S, Conversation
+from .uses import reports
+from .work import background
+
+STEP, OF_CONNECTION, UNRECORDED = "step", "of the connection", "unrecorded"
+
+_OF_CONNECTION = frozenset(
+    (
+        b"ASKING", b"AUTH", b"CLIENT", b"CLUSTER", b"COMMAND", b"DISCARD", b"ECHO", b"HELLO", b"INFO", b"MODULE",
+        b"PING", b"QUIT", b"READONLY", b"READWRITE", b"RESET", b"ROLE", b"SELECT", b"UNWATCH", b"WATCH",
+    )
+)  # fmt: skip
+"""Each process sends these as it needs them, and they change no data."""
+_OF_CHANNELS = re.compile(rb"[PS]?(PUBLISH|(UN)?SUBSCRIBE)|MONITOR")
+_TAKING = re.compile(rb"B?([LR]POP|RPOPLPUSH|LMOVE|[LZ]MPOP|ZPOPM(IN|AX))|XREAD(GROUP)?")
+_OF_CELERY = (b"_kombu.binding.", b"celery-task-meta-")
+"""A process declares its queues once. A job's result is read live, because a replay would miss its message."""
+_queues: dict[bytes, None] = {}
+"""The arguments with which this process's workers take jobs."""
+
+
+def commands_in(data: bytes) -> list[list[bytes]]:
+    """Returns the commands in the bytes that a client is about to send.
+
+    Raises:
+        ValueError: they are not whole commands.
+    """
+    commands, at = [], 0
+
+    def number(mark: bytes) -> int:
+        nonlocal at
+        line, at = data[at : (end := data.index(b"\r\n", at))], end + 2
+        return int(line.removeprefix(mark))
+
+    while at < len(data):
+        commands.append(command := [])
+        for _ in range(number(b"*")):
+            length = number(b"$")
+            command.append(data[at : at + length])
+            at += length + 2
+    return commands
+
+
+def packed(commands: list[list[Any]]) -> bytes:
+    """Returns the bytes of the sidecar's commands."""
+    lines = []
+    for command in commands:
+        lines.append(b"*%d" % len(command))
+        lines += [line for each in map(bytes_of, command) for line in (b"$%d" % len(each), each)]
+    return b"\r\n".join([*lines, b""])
+
+
+def text_of(data: bytes) -> Any:
+    """Returns an argument, or a string of a reply, as JSON."""
+    try:
+        return data.decode()
+    except UnicodeError:
+        return {"bytes": b64encode(data).decode()}
+
+
+def bytes_of(text: Any) -> bytes:
+    """Undoes ``text_of``."""
+    return text.encode() if isinstance(text, str) else b64decode(text["bytes"])
+
+
+def _role(command: list[bytes]) -> str:
+    name, second = command[0].upper(), b"".join(command[1:2])
+    is_loading = name == b"SCRIPT" and second.upper() in (b"LOAD", b"EXISTS")
+    if name in _OF_CONNECTION or is_loading or (second.startswith(_OF_CELERY) and name != b"PUBLISH"):
+        return OF_CONNECTION
+    return UNRECORDED if _OF_CHANNELS.fullmatch(name) else STEP
+
+
+def role_of(commands: list[list[bytes]]) -> str:
+    """Returns how the commands that the calling code sends together are treated."""
+    names, run = [each[0].upper() for each in commands], runs.current()
+    inner = [each for each, name in zip(commands, names) if name not in (b"MULTI", b"EXEC")]
+    roles = {*map(_role, inner)}
+    if STEP not in roles:
+        return OF_CONNECTION if roles == {OF_CONNECTION} else UNRECORDED
+    takes = [each for each in inner if _TAKING.fullmatch(each[0].upper())]
+    if takes and (run is None or background.token_of(run).endswith("?")):
+        for each in (argument for command in takes for argument in command[1:]):
+            if not re.fullmatch(rb"[\d.$>-]*|[A-Z]+", each):
+                reports.remember(_queues, each, None)
+        return UNRECORDED
+    # A recorded function, a tool's process and a framework's stored session are protected as a whole.
+    is_inside = run is None or run.is_command or run.token.startswith("fn") or runs.in_store.get()
+    return UNRECORDED if is_inside else STEP
+
+
+class Exchange(Conversation):
+    """One command, pipeline or transaction.
+
+    Args:
+        request: the members that describe its connection.
+
+    Attributes:
+        is_replayed: its outcome is a recorded one.
+    """
+
+    path = "/.dhp/redis"
+
+    def __init__(self, request: dict[str, Any], commands: list[list[bytes]]) -> None:
+        super().__init__("a Redis command")
+        self._commands, self.is_replayed = commands, False
+        self.request = request | {"commands": [[*map(text_of, each)] for each in commands]}
+
+    def _request(self) -> dict[str, Any]:
+        arguments = [each for command in self._commands for each in command[1:]]
+        queue = {"queue": True} if not _queues.keys().isdisjoint(arguments) else {}
+        return self.request | queue | {"fresh": fresh.header(self._run, "", b"\n".join(arguments))}
+
+    async def carry_out(self, send: Any, *, is_async: bool) -> dict[str, Any] | None:
+        """Returns the outcome, live or from a recording; None if the commands are to be sent unrecorded.
+
+        Args:
+            send: is given the sidecar's commands, or None for the agent's own. It returns their outcome.
+            is_async: the calling code awaits this.
+
+        Raises:
+            CallRefused: the commands were not sent.
+        """
+        connection, outcome = await self._connect(is_async=is_async), None
+        with closing(connection), self.using(connection.write):
+            while True:
+                line = b""
+                with suppress(OSError):
+                    line = await connection.read(b"\n")
+                kind = line[:1] if self._is_accepted and line.endswith(b"\n") else b""
+                if kind == b"x":
+                    self._send(b"r", await send(json.loads(line[1:])))
+                elif kind == b"g":
+                    self._send(b"r", outcome := await self._send_own(send))
+                elif kind in (b"a", b"d", b"p"):
+                    self.is_replayed = self._has_begun = kind == b"a"
+                    self._send(b"k")
+                    return json.loads(line[1:]) or outcome  # type: ignore[no-any-return]
+                elif outcome is not None:  # the sidecar is gone
+                    return outcome
+                else:
+                    self.take(line)
+
+    async def _connect(self, *, is_async: bool) -> loops.Connection:
+        while True:
+            with suppress(OSError):
+                return loops.Connection(is_async=is_async)
+            self.check_deadline()
+            await loops.pause(PAUSE_S, is_async=is_async)
+
+    async def _send_own(self, send: Any) -> Any:
+        self._has_begun = True
+        try:
+            return await send(None)
+        except BaseException:  # cancelled or exiting, at an unknown point
+            self._send(b"i")
+            raise
