@@ -17,7 +17,7 @@ from typing import Final
 
 from bridge.calls.identity import instructions
 from bridge.calls.identity.fresh import masked
-from bridge.calls.identity.keys import Call, key_without_fresh
+from bridge.calls.identity.keys import Call, key_without_fresh, recorded_keys
 from bridge.calls.stored.storage import needs_renaming
 from bridge.canonical import canonical_digest
 from bridge.jsontext import Json
@@ -98,8 +98,9 @@ class Deploys:
         Used ones are among them, so that the choice does not depend on the order of parallel calls.
         """
         found: dict[str, list[Recording]] = {}
-        bare, history = _bare(call), self._history
-        for key in sorted({key_without_fresh(bare, each) for each in ((), history.varying)}):
+        history = self._history
+        forms = [_bare(each) for each in (call, *call.with_starts(history.starts.earlier))]
+        for key in sorted({key for each in forms for key in recorded_keys(each, history.varying, ())}):
             for each in self._alike.get(key, ()):
                 if each.has_headers_of(step) and each.has_caller_of(step):
                     found.setdefault(each.deploy["instructions"], []).append(each)

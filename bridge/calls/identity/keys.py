@@ -22,7 +22,7 @@ from bridge import step_kinds
 from bridge.calls.content.answers import without_ids
 from bridge.calls.content.lenient import parse_leniently
 from bridge.calls.identity import headers as known_headers
-from bridge.calls.identity import made_up
+from bridge.calls.identity import made_up, start_values
 from bridge.calls.identity.credentials import cookies_of, identity_of, shown_path
 from bridge.calls.identity.fresh import FRESH_HEADER, Fresh, masked, masked_metadata
 from bridge.calls.identity.principals import principal_of
@@ -238,9 +238,19 @@ class Call:
         body = masked_metadata(body, varying) if self.child else body
         return repr([self.address, self.headers, body, varying if is_hidden else ()])
 
-    def keys_without(self, earlier: Collection[str]) -> list[str]:
-        """Returns ``key_without_fresh`` of each of its forms."""
-        return [key_without_fresh(each, earlier) for each in self.forms]
+    @property
+    def may_show_start(self) -> bool:
+        """Whether it is a prompt whose process has read the clock at its start."""
+        return self.api in MODELS and not self.effect and bool(self.fresh.start_texts or self.fresh.start_readings)
+
+    def with_starts(self, starts: Sequence[start_values.Places]) -> list[Call]:
+        """Returns the prompts that earlier processes would have sent in its place."""
+        bodies = (start_values.as_recorded(self.content["body"], self.fresh, each) for each in starts)
+        return [replace(self, content=self.content | {"body": each}) for each in bodies] if self.may_show_start else []
+
+    def keys_without(self, earlier: Collection[str], starts: Sequence[start_values.Places] = ()) -> set[str]:
+        """Returns the ``recorded_keys`` of all its forms."""
+        return {key for each in self.forms for key in recorded_keys(each, earlier, starts)}
 
 
 _NO_CONTEXT = CallContext()
@@ -462,6 +472,19 @@ def key_without_fresh(call: Call, earlier: Iterable[str] = ()) -> str:
         parts[2] = masked_metadata(parts[2], texts) if call.child else parts[2]
         texts = [each for each in texts if re.fullmatch(MASKS["uuid"], each)]  # see ``steps.replaced_ids``
     return _digest(masked(parts, texts))
+
+
+def recorded_keys(call: Call, earlier: Collection[str], starts: Sequence[start_values.Places]) -> set[str]:
+    """Returns the loose keys that earlier runs may have stored for a call.
+
+    Args:
+        call: the call.
+        earlier: see ``key_without_fresh``.
+        starts: the texts that showed the starts of those runs' processes.
+    """
+    others = call.with_starts(starts)
+    keys = {key_without_fresh(each, texts) for each in (call, *others) for texts in {(), (*earlier,)}}
+    return keys | {_digest(each.content) for each in others}  # the key of a call that had no fresh value
 
 
 def caller_keys_after(call: Call, set_cookies: Iterable[str]) -> list[str]:

@@ -8,6 +8,7 @@ may hold a secret are encrypted together in ``sealed``.
   ``replaces`` it. With ``origin``, the effect may be another task's, and is in the journal of each task that may
   have made it. Its ``request`` is described in ``requests``. With ``optional``, a re-run need not make it.
   ``bridge.steps.deploys`` describes ``deploy`` and ``outdated``, and ``bridge.step_kinds`` its ``kind``.
+  ``identity.start_values`` describes ``started``, which needs no newer format.
 - ``held``: the call was not sent, and waits for an operator.
 - ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
   its content is complete is stored ``again`` at its end.

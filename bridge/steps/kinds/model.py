@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from bridge.calls.identity.frames import Frames, Result
-from bridge.calls.identity.keys import Call, key_without_fresh
+from bridge.calls.identity.keys import Call, key_without_fresh, recorded_keys
 from bridge.calls.identity.local_output import LocalOutput
+from bridge.calls.identity.start_values import places_in
 from bridge.jsontext import Json
 from bridge.steps.history import History
 from bridge.steps.kinds import http
@@ -22,6 +23,12 @@ def describe(call: Call) -> Step:
     return http.describe(call)._replace(is_paid=True)
 
 
+def start_members(history: History, call: Call) -> Json:
+    """Returns the member with which a re-run recognizes a call although its process has started at another time."""
+    places = history.starts.unlisted(places_in(call.content["body"], call.fresh)) if call.may_show_start else {}
+    return {"started": places} if places else {}
+
+
 def steady_members(output: LocalOutput, call: Call) -> Json:
     """Returns the members with which a re-run recognizes a call although its local output varies."""
     steady, values = output.without_values(call)
@@ -36,7 +43,7 @@ def differing_locally(history: History, output: LocalOutput, call: Call) -> tupl
         return [], []
     forms = [output.without_values(each) for each in call.forms]
     values = forms[0][1]
-    keys = {key_without_fresh(steady, each) for steady, _ in forms for each in ((), history.varying) if values}
+    keys = {key for each, _ in forms if values for key in recorded_keys(each, history.varying, history.starts.earlier)}
     return [
         each
         for each in known
@@ -65,6 +72,6 @@ def differing_in_frames(
         return [], [], []
     steady, values = output.without_values(call)
     bare, results = frames.without_values(steady)
-    keys = {key_without_fresh(bare, each) for each in ((), history.varying)}
+    keys = recorded_keys(bare, history.varying, history.starts.earlier)
     found = [each for each in known if each.frame_key in keys and each.has_headers_of(step)]
     return [*filter(history.may_replay, found)], values, results

@@ -217,6 +217,7 @@ class ModelPerformer(HttpPerformer):
         """See ``Performer.annotate``. It adds the keys for the loose matches."""
         call, output, frames = step.call, step.driver.local_output, step.driver.frames
         intent = intent | model.steady_members(output, call) | model.frame_members(output, frames, call)
+        intent |= model.start_members(step.driver.history, call)
         intent |= step.driver.deploys.members(frames.without_values(output.without_values(call)[0])[0])
         names = {"api": call.api, "model": model_of(call)} if step.is_own else {}
         return super().annotate(step, with_older_key(intent, call) | names)

@@ -12,6 +12,11 @@ const HELPERS = /^(date-fns|dayjs|lodash(-es|\.\w+)?|luxon|moment|underscore)$/;
 const ID_MAKERS = /^(ksuid|nanoid|short-uuid|typeid-js|ulidx?|uuid|uuidv7)$/;
 /** They call the functions that the agent has given as the defaults of its columns. */
 const DEFAULT_CALLERS = /^(@mikro-orm\/core|@sequelize\/core|drizzle-orm|sequelize)$/;
+/** They draw only to stamp a file or to name its parts. Any other library may sign a request, or time one out. */
+const FILE_WRITERS = new Set([
+  'adm-zip', 'archiver', 'archiver-utils', 'compress-commons', 'docx', 'exceljs', 'fflate', 'jspdf', 'jszip', 'pdf-lib',
+  'pdfkit', 'pptxgenjs', 'readdir-glob', 'tar-stream', 'xlsx', 'yazl', 'zip-stream',
+]);
 const SELECTING = /shuffle|^(array)?sample(Size)?$|^(sort|toSorted)$/i;
 const LAUNCHERS = /^(@langchain\/.+|@nestjs\/cli|mastra|next|nodemon|pm2|ts-node|tsx|vite-node)$/;
 
@@ -40,7 +45,7 @@ function originOf(frame, file) {
 /**
  * Returns the code for which the caller of `above` draws, or undefined if that is Node itself. `frames` begins with
  * that code. `maker` is the id library in between, with its function that draws. With `shapesData`, a library's draw
- * becomes an order, a sample or a column's id, in which no call shows it.
+ * becomes an order, a sample, a column's id or with `writesFiles` a part of a file, in which no call shows it.
  */
 function askerOf(above, limit = 6) {
   const all = allFrames(limit, above);
@@ -56,8 +61,11 @@ function askerOf(above, limit = 6) {
     else if (!HELPERS.test(origin)) {
       const isOwn = origin === 'agent';
       if (isOwn && index + 1 === frames.length && all.length === limit && limit < 24) break; // its caller is needed too
-      const shapesData = maker ? DEFAULT_CALLERS.test(origin) : all.some((each) => SELECTING.test(each.getFunctionName()));
-      return { frames: frames.slice(index).filter((each) => !each.getFileName().startsWith('node:')), isOwn, maker, shapesData };
+      const writesFiles = FILE_WRITERS.has(origin);
+      const shapesData = writesFiles || (maker ? DEFAULT_CALLERS.test(origin) : all.some((each) => SELECTING.test(each.getFunctionName())));
+      const isLoading = frames.some((each) => each.getFileName().startsWith('node:internal/modules/'));
+      const callers = frames.slice(index).filter((each) => !each.getFileName().startsWith('node:'));
+      return { frames: callers, isOwn, isLoading, maker, shapesData, writesFiles };
     }
   }
   return limit < 24 && all.length === limit ? askerOf(above, 24) : maker && { frames, isOwn: false, maker };

@@ -87,7 +87,7 @@ class Draws {
     return (this.#process ||= `${scopeOf(this.#run)}.${this.#started}`);
   }
 
-  #counted(place) {
+  counted(place) {
     const count = (this.#counters.get(place) ?? -1) + 1;
     this.#counters.set(place, count);
     return `${place}-${count}`;
@@ -96,7 +96,7 @@ class Draws {
   /** Returns a key that costs little: by line and by order. */
   lineKey([frame], kind) {
     const file = frame.getFileName().replace(/^.*\/|\?.*$| /g, '');
-    return this.#counted(`${file}:${frame.getLineNumber()}:${frame.getColumnNumber()}:${kind}`);
+    return this.counted(`${file}:${frame.getLineNumber()}:${frame.getColumnNumber()}:${kind}`);
   }
 
   /** Returns the key of a draw of the agent's: by its site and that of its caller. A reading has a second part. */
@@ -104,7 +104,7 @@ class Draws {
     if (proxy.COMMAND) return this.lineKey(frames, kind);
     const names = frames.slice(0, 2).map((each) => sites.siteOf(each));
     const places = [digest([kind, names]), ...(kind === 'now' ? [digest([kind, names[0]])] : [])];
-    return places.map((each) => this.#counted(each)).join(' ');
+    return places.map((each) => this.counted(each)).join(' ');
   }
 
   #exceeds(name, limit) {
@@ -173,7 +173,7 @@ class Draws {
 
   /** Like `own`, for a source whose draws are told apart only by their order. */
   inOrder(source, value) {
-    return this.#drawn(this.#counted(source), value, this.values);
+    return this.#drawn(this.counted(source), value, this.values);
   }
 
   #drawn(key, value, table) {
@@ -344,4 +344,4 @@ function beforeOutput(run, data) {
   });
 }
 
-module.exports = { REPEATS_MAX, drawsOf, whole, withDraws, drawnId, generateWhole, beforeOutput };
+module.exports = { digest, REPEATS_MAX, drawsOf, whole, withDraws, drawnId, generateWhole, beforeOutput };

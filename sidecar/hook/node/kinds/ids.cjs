@@ -67,7 +67,7 @@ function replayed(run, id) {
   const isFree = (each) => each && !run.given.has(each);
   let chosen = [...own, ...keys, ...older].map((key) => run.recorded?.[key]).find(isFree) ?? id;
   const asker = draws && askerOf(generate);
-  if (asker?.isOwn) {
+  if (asker?.isOwn || asker?.writesFiles) {
     chosen = draws.ownId(asker.frames, 'uuid4', chosen, chosen !== id);
     run.remember(run.ownIds, chosen, true);
   } else if (chosen === id) {

@@ -119,6 +119,7 @@ VALUES = {
     "nacl.bindings": "ciphers.patch_nacl",
     "os": "os.patch_urandom",
     "random": "random.patch",
+    "tarfile": "archives.patch_tarfile",
     "time": "time.patch",
     "ulid": "ulid.patch",
     "uuid": "uuid.patch",
@@ -126,6 +127,7 @@ VALUES = {
     "uuid_extensions": "uuid_extensions.patch",
     "uuid_utils": "uuid_utils.patch",
     "uuid_utils.compat": "uuid_utils.patch",
+    "zipfile": "archives.patch_zipfile",
 } | {
     f"{package}.Cipher.{algorithm}": "ciphers.patch_pycryptodome"
     for package in ("Crypto", "Cryptodome")

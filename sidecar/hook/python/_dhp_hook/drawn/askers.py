@@ -22,6 +22,11 @@ _ID_MAKERS = (
 """So do these, and their entropy becomes an id and not a key."""
 _DEFAULT_CALLERS = ("django.db.models.", "peewee.", "sqlalchemy.sql.schema.", "tortoise.models.")
 """They call the functions that the agent has given as the defaults of its columns."""
+_FILE_WRITERS = (
+    "gzip.", "tarfile.", "zipfile.", "docx.", "fpdf.", "matplotlib.backends.", "odf.", "openpyxl.",
+    "PIL.PdfImagePlugin.", "pptx.", "pyzipper.", "reportlab.", "xlsxwriter.",
+)  # fmt: skip
+"""They read the clock only to stamp a file. Any other library may sign a request with it, or time one out."""
 _LAUNCHERS = frozenset(
     (
         "a2a", "coverage", "daphne", "debugpy", "django", "fastapi", "fastapi_cli", "flask", "google",
@@ -31,6 +36,8 @@ _LAUNCHERS = frozenset(
 )  # fmt: skip
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
 _origins: "dict[str, str]" = {}
+file_writers: "set[str]" = set()
+"""The files of ``_FILE_WRITERS``, as far as ``of`` has met them."""
 _installed: "list[set[str]]" = []
 
 
@@ -68,7 +75,12 @@ def _origin_of(frame: Any) -> str:
         origin = AGENT if package in _agents_packages() else LIBRARY
     else:
         origin = PYTHON
-    _origins[file] = origin
+    if origin is not AGENT and module.startswith(_FILE_WRITERS):
+        file_writers.add(file)
+    if runs.current() or hasattr(sys.modules.get("__main__"), "__file__"):
+        _origins[file] = origin
+    else:  # the program that the command names has yet to begin
+        _installed.clear()
     return origin
 
 

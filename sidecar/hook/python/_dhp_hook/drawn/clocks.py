@@ -5,6 +5,7 @@ import sys
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Callable, Function, Lazy
 from ..patching import log_once, without_own_frames
+from . import start
 
 if TYPE_CHECKING:
     from . import askers, draws
@@ -41,9 +42,12 @@ def _drawn(run: runs.Run, frame: Any, name: str, value: Any) -> Any:
     """Returns the reading that the code in a frame gets: an earlier run's, or the one that was just taken."""
     frame, origin, _ = askers.of(frame)
     is_stored_anyway = type(value) in (float, int, str)
-    if origin == "hook" or (origin == "python" and is_stored_anyway) or frame is None:
+    if origin == "hook" or frame is None:
         return value
-    if (drawn := draws.of(run)) is None or (origin == "agent" and drawn.is_repeated(frame)):
+    is_stamp = frame.f_code.co_filename in askers.file_writers
+    if origin == "python" and is_stored_anyway and not is_stamp:
+        return value
+    if (drawn := draws.of(run)) is None or ((origin == "agent" or is_stamp) and drawn.is_repeated(frame)):
         return value
     new = value if is_stored_anyway else _fields(value)
     key, chosen = (
@@ -53,6 +57,8 @@ def _drawn(run: runs.Run, frame: Any, name: str, value: Any) -> Any:
     )
     if chosen is not new:
         value = chosen if is_stored_anyway else _with_fields(value, chosen)
+    elif is_stamp:
+        drawn.note(key, new, is_clock=True)
     if key:
         run.remember(drawn.sources, handle(value), ((key, chosen),))
     return value
@@ -110,10 +116,12 @@ def rendered(run: runs.Run, text: str, args: "tuple[Any, ...]", _: object) -> No
     if id(args[0]) in run.dates:
         note_text(run, text)
         _inherit(run, text, args[0])
+    if id(args[0]) in start.notes.dates:
+        note_text(start.notes, text)
 
 
 def note_seconds(run: runs.Run, value: float, *_: Any) -> None:
-    if (origin := origin_of_caller()) != "python":
+    if (origin := origin_of_caller()) == "agent" or (origin == "library" and run is not start.notes):
         run.remember(run.seconds, value / 1e9 if type(value) is int else value, origin == "library")
 
 
@@ -151,11 +159,15 @@ def observed(original: Function, observer: "Observer", name: str = "", count: in
         except BaseException as error:
             without_own_frames(error)
             raise
-        if (run := work().run) is not None:
+        if run := work().run or (start.calls_left and start.observing()):
             try:
-                if name and (len(args) <= count or args[count] is None):
-                    value = _drawn(run, _getframe().f_back, name, value)
-                observer(run, value, args, kwargs)
+                if run is not start.notes:
+                    if name and (len(args) <= count or args[count] is None):
+                        value = _drawn(run, _getframe().f_back, name, value)
+                    observer(run, value, args, kwargs)
+                if run is start.notes or (start.imports and start.is_importing(_getframe().f_back)):
+                    observer(start.notes, value, args, kwargs)
+                    start.note(value, _getframe().f_back)
             except Exception as error:  # the reading counts as data, which at worst costs a review
                 log_once(f"a clock reading cannot be replayed, because the hook raised {type(error).__name__}")
         return value
