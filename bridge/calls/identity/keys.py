@@ -246,7 +246,11 @@ class Call:
     def with_starts(self, starts: Sequence[start_values.Places]) -> list[Call]:
         """Returns the prompts that earlier processes would have sent in its place."""
         bodies = (start_values.as_recorded(self.content["body"], self.fresh, each) for each in starts)
-        return [replace(self, content=self.content | {"body": each}) for each in bodies] if self.may_show_start else []
+        return (
+            [replace(self, content=self.content | {"body": each}) for each in bodies]
+            if self.may_show_start
+            else []
+        )
 
     def keys_without(self, earlier: Collection[str], starts: Sequence[start_values.Places] = ()) -> set[str]:
         """Returns the ``recorded_keys`` of all its forms."""

@@ -26,6 +26,7 @@ _WITHOUT_IDS: Final = str.maketrans("123456789abcdef", "0" * 15)
 """A re-run may have another id before the same place."""
 _PLACES_MAX: Final = 64
 """Of one string. One that has more is a table of today's data."""
+_WORD_MAX: Final = 4096
 _MONTHS: Final = (
     "January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November",
     "December",
@@ -57,7 +58,8 @@ def _pattern(texts: tuple[str, ...], readings: tuple[datetime, ...]) -> re.Patte
     choices = dict.fromkeys([*map(re.escape, sorted(texts, key=len, reverse=True)), *parts])
     # Neighbours are joined, so that a date is one text whether or not the hook has seen it rendered.
     one = f"{_BEGINS}(?:{'|'.join(choices)}){_ENDS}"
-    return re.compile(f"{one}(?:[-/.,T ]{{1,2}}{one})*")
+    initials = re.escape("".join(sorted({each[0] for each in (*texts, *_MONTHS, *_DAYS)})))  # for speed
+    return re.compile(f"(?=[0-9{initials}]){one}(?:[-/.,T ]{{1,2}}{one})*")
 
 
 def _after(before: str) -> str:
@@ -74,8 +76,13 @@ def places_in(body: object, fresh: Fresh) -> Places:
     return _places(_pattern(fresh.start_texts, fresh.start_readings), body)
 
 
+def _is_encoded(text: str) -> bool:
+    """Whether a string is a file, such as an image. Searching it would be slow."""
+    return len(text) > _WORD_MAX and text.isascii() and " " not in text
+
+
 def _places(pattern: re.Pattern[str], value: object) -> Places:
-    if isinstance(value, str):
+    if isinstance(value, str) and not _is_encoded(value):
         found = islice(pattern.finditer(value), _PLACES_MAX)
         return {_after(value[max(0, each.start() - _CONTEXT) : each.start()]): each[0] for each in found}
     inner: Iterable[tuple[object, Places]] = ()

@@ -43,7 +43,9 @@ def differing_locally(history: History, output: LocalOutput, call: Call) -> tupl
         return [], []
     forms = [output.without_values(each) for each in call.forms]
     values = forms[0][1]
-    keys = {key for each, _ in forms if values for key in recorded_keys(each, history.varying, history.starts.earlier)}
+    keys = {
+        key for each, _ in forms if values for key in recorded_keys(each, history.varying, history.starts.earlier)
+    }
     return [
         each
         for each in known

@@ -34,7 +34,16 @@ from sidecar.util.layers import as_bytes, as_text, edited, edited_frames, edited
 from sidecar.workspace.directory import CHUNK_BYTES
 
 _KEYS = ("key", "masked_key")
-_DROPPED = ("steady_key", "frame_key", "results", "result_values", "local_values", "deploy", "started", "caller_keys")
+_DROPPED = (
+    "steady_key",
+    "frame_key",
+    "results",
+    "result_values",
+    "local_values",
+    "deploy",
+    "started",
+    "caller_keys",
+)
 _OWN_MEMBERS = frozenset({"sealed", "outline", "request", "phase", "api", "effect", "text", "base64", "changes"})
 _NAMES = frozenset({"role", "state", "kind", "reason", "type"})
 _DIGEST = re.compile(rb"\b[0-9a-f]{64}\b")

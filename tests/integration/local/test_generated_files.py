@@ -14,12 +14,17 @@ PYTHON = """
     (files := folder / "files").mkdir()
     (files / "a.txt").write_text("a")
     def upload(data):
-        urllib.request.urlopen(f"{BASE}/{NAME}", data).read()
+        urllib.request.urlopen("ADDRESS", data).read()
 """
 PYTHON_FILES = {
     "zip": "with zipfile.ZipFile(out, 'w') as z: z.writestr('a', 'a'); z.writestr('b', 'b')\nupload(out.getvalue())",
     "gzip": "upload(gzip.compress(b'a'))",
     "tar": "with tarfile.open(fileobj=out, mode='w:gz') as t: t.add(files, 'files')\nupload(out.getvalue())",
+    "temporary": """
+        with tempfile.NamedTemporaryFile(suffix=".tar.gz") as file:
+            with tarfile.open(file.name, "w:gz") as t: t.add(files, "files")
+            upload(file.read())
+    """,
     "zip-on-disk": "upload(Path(shutil.make_archive(folder / 'all', 'zip', files)).read_bytes())",
     "tar-on-disk": "upload(Path(shutil.make_archive(folder / 'all', 'gztar', files)).read_bytes())",
 }
@@ -28,7 +33,7 @@ NODE = """
     const file = `${fs.mkdtempSync(`${DIRECTORY}/files`)}/a.txt`;
     fs.writeFileSync(file, 'a');
     const archiver = require(`${DIRECTORY}/node_modules/archiver`);
-    const upload = async (body) => (await fetch(`${BASE}/${NAME}`, { method: 'POST', body })).text();
+    const upload = async (body) => (await fetch('ADDRESS', { method: 'POST', body })).text();
 """
 ARCHIVER = """
 const fs = require('node:fs');
@@ -54,7 +59,7 @@ async def check_uploads(local, prelude, files, changed, hold):
     """Kills the agent after each task's upload. Only the one whose content has changed needs a review."""
     with origin(Store) as store:
         *tasks, other = [
-            local.send(f"NAME = {name!r}; BASE = {store.url!r};", prelude, code, hold)
+            local.send(prelude.replace("ADDRESS", f"{store.url}/{name}"), code, hold)
             for name, code in (files | {"changed": changed}).items()
         ]
         await local.kill_agent(*tasks, other)

@@ -105,7 +105,7 @@ def dated(language, directory, source=HERE, edit=str):
 
 
 def send(local, model, name, *code):
-    return local.send(f"NAME = {name!r}; BASE = {model.url!r};", *code)
+    return local.send(*(each.replace("NAME", repr(name)).replace("BASE", repr(model.url)) for each in code))
 
 
 async def kill(local, holds):

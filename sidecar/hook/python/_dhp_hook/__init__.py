@@ -116,6 +116,7 @@ VALUES = {
     "cryptography.hazmat.primitives.ciphers.base": "ciphers.patch_contexts",
     "cuid2.generator": "cuid2.patch",
     "datetime": "datetime.patch",
+    "gzip": "archives.patch_gzip",
     "nacl.bindings": "ciphers.patch_nacl",
     "os": "os.patch_urandom",
     "random": "random.patch",
