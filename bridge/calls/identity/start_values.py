@@ -1,8 +1,8 @@
 """Text in a prompt that shows a clock reading from the start of the agent's process, such as today's date.
 
 No run has drawn such a reading, so none can be given it again. A model call's intent therefore lists the *places*
-of such texts, in ``started``. A re-run whose prompt shows its own start at one of them is compared as if it had the
-recorded text there. Any other text counts, even if it is the same date, and the stored keys are not changed.
+of such texts, in ``started``. A re-run whose prompt shows its own start at one of them is compared as if it had
+the recorded text there. Any other text counts, even if it is the same date. The stored keys are not changed.
 """
 
 from __future__ import annotations

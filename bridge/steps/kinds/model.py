@@ -24,7 +24,7 @@ def describe(call: Call) -> Step:
 
 
 def start_members(history: History, call: Call) -> Json:
-    """Returns the member with which a re-run recognizes a call although its process has started at another time."""
+    """Returns the member with which a re-run recognizes a call although its process has started later."""
     places = history.starts.unlisted(places_in(call.content["body"], call.fresh)) if call.may_show_start else {}
     return {"started": places} if places else {}
 

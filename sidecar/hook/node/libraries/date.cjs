@@ -1,10 +1,11 @@
 // Replays the readings of `Date`, and notes their renderings, which a prompt may vary in.
 'use strict';
 
+const { createHash } = require('node:crypto');
 const fs = require('node:fs');
 const { basename } = require('node:path');
 const { askerOf } = require('../kinds/askers.cjs');
-const { digest, withDraws } = require('../kinds/draws.cjs');
+const { withDraws } = require('../kinds/draws.cjs');
 const { noteText } = require('../kinds/fresh.cjs');
 const { guarded, replace, wrap } = require('../core/patching.cjs');
 const { COMMAND } = require('../core/proxy.cjs');
@@ -62,7 +63,8 @@ function noteRendering(date, text) {
 function stat(original, args) {
   const key = withDraws((draws) => {
     const { frames, writesFiles } = (!draws.isBusy('stat') && askerOf(stat)) || {};
-    return writesFiles && !draws.isRepeated(frames) && draws.counted(`mtime:${digest(basename(String(args[0])))}`);
+    if (!writesFiles || draws.isRepeated(frames)) return undefined;
+    return draws.lineKey(frames, createHash('sha256').update(basename(String(args[0]))).digest('hex').slice(0, 12));
   });
   if (!key) return original.apply(this, args);
   const replayed = (stats) => {

@@ -88,6 +88,10 @@ def test_the_calls_of_each_earlier_process_match():
     assert all(matches(history, ask(NEWEST, *each)) for each in prompts)
 
 
+def test_an_encoded_file_is_not_searched():
+    assert not model.start_members(History(1), ask(OLD, "ab/2026/" * 1000))
+
+
 def test_a_place_is_journalled_once_and_an_effect_has_none():
     history, call = History(1), ask(OLD, "It is {0:%F}.")
     assert [*model.start_members(history, call)["started"].values()] == ["2026-12-31"]

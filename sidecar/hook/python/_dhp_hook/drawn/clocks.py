@@ -61,6 +61,8 @@ def _drawn(run: runs.Run, frame: Any, name: str, value: Any) -> Any:
         drawn.note(key, new, is_clock=True)
     if key:
         run.remember(drawn.sources, handle(value), ((key, chosen),))
+        if chosen is new:
+            drawn.note_librarys_reading(frame, key, new, is_wall=True)
     return value
 
 

@@ -31,7 +31,7 @@ imports = {} if runs.IS_COMMAND else getattr(sys.modules.get("_frozen_importlib"
 
 def observing() -> "runs.Run | None":
     """Counts a call of a clock outside any run. Returns ``notes`` unless the start is over."""
-    global calls_left
+    global calls_left  # noqa: PLW0603
     calls_left = 0 if runs.has_served() or len(notes.texts) > TEXTS_MAX else calls_left - 1
     return notes if calls_left > 0 else None
 
@@ -46,7 +46,7 @@ def is_importing(frame: Any) -> bool:
 
 
 def note(value: Any, frame: Any) -> None:
-    """Notes a value that the code in a frame has got, if it is a date of the present and the code is the agent's."""
+    """Notes a value if it is a date of the present, and the frame that has got it is the agent's."""
     if id(value) in notes.dates and len(readings) < READINGS_MAX and askers.of(frame)[1] == askers.AGENT:
         names = ("year", "month", "day", "hour", "minute", "second")
         fields = value[:6] if isinstance(value, tuple) else [getattr(value, each, 0) for each in names]
