@@ -107,7 +107,7 @@ KILLS = (
 )
 RECORDING = tuple(
     f"tests/integration/{each}"
-    for each in ("commands", "conversations", "databases", "forks", "hook", "tutorials", "unkilled")
+    for each in ("commands", "conversations", "databases", "forks", "hook", "redis", "tutorials", "unkilled")
 )
 SERVICES = tuple(
     f"tests/integration/{each}"
