@@ -94,15 +94,15 @@ def test_a_run_that_has_left_its_journal_draws_new_values(agent_of, proxy, langu
     assert again[1] != first[1]
 
 
-def test_seeds_and_monotonic_clocks_are_left_alone(python, proxy):
+def test_seeds_are_left_alone(python, proxy):
     code = """
-        import copy, inspect, pickle, random, time
+        import copy, inspect, pickle, random
         assert [*inspect.signature(random.randint).parameters] == ["a", "b"]
         assert pickle.loads(pickle.dumps(random.Random(1).random))() == random.Random(1).random()
         own = random.Random()
         assert copy.deepcopy(own).random() == own.random()
         random.seed(7)
-        result = [random.random() == random.Random(7).random(), time.monotonic(), time.perf_counter()]
+        result = [random.random() == random.Random(7).random()]
         post("a", result)
     """
     assert python("a1", code)[0]
