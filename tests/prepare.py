@@ -51,6 +51,7 @@ PACKAGES = {
     },
     "recording": {
         "tutorials": partial(overlay, INTEGRATION / "tutorials" / "tutorials.txt"),
+        "Redis clients": FRAMEWORKS["redis"],
         "event loops": partial(overlay, INTEGRATION / "databases" / "loops.txt"),
     },
     "services": {

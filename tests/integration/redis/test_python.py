@@ -1,0 +1,218 @@
+"""The commands of redis-py are steps. Each case is a task of one agent, so one kill serves them all."""
+
+import os
+import signal
+import subprocess
+
+import pytest
+
+from bridge.steps.kinds import redis as rules
+from sidecar.testing.processes import wait_for
+from tests.frameworks.environments import python_of
+from tests.integration.local.conftest import AGENT, SLOW_S
+from tests.integration.redis.conftest import handoff_of
+from tests.matrix import matrix
+
+PASSWORD = "hunter2-correct-horse"
+API_KEY = "sk-proj-Zx81kQpLm29RtYvB47NcWs63HdJf05Ga"
+HEAD = """
+    import redis, redis.asyncio, valkey
+    r = redis.Redis.from_url(URL)
+    def pay(): return post(SHOP + "/pay/" + CASE.replace(" ", "-"), {})
+"""
+TYPES = """
+    client = CLIENT
+    async def call(returned): return await returned if inspect.isawaitable(returned) else returned
+    result = []
+    for command in [
+        lambda: client.set(CASE, b"\\xff\\x00" if RAW else "é"), lambda: client.get(CASE), lambda: client.get("none"),
+        lambda: client.hset(CASE + "h", mapping={"a": 1}), lambda: client.hgetall(CASE + "h"),
+        lambda: client.zadd(CASE + "z", {"a": 1.5}), lambda: client.zrange(CASE + "z", 0, -1, withscores=True),
+        lambda: client.sadd(CASE + "s", "a"), lambda: client.smembers(CASE + "s"),
+        lambda: client.incrby(CASE + "n", 2**60), lambda: client.lpush(CASE, "wrong type"),
+        lambda: client.xadd(CASE + "x", {"a": 1}), lambda: client.xinfo_stream(CASE + "x")["length"] if RAW else 1,
+        lambda: client.pipeline().incr(CASE + "p").lpush(CASE, "x").get(CASE).execute(raise_on_error=False),
+        lambda: client.pipeline(transaction=False).incr(CASE + "p").ttl(CASE).execute(),
+        lambda: client.register_script(f"return {{redis.call('INCR', KEYS[1]), '{CASE}'}}")([CASE + "p"]),
+    ]:
+        try:
+            result.append(await call(command()))
+        except Exception as error:
+            result.append(error)
+    note(CASE, value=repr(result))
+    pay(); hold()
+"""
+CLIENTS = {
+    "blocking": "CLIENT, RAW = redis.Redis.from_url(URL, protocol=2), True",
+    "resp3": "CLIENT, RAW = redis.Redis.from_url(URL, protocol=3), True",
+    "asyncio": "CLIENT, RAW = redis.asyncio.Redis.from_url(URL, decode_responses=True), False",
+    "valkey": "CLIENT, RAW = valkey.Valkey.from_url(URL), True",
+}
+TUTORIALS = {
+    "cache": """
+        if (result := r.get("price")) is None:
+            r.setex("price", 600, result := pay())
+        hold()
+    """,
+    "history": """
+        r.rpush("history", json.dumps({"at": time.time(), "id": str(uuid.uuid4())}))
+        pay()
+        r.rpush("history", "paid"); hold()
+        result = r.llen("history")
+    """,
+    "lock": """
+        with r.lock("conversation", timeout=600, blocking=False):
+            r.incr("locked"); hold()
+            result = pay()
+    """,
+    "limiter": """
+        import limits
+        limiter = limits.strategies.MovingWindowRateLimiter(limits.storage.storage_from_string(URL))
+        result = limiter.hit(limits.parse("1/hour"), "caller")
+        pay(); hold()
+    """,
+    "watch": """
+        def double(pipe):
+            value = int(pipe.get("stock"))
+            if value == 5: hold()
+            pipe.multi()
+            pipe.set("stock", 2 * value)
+        r.transaction(double, "stock")
+    """,
+    "secret": f"r.set('key', {API_KEY!r}); result = r.get('key') == {API_KEY.encode()!r}; hold()",
+}
+
+
+async def start(local, *options):
+    await local.start([python_of("redis"), AGENT[1]], *options)
+
+
+def send(local, server, shop, case, *code):
+    return local.send(f"CASE, URL, SHOP = {(case, server.url, shop.url)!r}", HEAD, *code)
+
+
+def payments(shop):
+    return sorted(path.rpartition("/")[2] for _, path, *_ in shop.seen)
+
+
+@pytest.mark.parametrize("server", matrix(["redis", "valkey"]), indirect=True)
+async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, shop):
+    server("SET", "stock", 5)
+    server("ACL", "SETUSER", "agent", "on", f">{PASSWORD}", "~*", "&*", "+@all")
+    os.environ["REDIS_URL"] = server.url.replace("//", f"//agent:{PASSWORD}@")
+    await start(local, "--unrecorded", "review")
+    del os.environ["REDIS_URL"]
+    head = "URL = os.environ['REDIS_URL']; r = redis.Redis.from_url(URL)"
+    tasks = {case: send(local, server, shop, case, head, client, TYPES) for case, client in CLIENTS.items()}
+    tasks |= {case: send(local, server, shop, case, head, code) for case, code in TUTORIALS.items()}
+    await local.holding(*tasks.values())
+    server("SET", "stock", 7)
+    server("SCRIPT", "FLUSH")
+    await local.kill_agent(*tasks.values())
+
+    results = {case: await local.result(each) for case, each in tasks.items()}
+    for case in CLIENTS:
+        first, again = local.noted(case)
+        assert (again, server("GET", f"{case}p")) == (first, "3")
+        assert first.count("Error") == 2, first
+    assert [results[each] for each in TUTORIALS] == ["'paid'", "2", "'paid'", "True", "None", "True"]
+    assert [server("GET", each) for each in ("locked", "conversation", "stock")] == ["1", "", "14"]
+    assert payments(shop) == sorted([*CLIENTS, "cache", "history", "limiter", "lock"])
+    stored = repr([await local.stage.journal(tasks[each].task_id) for each in ("cache", "history")])
+    assert "REDIS" in stored
+    assert PASSWORD not in stored
+    calls = [each for each in await local.stage.journal(tasks["secret"].task_id) if each.kind == "call"]
+    assert API_KEY not in repr(calls)
+    assert (await handoff_of(local, tasks["cache"])).calls.format == 11
+
+
+async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(local, server, shop):
+    await start(local)
+    lock = send(local, server, shop, "lock", "with r.lock('busy', timeout=600): hold(); pay()")
+    queue = send(local, server, shop, "queue", """
+        import contextvars, threading
+        done = threading.Event()
+        def work():
+            r.blpop("jobs")
+            done.set()
+        import _thread
+        _thread.start_new_thread(contextvars.Context().run, (work,))
+        while "cmd=blpop" not in str(r.execute_command("CLIENT", "LIST")): time.sleep(0.01)
+        r.rpush("jobs", "job")
+        done.wait(); hold()
+    """)  # fmt: skip
+    flight = send(local, server, shop, "flight", "note('hold'); result = r.brpop('reply')")
+    await local.holding(lock, queue, flight)
+    await wait_for(lambda: "cmd=brpop" in server("CLIENT", "LIST"), SLOW_S)
+    server("SET", "busy", "another holder's token")
+    await local.kill_agent(lock, queue, flight)
+
+    assert (await local.review(lock))["because"] == [rules.LAPSED_LOCK]
+    assert (await local.review(queue))["because"] == [rules.OWN_QUEUE]
+    assert (await local.review(flight))["call"] == f"REDIS 127.0.0.1:{server.port}#BRPOP"
+    assert not shop.seen
+    await local.resolve(queue, "--no")
+    await local.resolve(flight, "--yes", "--result", '["reply", "7"]')
+    assert (await local.result(queue), await local.result(flight)) == ("None", "(b'reply', b'7')")
+
+
+async def test_a_restart_that_loses_a_lasting_write_needs_a_review(local, server, shop):
+    await start(local)
+    saved = send(local, server, shop, "saved", "r.rpush('a', 1); r.incr('b'); r.set('c', 1); r.delete('c'); hold()")
+    expired = send(local, server, shop, "expired", "r.set('d', 1, px=50); hold(); r.get('d')")
+    lost = send(local, server, shop, "lost", """
+        r.rpush("e", 1); note("pushed")
+        while not (DIRECTORY / "saved").exists(): time.sleep(0.01)
+        r.rpush("e", 2); hold()
+        result = r.llen("e")
+    """)  # fmt: skip
+    await wait_for(lambda: local.noted("pushed") and len(local.noted("hold")) == 2, SLOW_S)
+    server("SAVE")
+    (local.stage.directory / "saved").touch()
+    await local.holding(saved, expired, lost)
+    server.restart()
+    await local.kill_agent(saved, expired, lost)
+
+    assert (await local.result(saved), await local.result(expired)) == ("None", "None")
+    assert (await local.review(lost))["use"] == rules.LOST_WRITE
+    server("RPUSH", "e", 2)
+    await local.resolve(lost, "--yes")
+    assert await local.result(lost) == "2"
+
+
+@pytest.mark.parametrize(("option", "count"), matrix([("--record-repeatable", "1"), ("--record-except", "2")]))
+async def test_declarations_name_a_redis_address(local, server, shop, option, count):
+    await start(local, option, f"localhost:{server.port}" if count == "1" else f"127.0.0.1:{server.port}")
+    task = send(local, server, shop, "declared", "r.incr('n'); note('hold'); result = r.brpop('reply')")
+    await wait_for(lambda: "cmd=brpop" in server("CLIENT", "LIST"), SLOW_S)
+    await local.kill_agent(task)
+    await wait_for(lambda: len(local.noted("hold")) == 2, SLOW_S)
+    server("RPUSH", "reply", 7)
+    assert (await local.result(task), server("GET", "n")) == ("(b'reply', b'7')", count)
+
+
+JOBS = """
+import celery, redis
+app = celery.Celery("jobs", broker=URL, backend=URL)
+
+@app.task
+def count(key):
+    return redis.Redis.from_url(URL).incr(key)
+"""
+
+
+async def test_a_celery_job_runs_once(local, server, shop):
+    directory = local.stage.directory
+    (directory / "jobs.py").write_text(f"URL = {server.url!r}\n{JOBS}")
+    command = [python_of("redis"), "-m", "celery", "-A", "jobs", "worker", "--pool", "solo", "--without-mingle"]
+    with subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as worker:
+        try:
+            await start(local, "--unrecorded", "review")
+            head = "sys.path.append(str(DIRECTORY)); import jobs"
+            first = send(local, server, shop, "first", head, "result = jobs.count.delay('first').get()")
+            assert await local.result(first) == "1"
+            task = send(local, server, shop, "job", head, "result = jobs.count.delay('n').get(); pay(); hold()")
+            await local.kill_agent(task)
+            assert (await local.result(task), server("GET", "n"), payments(shop)) == ("1", "1", ["job"])
+        finally:
+            worker.send_signal(signal.SIGKILL)
