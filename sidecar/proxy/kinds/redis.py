@@ -230,7 +230,8 @@ class RedisCall(FunctionCall):
         keys = [*dict.fromkeys(key for each in self._asked["commands"] for key in self._server.table.keys_of(each))]
         server, states = await self._look(keys[: redis.KEYS_MAX], step.env.clock.wall_ms())
         step.driver.locks.note_written(self._database, keys)
-        return members | {"db": self._asked["db"], "server": server, "keys": [*states.items()]}
+        found = [[key, state and [*state]] for key, state in states.items()]
+        return members | {"db": self._asked["db"], "server": server, "keys": found}
 
     async def confirm(self) -> None:
         """See ``LocalPerformer.confirm``."""
