@@ -10,7 +10,6 @@ from bridge.steps.kinds import redis as rules
 from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import python_of
 from tests.integration.local.conftest import AGENT, SLOW_S
-from tests.integration.redis.conftest import handoff_of
 from tests.matrix import matrix
 
 PASSWORD = "hunter2-correct-horse"
@@ -123,7 +122,7 @@ async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, s
     assert PASSWORD not in stored
     calls = [each for each in await local.stage.journal(tasks["secret"].task_id) if each.kind == "call"]
     assert API_KEY not in repr(calls)
-    assert (await handoff_of(local, tasks["cache"])).calls.format == 11
+    assert '"format":11' in stored
 
 
 async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(local, server, shop):

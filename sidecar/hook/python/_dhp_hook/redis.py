@@ -25,8 +25,10 @@ _OF_CONNECTION = frozenset(
 """Each process sends these as it needs them, and they change no data."""
 _OF_CHANNELS = re.compile(rb"[PS]?(PUBLISH|(UN)?SUBSCRIBE)|MONITOR")
 _TAKING = re.compile(rb"B?([LR]POP|RPOPLPUSH|LMOVE|[LZ]MPOP|ZPOPM(IN|AX))|XREAD(GROUP)?")
-_OF_CELERY = (b"_kombu.binding.", b"celery-task-meta-")
+_OF_CELERY = re.compile(rb"_kombu\.binding|celery-task-meta-")
 """A process declares its queues once. A job's result is read live, because a replay would miss its message."""
+_PRIORITY_MARK = b"\x06\x16"
+"""It is in the names of the lists that Celery measures when it declares a queue."""
 _queues: dict[bytes, None] = {}
 """The arguments with which this process's workers take jobs."""
 
@@ -78,7 +80,7 @@ def bytes_of(text: Any) -> bytes:
 def _role(command: list[bytes]) -> str:
     name, second = command[0].upper(), b"".join(command[1:2])
     is_loading = name == b"SCRIPT" and second.upper() in (b"LOAD", b"EXISTS")
-    if name in _OF_CONNECTION or is_loading or (second.startswith(_OF_CELERY) and name != b"PUBLISH"):
+    if name in _OF_CONNECTION or is_loading or _OF_CELERY.search(second[:200]):
         return OF_CONNECTION
     return UNRECORDED if _OF_CHANNELS.fullmatch(name) else STEP
 
@@ -88,6 +90,8 @@ def role_of(commands: list[list[bytes]]) -> str:
     names, run = [each[0].upper() for each in commands], runs.current()
     inner = [each for each, name in zip(commands, names) if name not in (b"MULTI", b"EXEC")]
     roles = {*map(_role, inner)}
+    if {*names} - {b"MULTI", b"EXEC"} in ({b"LLEN"}, {b"EXISTS"}) and _PRIORITY_MARK in inner[-1][-1]:
+        return OF_CONNECTION
     if STEP not in roles:
         return OF_CONNECTION if roles == {OF_CONNECTION} else UNRECORDED
     takes = [each for each in inner if _TAKING.fullmatch(each[0].upper())]
