@@ -66,8 +66,8 @@ class Waits {
   #events = new Map();
   /** @type {Set<Wait>} */
   #pending = new Set();
-  /** The readings before the first wait after a call. */
-  #readings = { calls: -1, clocks: {} };
+  /** The readings before the newest wait. */
+  #readings = {};
   #isPacing = false;
   #wasIdle = false;
   #willReport = false;
@@ -111,11 +111,8 @@ class Waits {
 
   /** @param {any} timer @param {string} site */
   #begin(timer, site) {
-    const draws = this.#draws;
     const isRecorded = timer._idleTimeout >= SHORTEST_MS && this.#count < EVENTS_MAX;
-    if (isRecorded && this.#readings.calls !== draws.calls) {
-      this.#readings = { calls: draws.calls, clocks: Object.fromEntries(draws.readings()) };
-    }
+    if (isRecorded) this.#readings = Object.fromEntries(this.#draws.readings());
     const wait = new Wait(timer, isRecorded ? this.#note([site, Math.round(timer._idleTimeout), wallMs()]) : 0);
     if (isRecorded || this.mayShorten) this.#pending.add(wait);
     if (isRecorded && this.mayShorten && !this.#isPacing) this.#inBackground(() => this.#pace());
@@ -176,9 +173,9 @@ class Waits {
     do {
       await nap(Math.max(REPORT_MS, REPORT_SHARE * (now() - this.#began)));
       if (this.#draws.hasEnded || !this.#hasNews()) continue;
-      // A time budget may begin after the run's last step. Later readings must count the outage.
-      const { clocks } = this.#readings;
-      this.#readings.clocks = {};
+      // A reading before a wait that is skipped must be replayed. Later ones must count the outage.
+      const clocks = this.#readings;
+      this.#readings = {};
       if (!('follows' in (await this.#send({ clocks })))) break;
     } while (!this.#draws.hasEnded && (this.#pending.size || this.#hasNews()));
     this.#willReport = false;

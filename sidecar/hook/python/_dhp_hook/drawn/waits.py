@@ -134,7 +134,7 @@ class Waits:
         self.threads: set[int] = set()
         self._pending: dict[Wait, bool] = {}
         self._count, self._is_pacing, self._was_idle = 0, False, False
-        self._readings: tuple[int, dict[str, Any]] = (-1, {})  # those before the first wait after a call
+        self._readings: dict[str, Any] = {}  # those before the newest wait
         if self.may_shorten:
             run.jobs = WeakKeyDictionary()
 
@@ -143,8 +143,8 @@ class Waits:
         is_recorded = SHORTEST_S <= seconds < LONGEST_S and self._count < EVENTS_MAX
         if not (is_recorded or (self.may_shorten and seconds < SHORTEST_S)):
             return None
-        if is_recorded and self._readings[0] != self._drawn.calls:
-            self._readings = self._drawn.calls, self._drawn.readings()
+        if is_recorded:
+            self._readings = self._drawn.readings()
         with self._lock:
             began_ms = runs.ORIGINALS[1]() // 1_000_000
             number = self._note([site, round(seconds * 1000), began_ms]) if is_recorded else 0
@@ -205,9 +205,8 @@ class Waits:
         if self._drawn.has_ended:
             return
         if len(events) > 2 * len(cancelled):
-            # A time budget may begin after the run's last step. Later readings must count the outage.
-            calls, readings = self._readings
-            self._readings = calls, {}
+            # A reading before a wait that is skipped must be replayed. Later ones must count the outage.
+            readings, self._readings = self._readings, {}
             self._send(clocks=readings)
         if self._pending:  # nothing tells of a timer that is cancelled
             self._report_later()
