@@ -31,8 +31,9 @@ PROTECTED = {
     "SQLite and Postgres transactions": [
         "databases/test_kills.py::test_a_committed_transaction_is_replayed_and_an_open_one_runs_again",
     ],
+    "Redis commands": ["redis/test_python.py::test_a_rerun_gets_its_replies_and_sends_nothing_again"],
     "mail": ["local/test_mail.py::test_a_rerun_gets_each_outcome_and_sends_nothing"],
-    "Redis, gRPC, WebSockets, other databases": [
+    "gRPC, WebSockets, other databases": [
         "local/test_protection.py::test_only_an_undeclared_use_holds_a_rerun_for_a_review",
         "local/test_functions.py::test_a_rerun_gets_results_and_exceptions_without_calling_the_functions",
     ],

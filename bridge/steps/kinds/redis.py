@@ -43,6 +43,7 @@ _TURNED_AWAY: Final = ("NOSCRIPT", "MOVED", "ASK", "TRYAGAIN", "LOADING")
 """A client hides these errors by trying again. Another process may not meet them."""
 _TOKEN_LENGTH_MIN: Final = 16
 _NAMES_SHOWN: Final = 4
+_UNDESCRIBED: Final = "?"
 _PROBE: Final = """
 local key = KEYS[1]
 local function ask(name, ...) return redis.call(name, key, ...) end
@@ -195,7 +196,8 @@ class KeyState(NamedTuple):
             return True
         if now is None or not self.digest:
             return now is not None and bool(now.expires_ms or not now.digest)
-        return (now.digest, now.size) == (self.digest, self.size) or now.size > self.size
+        has_grown = now.size > self.size and self.digest != _UNDESCRIBED
+        return has_grown or (now.digest, now.size) == (self.digest, self.size)
 
 
 def probe(key: str) -> Command:
@@ -212,13 +214,15 @@ def state_of(reply: object, wall_ms: int) -> KeyState | None:
 
 def states_in(outcome: Mapping[str, Any]) -> dict[str, KeyState]:
     """Returns the keys of a write's outcome. One that the server did not describe counts as written."""
-    return {key: KeyState(*each) if each else KeyState(digest="?") for key, each in outcome.get("keys", ())}
+    return {
+        key: KeyState(*each) if each else KeyState(digest=_UNDESCRIBED) for key, each in outcome.get("keys", ())
+    }
 
 
 def in_doubt(outcomes: Iterable[Mapping[str, Any]], server: str) -> dict[str, KeyState]:
     """Returns the keys that a task last wrote before the server's restart, from its writes' outcomes in order."""
     last = {key: (each.get("server"), state) for each in outcomes for key, state in states_in(each).items()}
-    return {key: state for key, (wrote_to, state) in last.items() if wrote_to != server}
+    return {key: state for key, (wrote_to, state) in last.items() if wrote_to != server or not server}
 
 
 class Locks:

@@ -128,7 +128,9 @@ class RedisCall(FunctionCall):
         self._step, server = step, self._server
         if self._asked.get("queue"):
             step.held_members["because"] = redis.OWN_QUEUE
-        is_exempt = server.is_repeatable or step.env.config.offline or step.driver.history.is_allowed(step.call.target)
+        is_exempt = (
+            server.is_repeatable or step.env.config.offline or step.driver.history.is_allowed(step.call.target)
+        )
         if not (is_exempt or self._database in server.checked):
             if await self._has_lost_write(step):
                 await self._hold(step, redis.LOST_WRITE)
@@ -227,7 +229,9 @@ class RedisCall(FunctionCall):
         members = {"queue": True} if self._asked.get("queue") else {}
         if not step.call.effect.guarded:
             return members
-        keys = [*dict.fromkeys(key for each in self._asked["commands"] for key in self._server.table.keys_of(each))]
+        keys = [
+            *dict.fromkeys(key for each in self._asked["commands"] for key in self._server.table.keys_of(each))
+        ]
         server, states = await self._look(keys[: redis.KEYS_MAX], step.env.clock.wall_ms())
         step.driver.locks.note_written(self._database, keys)
         found = [[key, state and [*state]] for key, state in states.items()]

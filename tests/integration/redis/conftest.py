@@ -6,7 +6,6 @@ import time
 
 import pytest
 
-from bridge.lifecycle.handoff import Handoff
 from sidecar.testing.processes import free_port
 from tests.integration.local.conftest import SLOW_S, Local
 from tests.integration.support.origin import Handler, origin
@@ -69,7 +68,3 @@ def local(stage):
     made = Local(stage)
     made.freezes_sidecar = True
     return made
-
-
-async def handoff_of(local, task):
-    return Handoff.fold(task.task_id, await local.stage.journal(task.task_id))

@@ -94,6 +94,8 @@ def role_of(commands: list[list[bytes]]) -> str:
         return OF_CONNECTION
     if STEP not in roles:
         return OF_CONNECTION if roles == {OF_CONNECTION} else UNRECORDED
+    if (request := runs.current_request()) is not None and request.is_probe:  # as for a rate limiter in middleware
+        return OF_CONNECTION
     takes = [each for each in inner if _TAKING.fullmatch(each[0].upper())]
     if takes and (run is None or background.token_of(run).endswith("?")):
         for each in (argument for command in takes for argument in command[1:]):

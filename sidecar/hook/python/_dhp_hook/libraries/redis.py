@@ -15,6 +15,7 @@ from .. import proxy, runs
 from ..interfaces import require
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
 from ..patching import finish, wrap
+from ..work import foreign
 
 if TYPE_CHECKING:
     from .. import redis
@@ -111,6 +112,7 @@ def patch(module: Any) -> None:
     errors = sys.modules[f"{module.__name__.partition('.')[0]}.exceptions"]
     require(kind, "encoder", "db")
     read_response, is_async = kind.read_response, inspect.iscoroutinefunction(kind.read_response)
+    foreign.marks_probes[:] = [True]
     finishing = None if is_async else finish
 
     async def result(returned: Any) -> Any:
@@ -140,8 +142,12 @@ def patch(module: Any) -> None:
 
         async def send(others: Any) -> Any:
             if others is None:
-                return await exchange(connection, lambda: original(connection, [data], **options), len(commands), failures)
-            return await exchange(connection, lambda: original(connection, [redis.packed(others)]), len(others), [])
+                return await exchange(
+                    connection, lambda: original(connection, [data], **options), len(commands), failures
+                )
+            return await exchange(
+                connection, lambda: original(connection, [redis.packed(others)]), len(others), []
+            )
 
         is_watching = state.watched is not None
         if (outcome := await step.carry_out(send, is_async=is_async)) is None:
@@ -156,7 +162,9 @@ def patch(module: Any) -> None:
         return True
 
     @wrap(kind, "send_packed_command", finishing)
-    async def send_packed_command(original: Function, connection: Any, command: Any, check_health: bool = True) -> Any:
+    async def send_packed_command(
+        original: Function, connection: Any, command: Any, check_health: bool = True
+    ) -> Any:
         commands: list[list[bytes]] = []
         if isinstance(command, (list, tuple, bytes)) and _server_of(connection):
             with suppress(ValueError, TypeError):

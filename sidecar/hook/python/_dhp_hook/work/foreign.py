@@ -19,6 +19,8 @@ else:
 _PATHS_MAX = 256
 _a2a_paths: set[str] = set()
 """The paths at which the sidecar has sent messages. A client of A2A 0.3 names no version."""
+marks_probes: list[bool] = []
+"""Filled by an adapter that must know the sidecar's own polls and probes. Otherwise those are not followed."""
 
 
 class Request:
@@ -26,12 +28,13 @@ class Request:
 
     Attributes:
         peer: the client's ``HOST:PORT``, or "" while that is not known.
+        is_probe: it is one of the sidecar's polls or probes, which are not foreign.
     """
 
-    def __init__(self, target: str, peer: str, sender: str) -> None:
+    def __init__(self, target: str, peer: str, sender: str, *, is_probe: bool = False) -> None:
         self.peer, self._target, self._sender = peer, target, sender
-        self.is_open, self._is_lent = True, False
-        self._token: str | None = None
+        self.is_open, self._is_lent, self.is_probe = True, False, is_probe
+        self._token: str | None = "" if is_probe else None
 
     def token(self) -> str:
         """Returns its token, or "" if it is not foreign. The first call blocks."""
@@ -74,6 +77,8 @@ def request_of(header: Function, target: str, peer: Any) -> Request | None:
     token, path = header("dhp-run") or "", target.partition("?")[0].rstrip("/")
     if token and header("a2a-version") and len(_a2a_paths) < _PATHS_MAX:
         _a2a_paths.add(path)
+    if marks_probes and not token and header("dhp-uncounted"):
+        return Request(target, "", "", is_probe=True)
     if runs.IS_COMMAND or header("a2a-version") or path in _a2a_paths or (token and not runs.is_foreign(token)):
         return None
     has_peer = type(peer) in (tuple, list) and len(peer) > 1 and peer[1]
