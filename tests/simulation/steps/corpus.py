@@ -16,6 +16,7 @@ from bridge.calls.identity.keys import CallRules
 from bridge.journal import Kind
 from sidecar.proxy.kinds.functions import FunctionCall
 from sidecar.proxy.kinds.mail import MailCall
+from sidecar.proxy.kinds.stdio import StdioServers
 from sidecar.proxy.kinds.transactions import DatabaseSession
 from sidecar.proxy.messages import Request, Response, UpstreamFailed, single_chunk
 from sidecar.runtime.agent_state.runs import Run
@@ -104,6 +105,42 @@ async def http(world, method, path, body, status=200, *, answer=None, headers=((
     return heard
 
 
+class Relay(Hook):
+    """A relay whose server gives a request these frames, each a second after the last. ``ID`` is the request's id."""
+
+    def __init__(self, frames, listings):
+        greeting = {"name": "Shop", "identity": "0123456789abcdef", "tasks": [], "listings": listings}
+        super().__init__(["i" + json.dumps(greeting)], {})
+        self._frames = frames
+
+    def write(self, data):
+        self.heard.append(re.sub(r"dhp-[0-9a-f]+-", "dhp-", data.decode().strip()))
+        if data.startswith(b"s") and {"id", "method"} <= (message := json.loads(data[1:])).keys():
+            frames = [LISTED] if message["method"] == "tools/list" else self._frames
+            for seconds, frame in enumerate(frames, 1):
+                lines = [frame.replace("ID", json.dumps(message["id"]))]
+                asyncio.get_running_loop().call_later(seconds, self._send, lines)
+
+    async def drain(self):
+        pass
+
+
+async def stdio(world, *frames, asks=({},), token="token", fresh="", listings=(), goes_on=False, ends=False):
+    """With ``goes_on``, a re-run makes one more call. With ``ends``, the first run's server has ended by then."""
+    number = world.run.number
+    if number == 1:
+        world.servers, world.relays = StdioServers(world.recorder), []
+    world.relays.append(relay := Relay(frames, listings))
+    world.work.add(asyncio.ensure_future(world.servers.serve(f"relay{number}", (relay.reader, relay))))
+    for at, ask in enumerate([*asks, *([{"params": {"name": "ship"}}] if goes_on and number > 1 else [])]):
+        relay._send([f"c{token} {fresh} {json.dumps(TOOL | {'id': 10 * number + at} | ask)}"])
+        await asyncio.sleep(30)
+    if ends:
+        relay._send(["q"])
+        await asyncio.sleep(1)
+    return [[*each.heard] for each in world.relays]
+
+
 def case(make, *arguments, **options):
     return lambda world: make(world, *arguments, **options)
 
@@ -111,6 +148,12 @@ def case(make, *arguments, **options):
 RETURNED, COMMITTED = 'r{"returned":"paid"}', {"outcome": None, "failed": False}
 CHAT = {"model": "m", "messages": [{"role": "user", "content": "Two teas."}]}
 TOOL = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "pay"}}
+PAID = 's{"jsonrpc":"2.0","id":ID,"result":{"content":[{"type":"text","text":"paid"}]}}'
+LISTED = 's{"jsonrpc":"2.0","id":ID,"result":{"tools":[{"name":"pay","annotations":{"readOnlyHint":true}}]}}'
+LIST = {"method": "tools/list", "params": {}}
+ASKS = 's{"jsonrpc":"2.0","id":0,"method":"sampling/createMessage"}'
+ANSWERS = 'ctoken  {"jsonrpc":"2.0","id":0,"result":{"model":"m"}}'
+CANCELS = 'ctoken  {"jsonrpc":"2.0","method":"notifications/cancelled","params":{"requestId":ID}}'
 CASES = {
     "function returns": case(function, RETURNED),
     "function with fresh values": case(function, RETURNED, fresh=FRESH),
@@ -150,6 +193,26 @@ CASES = {
     "effect gets no answer": case(http, "POST", "/orders", {"item": "tea"}, 0),
     "effect names no run": case(http, "POST", "/orders", {"item": "tea"}, headers=()),
     "tool": case(http, "POST", "/mcp", TOOL, answer={"jsonrpc": "2.0", "id": 1, "result": {}}),
+    "stdio tool": case(stdio, PAID),
+    "stdio tool with fresh values": case(stdio, PAID, fresh=FRESH, asks=[{"params": {"name": "pay", "id": UUID}}]),
+    "stdio tool returns an error": case(stdio, 's{"jsonrpc":"2.0","id":ID,"error":{"code":1,"message":"no"}}'),
+    "stdio tool returns a secret": case(stdio, PAID.replace("paid", SECRET)),
+    "stdio tool echoes its arguments' digest": case(stdio, PAID.replace("paid", "0123456789abcdef")),
+    "stdio tool gives no result": case(stdio, 's{"jsonrpc":"2.0","id":ID}'),
+    "stdio tool asks its client": case(stdio, ASKS, ANSWERS, PAID),
+    "stdio tool is cancelled": case(stdio, CANCELS),
+    "stdio tool is cancelled, and answers": case(stdio, CANCELS, PAID),
+    "stdio tool outlasts its agent": case(stdio, "g", PAID),
+    "stdio tool names no run": case(stdio, PAID, token=""),
+    "stdio tool is listed as a read": case(stdio, PAID, asks=[LIST, {}]),
+    "stdio tool is listed to the sidecar": case(stdio, PAID, listings=[TOOL | LIST]),
+    "stdio read is left": case(stdio, "g", PAID, asks=[{"method": "resources/read"}]),
+    "stdio task is cancelled": case(stdio, PAID, asks=[{"method": "tasks/cancel"}]),
+    "stdio request has another version": case(stdio, 's{"id":ID}', asks=[{"jsonrpc": "1.0"}]),
+    "stdio server ends during a call": case(stdio, "q"),
+    "stdio server is continued": case(stdio, PAID, goes_on=True),
+    "stdio server is lost": case(stdio, PAID, goes_on=True, ends=True),
+    "stdio server of reads is lost": case(stdio, PAID, asks=[LIST, {}], goes_on=True, ends=True),
 }
 
 
