@@ -1,6 +1,7 @@
 """The base of the steps that the agent's own process carries out: functions, commands, commits and mail.
 
 The agent asks before it begins. It is told to go ahead once the intent is committed, and reports one whole answer.
+An MCP server over stdio counts as a part of the agent.
 """
 
 from __future__ import annotations
@@ -30,12 +31,14 @@ class Answer(NamedTuple):
     Attributes:
         status: stored with it. The kind's rules turn it into an outcome.
         omitted: the reason why it cannot be replayed, or "".
+        is_complete: False if the content does not say how the step has ended, so that its outcome is unknown.
     """
 
     content: bytes
     content_type: str
     status: int = HTTPStatus.OK
     omitted: str = ""
+    is_complete: bool = True
 
 
 class LocalPerformer(Performer):
@@ -63,6 +66,10 @@ class LocalPerformer(Performer):
     async def replay_answer(self, answer: Answer) -> None:
         """Gives the agent a recorded answer instead. It raises as ``Performer.replay`` does."""
         raise NotImplementedError
+
+    def members_of(self, call: Call, answer: Answer, *, has_secret: bool) -> tuple[Json, Json]:
+        """Returns the members that store an answer: those in clear, and those to encrypt."""
+        return stored_local_answer(call, answer.content, answer.content_type, has_secret=has_secret)
 
     def request(self, call: Call, token: str, content: bytes, hung_up: asyncio.Event) -> StepRequest:
         """Returns the request for the recorder. ``token`` is the value of ``DHP-Run`` that the agent has sent."""
@@ -111,14 +118,17 @@ class LocalPerformer(Performer):
 
     async def _record(self, live: LiveStep, answer: Answer) -> None:
         """Commits an answer, or the failure that it stands for."""
-        step, (content, content_type, status, omitted) = live.step, answer
+        step, (content, content_type, status, omitted, is_complete) = live.step, answer
         await memory.reserve(memory.ANSWER_COPIES * len(content))
         public, private = Json(), Json()
         if not (omitted := omitted or TOO_LARGE * (len(content) > step.env.config.record.answer_bytes_max)):
             has_secret = await live.find_secret(content, content_type)
-            public, private = stored_local_answer(step.call, content, content_type, has_secret=has_secret)
-        if (outcome := rules_of(step.call).outcome(status)) is not Outcome.ANSWERED:
-            members = {"status": status} | ({} if omitted else {"ends": Ending.RETURNED, **public})
+            public, private = self.members_of(step.call, answer, has_secret=has_secret)
+        outcome, members = rules_of(step.call).outcome(status), Json()
+        if not (is_complete or omitted):
+            outcome, members = Outcome.UNKNOWN, {"reason": "incomplete answer"}
+        if outcome is not Outcome.ANSWERED:
+            members |= {"status": status} | ({} if omitted else {"ends": Ending.RETURNED, **public})
             await live.commit(live.append(outcome, *await live.failure(members, private)))
             return
         files = {} if step.run.files is None else await step.run.files.after_answer(step.call)

@@ -27,18 +27,21 @@ from bridge.steps.model import Outcome
 from bridge.steps.records import Recording
 from bridge.workspace.tree import escaped
 from sidecar.errors import FilesInDoubt
+from sidecar.ports import AgentLink, Probe
 from sidecar.proxy.messages import Headers, UpstreamFailed
 from sidecar.recording.driver import PendingStep, StepDriver
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, in_review
 from sidecar.records import Json
 from sidecar.resources import memory
-from sidecar.runtime.agent_state.runs import CallFiles, Run
+from sidecar.runtime.agent_state.runs import POLL_S, CallFiles, Run
 from sidecar.runtime.environment import Environment
 from sidecar.util.secret_search import THREAD_BYTES
 
 log = logging.getLogger(__name__)
 
 PATHS_MAX = 10
+DEATH_NOTICED_S = 0.25
+"""After a hang-up, the time for an agent's other connections to close as well if it has died."""
 _OF_GATEWAYS = (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
 
 OnStatus = Callable[[int], Awaitable[None]]
@@ -453,6 +456,18 @@ class LiveStep:
     def stop_waiting(self) -> None:
         """Lets a run that is given up go without this step's outcome."""
         self.step.run.calls.in_flight.discard(self.settled)
+
+    async def wait_while_needed(self, link: AgentLink, deadline: float, is_needed: Callable[[bool], bool]) -> None:
+        """After a hang-up, waits while a re-run may need the step's answer, at most until a monotonic time.
+
+        ``is_needed`` is polled. It is given whether the agent has died or its run is being stopped.
+        """
+        run, clock = self.step.run, self.step.env.clock
+        await asyncio.sleep(DEATH_NOTICED_S)
+        await run.processes.check_coding_agents(awaits_report=True)
+        has_died = run.halting or await run.processes.has_lost_worker() or await link.probe() is Probe.REFUSED
+        while run.is_wanted and clock.monotonic() < deadline and is_needed(has_died or run.halting):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
 
     def append(self, outcome: Outcome, members: Json, private: Json | None = None) -> int:
         """Appends an outcome, with ``private`` encrypted. Returns its position, or 0 if the run may not write."""

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
+from functools import partial
 from http import HTTPStatus
 
 from bridge.calls.content.answers import AnswerReader
@@ -22,7 +23,7 @@ from bridge.steps import inputs as on
 from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.model import Ending, Outcome
 from bridge.steps.records import HUNG_UP
-from sidecar.ports import AgentLink, Probe
+from sidecar.ports import AgentLink
 from sidecar.proxy.http.capture import Capture
 from sidecar.proxy.messages import (
     EVENT_STREAM,
@@ -46,8 +47,6 @@ from sidecar.util.background import spawn, wait_for_event
 
 LOOK_AHEAD_S = 0.05
 """How long bytes that may complete an answer wait for its end, so that one commit covers both."""
-DEATH_NOTICED_S = 0.25
-"""After a hang-up, the time for an agent's other connections to close as well if it has died."""
 RESUME_PAUSE_S = 1.0
 ERROR_BODY_S = 1.0
 """How long an error's status waits for its body, so that a re-run can be given both."""
@@ -392,17 +391,13 @@ class Exchange:
         if not (self._may_never_end(request) or self._closed) and (
             child is None or await child.is_worth_finishing()
         ):
-            await asyncio.sleep(DEATH_NOTICED_S)
-            await self._run.processes.check_coding_agents(awaits_report=True)
-            has_died = self._run.halting or await self._run.processes.has_lost_worker()
-            has_died = has_died or await self._shared.link.probe() is Probe.REFUSED
-            while self._run.is_wanted and self._now() < deadline:
-                # An effect happens anyway, so its answer is worth having. A stream that the agent closed may not.
-                is_wanted = has_died or self._run.halting or (self._recording.effect and not self._streams)
-                if not is_wanted or self._may_never_end(request) or self._awaits_agent:
-                    break
-                await asyncio.sleep(POLL_S)
+            await self._live.wait_while_needed(self._shared.link, deadline, partial(self._is_needed, request))
         limit.reschedule(0)
+
+    def _is_needed(self, request: Request, has_died: bool) -> bool:
+        # An effect happens anyway, so its answer is worth having. A stream that the agent closed may not.
+        is_wanted = has_died or bool(self._recording.effect and not self._streams)
+        return is_wanted and not (self._may_never_end(request) or self._awaits_agent)
 
     @property
     def _streams(self) -> bool:

@@ -69,13 +69,13 @@ class _OldStream:
 
 
 class McpSessions:
-    """The MCP sessions of one proxy."""
+    """The MCP sessions of one proxy. ``link`` shows whether their client, the agent, is alive."""
 
     def __init__(
         self, shared: SharedHttpState, store: SessionStore, attribution: Attribution, steps: StepDrivers
     ) -> None:
         self._shared, self._attribution, self._steps = shared, attribution, steps
-        self._reader = SessionReader(store)
+        self.link, self._reader = shared.link, SessionReader(store)
         # By target and client, the task and the token of its only user. Both are "" if it outlasts tasks.
         self._users = BoundedDict[tuple[str, str], tuple[str, str]](CLIENTS_MAX)
         self._streams: dict[tuple[str, str], _OldStream] = {}
@@ -112,7 +112,7 @@ class McpSessions:
         else:
             self.note_opened(*key)
             # An answer to the server's question or a cancellation belongs with the run's tool calls.
-            asker = self.note_answer(*key, object_at(call.body)["id"]) if mcp.answers_server(call.body) else ""
+            asker = self._note_answer(*key, object_at(call.body)["id"]) if mcp.answers_server(call.body) else ""
             old = asker or self._attribution.old_session(asked.token, *key)
             if old and request.method == "POST":
                 request = with_header(request, SESSION_HEADER, old)
@@ -123,7 +123,7 @@ class McpSessions:
         if not self._attribution.runs_of("") and (target, client) not in self._users:
             self._users[target, client] = "", ""
 
-    def note_answer(self, target: str, client: str, number: object) -> str:
+    def _note_answer(self, target: str, client: str, number: object) -> str:
         """Notes a client's answer to a server's request. Returns the session that has asked, if that is known."""
         own = self._shared.questions.get((target, client), set())
         exchanges = [each for each, place in self._shared.in_session.items() if place == (target, client)]
@@ -155,7 +155,7 @@ class McpSessions:
 
     async def _store_closed(self, target: str, client: str) -> None:
         with suppress(StoreError):
-            if await self._shared.link.probe() is not Probe.REFUSED:
+            if await self.link.probe() is not Probe.REFUSED:
                 await self._reader.note_closed(target, client)
                 log.debug("the agent has closed an MCP session at %s after its task", target)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -55,7 +55,7 @@ class CallParser:
         is_active: Callable[[str], bool],
     ) -> None:
         self._config, self._shared, self._digest_keys = config, shared, digest_keys
-        self._rules = config.record.rules()
+        self.rules = config.record.rules()
         self._issued = BoundedDict[str, str](REMEMBERED_MAX)
         self.principals = BoundedDict[str, str](REMEMBERED_MAX)
         self._read_only = BoundedDict[str, set[str]](REMEMBERED_MAX)
@@ -63,9 +63,9 @@ class CallParser:
         self._conversations, self._is_active = Conversations(), is_active
         self._sweep: asyncio.TimerHandle | None = None
 
-    def context(self, url: str = "", read_only: Collection[str] = ()) -> CallContext:
-        """Returns the facts with which a request of any kind is identified."""
-        return CallContext(url, self._digest_keys, self._issued, read_only, self.principals)
+    def context(self, url: str = "", server: str = "") -> CallContext:
+        """Returns the facts with which a request of any kind is identified. ``server`` is as in ``note_tools``."""
+        return CallContext(url, self._digest_keys, self._issued, self._read_only.get(server, ()), self.principals)
 
     def parse(self, request: Request, send: Send, reply: Reply) -> StepRequest:
         """Returns a request with its identity and its performer."""
@@ -78,8 +78,8 @@ class CallParser:
         content = decoded(request.body, headers.get("content-encoding", ""), self._config.front.request_bytes_max)
         content = request.body if content is None else content
         call = describe(
-            request.target, request.method, request.path, headers, content, rules=self._rules,
-            context=self.context(request.url, self._read_only.get(_server(request), ())),
+            request.target, request.method, request.path, headers, content, rules=self.rules,
+            context=self.context(request.url, _server(request)),
             parsed=self._conversation(token, content),
         )  # fmt: skip
         call = replace(call, parent=request.parent) if request.parent else call
@@ -131,16 +131,20 @@ class CallParser:
                     request.url, dict(request.headers), call.body, parse(content), self._issued
                 )
         else:
-            reader = AnswerReader.of_whole(Api.MCP_CALL, call.body, headers.get("content-type", ""), content)
-            known = self._read_only.setdefault(_server(request), set())
-            live, is_replayed = self._listed_live.setdefault(_server(request), set()), "dhp-replayed" in headers
-            with suppress(AttributeError, LookupError, TypeError):
-                for tool in (reader.result or {})["result"]["tools"]:
-                    if is_replayed and tool["name"] in live:  # the server's own word is newer
-                        continue
-                    live.update([] if is_replayed else [tool["name"]])
-                    is_read_only = (tool.get("annotations") or {}).get("readOnlyHint") is True
-                    (known.add if is_read_only else known.discard)(tool["name"])
+            content_type, is_replayed = headers.get("content-type", ""), "dhp-replayed" in headers
+            self.note_tools(_server(request), call, content_type, content, is_replayed=is_replayed)
+
+    def note_tools(self, server: str, call: Call, content_type: str, content: bytes, *, is_replayed: bool) -> None:
+        """Learns from an answer to ``tools/list`` which tools only read. ``server`` is a target and any path."""
+        reader = AnswerReader.of_whole(Api.MCP_CALL, call.body, content_type, content)
+        known, live = self._read_only.setdefault(server, set()), self._listed_live.setdefault(server, set())
+        with suppress(AttributeError, LookupError, TypeError):
+            for tool in (reader.result or {})["result"]["tools"]:
+                if is_replayed and tool["name"] in live:  # the server's own word is newer
+                    continue
+                live.update([] if is_replayed else [tool["name"]])
+                is_read_only = (tool.get("annotations") or {}).get("readOnlyHint") is True
+                (known.add if is_read_only else known.discard)(tool["name"])
 
 
 def _server(request: Request) -> str:

@@ -1,4 +1,4 @@
-"""MCP over stdio: gives the recorder the calls that pass a relay, as if they were posted to an MCP server.
+"""MCP over stdio: the requests that pass a relay are steps.
 
 The relay (``sidecar/hook/relay.py``) connects with ``GET /.dhp/stdio``. Its id serves as the MCP session, so a
 re-run continues the old server when the recorder names the old session. Each frame is one line that begins with
@@ -19,22 +19,30 @@ import logging
 import re
 import time
 from collections.abc import AsyncIterator, Coroutine
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
-from functools import partial
+from contextlib import suppress
+from dataclasses import replace
 from http import HTTPStatus
 from math import inf
 from typing import Any
 
+from bridge.calls.content.answers import AnswerReader, request_ids, with_ids
 from bridge.calls.identity.headers import SESSION_HEADER
+from bridge.calls.identity.keys import Call, describe
+from bridge.calls.stored.storage import stored_answer
 from bridge.step_kinds import STDIO_SERVERS
+from bridge.steps import inputs as on
 from bridge.steps.kinds import mcp
+from bridge.steps.model import Outcome
 from sidecar.proxy.envelope import Streams
-from sidecar.proxy.messages import Request, Response, UpstreamFailed, single_chunk
+from sidecar.proxy.local import Answer, LocalPerformer
+from sidecar.proxy.messages import UpstreamFailed, take_tokens
 from sidecar.proxy.recorder import Recorder
+from sidecar.proxy.steps import LiveStep, OnStatus, SessionLost, StepRequest
+from sidecar.recording.journal import CallRefused
 from sidecar.records import Json
 from sidecar.resources import memory
-from sidecar.util.background import cancel_and_wait, spawn
+from sidecar.runtime.agent_state.runs import CALL_WAIT_S
+from sidecar.util.background import cancel_and_wait, finishes_before, spawn
 
 log = logging.getLogger(__name__)
 
@@ -54,23 +62,141 @@ _RECORDED = (
     "prompts/get", "completion/complete", "tasks/get", "tasks/list", "tasks/result", "tasks/cancel",
 )  # fmt: skip
 _INTERNAL_ERROR = -32603
-_JSON = ("content-type", "application/json")
+_JSON = "application/json"
+_SERVER_ENDED = Answer(b"{}", _JSON, HTTPStatus.NOT_FOUND)
 
 
-@dataclass(eq=False)
-class _Call:
-    """A client's request on its way through the recorder.
+class _Call(LocalPerformer):
+    """One request of a relay's client.
 
     Attributes:
-        silent: the sidecar asks for itself, and the client gets no answer.
+        tags: the run's token and its fresh values, by the names of their headers.
+        silent: the sidecar asks for itself, without tags. The request is no step, and the client gets no answer.
         cancelled: the client has cancelled it.
+        is_effect: it may leave state in its server.
+        live: its step, while that is being performed.
     """
 
-    client: _Relay
-    message: Json
-    silent: bool = False
-    hung_up: asyncio.Event = field(default_factory=asyncio.Event)
-    cancelled: asyncio.Event = field(default_factory=asyncio.Event)
+    REPLAYS_VETOES = True
+    _call: Call
+    _answer: Answer
+
+    def __init__(self, servers: StdioServers, client: _Relay, message: Json, tags: dict[str, str]) -> None:
+        self._servers, self._recorder = servers, servers.recorder
+        self.client, self.message, self.tags, self.silent = client, message, tags, not tags
+        self.hung_up, self.cancelled, self._is_needless = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self.is_effect, self._line = False, b""
+        self.live: LiveStep | None = None
+        # Two servers of one name may act for different accounts, so their arguments count like a credential.
+        arguments = f"Arguments {client.identity}"
+        self._headers = {"content-type": _JSON, SESSION_HEADER: client.session, "authorization": arguments}
+
+    async def serve(self, line: bytes) -> None:
+        """Answers the request, which the client has written as this line."""
+        relay, key, self._line = self.client, _key(self.message["id"]), line
+        try:
+            with memory.Reservation(accepted=True):
+                await memory.reserve(memory.json_cost(line, memory.ANSWER_COPIES))
+                if relay.listings and not self.silent:
+                    await asyncio.wait(relay.listings)
+                request = self._request()
+                await (request.forward() if self.silent else self._recorder.answer(request))
+        except UpstreamFailed as error:
+            self._fail(f"dhp-sidecar: {error}", "proxy_upstream_failed")
+        except ConnectionError:
+            pass
+        except Exception:
+            log.exception("the recording proxy failed to answer a call")
+            self._fail("dhp-sidecar: internal error; see the sidecar's log", "proxy_failed")
+        finally:
+            if relay.calls.get(key) is self:
+                del relay.calls[key]
+
+    def _request(self) -> StepRequest:
+        """Identifies the request. Its stored keys are those of the same message to an MCP server over HTTP."""
+        target, parser = self.client.target, self._recorder.parser
+        evidence = self._headers | {name: value for name, value in self.tags.items() if value}
+        token, function = take_tokens(evidence)
+        context = parser.context(f"{target.replace(':', '://')}/", target)
+        call = describe(target, "POST", "/", evidence, self._line, rules=parser.rules, context=context)
+        self._call = replace(call, parent=self.client.parent)
+        return StepRequest(
+            self._call, self, self.hung_up, self._line, headers=[*self._headers.items()], evidence=evidence,
+            token=token, function=function,
+        )  # fmt: skip
+
+    async def forward(self, request: StepRequest, key: str = "", on_status: OnStatus | None = None) -> None:
+        """See ``Performer.forward``. Only an effect is given a key."""
+        self.is_effect = bool(key)
+        await super().forward(request, key, on_status)
+
+    async def perform(self, live: LiveStep) -> None:
+        """See ``Performer.perform``."""
+        self.live, self.is_effect, watcher = live, bool(live.recording.effect), spawn(self._watch(live))
+        try:
+            await super().perform(live)
+        finally:
+            self.live = None
+            watcher.cancel()
+
+    async def _watch(self, live: LiveStep) -> None:
+        """After a hang-up, gives the call up once no re-run may need its answer. An effect happens anyway."""
+        await self.hung_up.wait()
+        live.pending.tell(on.HungUp(live.pending.request))
+        deadline = live.step.env.clock.monotonic() + CALL_WAIT_S
+        await live.wait_while_needed(self._recorder.mcp.link, deadline, lambda died: died or self.is_effect)
+        self._is_needless.set()
+
+    async def run_in_agent(self) -> Answer:
+        """See ``LocalPerformer.run_in_agent``. A step may go to the server of an earlier run."""
+        live, own = self.live, self.client.session
+        session, ended = (live.recording.session, self._is_needless) if live else (own, self.hung_up)
+        delivery = asyncio.ensure_future(self._servers.deliver(self, self._line, session))
+        if not await finishes_before(delivery, ended.wait()):
+            raise ConnectionResetError("the agent no longer waits for the answer")
+        if (line := delivery.result()) is not None:
+            is_complete = AnswerReader.of_whole(self._call.api, self._call.body, _JSON, line).complete
+            self._answer = Answer(line, _JSON, is_complete=is_complete)
+        elif live and session != own:
+            live.append(Outcome.FAILED, {"status": _SERVER_ENDED.status})
+            raise SessionLost
+        else:
+            self._answer = _SERVER_ENDED
+        return self._answer
+
+    def members_of(self, call: Call, answer: Answer, *, has_secret: bool) -> tuple[Json, Json]:
+        """See ``LocalPerformer.members_of``."""
+        content, headers = answer.content, [("content-type", _JSON)]
+        return stored_answer(call, "/", self._headers, headers, content, content, has_secret=has_secret)
+
+    async def confirm(self) -> None:
+        """See ``LocalPerformer.confirm``. The client has not seen the answer yet."""
+        self._reply(self._answer, is_replayed=False)
+
+    async def replay_answer(self, answer: Answer) -> None:
+        """See ``LocalPerformer.replay_answer``."""
+        content = with_ids(self._call.api, (), request_ids(self._call.body), _JSON, answer.content)
+        self._reply(answer._replace(content=content), is_replayed=True)
+
+    async def refuse(self, refusal: CallRefused) -> None:
+        """See ``Performer.refuse``."""
+        self._fail(refusal.error["message"], refusal.error["code"])
+
+    def _reply(self, answer: Answer, *, is_replayed: bool) -> None:
+        if self.message["method"] == "tools/list":
+            call = self._call
+            self._recorder.parser.note_tools(call.target, call, _JSON, answer.content, is_replayed=is_replayed)
+        if self.hung_up.is_set():
+            raise ConnectionResetError("the agent no longer waits for the answer")
+        if answer.status != HTTPStatus.OK:
+            self._fail("dhp-sidecar: the MCP server has ended", None)
+        elif not self.silent:
+            self.client.write(b"c", answer.content)
+
+    def _fail(self, text: str, code: object) -> None:
+        if not (self.silent or self.hung_up.is_set()):
+            error = {"code": _INTERNAL_ERROR, "message": text, "data": {"code": code}}
+            self.client.write(b"c", _encoded({"jsonrpc": "2.0", "id": self.message["id"], "error": error}))
 
 
 class _Relay:
@@ -128,7 +254,7 @@ class StdioServers:
     """Serves the relays of one proxy."""
 
     def __init__(self, recorder: Recorder) -> None:
-        self._recorder = recorder
+        self.recorder = recorder
         self._relays: dict[str, _Relay] = {}
         self._work: set[asyncio.Task[None]] = set()
         self._numbers, self._began = itertools.count(), time.monotonic()
@@ -168,15 +294,15 @@ class StdioServers:
             self._from_server(relay, line)
         elif kind == b"n":
             relay.name = json.loads(line)
-            self._recorder.mcp.note_opened(relay.target, relay.session)
+            self.recorder.mcp.note_opened(relay.target, relay.session)
         elif kind == b"i":
             greeting = json.loads(line)
             relay.name, relay.identity = greeting["name"], greeting["identity"]
             relay.tasks, relay.has_state = set(greeting["tasks"]), bool(greeting["tasks"])
-            self._recorder.mcp.note_opened(relay.target, relay.session)
+            self.recorder.mcp.note_opened(relay.target, relay.session)
             for message in greeting["listings"]:
-                call = _Call(relay, {**message, "id": self._new_id()}, silent=True)
-                relay.listings.append(self._begin(relay, self._answer(call, _encoded(call.message), {})))
+                call = _Call(self, relay, {**message, "id": self._new_id()}, {})
+                relay.listings.append(self._begin(relay, call.serve(_encoded(call.message))))
                 asyncio.get_running_loop().call_later(LISTING_S, call.hung_up.set)
         elif kind in (b"z", b"g"):
             relay.on_client_lost()
@@ -184,7 +310,7 @@ class StdioServers:
                 relay.tasks = set()
                 for each in (relay, *relay.continued):
                     each.has_state = False
-                self._recorder.mcp.note_closed(relay.target, relay.session)
+                self.recorder.mcp.note_closed(relay.target, relay.session)
             self._begin(relay, self._retire(relay))
 
     def _begin(self, relay: _Relay, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -203,10 +329,11 @@ class StdioServers:
         message = _parsed(line)
         method, key, params = message.get("method"), _key(message.get("id")), message.get("params")
         if mcp.answers_server(message):
-            self._recorder.mcp.note_answer(relay.target, relay.session, None)
+            for live in filter(None, [each.live for each in relay.calls.values()]):
+                live.pending.tell(on.Enclosed(live.pending.request))
         if method in _RECORDED and "id" in message:
-            call = relay.calls[key] = _Call(relay, message)
-            self._begin(relay, self._answer(call, line, tags))
+            call = relay.calls[key] = _Call(self, relay, message, tags)
+            self._begin(relay, call.serve(line))
         elif method is None and key in relay.rerouted:
             server, number = relay.rerouted.pop(key)
             server.write(b"s", _encoded({**message, "id": number}))
@@ -250,75 +377,26 @@ class StdioServers:
 
     # --- calls ------------------------------------------------------------------------------------------------
 
-    async def _answer(self, call: _Call, line: bytes, tags: dict[str, str]) -> None:
-        relay, number = call.client, call.message["id"]
+    async def deliver(self, call: _Call, request: bytes, session: str) -> bytes | None:
+        """Sends a request to the server of a session. Returns its answer, or None if that server has ended.
 
-        async def reply(response: Response) -> None:
-            body = b"".join([chunk async for chunk in response.body])
-            if call.hung_up.is_set():
-                raise ConnectionResetError("the agent no longer waits for the answer")
-            if response.status != HTTPStatus.OK:
-                refusal = _parsed(body).get("error", {})
-                fail(refusal.get("message", "dhp-sidecar: the MCP server has ended"), refusal.get("code"))
-            elif not call.silent:
-                relay.write(b"c", body)
-
-        def fail(text: str, code: object) -> None:
-            if not (call.silent or call.hung_up.is_set()):
-                error = {"code": _INTERNAL_ERROR, "message": text, "data": {"code": code}}
-                relay.write(b"c", _encoded({"jsonrpc": "2.0", "id": number, "error": error}))
-
-        url = f"{relay.target.replace(':', '://')}/"
-        # Two servers of one name may act for different accounts, so their arguments count like a credential.
-        headers = [_JSON, (SESSION_HEADER, relay.session), ("authorization", f"Arguments {relay.identity}")]
-        headers += [each for each in tags.items() if each[1]]
-        request = Request(
-            relay.target,
-            "POST",
-            "/",
-            url,
-            headers,
-            line,
-            call.hung_up,
-            is_from_sidecar=call.silent,
-            parent=relay.parent,
-        )
-        try:
-            with memory.Reservation(accepted=True):
-                await memory.reserve(memory.json_cost(line, memory.ANSWER_COPIES))
-                if relay.listings and not call.silent:
-                    await asyncio.wait(relay.listings)
-                await self._recorder.handle(request, partial(self._send, call, tags.get("dhp-run", "")), reply)
-        except UpstreamFailed as error:
-            fail(f"dhp-sidecar: {error}", "proxy_upstream_failed")
-        except ConnectionError:
-            pass
-        except Exception:
-            log.exception("the recording proxy failed to answer a call")
-            fail("dhp-sidecar: internal error; see the sidecar's log", "proxy_failed")
-        finally:
-            if relay.calls.get(_key(number)) is call:
-                del relay.calls[_key(number)]
-
-    @asynccontextmanager
-    async def _send(self, call: _Call, token: str, request: Request) -> AsyncIterator[Response]:
-        """Delivers a request to the server whose session it names (``messages.Send``)."""
-        session = dict(request.headers)[SESSION_HEADER]
+        Raises:
+            UpstreamFailed: the server has got the request, and gives no answer.
+        """
         if session not in self._relays:
             await asyncio.sleep(self._began + RECONNECT_S - time.monotonic())
         server = self._relays.get(session)
         if server is not None and call.message["method"] == "tools/call":
-            server.has_state |= request.effect
-            await self._note_use(server, token)
+            server.has_state |= call.is_effect
+            await self._note_use(server, call.tags.get("dhp-run", ""))
         if server is None or not server.has_server:
-            yield Response(HTTPStatus.NOT_FOUND, [_JSON], single_chunk(b"{}"))
-            return
+            return None
         is_own = server is call.client
         call.client.continued.update([] if is_own else [server])
         number = call.message["id"] if is_own else self._new_id()
         answer: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
         server.delivered[_key(number)] = call, answer
-        server.write(b"s", request.body if is_own else _encoded({**call.message, "id": number}))
+        server.write(b"s", request if is_own else _encoded({**call.message, "id": number}))
         cancelling = spawn(_pass_cancellation(call, server, number, answer))
         try:
             line = await answer
@@ -328,21 +406,20 @@ class StdioServers:
             if call.cancelled.is_set():
                 _cancel(server, number)
         if line is None:
-            raise UpstreamFailed(f"the MCP server {request.target} gave no answer", sent=True)
-        body = line if is_own else _encoded({**_parsed(line), "id": call.message["id"]})
-        yield Response(HTTPStatus.OK, [_JSON, ("content-length", str(len(body)))], single_chunk(body))
+            raise UpstreamFailed(f"the MCP server {call.client.target} gave no answer", sent=True)
+        return line if is_own else _encoded({**_parsed(line), "id": call.message["id"]})
 
     # --- the server's lifetime --------------------------------------------------------------------------------
 
     async def _note_use(self, server: _Relay, token: str) -> None:
         if len(server.tasks) > TASKS_MAX:
             await self._forget_finished(server)
-        if new := set(self._recorder.attribution.tasks_of(token)) - server.tasks:
+        if new := set(self.recorder.attribution.tasks_of(token)) - server.tasks:
             server.tasks |= new
             server.write(b"t", _encoded(sorted(server.tasks)))
 
     async def _forget_finished(self, server: _Relay) -> None:
-        finished = {task for task in [*server.tasks] if not await self._recorder.attribution.is_open(task)}
+        finished = {task for task in [*server.tasks] if not await self.recorder.attribution.is_open(task)}
         server.tasks -= finished
 
     async def _retire(self, server: _Relay) -> None:
