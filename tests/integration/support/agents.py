@@ -19,7 +19,8 @@ Each kind takes [late=0], the time before its first event.
 With ``--by-tenant`` a task exists in the tenant alone that it began in; ``--tenant`` stands in the card. Web pages
 of the origin ``--pages`` may use it. JSON-RPC is at /a2a/jsonrpc, the card where cards are; ``--push`` brings the
 SDK's push notifications. Each execution appends JSON lines to the log: {t, pid, agent, event: exec|done|cancel,
-task, context, tenant, message, text, metadata}. The process says "ready" on stdout.
+task, context, tenant, message, text, metadata}. A message to an existing task has the event "arrived" too,
+because the SDK executes it only after the task's current execution. The process says "ready" on stdout.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from a2a.server.agent_execution import AgentExecutor, RequestContext
+from a2a.server.agent_execution import AgentExecutor, RequestContext, SimpleRequestContextBuilder
 from a2a.server.events import EventQueue
 from a2a.server.request_handlers import DefaultRequestHandler
 from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes, create_rest_routes
@@ -116,6 +117,18 @@ class TestAgent(AgentExecutor):
     async def cancel(self, context: RequestContext, event_queue: EventQueue) -> None:
         self.note("cancel", context)
         await TaskUpdater(event_queue, context.task_id or "", context.context_id or "").cancel()
+
+
+class Arrivals(SimpleRequestContextBuilder):
+    def __init__(self, agent: TestAgent) -> None:
+        super().__init__()
+        self._agent = agent
+
+    async def build(self, *arguments: Any, **named: Any) -> RequestContext:
+        context = await super().build(*arguments, **named)
+        if named.get("task_id"):
+            self._agent.note("arrived", context)
+        return context
 
 
 class Echo(TestAgent):
@@ -294,8 +307,10 @@ async def main() -> None:
     card = card_of(args.agent, url, args.offer, streaming=streaming, **offered)
     if args.agent == Steady.kind:
         card = declare_durable(card)
+    agent = KINDS[args.agent](args.exec_log)
     handler: Any = DefaultRequestHandler(
-        agent_executor=KINDS[args.agent](args.exec_log),
+        agent_executor=agent,
+        request_context_builder=Arrivals(agent),
         task_store=await _sql_task_store(args.task_store)
         if args.task_store
         else InMemoryTaskStore(lambda asked: asked.tenant if args.by_tenant else ""),

@@ -37,7 +37,7 @@ class AgentProcess(processes.AgentProcess):
         self._lines.clear()
 
     def journal(self, event: str = "exec") -> list[Json]:
-        """Its ``--exec-log`` over all its lives: ``exec``, ``done`` or ``cancel`` lines.
+        """Its ``--exec-log`` over all its lives: ``arrived``, ``exec``, ``done`` or ``cancel`` lines.
 
         Reads only new lines, so that polling does not take a core from the processes under test.
         """

@@ -113,7 +113,8 @@ async def test_a_message_to_a_run_whose_owner_dies_is_given_to_the_next_run(stag
     await wait_for(lambda: waiting(stage), what="the message waits in the inbox")
     agents[0].kill()
     a.kill()
-    await wait_for(lambda: _has_input(stage, seen.task_id))
+    # A run that ends before its agent has the message refuses that message.
+    await wait_for(lambda: agents[1].journal("arrived"), what="the next run's agent has the message")
     assert await last_claim_reason(stage, seen.task_id) in LOCK_FREED
     assert not more.done()
     stage.go()
@@ -126,10 +127,6 @@ async def test_a_message_to_a_run_whose_owner_dies_is_given_to_the_next_run(stag
     said = (await stage.task(b, seen.task_id))["history"]
     assert sum(each["parts"][0]["text"] == "more" for each in said) == 1
     await stage.verify()
-
-
-async def _has_input(stage: Stage, task_id: str) -> bool:
-    return "input" in await stage.kinds(task_id)
 
 
 async def test_an_answer_that_wakes_with_a_sidecar_that_was_replaced_reaches_the_new_owner(stage: Stage) -> None:
