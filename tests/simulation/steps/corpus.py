@@ -106,7 +106,7 @@ async def http(world, method, path, body, status=200, *, answer=None, headers=((
 
 
 class Relay(Hook):
-    """A relay whose server gives a request these frames, each a second after the last. ``ID`` is the request's id."""
+    """A relay whose server gives a request these frames, a second apart. ``ID`` is the request's id."""
 
     def __init__(self, frames, listings):
         greeting = {"name": "Shop", "identity": "0123456789abcdef", "tasks": [], "listings": listings}
