@@ -42,7 +42,6 @@ class Request:
         hung_up: set when the agent closes the connection.
         effect: the call gets a new connection. If an idle one turned out to be dead, its outcome would be unknown.
         parent: the step of the command that makes the call, or 0.
-        is_from_sidecar: the sidecar asks for itself, so the call is no step of any run.
         client_port: the local port of the process that makes it.
         on_model_call: is given the possible runs and the parsed body if it is one, before it is matched.
         is_orphaned: for a call without a sure sign of its run, returns whether its caller's agent has died.
@@ -57,7 +56,6 @@ class Request:
     hung_up: asyncio.Event = field(default_factory=asyncio.Event)
     effect: bool = False
     parent: int = 0
-    is_from_sidecar: bool = False
     client_port: int = 0
     on_model_call: Callable[[Sequence[Run], object], Awaitable[None]] | None = None
     is_orphaned: Callable[[], Awaitable[bool]] | None = None

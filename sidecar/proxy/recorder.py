@@ -293,7 +293,7 @@ class Recorder:
     async def _answer_listing(self, request: StepRequest) -> None:
         """Answers a run's request for an MCP list as a step. Forwards any other: an agent needs it to start."""
         names_run = bool(request.token or traces_of(request.evidence, request.call.body))
-        if not http_of(request).request.is_from_sidecar and (names_run or len(self.runs_of("")) == 1):
+        if names_run or len(self.runs_of("")) == 1:
             with suppress(CallRefused, StoreError):
                 origin = await self.attribution.origin_of(request.call, request.evidence)
                 await self._drop_if_orphaned(request)

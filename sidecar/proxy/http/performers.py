@@ -6,15 +6,12 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from http import HTTPStatus
-from types import SimpleNamespace
-from typing import cast
 
 from bridge.calls.identity.headers import own_key
 from bridge.calls.identity.keys import COMMANDS
 from bridge.calls.spend import is_paid_for, job_of, model_of
 from bridge.calls.stored.storage import fits_request
 from bridge.jsontext import write
-from bridge.step_kinds import StepKind
 from bridge.steps import actions as do
 from bridge.steps.deploys import with_older_key
 from bridge.steps.kinds import model
@@ -244,7 +241,5 @@ def _may_order(step: OpenStep) -> bool:
 
 def http_of(request: StepRequest) -> HttpPerformer:
     """Returns the performer of a request that is known to be an HTTP call."""
-    if request.call.kind is StepKind.STDIO:  # ``Recorder._answer_listing`` reads only this of a list over stdio
-        return cast("HttpPerformer", SimpleNamespace(request=SimpleNamespace(is_from_sidecar=False)))
     assert isinstance(request.performer, HttpPerformer)
     return request.performer
