@@ -85,8 +85,12 @@ class Rig(ExitStack):
         self, module: str, *arguments: str, probe: str = "", env: Mapping[str, str] | None = None
     ) -> Process:
         """Starts a Python module, such as a model's server. ``until_ready`` waits for its probe."""
-        name, command = f"{module}-{secrets.token_hex(2)}", [sys.executable, "-m", module, *arguments]
-        process = _Local(name, command, {"PYTHONPATH": str(ROOT), **(env or {})}, self._directory, probe)
+        return self.launch(module, [sys.executable, "-m", module, *arguments], probe, env or {})
+
+    def launch(self, name: str, command: Sequence[str], probe: str, env: Mapping[str, str]) -> Process:
+        """Starts any command in the rig's directory."""
+        variables = {"PYTHONPATH": str(ROOT), **env}
+        process = _Local(f"{name}-{secrets.token_hex(2)}", command, variables, self._directory, probe)
         self.callback(process.close)
         return process
 
