@@ -165,7 +165,7 @@ async def main(given: Sequence[str]) -> None:
     add("--dbos", metavar="PYTHON", type=os.path.abspath, help="without it, DBOS is left out")
     add("--minutes", type=float, default=MINUTES, help=f"scales every wait of the task (default: {MINUTES})")
     add("--only", choices=("task", "costs"))
-    add("--no-release", action="store_true", help=f"leave out {RELEASE}, which needs the git history")
+    add("--without", choices=(TREE, RELEASE), help=f"a side to leave out; {RELEASE} needs the git history")
     add("--count", type=int, default=100_000, help="operations in a long loop (default: 100000)")
     add("--rounds", type=int, default=5, help="of each loop (default: 5)")
     options = parser.parse_args(given)
@@ -174,7 +174,8 @@ async def main(given: Sequence[str]) -> None:
     print(f"load average {os.getloadavg()[0]:.1f}\n")
     with tempfile.TemporaryDirectory(prefix="dhp-waits-") as name:
         commands, checkouts = agent_commands(Path(name), options.dbos), {ALONE: None, TREE: ROOT}
-        if not options.no_release:
+        checkouts.pop(options.without, None)
+        if options.without != RELEASE:
             (release := Path(name, "release")).mkdir()
             export(RELEASE_COMMIT, release)
             checkouts[RELEASE] = release

@@ -7,7 +7,6 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
-from statistics import median
 
 from benchmarks.waits.provider import Stage
 from benchmarks.waits.rig import AgentRig
@@ -34,7 +33,7 @@ TASK_S = 600
 async def measure(
     commands: Mapping[str, Sequence[str]], checkouts: Mapping[str, Path | None], many: int, rounds: int
 ) -> None:
-    """Prints the medians. The sides take turns at each row."""
+    """Prints each row's best round. The sides take turns at each row."""
     journals = [f"journal, {side}" for side, checkout in checkouts.items() if checkout]
     print(f"| operation | times | {' | '.join([*checkouts, *journals])} |")
     print("|---" * (2 + len(checkouts) + len(journals)) + "|")
@@ -59,5 +58,5 @@ async def _row(rigs: Mapping[str, AgentRig], what: str, count: int, rounds: int)
             seconds[side].append(json.loads(seen.said[-1]))
             if rig.checkout:
                 sizes[side] = rig.journal_bytes(seen.task_id)
-    times = [f"{1e6 * median(each):.2f} µs" for each in seconds.values()]
+    times = [f"{1e6 * min(each):.2f} µs" for each in seconds.values()]
     return [*times, *(f"{each:,} bytes" for each in sizes.values())]
