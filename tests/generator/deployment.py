@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import shutil
 import signal
@@ -24,6 +25,8 @@ PACKAGES = HERE / "node_packages"
 LANGUAGES = ("python", "node")
 VARIABLES = {"OTEL_INSTRUMENTATION_A2A_SDK_ENABLED": "false", "PYTHONDONTWRITEBYTECODE": ""}
 START_S = 300
+ZONES = ("GMT+12", "GMT-14")
+"""They are 26 hours apart, so their dates always differ."""
 SLICE_S = 0.02
 """How long a process with a quota runs in each period."""
 
@@ -53,6 +56,8 @@ class Deployment:
         self._stops, self._outages, self._read = Counter(), 0, 0
         self._store_lock = asyncio.Lock()
         self.gates.mkdir(parents=True)
+        self._zones = itertools.cycle(ZONES)
+        self.change_date()
         shutil.copytree(HERE / "agents", directory / "agent", ignore=shutil.ignore_patterns("__pycache__"))
         if language == "node":
             (directory / "agent" / "node_modules").symlink_to(node_modules(PACKAGES))
@@ -100,6 +105,11 @@ class Deployment:
                 self.agent = psutil.Process(note["pid"])
                 self._apply("agent")
         return notes
+
+    def change_date(self):
+        """Gives the agent another ``TZ`` from its next start on."""
+        (self.gates / "next zone").write_text(next(self._zones))
+        (self.gates / "next zone").replace(self.gates / "zone")
 
     def family(self):
         with suppress(psutil.NoSuchProcess):

@@ -1,21 +1,26 @@
 """Judges a run under the sidecar by the run of the same program alone, and by ``docs/recovery.md``.
 
 Fresh values differ between any two runs, so calls and results are compared by the labels of their values. A second
-check proves that each label had one value. No rule depends on how long anything took.
+check proves that each label had one value. Only ``_waits`` and ``_beats`` depend on how long anything took.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 import shutil
 from collections import Counter, defaultdict
 
-from tests.generator.programs import WORDS, uses
+from tests.generator.programs import LONG_WAIT_S, WORDS, uses
 
 SQL = ("insert", "transaction")
 COMMANDS_ARE_OBSERVED = os.geteuid() == 0 or not any(map(shutil.which, ("sudo", "doas", "newuidmap")))
+SERVED_SHARE = 0.75
+"""The events during a wait come after this share of it."""
+TICKS_S = 0.03
+"""The clock of the agents' notes is coarse."""
 
 
 class Fault(Exception):
@@ -36,7 +41,7 @@ def judge(trial, alone):
     """Returns the faults of a finished trial."""
     if trial.faults:
         return trial.faults
-    checks = (_results, _visits, _calls, _values, _runs, _clients)
+    checks = (_results, _visits, _calls, _preambles, _waits, _beats, _values, _runs, _clients)
     return [fault for check in checks for fault in check(trial, alone)]
 
 
@@ -89,6 +94,8 @@ def _calls(trial, alone):
     controls = {_shape(call.at): call.seen for call in alone.calls}
     counts = Counter(call.at for call in trial.calls)
     for call in (each for each in trial.calls if trial.visits.get(_visit_of(each.at), ()) is not None):
+        if _shape(call.at) not in controls and trial.words[call.at].get("gives_up"):
+            continue  # alone, the agent has given up before it had sent the request
         wanted = controls[_shape(call.at)]
         if _shape(call.seen) not in (_shape(wanted), _shape(_remembered(trial, trial.task_of(call.at), wanted))):
             yield Fault("call", f"{call.at} was sent with {call.seen}, and alone {wanted}")
@@ -101,10 +108,57 @@ def _calls(trial, alone):
             repeats += len(trial.kills)
         elif kind == "read" and _has_redone(trial, trial.task_of(at)):  # once for each prompt
             repeats += len({json.dumps(call.seen) for call in trial.calls if call.at == at} or [""]) - 1
+        if word["do"] == "poll":
+            repeats += _polls(trial, word) - 1
         if counts[at] > 1 + repeats:
             yield Fault(f"repeated {kind}", f"{at} was carried out {counts[at]} times")
-        elif kind and not counts[at] and _is_due(trial, at):
+        elif kind and not counts[at] and _is_due(trial, at) and not word.get("gives_up"):
             yield Fault("lost call", f"{at} was never carried out")
+
+
+def _polls(trial, word):
+    """Returns the calls that a loop's own payment reports. Their number depends on the load, so alone differs."""
+    counts = [int(call.seen[-1].partition("~")[2]) for call in trial.calls if call.at == word["payment"]["at"]]
+    return min(counts, default=math.inf)
+
+
+def _preambles(trial, _):
+    """A prompt has the date of a process that has run its word, so a new task has that of the new process."""
+    for call in trial.calls:
+        if call.preamble and call.preamble not in trial.preambles[call.at]:
+            yield Fault("date", f"{call.at} was sent with {call.preamble}, not {trial.preambles[call.at]}")
+
+
+def _waits(trial, _):
+    """No wait is over sooner than its length after its first start, and a long one is not served twice."""
+    for at, spans in ((at, spans) for at, spans in trial.spans.items() if trial.words[at]["do"] == "wait"):
+        seconds, first = trial.words[at]["seconds"], spans[0]
+        if any(each.ended and each.ended - first.began < seconds - TICKS_S for each in spans):
+            yield Fault("short wait", f"{at} of {seconds} s was over too soon: {spans}")
+        is_served = first.ended or (uses(trial.words[at].get("during"), "kill") and len(trial.kills) == 1)
+        is_repeated = any(each.ended - each.began >= seconds - TICKS_S for each in spans[1:])
+        if seconds == LONG_WAIT_S and is_served and is_repeated and not _may_wait_again(trial, at):
+            yield Fault("repeated wait", f"{at} of {seconds} s was served again: {spans}")
+
+
+def _may_wait_again(trial, at):
+    """Whether a process may have been held up, or the task may have done some work again."""
+    task = trial.task_of(at)
+    return (
+        bool(trial.happened & {"pause", "quota", "outage"})
+        or uses([*trial.words.values()], "compute")
+        or bool(trial.reviews)
+        or _has_redone(trial, task)
+        or _has_forgotten(trial, task)
+    )
+
+
+def _beats(trial, _):
+    """A heartbeat has no more beats than fit into the time since its first start. Load only makes them rarer."""
+    for at, spans in trial.spans.items():
+        for span in (each for each in spans if each.beats and each.ended):
+            if span.beats > 1 + 1.1 * (span.ended - spans[0].began) / trial.words[at]["period"]:
+                yield Fault("spin", f"{at} has had too many beats: {spans}")
 
 
 def _visit_of(at):

@@ -20,7 +20,11 @@ from hypothesis import strategies as st
 MOMENTS = ("before", "during")
 CLIENTS = ("usual", "usual", "other")
 """In Python, httpx, or urllib in a thread. In Node, ``fetch`` or ``node:http``."""
+TIMERS = ("usual", "other")
+"""The two ways of each language to sleep, to time out and to read a monotonic clock."""
 TRANSPORTS = ("http", "stdio")
+LONG_WAIT_S = 8
+"""No replay of a wait takes this long, even on a busy machine."""
 
 
 class Word(NamedTuple):
@@ -32,6 +36,7 @@ class Word(NamedTuple):
         call: ``read`` or ``effect``, if the services see it.
         asks: it puts a question to the client.
         blocks: the arguments that are lists of words, each with its place: a key of ``PLACES``.
+        pays: it ends with a ``payment`` that depends on its outcome.
     """
 
     weight: int
@@ -39,6 +44,7 @@ class Word(NamedTuple):
     call: str = ""
     asks: bool = False
     blocks: dict = {}  # noqa: RUF012
+    pays: bool = False
 
 
 WORDS = {
@@ -50,6 +56,16 @@ WORDS = {
     "draw": Word(3, {"source": ("uuid", "time", "random")}),
     "say": Word(2),
     "sleep": Word(2, {"seconds": (0.01, 0.1, 0.5)}),
+    # A sleep that fails if the monotonic clock says that it was too short. The events during it come near its end.
+    "wait": Word(3, {"seconds": (0.2, 0.6, LONG_WAIT_S), "timer": TIMERS}),
+    # If the agent gives up, its timer is short and the service holds the answer back. Else the timer is long.
+    "race": Word(3, {"gives_up": (False, True), "cancels": (True, False)}, "read", pays=True),
+    "timeout": Word(2, {"gives_up": (False, True), "timer": TIMERS}, "read", pays=True),
+    # A loop with a monotonic time budget. It pays for the number of its calls.
+    "poll": Word(2, {"seconds": (0.1, 0.4), "timer": TIMERS}, "read", pays=True),
+    "heartbeat": Word(1, {"period": (0.05,)}, "read"),
+    # A model call whose prompt has a value from the start of the agent's process.
+    "dated": Word(2, {"shows": ("date", "time"), "role": ("system", "user")}, "read"),
     "compute": Word(1, {"seconds": (0.05, 0.3, 2.5)}),
     "ask": Word(3, asks=True),
     "command": Word(3, {"blocking": (False, True)}),
@@ -69,7 +85,8 @@ WORDS = {
 EVENTS = {
     "visit": Word(4, blocks={"words": "visit"}),
     "cancel": Word(3),
-    "kill": Word(5, {"whom": ("agent", "agent", "sidecar", "both")}),
+    # After ``midnight``, the next agent starts in a time zone with another date.
+    "kill": Word(5, {"whom": ("agent", "agent", "sidecar", "both"), "midnight": (False, True)}),
     "pause": Word(2, {"whom": ("sidecar", "agent"), "seconds": (0.3, 2.5, 5)}),
     "quota": Word(2, {"whom": ("sidecar", "agent"), "period": (0.08, 0.4, 2.2), "seconds": (2, 7, 20)}),
     # The word goes on when ``head_start`` of the outage has passed, so perhaps after the sidecar's lease.
@@ -77,15 +94,16 @@ EVENTS = {
 }
 VOCABULARY = WORDS | EVENTS
 
-_PLAIN = [name for name, word in WORDS.items() if not (word.blocks or word.asks or name == "pay_pid")]
+_TIMED = ["race", "timeout", "poll", "heartbeat"]
+_PLAIN = [name for name, word in WORDS.items() if not (word.blocks or word.asks or name in ("pay_pid", *_TIMED))]
 PLACES = {
     "task": [*WORDS],
     # Only one branch asks, so that the order of a task's questions is fixed.
-    "branch": [*_PLAIN, "ask", "mcp_refund", "order", "transaction"],
+    "branch": [*_PLAIN, *_TIMED, "ask", "mcp_refund", "order", "transaction"],
     "aside": [*_PLAIN, "order", "transaction"],
     "transaction": ["model", "pay", "draw", "sleep"],
     "order": ["pay", "draw", "sleep"],
-    "crowd": ["pay", "model", "draw", "say", "sleep"],
+    "crowd": ["pay", "model", "draw", "say", "sleep", "wait"],
     "visit": [name for name in _PLAIN if name not in ("say", "compute")],
     "after the answer": ["pay", "model", "sleep"],
 }
@@ -107,6 +125,12 @@ def programs(without=()):
         for word in words if place not in WITHOUT_EVENTS and set(EVENTS) - set(without) else ():
             if moment := draw(st.sampled_from([""] * (2 if place == "crowd" else 7) + [*MOMENTS])):
                 word[moment] = [one_of(draw, EVENTS) for _ in range(draw(st.sampled_from((1, 1, 2))))]
+        # Only a kill puts these words to the test, so they get more of them.
+        timed = [each for each in words if each["do"] in ("wait", "dated", *_TIMED)]
+        if timed and place in ("task", "crowd") and "kill" not in without and draw(st.booleans()):
+            words.append(last := one_of(draw, PLACES[place]))
+            word, moment = draw(st.sampled_from([(last, "before"), (last, "during"), (timed[-1], "during")]))
+            word[moment] = [one_of(draw, ["kill"])]
         return words
 
     def conversation(draw):
@@ -168,6 +192,8 @@ def labelled(words, prefix, keeps):
         copy = {**word, "at": f"{prefix}.{index}{word['do']}"}
         for key in VOCABULARY[word["do"]].blocks:
             copy[key] = labelled(word[key], f"{copy['at']}.{key[0]}", keeps)
+        if VOCABULARY[word["do"]].pays:
+            copy["payment"] = {"do": "pay", "client": "usual", "at": f"{copy['at']}.payment"}
         for moment in (each for each in MOMENTS if each in word):
             events = labelled(word[moment], f"{copy['at']}.{moment}", keeps)
             copy[moment] = [each for each in events if each["do"] in keeps]

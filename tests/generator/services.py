@@ -24,11 +24,12 @@ POSTGRES = {"fsync": "off", "max_connections": "200"}
 
 
 class Call(NamedTuple):
-    """A request that a service has carried out, or a committed row."""
+    """A request that a service has carried out, or a committed row. ``preamble`` is a prompt's start."""
 
     at: str
     seen: list[str]
     answer: str
+    preamble: str = ""
 
 
 class Services:
@@ -58,8 +59,8 @@ class Services:
 
         return [Call(at, json.loads(seen), answer) for at, seen, answer in await asyncio.to_thread(read)]
 
-    async def _serve(self, at, seen=()):
-        call = Call(at, [*seen], secrets.token_hex(6))
+    async def _serve(self, at, seen=(), preamble=""):
+        call = Call(at, [*seen], secrets.token_hex(6), preamble)
         if listener := self.listeners.get(at.partition(".")[0]):
             await listener(call)
         return call.answer
@@ -72,7 +73,8 @@ class Services:
 
     async def model(self, request):
         body = await request.json()
-        prompt = json.loads(body["messages"][0]["content"])
+        *earlier, last = (each["content"] for each in body["messages"])
+        prompt = json.loads(last) | {"preamble": "".join(earlier)}
         if "tools" in body:
             arguments = json.dumps({"command": f"printf %s {await self._serve(**prompt)}"})
             call = {

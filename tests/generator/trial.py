@@ -7,7 +7,7 @@ import itertools
 import json
 import secrets
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -23,6 +23,8 @@ ENDED = ("COMPLETED", "CANCELED", "FAILED", "REJECTED")
 KILLS_MAX = 3
 """Five crashes make a dead letter."""
 POLL_S = 0.1
+HEARTBEATS = 4
+"""A call beside a heartbeat takes this many of its periods."""
 
 
 class RpcError(Exception):
@@ -59,6 +61,15 @@ class Kill:
     crowded: set = field(default_factory=set)
 
 
+@dataclass
+class Span:
+    """One process's run of a word, by the host's clock. ``ended`` is 0 unless it got to the end."""
+
+    began: float
+    ended: float = 0
+    beats: int = 0
+
+
 class Trial:
     """Plays a program, and keeps what the oracle needs.
 
@@ -68,6 +79,8 @@ class Trial:
         calls: what the services have carried out.
         visits: the results of the requests to ``/chat``; None if a kill may have hit one.
         notes: how often the agent has printed each ``(note, label)``.
+        spans: for each word, its runs in their order.
+        preambles: for each ``dated`` word, the texts of the processes that have run it.
         questions: how many the reviews have asked, by a task's or a word's label and the reason.
         unanswered: by task, the reason of a review that the services' records could not answer.
         crowded: the labels of the words that the agent was running during a turn of another conversation.
@@ -85,6 +98,7 @@ class Trial:
         self.words = {each["at"]: each for each in everything if each["do"] in WORDS}
         self.calls, self.visits, self.kills, self.reviews, self.errors, self.faults = [], {}, [], [], [], []
         self.notes, self.happened, self.timeline = Counter(), set(), []
+        self.spans, self.preambles, self._given_up = defaultdict(list), defaultdict(set), set()
         self._open, self._fired, self._needed = set(), {}, []
         self._lingering, self._running, self._in_turn, self.crowded = set(), set(), set(), set()
         # After work that has outlasted any task, no earlier turn is replayed: docs/internals/conversations.md.
@@ -164,6 +178,7 @@ class Trial:
             self._log(f"agent {note['pid']}: {what} {at}")
             self.notes[what, at] += 1
             self._note_running(what, at)
+            self._note_timing(note)
             if what == "start":
                 self._lingering.clear()
             elif what == "gate":
@@ -186,6 +201,21 @@ class Trial:
         elif what in ("end", "error"):
             self._running.discard(at)
 
+    def _note_timing(self, note):
+        what, at = note["note"], note["at"]
+        if what == "start":
+            self._given_up.clear()
+        elif what == "gave up":
+            self._given_up.add(at)
+        elif what == "preamble":
+            self.preambles[at].add(note["value"])
+        elif what == "begin":
+            self.spans[at].append(Span(note["clock"]))
+        elif what == "end":
+            self.spans[at][-1].ended = note["clock"]
+        elif what == "beats":
+            self.spans[at][-1].beats = note["value"]
+
     def _note_crowded(self):
         self.crowded |= {at for at in self._running if self._in_turn - {self.task_of(at).at}}
 
@@ -193,6 +223,13 @@ class Trial:
         self._log(f"service: {call.at} gets {call.answer}")
         self.calls.append(call)
         await self._events_of(call.at)
+        word = self.words[call.at]
+        if word["do"] == "heartbeat":
+            await asyncio.sleep(HEARTBEATS * word["period"])
+        elif word.get("gives_up"):
+            self._read_notes()  # an earlier process may have given up, and this one not yet
+            while call.at not in self._given_up and not self._ending.is_set():
+                await asyncio.sleep(0.01)
 
     async def _events_of(self, at):
         if self.words[at].get("during"):
@@ -202,6 +239,8 @@ class Trial:
 
     def _fire(self, at, moment):
         async def happen():
+            if moment == "during" and self.words[at]["do"] == "wait" and self.words[at].get(moment):
+                await asyncio.sleep(self.words[at]["seconds"] * oracle.SERVED_SHARE)
             for event in self.words[at].get(moment, ()):
                 if not self._ending.is_set():
                     self._log(f"event: {event['at']} {event.get('whom', '')}")
@@ -253,6 +292,8 @@ class Trial:
             self._killing.release()
             return
         self.kills.append(kill := Kill(event["whom"]))
+        if event.get("midnight"):
+            self.deployment.change_date()
         await self.deployment.kill(kill.whom)
         self._read_notes()
         kill.begun, kill.open = {at for what, at in self.notes if what == "begin"}, set(self._open)

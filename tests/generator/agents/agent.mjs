@@ -2,8 +2,9 @@
 // The interpreter in Node, on the A2A SDK. agent.py is its twin, and describes both. All SQL goes to Postgres.
 import { execFile, execFileSync } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
-import { existsSync, writeSync } from 'node:fs';
+import { existsSync, readFileSync, writeSync } from 'node:fs';
 import { request } from 'node:http';
+import { uptime } from 'node:os';
 import { text as textOf } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
@@ -22,9 +23,14 @@ import pg from 'pg';
 const settings = JSON.parse(process.argv[2]);
 const NOISE = ['-c', "od -An -N6 -tx1 /dev/urandom | tr -d ' \\n'"];
 const PATIENT = { timeout: 3_600_000 };
+const [SHORT_MS, LONG_MS, POLL_MS, EARLY_MS] = [100, 900_000, 50, 10];
+process.env.TZ = `Etc/${readFileSync(`${settings.gates}/zone`, 'utf8')}`;
+/** @type {Record<string, string>} */
+const PREAMBLES = { date: `Today is ${new Date().toDateString()}.`, time: `It is ${new Date().toLocaleString('en-US')}.` };
 const [memory, jobs, askers] = [new Map(), new Map(), new Map()];
 
-const note = (/** @type {string} */ what, at = '') => writeSync(1, `\n${JSON.stringify({ note: what, at, pid: process.pid })}\n`);
+/** @param {string} what @param {unknown} [value] */
+const note = (what, at = '', value) => writeSync(1, `\n${JSON.stringify({ note: what, at, pid: process.pid, clock: uptime(), value })}\n`);
 const bodyOf = (/** @type {Word} */ word, /** @type {string[]} */ seen) => ({ at: word.at, seen: [...seen] });
 const outputOf = async (/** @type {string} */ file, /** @type {string[]} */ args) => (await promisify(execFile)(file, args)).stdout;
 
@@ -43,6 +49,19 @@ async function http(word, path, json) {
   if (status !== 200) throw new Error(`${status} ${text}`);
   return text;
 }
+
+/** @param {Word} word @param {string[]} seen @param {AbortSignal} [signal] @param {object[]} earlier */
+async function complete(word, seen, signal, earlier = []) {
+  const messages = [...earlier, { role: 'user', content: JSON.stringify(bodyOf(word, seen)) }];
+  const body = JSON.stringify({ model: 'gpt-4o', stream: false, messages });
+  const options = { method: 'POST', headers: { 'content-type': 'application/json' }, body, signal };
+  const answer = await fetch(`${settings.services}/v1/chat/completions`, options);
+  if (!answer.ok) throw new Error(`${answer.status} ${await answer.text()}`);
+  return JSON.parse(await answer.text()).choices[0].message.content;
+}
+
+/** @param {Word} word @param {number} ms */
+const pause = (word, ms) => (word.timer === 'usual' ? new Promise((resolve) => setTimeout(resolve, ms)) : sleep(ms));
 
 /** @param {(client: any) => Promise<any>} work */
 async function connected(work) {
@@ -104,6 +123,58 @@ const WORDS = {
     job.artifact(word.at, seen);
   },
   sleep: (word) => sleep(word.seconds * 1000),
+  async wait(word) {
+    const began = performance.now();
+    await pause(word, word.seconds * 1000);
+    if (performance.now() - began < word.seconds * 1000 - EARLY_MS) throw new Error('the wait was too short');
+  },
+  async race(word, seen, job) {
+    const losers = new AbortController();
+    const call = complete(word, seen, losers.signal);
+    const answer = await Promise.race([call, sleep(word.gives_up ? SHORT_MS : LONG_MS, undefined, { signal: losers.signal })]);
+    if (word.cancels) losers.abort();
+    await job.conclude(word, seen, answer !== undefined);
+    return word.cancels ? answer : call;
+  },
+  async timeout(word, seen, job) {
+    const [ms, controller] = [word.gives_up ? SHORT_MS : LONG_MS, new AbortController()];
+    const timer = word.timer === 'usual' ? undefined : setTimeout(() => controller.abort(), ms);
+    const signal = timer ? controller.signal : AbortSignal.timeout(ms);
+    let answer;
+    try {
+      answer = await complete(word, seen, signal);
+    } catch (error) {
+      if (!signal.aborted) throw error;
+    } finally {
+      clearTimeout(timer);
+    }
+    await job.conclude(word, seen, answer !== undefined);
+    return answer;
+  },
+  async poll(word, seen, job) {
+    const answers = [];
+    for (const end = performance.now() + word.seconds * 1000; !answers.length || performance.now() < end; ) {
+      answers.push(JSON.parse(await http({ client: 'usual' }, `/get/${word.at}`)));
+      await pause(word, POLL_MS);
+    }
+    seen.push(`${word.at}.count~${answers.length}`);
+    await job.step(word.payment, seen);
+    return answers.at(-1);
+  },
+  async heartbeat(word, seen) {
+    let beats = 0;
+    const heart = setInterval(() => beats++, word.period * 1000);
+    try {
+      return await complete(word, seen);
+    } finally {
+      clearInterval(heart);
+      note('beats', word.at, beats);
+    }
+  },
+  dated(word, seen) {
+    note('preamble', word.at, PREAMBLES[word.shows]);
+    return complete(word, seen, undefined, [{ role: word.role, content: PREAMBLES[word.shows] }]);
+  },
   compute(word) {
     for (const end = process.hrtime.bigint() + BigInt(word.seconds * 1e9); process.hrtime.bigint() < end; );
   },
@@ -200,6 +271,13 @@ class Job {
       for (note('gate', word.at); !existsSync(`${settings.gates}/${word.at}`); ) await sleep(10);
     }
     if (!this.canceled) note('begin', word.at);
+  }
+
+  /** Pays for an outcome. @param {Word} word @param {string[]} seen @param {boolean} isAnswered */
+  async conclude(word, seen, isAnswered) {
+    seen.push(`${word.at}!${isAnswered ? 'answered' : 'gave up'}`);
+    await this.step(word.payment, seen);
+    note('gave up', word.at);
   }
 
   /** Asks from work that goes on between turns. @param {string} at */

@@ -15,7 +15,8 @@ import sys
 import time
 import urllib.request
 import uuid
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
+from datetime import date, datetime
 from pathlib import Path
 
 import httpx
@@ -36,12 +37,23 @@ SETTINGS = json.loads(sys.argv[1])
 SERVICES = SETTINGS["services"]
 NOISE = ["sh", "-c", "od -An -N6 -tx1 /dev/urandom | tr -d ' \\n'"]
 BASH = {"type": "function", "function": {"name": "bash"}}
+SHORT_S, LONG_S, POLL_S = 0.1, 900, 0.05
+EARLY_S = 0.01
+"""A timer may fire a little early by another clock."""
+os.environ["TZ"] = Path(SETTINGS["gates"], "zone").read_text()
+time.tzset()
+PREAMBLES = {
+    "date": f"Today is {date.today()}.",  # noqa: DTZ011 - as agents write it
+    "time": f"It is {datetime.now():%Y-%m-%d %H:%M:%S}.",  # noqa: DTZ005
+}
 web = httpx.AsyncClient(timeout=None, limits=httpx.Limits(max_connections=None))
 shared, memory, jobs, askers, late = {}, {}, {}, {}, set()
 
 
-def note(what, at=""):
-    os.write(1, f"\n{json.dumps({'note': what, 'at': at, 'pid': os.getpid()})}\n".encode())
+def note(what, at="", value=None):
+    """Prints a line. Its clock is the host's, which the hook does not replay."""
+    line = {"note": what, "at": at, "pid": os.getpid(), "clock": os.times().elapsed, "value": value}
+    os.write(1, f"\n{json.dumps(line)}\n".encode())
 
 
 def body_of(word, seen):
@@ -62,6 +74,13 @@ async def http(word, path, body=None):
             return answer.read().decode()
 
     return await asyncio.to_thread(call)
+
+
+async def complete(word, seen, *earlier):
+    messages = [*earlier, {"role": "user", "content": json.dumps(body_of(word, seen))}]
+    request = {"model": "gpt-4o", "stream": False, "messages": messages}
+    answer = json.loads(await http({"client": "usual"}, "/v1/chat/completions", request))
+    return answer["choices"][0]["message"]["content"]
 
 
 async def output_of(command):
@@ -195,6 +214,69 @@ class Job:
 
     async def do_sleep(self, word, seen):
         await asyncio.sleep(word["seconds"])
+
+    async def do_wait(self, word, seen):
+        began = time.monotonic()
+        if word["timer"] == "usual":
+            await asyncio.sleep(word["seconds"])
+        else:
+            await asyncio.to_thread(lambda: time.sleep(word["seconds"]))
+        if time.monotonic() - began < word["seconds"] - EARLY_S:
+            raise RuntimeError("the wait was too short")
+
+    async def conclude(self, word, seen, *, is_answered):
+        """Pays for an outcome. Only then may the service answer a call that has lost."""
+        seen.append(f"{word['at']}!{'answered' if is_answered else 'gave up'}")
+        await self.step(word["payment"], seen)
+        note("gave up", word["at"])
+
+    async def do_race(self, word, seen):
+        call = asyncio.create_task(complete(word, [*seen]))
+        timer = asyncio.create_task(asyncio.sleep(SHORT_S if word["gives_up"] else LONG_S))
+        done, losers = await asyncio.wait([call, timer], return_when=asyncio.FIRST_COMPLETED)
+        for each in losers if word["cancels"] else ():
+            each.cancel()
+        await self.conclude(word, seen, is_answered=call in done)
+        return await call if call in done or not word["cancels"] else None
+
+    async def do_timeout(self, word, seen):
+        seconds, answer = SHORT_S if word["gives_up"] else LONG_S, None
+        with suppress(TimeoutError):
+            if word["timer"] == "usual":
+                answer = await asyncio.wait_for(complete(word, seen), seconds)
+            else:
+                async with asyncio.timeout(seconds):
+                    answer = await complete(word, seen)
+        await self.conclude(word, seen, is_answered=answer is not None)
+        return answer
+
+    async def do_poll(self, word, seen):
+        clock = time.monotonic if word["timer"] == "usual" else asyncio.get_running_loop().time
+        end, answers = clock() + word["seconds"], []
+        while not answers or clock() < end:
+            answers.append(json.loads(await http({"client": "usual"}, f"/get/{word['at']}")))
+            await asyncio.sleep(POLL_S)
+        seen.append(f"{word['at']}.count~{len(answers)}")
+        await self.step(word["payment"], seen)
+        return answers[-1]
+
+    async def do_heartbeat(self, word, seen):
+        async def beat():
+            nonlocal beats
+            while True:
+                await asyncio.sleep(word["period"])
+                beats += 1
+
+        beats, heart = 0, asyncio.create_task(beat())
+        try:
+            return await complete(word, seen)
+        finally:
+            heart.cancel()
+            note("beats", word["at"], beats)
+
+    async def do_dated(self, word, seen):
+        note("preamble", word["at"], PREAMBLES[word["shows"]])
+        return await complete(word, seen, {"role": word["role"], "content": PREAMBLES[word["shows"]]})
 
     async def do_compute(self, word, seen):
         end = time.monotonic() + word["seconds"]
