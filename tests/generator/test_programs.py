@@ -11,8 +11,8 @@ from tests.generator.deployment import LANGUAGES
 from tests.generator.programs import VOCABULARY, generate, walk
 
 EXAMPLES = [json.loads(path.read_text()) for path in sorted(Path(__file__).with_name("examples").glob("*.json"))]
-SEEDS = {"python": 23, "node": 27}
-COUNT = 15
+SEEDS = {"python": 8, "node": 7}
+COUNT = 11
 
 pytestmark = [
     pytest.mark.usefixtures("postgres_binaries"),

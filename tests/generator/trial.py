@@ -23,8 +23,8 @@ ENDED = ("COMPLETED", "CANCELED", "FAILED", "REJECTED")
 KILLS_MAX = 3
 """Five crashes make a dead letter."""
 POLL_S = 0.1
-HEARTBEATS = 4
-"""A call beside a heartbeat takes this many of its periods."""
+ANSWER_S = {"heartbeat": 0.2, "poll": 0.1}
+"""These words' calls take a while, so that a replay is quicker than the first run."""
 
 
 class RpcError(Exception):
@@ -224,8 +224,8 @@ class Trial:
         self.calls.append(call)
         await self._events_of(call.at)
         word = self.words[call.at]
-        if word["do"] == "heartbeat":
-            await asyncio.sleep(HEARTBEATS * word["period"])
+        if word["do"] in ANSWER_S:
+            await asyncio.sleep(ANSWER_S[word["do"]])
         elif word.get("gives_up"):
             self._read_notes()  # an earlier process may have given up, and this one not yet
             while call.at not in self._given_up and not self._ending.is_set():
