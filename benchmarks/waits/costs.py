@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -57,6 +58,6 @@ async def _row(rigs: Mapping[str, AgentRig], what: str, count: int, rounds: int)
             assert seen.completed, (seen, rig.parts[0].lines()[-20:])
             seconds[side].append(json.loads(seen.said[-1]))
             if rig.checkout:
-                sizes[side] = rig.journal_bytes(seen.task_id)
+                sizes[side] = await asyncio.to_thread(rig.journal_bytes, seen.task_id)
     times = [f"{1e6 * min(each):.2f} µs" for each in seconds.values()]
     return [*times, *(f"{each:,} bytes" for each in sizes.values())]
