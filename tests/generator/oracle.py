@@ -41,7 +41,7 @@ def judge(trial, alone):
     """Returns the faults of a finished trial."""
     if trial.faults:
         return trial.faults
-    checks = (_results, _visits, _calls, _preambles, _waits, _beats, _values, _runs, _clients)
+    checks = (_results, _visits, _calls, _outcomes, _preambles, _waits, _beats, _values, _runs, _clients)
     return [fault for check in checks for fault in check(trial, alone)]
 
 
@@ -120,6 +120,19 @@ def _polls(trial, word):
     """Returns the calls that a loop's own payment reports. Their number depends on the load, so alone differs."""
     counts = [int(call.seen[-1].partition("~")[2]) for call in trial.calls if call.at == word["payment"]["at"]]
     return min(counts, default=math.inf)
+
+
+def _outcomes(trial, _):
+    """A race or a time-out ends as the service has arranged it, wherever its outcome shows."""
+    values = [value for call in trial.calls for value in call.seen]
+    values += [value for task in trial.tasks.values() for each in task.artifacts for value in each["seen"]]
+    for at, word in ((at, word) for at, word in trial.words.items() if "gives_up" in word):
+        found = {each.partition("~")[2] for each in values if each.startswith(f"{at}.outcome~")}
+        allowed = {"gave up"} if word["gives_up"] else set()
+        if not word["gives_up"] or trial.was_cut(at):
+            allowed |= {call.answer for call in trial.calls if call.at == at}
+        if len(found) > 1 or found - allowed:
+            yield Fault("outcome", f"{at} has ended with {found}, and not with one of {allowed}")
 
 
 def _preambles(trial, _):

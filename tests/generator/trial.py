@@ -121,6 +121,10 @@ class Trial:
     def task_of(self, at):
         return self.tasks[".".join(at.split(".")[:2])]
 
+    def was_cut(self, at):
+        """Whether a kill has hit a word."""
+        return any(at in kill.open for kill in self.kills)
+
     def _log(self, text):
         self._progress = time.monotonic()
         self.timeline.append(f"{self._progress - self._began:7.2f} {text}".replace(f"{self.run}.", ""))
@@ -228,7 +232,8 @@ class Trial:
             await asyncio.sleep(ANSWER_S[word["do"]])
         elif word.get("gives_up"):
             self._read_notes()  # an earlier process may have given up, and this one not yet
-            while call.at not in self._given_up and not self._ending.is_set():
+            # No re-run begins while a dead agent's call is open, so a kill lets the answer go too.
+            while not (call.at in self._given_up or self.was_cut(call.at) or self._ending.is_set()):
                 await asyncio.sleep(0.01)
 
     async def _events_of(self, at):

@@ -133,8 +133,8 @@ const WORDS = {
     const call = complete(word, seen, losers.signal);
     const answer = await Promise.race([call, sleep(word.gives_up ? SHORT_MS : LONG_MS, undefined, { signal: losers.signal })]);
     if (word.cancels) losers.abort();
-    await job.conclude(word, seen, answer !== undefined);
-    return word.cancels ? answer : call;
+    await job.conclude(word, seen, answer);
+    return word.cancels ? undefined : call;
   },
   async timeout(word, seen, job) {
     const [ms, controller] = [word.gives_up ? SHORT_MS : LONG_MS, new AbortController()];
@@ -148,8 +148,7 @@ const WORDS = {
     } finally {
       clearTimeout(timer);
     }
-    await job.conclude(word, seen, answer !== undefined);
-    return answer;
+    await job.conclude(word, seen, answer);
   },
   async poll(word, seen, job) {
     const answers = [];
@@ -273,9 +272,9 @@ class Job {
     if (!this.canceled) note('begin', word.at);
   }
 
-  /** Pays for an outcome. @param {Word} word @param {string[]} seen @param {boolean} isAnswered */
-  async conclude(word, seen, isAnswered) {
-    seen.push(`${word.at}!${isAnswered ? 'answered' : 'gave up'}`);
+  /** Pays for an outcome. @param {Word} word @param {string[]} seen @param {string} [answer] */
+  async conclude(word, seen, answer) {
+    seen.push(`${word.at}.outcome~${answer ?? 'gave up'}`);
     await this.step(word.payment, seen);
     note('gave up', word.at);
   }

@@ -224,9 +224,9 @@ class Job:
         if time.monotonic() - began < word["seconds"] - EARLY_S:
             raise RuntimeError("the wait was too short")
 
-    async def conclude(self, word, seen, *, is_answered):
+    async def conclude(self, word, seen, answer):
         """Pays for an outcome. Only then may the service answer a call that has lost."""
-        seen.append(f"{word['at']}!{'answered' if is_answered else 'gave up'}")
+        seen.append(f"{word['at']}.outcome~{answer or 'gave up'}")
         await self.step(word["payment"], seen)
         note("gave up", word["at"])
 
@@ -236,8 +236,8 @@ class Job:
         done, losers = await asyncio.wait([call, timer], return_when=asyncio.FIRST_COMPLETED)
         for each in losers if word["cancels"] else ():
             each.cancel()
-        await self.conclude(word, seen, is_answered=call in done)
-        return await call if call in done or not word["cancels"] else None
+        await self.conclude(word, seen, call.result() if call in done else None)
+        return None if word["cancels"] else await call
 
     async def do_timeout(self, word, seen):
         seconds, answer = SHORT_S if word["gives_up"] else LONG_S, None
@@ -247,8 +247,7 @@ class Job:
             else:
                 async with asyncio.timeout(seconds):
                     answer = await complete(word, seen)
-        await self.conclude(word, seen, is_answered=answer is not None)
-        return answer
+        await self.conclude(word, seen, answer)
 
     async def do_poll(self, word, seen):
         clock = time.monotonic if word["timer"] == "usual" else asyncio.get_running_loop().time
