@@ -41,7 +41,7 @@ from tests.container.shapes import until_ready
 RELEASE, RELEASE_COMMIT, ALONE = "0.5.0", "e9e8ff7d", "alone"
 MINUTES, ROUNDS = 20, 10
 ROUND_S = {"model": 10, "job": 50, "limit": 30, "sleep": 30}
-POLL_S, REST_S, STAGGER_S = 2, 5, 8
+POLL_S, REST_S, STAGGER_S = 2, 5, 12
 BEFORE_THE_KILL = "limit7"
 SHARE_MAX, RATIO_MAX = 0.02, 1.01
 
@@ -92,6 +92,7 @@ async def kill_agent(rig: AgentRig, seen: Recording, scale: float) -> Kill:
     agent = rig.find_agent()
     assert agent
     await asyncio.sleep(due_at - REST_S * scale - time.monotonic())
+    print(f"a kill, at a load average of {os.getloadavg()[0]:.1f}", file=sys.stderr, flush=True)
     at = time.monotonic()
     agent.kill()
     if not rig.checkout:
