@@ -69,7 +69,9 @@ def save(verdict, options, directory):
         "".join(f"{text_of(p)}\n" for p in [*verdict.earlier, verdict.program])
     )
     (directory / "report.txt").write_text("\n".join([verdict.report(options), "", *verdict.trial.timeline, ""]))
-    shutil.copy(verdict.trial.deployment.process.log, directory)
+    log = verdict.trial.deployment.process.log
+    for each in [log, *log.parent.glob("journal.db*")]:
+        shutil.copy(each, directory)
     say(f"\n{directory}\n{verdict.report(options)}")
 
 

@@ -129,7 +129,7 @@ def _outcomes(trial, _):
     for at, word in ((at, word) for at, word in trial.words.items() if "gives_up" in word):
         found = {each.partition("~")[2] for each in values if each.startswith(f"{at}.outcome~")}
         allowed = {"gave up"} if word["gives_up"] else set()
-        if not word["gives_up"] or trial.was_cut(at):
+        if not word["gives_up"] or trial.was_cut(at) or trial.reviews:
             allowed |= {call.answer for call in trial.calls if call.at == at}
         if len(found) > 1 or found - allowed:
             yield Fault("outcome", f"{at} has ended with {found}, and not with one of {allowed}")

@@ -23,6 +23,7 @@ ENDED = ("COMPLETED", "CANCELED", "FAILED", "REJECTED")
 KILLS_MAX = 3
 """Five crashes make a dead letter."""
 POLL_S = 0.1
+HOLD_S = 20
 ANSWER_S = {"heartbeat": 0.2, "poll": 0.1}
 """These words' calls take a while, so that a replay is quicker than the first run."""
 
@@ -231,10 +232,19 @@ class Trial:
         if word["do"] in ANSWER_S:
             await asyncio.sleep(ANSWER_S[word["do"]])
         elif word.get("gives_up"):
-            self._read_notes()  # an earlier process may have given up, and this one not yet
-            # No re-run begins while a dead agent's call is open, so a kill lets the answer go too.
-            while not (call.at in self._given_up or self.was_cut(call.at) or self._ending.is_set()):
-                await asyncio.sleep(0.01)
+            await self._hold(word)
+
+    async def _hold(self, word):
+        """Keeps an answer back until the agent has paid for giving up.
+
+        A re-run and a review both wait for open calls. So a kill lets it go too, as does a payment that hangs.
+        """
+        self._read_notes()  # an earlier process may have given up, and this one not yet
+        at, end = word["at"], time.monotonic() + HOLD_S
+        while not (at in self._given_up or self.was_cut(at) or self._ending.is_set()):
+            if time.monotonic() > end and word["payment"]["at"] in self._running:
+                return
+            await asyncio.sleep(0.01)
 
     async def _events_of(self, at):
         if self.words[at].get("during"):
