@@ -70,7 +70,7 @@ def save(verdict, options, directory):
     )
     (directory / "report.txt").write_text("\n".join([verdict.report(options), "", *verdict.trial.timeline, ""]))
     log = verdict.trial.deployment.process.log
-    for each in [log, *log.parent.glob("journal.db*")]:
+    for each in [log, *log.parent.glob("journal.db"), *log.parent.glob("journal.db-wal")]:
         shutil.copy(each, directory)
     say(f"\n{directory}\n{verdict.report(options)}")
 
