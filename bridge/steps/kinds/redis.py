@@ -3,9 +3,9 @@
 A command is a list of arguments. An argument, or a string in a reply, is a text, or ``{bytes}`` in base64 if it is
 no UTF-8. An error in a reply is ``{error}``, with the server's line. Other types of replies are the hook's affair.
 
-An outcome has the ``replies``, or ``failed`` if the connection broke. That of a write also has the ``server``'s run
-id, and the ``keys`` as the write has left them. So a re-run can tell whether the server still has a write, and a
-lock its token. It has ``queue`` if the agent's own process takes its jobs from one of those keys.
+An outcome has the ``replies``, or ``failed`` if the connection broke. That of a write also has the ``server``'s
+run id, and the ``keys`` as the write has left them. So a re-run can tell whether the server still has a write,
+and a lock its token. It has ``queue`` if the agent's own process takes its jobs from one of those keys.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ def given_replies(commands: Sequence[Command], result: object) -> list[Any]:
     inner = [each for each in commands if name_of(each) not in _FRAMING]
     given = result if isinstance(result, list) and len(result) == len(inner) > 1 else [result] * len(inner)
     replies = ["OK" if each == {} else write(each).decode() if isinstance(each, dict) else each for each in given]
-    return replies if len(inner) == len(commands) else aborted(commands)[:-1] + [replies]
+    return replies if len(inner) == len(commands) else [*aborted(commands)[:-1], replies]
 
 
 def is_transaction(commands: Sequence[Command]) -> bool:
@@ -191,7 +191,7 @@ class KeyState(NamedTuple):
     digest: str = ""
 
     def is_kept_in(self, now: KeyState | None, wall_ms: int) -> bool:
-        """Returns whether a restarted server has this state, or a later one. ``now`` is None if it does not tell."""
+        """Returns whether a restarted server has this state, or a later one. ``now`` is None if unknown."""
         if 0 < self.expires_ms <= wall_ms:
             return True
         if now is None or not self.digest:

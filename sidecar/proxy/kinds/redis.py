@@ -8,7 +8,7 @@ commands and replies. The frames are like those of ``functions``:
 | ``c``: the request | ``p``: send it unrecorded; ``e``: a refusal; or one of those below |
 | ``r``: the outcome of ``x`` or ``g`` | ``x``: send these commands of the sidecar's on the same connection |
 | ``i``: it was interrupted after ``g`` | ``g``: send the request's commands |
-| ``k``: it has received ``a`` | ``a``: the recorded outcome; ``d``: the outcome is committed, or is this other one |
+| ``k``: it has received ``a`` | ``a``: the recorded outcome; ``d``: committed, with any substitute outcome |
 
 A request has the ``server`` as the client names it, the ``peer`` that it is connected to, the ``db``, the
 ``commands`` and ``fresh`` values. It has a ``queue`` if the process takes jobs from one of its arguments. Between

@@ -24,7 +24,8 @@ TYPES = """
     async def call(returned): return await returned if inspect.isawaitable(returned) else returned
     result = []
     for command in [
-        lambda: client.set(CASE, b"\\xff\\x00" if RAW else "é"), lambda: client.get(CASE), lambda: client.get("none"),
+        lambda: client.set(CASE, b"\\xff\\x00" if RAW else "é"), lambda: client.get(CASE),
+        lambda: client.get("none"),
         lambda: client.hset(CASE + "h", mapping={"a": 1}), lambda: client.hgetall(CASE + "h"),
         lambda: client.zadd(CASE + "z", {"a": 1.5}), lambda: client.zrange(CASE + "z", 0, -1, withscores=True),
         lambda: client.sadd(CASE + "s", "a"), lambda: client.smembers(CASE + "s"),

@@ -27,7 +27,7 @@ class _State:
     """The hook's state of one connection.
 
     Attributes:
-        replies: those that the client has yet to read. An exception stands for a broken connection.
+        replies: those that the client has yet to read.
         watched: between WATCH and EXEC, the commands and replies that have been replayed; otherwise None.
         is_in_multi: the client sends a transaction's commands one by one, so they are no steps.
     """
@@ -106,86 +106,90 @@ def _read(reply: Any, decode: Function, errors: Any) -> Any:
     return {"int": int, "float": float}.get(kind, str)(value)
 
 
-def patch(module: Any) -> None:
-    """Covers one module of connections. The blocking ones share the asynchronous ones' code."""
-    kind = getattr(module, "AbstractConnection", None) or module.Connection
-    errors = sys.modules[f"{module.__name__.partition('.')[0]}.exceptions"]
-    require(kind, "encoder", "db")
-    read_response, is_async = kind.read_response, inspect.iscoroutinefunction(kind.read_response)
-    foreign.marks_probes[:] = [True]
-    finishing = None if is_async else finish
+class _Client:
+    """The unpatched functions of one module of connections. Blocking ones share the asynchronous ones' code."""
 
-    async def result(returned: Any) -> Any:
-        return await returned if is_async else returned
+    def __init__(self, kind: Any, errors: Any) -> None:
+        self._send, self._read, self.errors = kind.send_packed_command, kind.read_response, errors
+        self.is_async = inspect.iscoroutinefunction(kind.read_response)
 
-    async def exchange(connection: Any, send: Function, count: int, failures: list[Exception]) -> dict[str, Any]:
-        """Sends commands, and returns their outcome."""
+    async def result(self, returned: Any) -> Any:
+        return await returned if self.is_async else returned
+
+    async def _exchange(self, connection: Any, data: bytes, count: int, failures: list[Exception]) -> Any:
+        """Sends commands, and returns their outcome. The error of a broken connection is added to ``failures``."""
         replies = []
         try:
             with runs.inside_store():
-                await result(send())
+                await self.result(self._send(connection, [data]))
                 for _ in range(count):
                     try:
-                        replies.append(await result(read_response(connection, disable_decoding=True)))
-                    except errors.ResponseError as error:
+                        replies.append(await self.result(self._read(connection, disable_decoding=True)))
+                    except self.errors.ResponseError as error:
                         replies.append(error)
         except Exception as error:
             failures.append(error)
             return {"failed": [type(error).__name__, str(error)]}
         return {"replies": _written(replies)}
 
-    async def record(original: Function, connection: Any, data: bytes, commands: Any, options: Any) -> bool:
+    async def record(self, connection: Any, data: bytes, commands: list[list[bytes]]) -> bool:
         """Makes commands a step, and keeps their replies. Returns False if they are to be sent unrecorded."""
-        state, failures = _state_of(connection), list[Exception]()
+        watched, failures = _state_of(connection).watched, list[Exception]()
         request = {"server": _server_of(connection), "peer": _peer_of(connection), "db": str(connection.db or 0)}
-        step = redis.Exchange(request | ({} if state.watched is None else {"watched": state.watched}), commands)
+        step = redis.Exchange(request | ({} if watched is None else {"watched": watched}), commands)
 
         async def send(others: Any) -> Any:
-            if others is None:
-                return await exchange(
-                    connection, lambda: original(connection, [data], **options), len(commands), failures
-                )
-            return await exchange(
-                connection, lambda: original(connection, [redis.packed(others)]), len(others), []
-            )
+            if others is not None:
+                return await self._exchange(connection, redis.packed(others), len(others), [])
+            if watched is not None and _state_of(connection).watched is None:
+                return {"failed": ["ConnectionError", "the connection broke while keys were watched"]}
+            return await self._exchange(connection, data, len(commands), failures)
 
-        is_watching = state.watched is not None
-        if (outcome := await step.carry_out(send, is_async=is_async)) is None:
+        if (outcome := await step.carry_out(send, is_async=self.is_async)) is None:
             return False
         if "failed" in outcome:
             name, text = outcome["failed"]
-            raise failures[0] if failures else getattr(errors, name, errors.ConnectionError)(text)
-        state = _state_of(connection)  # the sidecar's commands may have broken the connection
-        if is_watching and step.is_replayed and state.watched is not None:
-            state.watched.append([step.request["commands"], outcome["replies"]])
-        state.replies.extend(outcome["replies"])
+            raise failures[0] if failures else getattr(self.errors, name, self.errors.ConnectionError)(text)
+        if watched is not None and step.is_replayed:
+            watched.append([step.request["commands"], outcome["replies"]])
+        _state_of(connection).replies.extend(outcome["replies"])
         return True
 
+
+def _commands_of(connection: Any, packed: Any) -> tuple[bytes, list[list[bytes]]]:
+    """Returns the bytes that a client is about to send, and their commands; none if they cannot be a step."""
+    if isinstance(packed, (list, tuple, bytes)) and _server_of(connection):
+        with suppress(ValueError, TypeError):
+            data = packed if isinstance(packed, bytes) else b"".join(packed)
+            if all(commands := redis.commands_in(data)):
+                return data, commands
+    return b"", []
+
+
+def patch(module: Any) -> None:
+    """Covers one module of connections."""
+    kind = getattr(module, "AbstractConnection", None) or module.Connection
+    require(kind, "encoder", "db")
+    client = _Client(kind, sys.modules[f"{module.__name__.partition('.')[0]}.exceptions"])
+    result, finishing = client.result, None if client.is_async else finish
+    foreign.marks_probes[:] = [True]
+
     @wrap(kind, "send_packed_command", finishing)
-    async def send_packed_command(
-        original: Function, connection: Any, command: Any, check_health: bool = True
-    ) -> Any:
-        commands: list[list[bytes]] = []
-        if isinstance(command, (list, tuple, bytes)) and _server_of(connection):
-            with suppress(ValueError, TypeError):
-                data = command if isinstance(command, bytes) else b"".join(command)
-                commands = redis.commands_in(data)
-        if not (commands and all(commands)):
-            return await result(original(connection, command, check_health))
-        role, names = redis.role_of(commands), [each[0].upper() for each in commands]
+    async def send(original: Function, connection: Any, command: Any, *args: Any, **kwargs: Any) -> None:
+        data, commands = _commands_of(connection, command)
+        role, names = commands and redis.role_of(commands), [each[0].upper() for each in commands]
         is_whole = not _state_of(connection).is_in_multi and names.count(b"MULTI") == names.count(b"EXEC")
-        options = {"check_health": check_health}
-        if not (role == redis.STEP and is_whole and await record(original, connection, data, commands, options)):
-            with runs.inside_store() if role == redis.OF_CONNECTION else nullcontext():
-                await result(original(connection, command, check_health))
-        return _state_of(connection).note_sent(names)
+        if not (is_whole and commands and role == redis.STEP and await client.record(connection, data, commands)):
+            with runs.inside_store() if commands and role == redis.OF_CONNECTION else nullcontext():
+                await result(original(connection, command, *args, **kwargs))
+        _state_of(connection).note_sent(names)
 
     @wrap(kind, "read_response", finishing)
     async def read(original: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
         if not (replies := _state_of(connection).replies):
             return await result(original(connection, *args, **kwargs))
         is_raw = args[0] if args else kwargs.get("disable_decoding")
-        reply = _read(replies.popleft(), bytes if is_raw else connection.encoder.decode, errors)
+        reply = _read(replies.popleft(), bytes if is_raw else connection.encoder.decode, client.errors)
         if isinstance(reply, Exception):
             raise reply
         return reply

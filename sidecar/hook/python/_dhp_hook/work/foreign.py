@@ -20,7 +20,7 @@ _PATHS_MAX = 256
 _a2a_paths: set[str] = set()
 """The paths at which the sidecar has sent messages. A client of A2A 0.3 names no version."""
 marks_probes: list[bool] = []
-"""Filled by an adapter that must know the sidecar's own polls and probes. Otherwise those are not followed."""
+"""Filled by an adapter that must know the requests with ``is_probe``. Otherwise those are not followed."""
 
 
 class Request:
@@ -28,7 +28,7 @@ class Request:
 
     Attributes:
         peer: the client's ``HOST:PORT``, or "" while that is not known.
-        is_probe: it is one of the sidecar's polls or probes, which are not foreign.
+        is_probe: it asks for the card, or is one of A2A without a run, such as a poll. It is not foreign.
     """
 
     def __init__(self, target: str, peer: str, sender: str, *, is_probe: bool = False) -> None:
@@ -77,9 +77,10 @@ def request_of(header: Function, target: str, peer: Any) -> Request | None:
     token, path = header("dhp-run") or "", target.partition("?")[0].rstrip("/")
     if token and header("a2a-version") and len(_a2a_paths) < _PATHS_MAX:
         _a2a_paths.add(path)
-    if marks_probes and not token and header("dhp-uncounted"):
+    is_a2a = header("a2a-version") or path in _a2a_paths
+    if marks_probes and not token and (is_a2a or "/.well-known/agent" in path):
         return Request(target, "", "", is_probe=True)
-    if runs.IS_COMMAND or header("a2a-version") or path in _a2a_paths or (token and not runs.is_foreign(token)):
+    if runs.IS_COMMAND or is_a2a or (token and not runs.is_foreign(token)):
         return None
     has_peer = type(peer) in (tuple, list) and len(peer) > 1 and peer[1]
     return Request(target, f"{peer[0]}:{peer[1]}" if has_peer else "", token)
