@@ -39,7 +39,7 @@ def commands_in(data: bytes) -> list[list[bytes]]:
     Raises:
         ValueError: they are not whole commands.
     """
-    commands, at = [], 0
+    commands, at = list[list[bytes]](), 0
 
     def number(mark: bytes) -> int:
         nonlocal at
@@ -127,7 +127,8 @@ class Exchange(Conversation):
     def _request(self) -> dict[str, Any]:
         arguments = [each for command in self._commands for each in command[1:]]
         queue = {"queue": True} if not _queues.keys().isdisjoint(arguments) else {}
-        return self.request | queue | {"fresh": fresh.header(self._run, "", b"\n".join(arguments))}
+        tags = fresh.header(self._run, "", b"\n".join(arguments)) if self._run else ""
+        return self.request | queue | {"fresh": tags}
 
     async def carry_out(self, send: Any, *, is_async: bool) -> dict[str, Any] | None:
         """Returns the outcome, live or from a recording; None if the commands are to be sent unrecorded.
@@ -139,7 +140,8 @@ class Exchange(Conversation):
         Raises:
             CallRefused: the commands were not sent.
         """
-        connection, outcome = await self._connect(is_async=is_async), None
+        outcome: dict[str, Any] | None = None
+        connection = await self._connect(is_async=is_async)
         with closing(connection), self.using(connection.write):
             while True:
                 line = b""
@@ -153,7 +155,7 @@ class Exchange(Conversation):
                 elif kind in (b"a", b"d", b"p"):
                     self.is_replayed = self._has_begun = kind == b"a"
                     self._send(b"k")
-                    return json.loads(line[1:]) or outcome  # type: ignore[no-any-return]
+                    return dict(json.loads(line[1:]) or {}) or outcome
                 elif outcome is not None:  # the sidecar is gone
                     return outcome
                 else:
