@@ -11,9 +11,10 @@ and a lock its token. It has ``queue`` if the agent's own process takes its jobs
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from hashlib import sha1
+from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity import keys
@@ -38,11 +39,11 @@ LAPSED_LOCK: Final = "a lock that an earlier run took in Redis no longer holds i
 _FRAMING: Final = ("MULTI", "EXEC")
 _SCRIPTS: Final = {"EVAL": "EVALSHA", "EVAL_RO": "EVALSHA_RO"}
 _WITH_KEY_COUNT: Final = ("EVAL", "EVALSHA", "FCALL")
-_WITH_PASSWORDS: Final = ("ACL", "CONFIG", "MIGRATE", "SENTINEL")
+_WITH_PASSWORDS: Final = ("ACL", "AUTH", "CONFIG", "HELLO", "MIGRATE", "SENTINEL")
 _TURNED_AWAY: Final = ("NOSCRIPT", "MOVED", "ASK", "TRYAGAIN", "LOADING")
 """A client hides these errors by trying again. Another process may not meet them."""
 _TOKEN_LENGTH_MIN: Final = 16
-_NAMES_SHOWN: Final = 4
+_NAMES_SHOWN, _NAME_LENGTH_MAX = 4, 200
 _UNDESCRIBED: Final = "?"
 _PROBE: Final = """
 local key = KEYS[1]
@@ -147,6 +148,24 @@ def _without_sender(argument: Any) -> Any:
 
 def _digest(argument: object) -> str:
     return sha1(str(argument).encode(errors="replace"), usedforsecurity=False).hexdigest()
+
+
+def named_values(commands: Sequence[Command], replies: object = ()) -> list[Json]:
+    """Returns the texts of commands or of their replies, each under the names that may mark it as a secret.
+
+    Those are the last part of the first key, and the text before it, which may be its field.
+    """
+    keys = [each[1] for each in commands if each[1:] and isinstance(each[1], str)]
+    texts = [*keys[-1:], *_texts_in(replies or [each[1:] for each in commands])]
+    named = dict.fromkeys((name, text) for before, text in pairwise(texts) for name in (before, *keys[:1]))
+    return [{name.rpartition(":")[2]: text} for name, text in named if len(name) <= _NAME_LENGTH_MAX]
+
+
+def _texts_in(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    for each in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
+        yield from _texts_in(each)
 
 
 def is_turned_away(replies: Sequence[Any]) -> bool:

@@ -20,7 +20,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from bridge.calls.identity.keys import CallRules, Effect, is_declared
@@ -126,6 +126,8 @@ class RedisCall(FunctionCall):
     async def begin(self, step: OpenStep) -> str:
         """See ``Performer.begin``. A re-run's first step in a database looks for lost writes."""
         self._step, server = step, self._server
+        if step.run.secrets.finds_in(redis.named_values(self._asked["commands"])):
+            step.call = replace(step.call, private=("commands",))
         if self._asked.get("queue"):
             step.held_members["because"] = redis.OWN_QUEUE
         is_exempt = (
@@ -213,7 +215,9 @@ class RedisCall(FunctionCall):
             return Answer(frame[1:], OUTCOME, redis.IN_DOUBT)
         if redis.is_turned_away(outcome["replies"]):
             return Answer(frame[1:], OUTCOME, redis.NOT_DONE, "the client tries again")
-        return Answer(write(outcome | await self._after_write()), OUTCOME)
+        named = redis.named_values(commands, outcome["replies"])
+        is_secret = self._step is not None and self._step.run.secrets.finds_in(named)
+        return Answer(write(outcome | await self._after_write()), OUTCOME, is_secret=is_secret)
 
     async def _has_stale_reads(self) -> bool:
         """Returns whether a watched key has changed since a replayed read. The server has not watched it then."""

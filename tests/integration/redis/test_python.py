@@ -9,6 +9,7 @@ import pytest
 from bridge.steps.kinds import redis as rules
 from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import python_of
+from tests.integration.launch.conftest import running
 from tests.integration.local.conftest import AGENT, SLOW_S
 from tests.matrix import matrix
 
@@ -191,6 +192,21 @@ async def test_declarations_name_a_redis_address(local, server, shop, option, co
     await wait_for(lambda: len(local.noted("hold")) == 2, SLOW_S)
     server("RPUSH", "reply", 7)
     assert (await local.result(task), server("GET", "n")) == ("(b'reply', b'7')", count)
+
+
+async def test_a_task_that_has_used_redis_unrecorded_goes_on_that_way(local, server, shop):
+    """So does a task that began under 0.5.0. Its commands would be new effects before a recorded one."""
+    await start(local, "--record-except", f"127.0.0.1:{server.port}")
+    task = send(local, server, shop, "old", "result = r.incr('n'); pay(); hold()")
+    await local.holding(task)
+    family = local.sidecar.family()
+    local.sidecar.kill()
+    for each in running(family):
+        each.kill()
+    local.stage.processes.remove(local.sidecar)
+    await start(local)
+    await wait_for(lambda: local.sidecar.logged("completed after 2 runs"), SLOW_S)
+    assert (server("GET", "n"), payments(shop)) == ("2", ["old"])
 
 
 JOBS = """

@@ -16,6 +16,7 @@ from bridge.calls.identity.keys import CallRules
 from bridge.journal import Kind
 from sidecar.proxy.kinds.functions import FunctionCall
 from sidecar.proxy.kinds.mail import MailCall
+from sidecar.proxy.kinds.redis import RedisCall
 from sidecar.proxy.kinds.stdio import StdioServers
 from sidecar.proxy.kinds.transactions import DatabaseSession
 from sidecar.proxy.messages import Request, Response, UpstreamFailed, single_chunk
@@ -62,6 +63,18 @@ async def mail(world, outcome, *, name="mail", body=None, is_handed_over=True, r
     hook = Hook(["c" + call], {**replies, "a": ["k"]})
     await MailCall(world.recorder, "token", (hook.reader, hook), CallRules(repeatable=repeatable)).serve()
     return hook.heard
+
+
+async def redis(world, outcome, command=("INCR", "visits"), **members):
+    asked = {"server": "cache:6379", "peer": "", "db": "0", "commands": [command], "fresh": FRESH} | members
+    rows = [["get", 2, ["readonly"], 1, 1, 1] if command[0] == "GET" else ["incr", 2, ["write"], 1, 1, 1]]
+    replies = {
+        'x[["COMMAND"': ["r" + json.dumps({"replies": [rows]})],
+        'x[["INFO"': ['r{"replies":["run_id:abc",[-1,1,"356a192b7913b04c"]]}'],
+    }
+    hook = Hook(["c" + json.dumps(asked)], replies | {"g": [outcome], "d": [], "a": ["k"]})
+    await RedisCall(world.recorder, "token", (hook.reader, hook), CallRules()).serve()
+    return [each for each in hook.heard if not each.startswith("x")]
 
 
 async def commit(world, report, **members):
@@ -169,6 +182,12 @@ CASES = {
     "function's caller is gone": case(function, RETURNED, first=[""]),
     "function's process dies": case(function, ""),
     "function names no run": case(function, RETURNED, token=""),
+    "Redis is read": case(redis, 'r{"replies":[{"bytes":"/w=="}]}', ("GET", "flag")),
+    "Redis returns a secret": case(redis, f'r{{"replies":["{SECRET}"]}}', ("GET", "key")),
+    "Redis is written": case(redis, 'r{"replies":[1]}'),
+    "Redis lacks a script": case(redis, 'r{"replies":[{"error":"NOSCRIPT"}]}', ("EVALSHA", "a", "0")),
+    "Redis hangs up": case(redis, 'r{"failed":["ConnectionError","closed"]}'),
+    "Redis's client dies": case(redis, ""),
     "mail is sent": case(mail, RETURNED),
     "mail is refused": case(mail, 'r{"raised":"SMTPDataError","refused":true}'),
     "mail is in doubt": case(mail, 'r{"raised":"SMTPServerDisconnected"}'),
