@@ -34,8 +34,9 @@ async def main() -> None:
     async with AsyncExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         stack.callback((server := Server("redis", directory)).stop)
-        export(RELEASE, directory / "release")
-        checkouts = {"alone": None, "this tree": ROOT, "0.5.0": directory / "release"}
+        (release := directory / "release").mkdir()
+        export(RELEASE, release)
+        checkouts = {"alone": None, "this tree": ROOT, "0.5.0": release}
         rigs = [
             await stack.enter_async_context(AgentRig(agent, each, []).running()) for each in checkouts.values()
         ]

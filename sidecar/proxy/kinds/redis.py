@@ -23,7 +23,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from bridge.calls.identity.keys import CallRules, Effect, is_declared
+from bridge.calls.identity.keys import Call, CallRules, Effect, is_declared
 from bridge.calls.stored.ledger import DIVERGED, REDIS_FORMAT, CallPhase, content_of
 from bridge.jsontext import object_at, write
 from bridge.step_kinds import StepKind
@@ -66,6 +66,7 @@ class RedisCall(FunctionCall):
         super().__init__(recorder, token, streams)
         self._rules, self._asked, self._server = rules, Json(), Server(is_repeatable=False)
         self._step: OpenStep | None = None
+        self._replies: Sequence[Any] = ()
         self._in_place: Json | None = None  # the outcome that the agent gets without having sent its commands
 
     async def _answer(self, asked: Json) -> None:
@@ -215,9 +216,14 @@ class RedisCall(FunctionCall):
             return Answer(frame[1:], OUTCOME, redis.IN_DOUBT)
         if redis.is_turned_away(outcome["replies"]):
             return Answer(frame[1:], OUTCOME, redis.NOT_DONE, "the client tries again")
-        named = redis.named_values(commands, outcome["replies"])
-        is_secret = self._step is not None and self._step.run.secrets.finds_in(named)
-        return Answer(write(outcome | await self._after_write()), OUTCOME, is_secret=is_secret)
+        self._replies = outcome["replies"]
+        return Answer(write(outcome | await self._after_write()), OUTCOME)
+
+    def members_of(self, call: Call, answer: Answer, *, has_secret: bool) -> tuple[Json, Json]:
+        """See ``LocalPerformer.members_of``."""
+        if (step := self._step) is not None and step.env.config.shares_key and self._replies and not has_secret:
+            has_secret = step.run.secrets.finds_in(redis.named_values(self._asked["commands"], self._replies))
+        return super().members_of(call, answer, has_secret=has_secret)
 
     async def _has_stale_reads(self) -> bool:
         """Returns whether a watched key has changed since a replayed read. The server has not watched it then."""

@@ -1,6 +1,5 @@
 """The commands of redis-py are steps. Each case is a task of one agent, so one kill serves them all."""
 
-import os
 import signal
 import subprocess
 
@@ -80,7 +79,10 @@ TUTORIALS = {
             pipe.set("stock", 2 * value)
         r.transaction(double, "stock")
     """,
-    "secret": f"r.set('key', {API_KEY!r}); result = r.get('key') == {API_KEY.encode()!r}; hold()",
+    "secret": f"""
+        r.set("key", {API_KEY!r}); r.hset("user", "password", {PASSWORD!r}[::-1]); r.hgetall("login")
+        result = r.get("key") == {API_KEY.encode()!r}; hold()
+    """,
 }
 
 
@@ -97,12 +99,12 @@ def payments(shop):
 
 
 @pytest.mark.parametrize("server", matrix(["redis", "valkey"]), indirect=True)
-async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, shop):
+async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, shop, monkeypatch):
     server("SET", "stock", 5)
+    server("HSET", "login", "password", PASSWORD.upper())
     server("ACL", "SETUSER", "agent", "on", f">{PASSWORD}", "~*", "&*", "+@all")
-    os.environ["REDIS_URL"] = server.url.replace("//", f"//agent:{PASSWORD}@")
+    monkeypatch.setenv("REDIS_URL", server.url.replace("//", f"//agent:{PASSWORD}@"))
     await start(local, "--unrecorded", "review")
-    del os.environ["REDIS_URL"]
     head = "URL = os.environ['REDIS_URL']; r = redis.Redis.from_url(URL)"
     tasks = {case: send(local, server, shop, case, head, client, TYPES) for case, client in CLIENTS.items()}
     tasks |= {case: send(local, server, shop, case, head, code) for case, code in TUTORIALS.items()}
@@ -123,7 +125,8 @@ async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, s
     assert "REDIS" in stored
     assert PASSWORD not in stored
     calls = [each for each in await local.stage.journal(tasks["secret"].task_id) if each.kind == "call"]
-    assert API_KEY not in repr(calls)
+    assert calls
+    assert not [each for each in (API_KEY, PASSWORD[::-1], PASSWORD.upper()) if each in repr(calls)]
     assert '"format":11' in stored
 
 

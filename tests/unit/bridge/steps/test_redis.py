@@ -78,6 +78,12 @@ def test_the_keys_of_a_write_follow_from_its_row_or_its_count():
     assert [*map(table_for(commands).keys_of, commands)] == [["a", "b"], ["c"], []]
 
 
+def test_a_value_is_named_by_its_key_and_by_its_field():
+    assert {"password": "a"} in redis.named_values([["HSET", "user:1", "password", "a"]])
+    assert {"password": "a"} in redis.named_values([["HGETALL", "user:1"]], [{"map": [["password", "a"]]}, 1])
+    assert redis.named_values([["GET", "oauth:access_token"]], ["b"]) == [{"access_token": "b"}]
+
+
 def test_only_an_error_that_the_client_hides_is_no_answer():
     replies = [[{"error": "NOSCRIPT No script"}], [{"error": "WRONGTYPE"}], ["OK", {"error": "MOVED 1"}]]
     assert [*map(redis.is_turned_away, replies)] == [True, False, False]
