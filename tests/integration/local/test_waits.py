@@ -198,13 +198,12 @@ KEPT = {
         sleeping, calling = asyncio.create_task(asyncio.sleep(0.2)), asyncio.create_task(later('/slower'))
         done, _ = await asyncio.wait([sleeping, calling], return_when='FIRST_COMPLETED')
         result = sleeping in done and calling not in done
-        await calling
-        call('/pay'); hold()
+        await later('/pay'); await calling; hold()
         """,
         """
         const calling = call('/slower');
         const first = await Promise.race([sleep(0.2).then(() => true), calling.then(() => false)]);
-        await calling; await call('/pay'); await hold();
+        await call('/pay'); await calling; await hold();
         return first;
         """,
     ),

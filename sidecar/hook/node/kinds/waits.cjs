@@ -154,8 +154,10 @@ class Waits {
 
   /** @param {object} more */
   async #send(more) {
-    const waits = Object.fromEntries(this.unconfirmed());
-    const answer = await this.#draws.askLater({ process: this.process, waits, ...more });
+    // A reading before a wait that is skipped must be replayed. Later ones must count the outage.
+    const [waits, clocks] = [Object.fromEntries(this.unconfirmed()), this.#readings];
+    this.#readings = {};
+    const answer = await this.#draws.askLater({ process: this.process, waits, clocks, ...more });
     if ('follows' in answer) this.confirm(waits);
     return answer;
   }
@@ -173,10 +175,7 @@ class Waits {
     do {
       await nap(Math.max(REPORT_MS, REPORT_SHARE * (now() - this.#began)));
       if (this.#draws.hasEnded || !this.#hasNews()) continue;
-      // A reading before a wait that is skipped must be replayed. Later ones must count the outage.
-      const clocks = this.#readings;
-      this.#readings = {};
-      if (!('follows' in (await this.#send({ clocks })))) break;
+      if (!('follows' in (await this.#send({})))) break;
     } while (!this.#draws.hasEnded && (this.#pending.size || this.#hasNews()));
     this.#willReport = false;
   }

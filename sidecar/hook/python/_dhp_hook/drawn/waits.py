@@ -193,8 +193,10 @@ class Waits:
             self._events.pop(number, None)
 
     def _send(self, **more: Any) -> dict[str, Any]:
-        events = self.unconfirmed()
-        answer = self._drawn.ask({"process": self._drawn.process, "waits": events, **more})
+        # A reading before a wait that is skipped must be replayed. Later ones must count the outage.
+        with self._lock:
+            events, readings, self._readings = self.unconfirmed(), self._readings, {}
+        answer = self._drawn.ask({"process": self._drawn.process, "waits": events, "clocks": readings, **more})
         self.confirm(events if "follows" in answer else {})
         return answer
 
@@ -205,9 +207,7 @@ class Waits:
         if self._drawn.has_ended:
             return
         if len(events) > 2 * len(cancelled):
-            # A reading before a wait that is skipped must be replayed. Later ones must count the outage.
-            readings, self._readings = self._readings, {}
-            self._send(clocks=readings)
+            self._send()
         if self._pending:  # nothing tells of a timer that is cancelled
             self._report_later()
 
