@@ -52,6 +52,7 @@ PACKAGES = {
     "recording": {
         "tutorials": partial(overlay, INTEGRATION / "tutorials" / "tutorials.txt"),
         "Redis clients": FRAMEWORKS["redis"],
+        "Redis clients in Node": partial(environments.node_modules, INTEGRATION / "redis" / "node_clients"),
         "event loops": partial(overlay, INTEGRATION / "databases" / "loops.txt"),
     },
     "services": {

@@ -58,7 +58,15 @@ function install() {
   // A tool works for one run, which has reported the tool's start. It needs these only if it is sent messages.
   const forAgents = load(['libraries/array', 'libraries/bson', 'libraries/cuid2', 'libraries/fs', 'presence']);
   // A command is observed from outside, and is replayed whole.
-  const steps = ['libraries/nodemailer', 'libraries/pg', 'libraries/prisma', 'libraries/timers', 'libraries/performance'];
+  const steps = [
+    'libraries/nodemailer',
+    'libraries/pg',
+    'libraries/prisma',
+    'libraries/ioredis',
+    'libraries/node_redis',
+    'libraries/timers',
+    'libraries/performance',
+  ];
   const forSteps = load(process.env.DHP_HOOK_COMMAND ? [] : steps);
   installAll([...always, ...(isTool ? [] : forAgents), ...forSteps]);
   runs.beforeFirstMessage(() => {

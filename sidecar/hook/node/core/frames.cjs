@@ -22,6 +22,7 @@ class Frames {
     this.#lines = lines(socket);
   }
 
+  /** @param {string} kind @param {unknown} value */
   send(kind, value = null) {
     this.socket.write(`${kind}${JSON.stringify(value)}\n`);
   }

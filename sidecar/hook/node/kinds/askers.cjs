@@ -17,6 +17,8 @@ const FILE_WRITERS = new Set([
   'adm-zip', 'archiver', 'archiver-utils', 'compress-commons', 'docx', 'exceljs', 'fflate', 'jspdf', 'jszip', 'pdf-lib',
   'pdfkit', 'pptxgenjs', 'readdir-glob', 'tar-stream', 'xlsx', 'yazl', 'zip-stream',
 ]);
+/** They draw only a job's time or a lock's token, which a re-run must send to Redis again. They count as file writers. */
+const REDIS_USERS = /^(bullmq|redlock)$/;
 const SELECTING = /shuffle|^(array)?sample(Size)?$|^(sort|toSorted)$/i;
 const LAUNCHERS = /^(@langchain\/.+|@nestjs\/cli|mastra|next|nodemon|pm2|ts-node|tsx|vite-node)$/;
 
@@ -61,7 +63,8 @@ function askerOf(above, limit = 6) {
     else if (!HELPERS.test(origin)) {
       const isOwn = origin === 'agent';
       if (isOwn && index + 1 === frames.length && all.length === limit && limit < 24) break; // its caller is needed too
-      const writesFiles = FILE_WRITERS.has(origin);
+      if (REDIS_USERS.test(origin)) maker ??= { name: origin, function: frame.getFunctionName() };
+      const writesFiles = FILE_WRITERS.has(origin) || REDIS_USERS.test(origin);
       const shapesData = writesFiles || (maker ? DEFAULT_CALLERS.test(origin) : all.some((each) => SELECTING.test(each.getFunctionName())));
       const isLoading = frames.some((each) => each.getFileName().startsWith('node:internal/modules/'));
       const callers = frames.slice(index).filter((each) => !each.getFileName().startsWith('node:'));

@@ -1,0 +1,288 @@
+// @ts-check
+// Makes a Redis client's commands a step. `sidecar/proxy/kinds/redis.py` describes the frames.
+//
+// All tasks share a connection. Each run's commands take turns on it, so they keep their order and wait for no other run.
+'use strict';
+
+const { isUtf8 } = require('node:buffer');
+const background = require('../core/background.cjs');
+const frames = require('../core/frames.cjs');
+const fresh = require('./fresh.cjs');
+const { guarded } = require('../core/patching.cjs');
+const proxy = require('../core/proxy.cjs');
+const { beforeUse } = require('../core/reports.cjs');
+const runs = require('../core/runs.cjs');
+
+/** @typedef {(string | Buffer)[]} Command */
+/**
+ * One command, pipeline or transaction. A command that fails has an error as its reply.
+ * @typedef {object} Batch
+ * @property {Command[]} commands
+ * @property {() => any} pass Gives it to the client, and returns the client's result.
+ * @property {() => Promise<any[]>} send Gives it to the client, and keeps the replies from the agent.
+ * @property {(replies: any[]) => any} deliver Returns the client's result for these replies.
+ */
+/**
+ * What differs between the libraries.
+ * @typedef {object} Driver
+ * @property {(commands: Command[]) => Promise<any[]>} ask Sends the sidecar's commands.
+ * @property {() => string} peer
+ * @property {Record<string, any>} classes Those of its errors and replies, by name.
+ * @property {Function} ServerError
+ * @property {boolean} [hasBuffers] Its parser gives the server's strings as Buffers.
+ * @property {boolean} [hasStringNumbers] Its parser gives the server's numbers as strings.
+ */
+
+/** Each process sends these as it needs them, and they change no data. */
+const OF_CONNECTION = new Set(
+  `ASKING AUTH CLIENT CLUSTER COMMAND DISCARD ECHO HELLO INFO MODULE PING QUIT READONLY READWRITE RESET ROLE SELECT SENTINEL
+   UNWATCH WATCH`.split(/\s+/),
+);
+const OF_CHANNELS = /^([PS]?(PUBLISH|(UN)?SUBSCRIBE)|MONITOR)$/;
+/** A replay would not change the connection as these do. Two of them have passwords. */
+const NEVER_IN_STEP = /^(AUTH|HELLO|MONITOR|QUIT|RESET|SELECT|WATCH|[PS]?(UN)?SUBSCRIBE)$/;
+const TAKING = /^(B?([LR]POP|RPOPLPUSH|LMOVE|[LZ]MPOP|ZPOPM(IN|AX))|XREAD(GROUP)?)$/;
+const QUEUES_MAX = 4096;
+const IS_PRIVATE = process.env.DHP_PROXY_HOSTS === '*';
+
+/** @type {Set<string>} The arguments with which this process's workers take jobs. */
+const queues = new Set();
+
+/** @param {Command} command */
+const nameOf = (command) => String(command[0]).toUpperCase();
+/** @param {unknown} argument @param {string} end */
+const endsWith = (argument, end) => typeof argument === 'string' && argument.endsWith(end);
+/** @param {Buffer} bytes */
+const textOf = (bytes) => (isUtf8(bytes) ? bytes.toString() : { bytes: bytes.toString('base64') });
+/** @param {any} text */
+const bytesOf = (text) => (typeof text === 'string' ? Buffer.from(text) : Buffer.from(text.bytes, 'base64'));
+
+/**
+ * Whether a command is one of BullMQ's that no task owns. A process declares its queues once. Whether a job has
+ * finished is read live, because a replay would miss its event.
+ * @param {Command} command
+ */
+function isBullsOwn(command) {
+  if (/^HM?SET$/.test(nameOf(command))) return endsWith(command[1], ':meta') && command[2] === 'opts.maxLenEvents';
+  const [, , count, first, second] = command;
+  return nameOf(command).startsWith('EVAL') && count === '3' && endsWith(first, ':completed') && endsWith(second, ':failed');
+}
+
+/** @param {Command} command */
+function isOfConnection(command) {
+  const isLoading = nameOf(command) === 'SCRIPT' && /^(LOAD|EXISTS)$/i.test(String(command[1]));
+  return OF_CONNECTION.has(nameOf(command)) || isLoading || isBullsOwn(command);
+}
+
+/**
+ * Notes the queues that a worker takes jobs from. Returns false for BullMQ's listener, which takes none.
+ * @param {Command[]} takes
+ */
+function noteWorker(takes) {
+  if (takes.every((each) => nameOf(each) === 'XREAD' && endsWith(each.at(-2), ':events'))) return false;
+  if (queues.size >= QUEUES_MAX) queues.clear();
+  for (const each of takes.flatMap((command) => command.slice(1).map(String))) {
+    if (!/^([\d.$>-]*|[A-Z]+)$/.test(each)) queues.add(each);
+  }
+  return true;
+}
+
+/**
+ * Returns a reply as JSON.
+ * @param {any} reply @param {Driver} driver
+ * @returns {any}
+ */
+function written(reply, driver) {
+  const all = (/** @type {Iterable<any>} */ items) => Array.from(items, (each) => written(each, driver));
+  const pairs = (/** @type {Iterable<any>} */ items) => Array.from(items, all);
+  if (Buffer.isBuffer(reply)) return driver.hasBuffers ? textOf(reply) : { buffer: textOf(reply) };
+  if (typeof reply === 'string') {
+    if (driver.hasStringNumbers && /^(0|-?[1-9]\d{0,14})$/.test(reply)) return Number(reply);
+    return driver.hasBuffers ? { string: reply } : reply;
+  }
+  if (typeof reply === 'number') return Number.isSafeInteger(reply) && !driver.hasStringNumbers ? reply : { float: `${reply}` };
+  if (typeof reply === 'bigint') return { int: `${reply}` };
+  if (Object(reply) !== reply) return reply ?? null;
+  if (Array.isArray(reply)) return all(reply);
+  if (reply instanceof Error) return { error: reply.message, class: reply.constructor.name };
+  if (reply instanceof String) return { verbatim: [/** @type {any} */ (reply).format, `${reply}`] };
+  if (reply instanceof Set) return { set: all(reply) };
+  if (reply instanceof Map) return { map: pairs(reply) };
+  return { [Object.getPrototypeOf(reply) ? 'object' : 'bare']: Object.entries(reply).map(([name, each]) => [name, written(each, driver)]) };
+}
+
+/**
+ * Undoes `written`.
+ * @param {any} data @param {Driver} driver
+ * @returns {any}
+ */
+function read(data, driver) {
+  if (typeof data === 'string' || data?.bytes) return driver.hasBuffers ? bytesOf(data) : data;
+  if (typeof data === 'number') return driver.hasStringNumbers ? `${data}` : data;
+  if (Object(data) !== data) return data;
+  if (Array.isArray(data)) return data.map((each) => read(each, driver));
+  if ('error' in data) return Object.setPrototypeOf(new Error(data.error), (driver.classes[data.class] ?? Error).prototype);
+  const [[kind, value]] = Object.entries(data);
+  const object = () => Object.fromEntries(value.map((/** @type {any[]} */ [name, each]) => [name, read(each, driver)]));
+  /** @type {Record<string, () => unknown>} */
+  const readers = {
+    buffer: () => bytesOf(value),
+    string: () => value,
+    float: () => Number(value),
+    int: () => BigInt(value),
+    verbatim: () => new driver.classes.VerbatimString(...value),
+    set: () => new Set(read(value, driver)),
+    map: () => new Map(read(value, driver)),
+    object,
+    bare: () => Object.setPrototypeOf(object(), null),
+  };
+  return readers[kind]();
+}
+
+/** One client's connection. */
+class Connection {
+  #server;
+  #db;
+  #driver;
+  /** @type {Map<unknown, { last: Promise<unknown>, mayBlock: boolean }>} By run, while it has commands to finish. */
+  #turns = new Map();
+  /** @type {Map<unknown, unknown[]>} By run, between WATCH and EXEC: the commands and replies that were replayed. */
+  #watched = new Map();
+  /** The client sends a transaction's commands one by one, so they are no steps. */
+  #isInMulti = false;
+
+  /** @param {{ path?: string, host?: string, port?: number }} address @param {unknown} db @param {Driver} driver */
+  constructor({ path, host, port }, db, driver) {
+    this.#server = { path: path || undefined, host: proxy.bare(host || 'localhost'), port: Number(port ?? 6379) };
+    this.#db = String(db ?? 0);
+    this.#driver = driver;
+    this.isRecorded = path ? IS_PRIVATE : proxy.records(this.#server);
+  }
+
+  /** Reports a use that is not recorded. Returns an error if the run must not make it. */
+  report() {
+    return beforeUse(this.#server, runs.current());
+  }
+
+  /**
+   * Returns the client's result for a batch, live or from a recording.
+   * @param {Batch} batch
+   */
+  carry(batch) {
+    const run = runs.current();
+    const inner = batch.commands.filter((each) => !/^(MULTI|EXEC)$/.test(nameOf(each)));
+    const others = inner.filter((each) => !isOfConnection(each));
+    const takes = others.filter((each) => TAKING.test(nameOf(each)));
+    const isStep = others.some((each) => !OF_CHANNELS.test(nameOf(each))) && !inner.some((each) => NEVER_IN_STEP.test(nameOf(each)));
+    // A recorded function is protected as a whole.
+    if (!(run && isStep && this.isRecorded) || run.token.startsWith('fn')) {
+      const isUse = !run && takes.length ? noteWorker(takes) : others.length > 0 || inner.length < batch.commands.length;
+      const refusal = isUse ? this.report() : undefined;
+      return this.after(() => this.#pass(batch, refusal));
+    }
+    return background.withCurrentDoubt(() => {
+      const known = background.tokenWhenKnown(run);
+      return this.#inTurn(run, takes.length > 0, async () => {
+        const token = await known;
+        if (takes.length && token.endsWith('?')) return [this.#pass(batch, noteWorker(takes) ? this.report() : undefined)];
+        const replies = this.#isInMulti ? undefined : await this.#step(run, token, batch).catch((error) => batch.commands.map(() => error));
+        return [replies ? batch.deliver(replies) : this.#pass(batch, this.report())];
+      });
+    });
+  }
+
+  /**
+   * Returns the result of `action`, or a promise of it if the run's earlier commands have yet to be sent.
+   * @param {() => any} action
+   * @param {boolean} [interrupts] It does not wait for a command that may block.
+   */
+  after(action, interrupts = false) {
+    const [run, turns] = [runs.current(), this.#turns.get(runs.current())];
+    return turns && !(interrupts && turns.mayBlock) ? this.#inTurn(run, false, async () => [action()]) : action();
+  }
+
+  /** @param {unknown} run @param {boolean} mayBlock @param {() => Promise<[any]>} action The next turn does not wait for its result. */
+  #inTurn(run, mayBlock, action) {
+    const before = this.#turns.get(run);
+    const done = (before?.last ?? Promise.resolve()).then(action);
+    const end = () => this.#turns.get(run) === turns && this.#turns.delete(run);
+    /** @type {{ last: Promise<unknown>, mayBlock: boolean }} */
+    const turns = { last: done.then(end, end), mayBlock: mayBlock || Boolean(before?.mayBlock) };
+    this.#turns.set(run, turns);
+    return done.then(([result]) => result);
+  }
+
+  /** @param {Batch} batch @param {Error} [refusal] */
+  #pass(batch, refusal) {
+    if (refusal) return batch.deliver(batch.commands.map(() => refusal));
+    this.#noteSent(batch.commands);
+    return runs.using(null, batch.pass);
+  }
+
+  /** @param {Command[]} commands */
+  #noteSent(commands) {
+    for (const command of commands) {
+      const [name, run] = [nameOf(command), runs.current()];
+      if (/^(EXEC|DISCARD|RESET)$/.test(name)) this.#isInMulti = false;
+      if (/^(EXEC|DISCARD|RESET|UNWATCH)$/.test(name) && !this.#isInMulti) this.#watched.clear();
+      if (name === 'WATCH' && run) this.#watched.set(run, this.#watched.get(run) ?? []);
+      if (name === 'SELECT') this.#db = String(command[1]);
+      this.#isInMulti ||= name === 'MULTI';
+    }
+  }
+
+  /** @param {any[]} replies */
+  #outcomeOf(replies) {
+    const failure = replies.find((each) => each instanceof Error && !(each instanceof this.#driver.ServerError));
+    return failure ? { failed: [failure.constructor.name, failure.message] } : { replies: written(replies, this.#driver) };
+  }
+
+  /**
+   * Returns the replies of a step, or undefined if it is to be sent unrecorded.
+   * @param {any} run @param {string} token @param {Batch} batch
+   * @returns {Promise<any[] | undefined>}
+   */
+  async #step(run, token, { commands, send }) {
+    const count = (/** @type {string} */ name) => commands.filter((each) => nameOf(each) === name).length;
+    if (count('MULTI') !== count('EXEC')) return undefined;
+    const [driver, watched] = [this.#driver, this.#watched.get(run)];
+    const asBytes = commands.map((command) => command.map((each) => Buffer.from(each)));
+    const given = asBytes.flatMap((each) => each.slice(1));
+    const request = {
+      server: this.#server.path ?? proxy.authorityOf(this.#server),
+      peer: driver.peer(),
+      db: this.#db,
+      commands: asBytes.map((each) => each.map(textOf)),
+      fresh: guarded('a Redis command', () => fresh.header(run, '', Buffer.from(given.join('\n')))) || '',
+      ...(queues.size && given.some((each) => queues.has(`${each}`)) && { queue: true }),
+      watched,
+    };
+    const sidecar = await frames.open('/.dhp/redis', token).catch((error) => (run.noteCall(), Promise.reject(error)));
+    try {
+      sidecar.send('c', request);
+      for (let live; ;) {
+        const [kind, value] = await sidecar.next();
+        if (kind === 'x') {
+          const ask = () => driver.ask(value.map((/** @type {any[]} */ each) => each.map((part) => (part.bytes ? bytesOf(part) : part))));
+          sidecar.send('r', this.#isInMulti ? {} : this.#outcomeOf(await runs.using(null, ask)));
+        } else if (kind === 'g') {
+          sidecar.send('r', this.#outcomeOf((live = await runs.using(null, send))));
+        } else if (kind === 'p') {
+          return undefined;
+        } else if (live || kind === 'a' || kind === 'd') { // a step that was sent keeps its replies if the sidecar is gone
+          sidecar.send('k');
+          if (kind === 'a' && value.replies) watched?.push([request.commands, value.replies]);
+          this.#noteSent(commands);
+          return live ?? read(value.replies ?? commands.map(() => ({ class: value.failed[0], error: value.failed[1] })), driver);
+        } else {
+          if (!kind) run.noteCall();
+          throw frames.refused(value);
+        }
+      }
+    } finally {
+      sidecar.close();
+    }
+  }
+}
+
+module.exports = { Connection, isOfConnection };
