@@ -22,16 +22,17 @@ HEAD = """
     import * as redis from 'redis';
     import * as redis5 from 'redis5';
     import Redlock from 'redlock';
-    const { shared, piped, nodeRedis, pool, URL, connection } = globalThis.clients;
+    const { shared, piped, nodeRedis, pool, url, connection } = globalThis.clients;
     const pay = async () => (await fetch(`${SHOP}/pay/${CASE}`, { method: 'POST' })).text();
 """
 PRELOAD = """
     const [Redis, redis] = [require('ioredis'), require('redis')];
     const connection = { host: '127.0.0.1', port: PORT };
-    const [shared, piped] = [new Redis(URL), new Redis(URL, { enableAutoPipelining: true })];
-    const [nodeRedis, pool] = [redis.createClient({ url: URL }), redis.createClientPool({ url: URL }, { maximum: 1 })];
+    const [shared, piped] = [new Redis(url), new Redis(url, { enableAutoPipelining: true })];
+    const nodeRedis = redis.createClient({ url });
+    const pool = redis.createClientPool({ url }, { maximum: 1, acquireTimeout: 0 });
     for (const each of [shared, piped, nodeRedis, pool]) each.on('error', () => {});
-    globalThis.clients = { shared, piped, nodeRedis, pool, URL, connection };
+    globalThis.clients = { shared, piped, nodeRedis, pool, url, connection };
 """
 TYPES = """
     const result = [];
@@ -56,6 +57,7 @@ IOREDIS = """
       () => new Promise((resolve) => r.lpush(CASE, 'wrong type', resolve)),
       () => r.multi().incr(`${CASE}p`).lpush(CASE, 'x').hgetall(`${CASE}h`).exec(),
       () => r.pipeline().incr(`${CASE}p`).lpush(CASE, 'x').ttl(CASE).exec(), () => r.count(`${CASE}p`),
+      () => r.script('FLUSH'), () => r.count(`${CASE}q`),
     ];
 """
 NODE_REDIS = """
@@ -63,7 +65,7 @@ NODE_REDIS = """
       NUMBER_OF_KEYS: 1, SCRIPT: `return {redis.call('INCR', KEYS[1]), '${CASE}'}`,
       parseCommand: (parser, key) => parser.pushKey(key), transformReply: (reply) => ({ reply }),
     });
-    const r = await library.createClient({ url: URL, scripts: { count }, ...options }).connect();
+    const r = await library.createClient({ url, scripts: { count }, ...options }).connect();
     const { BLOB_STRING, MAP, NUMBER, SET } = library.RESP_TYPES;
     const mapped = r.withTypeMapping({ [BLOB_STRING]: Buffer, [MAP]: Map, [NUMBER]: String, [SET]: Set });
     const commands = [
@@ -78,9 +80,9 @@ NODE_REDIS = """
     ];
 """
 CLIENTS = {
-    "ioredis": ["const r = new Redis(URL, { lazyConnect: true });", IOREDIS],
-    "mapped": ["const r = new Redis(URL, { protocol: 3, replyMapping: 'resp3', stringNumbers: true });", IOREDIS],
-    "iovalkey": ["const r = new Valkey(URL);", IOREDIS],
+    "ioredis": ["const r = new Redis(url, { lazyConnect: true });", IOREDIS],
+    "mapped": ["const r = new Redis(url, { protocol: 3, replyMapping: 'resp3', stringNumbers: true });", IOREDIS],
+    "iovalkey": ["const r = new Valkey(url);", IOREDIS],
     "redis6": ["const [library, options] = [redis, { RESP: 3 }];", NODE_REDIS],
     "redis5": ["const [library, options] = [redis5, {}];", NODE_REDIS],
 }
@@ -128,7 +130,7 @@ TUTORIALS = {
         return remainingPoints;
     """),
     "watch": (14, """
-        const r = await redis.createClient({ url: URL }).connect();
+        const r = await redis.createClient({ url }).connect();
         for (;;) {
           await r.watch('stock');
           const stock = Number(await r.get('stock'));
@@ -141,7 +143,7 @@ TUTORIALS = {
         }
     """),
     "closed": ("1", """
-        const r = new Redis(URL);
+        const r = new Redis(url);
         await r.ping();
         r.incr('closed').catch(() => {}); r.disconnect();
         await new Promise((resolve) => r.once('end', resolve)); await hold();
@@ -167,7 +169,7 @@ WORKER = "new (require('bullmq').Worker)('jobs', (job) => shared.incr(job.data.k
 def preload_of(local, server, url):
     """Installs the libraries, and returns the code that makes the clients which all tasks share."""
     (local.stage.directory / "node_modules").symlink_to(node_modules(Path(__file__).with_name("node_clients")))
-    return f"const [URL, PORT] = {json.dumps([url, server.port])};{PRELOAD}"
+    return f"const [url, PORT] = {json.dumps([url, server.port])};{PRELOAD}"
 
 
 async def start(local, preload, *options):

@@ -14,11 +14,11 @@ const sources = require('./sources.cjs');
 const { setImmediate } = timers; // an agent's test may replace the global one
 
 const PLACES_MAX = 4096;
-/** Servers, agent frameworks and HTTP clients, by package or scope. What they start serves the run that called them. */
+/** Servers, agent frameworks, HTTP clients and locks, by package or scope. What they start serves the run that called them. */
 const KNOWN = new Set(
   `@a2a-js @ai-sdk @anthropic-ai @aws-sdk @fastify @genkit-ai @google @hono @koa @langchain @mastra @modelcontextprotocol
    @nestjs @openai @smithy @strands-agents agent-base ai axios body-parser express fastify follow-redirects gaxios genkit
-   got hono koa ky langchain langsmith node-fetch openai p-retry raw-body router stripe superagent undici`.split(/\s+/),
+   got hono koa ky langchain langsmith node-fetch openai p-retry raw-body redlock router stripe superagent undici`.split(/\s+/),
 );
 /** The place of code whose doubt never ends. */
 const UNPROVABLE = 'unprovable';

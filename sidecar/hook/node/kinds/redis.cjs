@@ -121,7 +121,7 @@ function read(data, driver) {
   if (typeof data === 'number') return driver.hasStringNumbers ? `${data}` : data;
   if (Object(data) !== data) return data;
   if (Array.isArray(data)) return data.map((each) => read(each, driver));
-  if ('error' in data) return Object.setPrototypeOf(new Error(data.error), (driver.classes[data.class] ?? Error).prototype);
+  if ('error' in data) return Reflect.construct(Error, [data.error], driver.classes[data.class] ?? driver.ServerError);
   const [[kind, value]] = Object.entries(data);
   const object = () => Object.fromEntries(value.map((/** @type {any[]} */ [name, each]) => [name, read(each, driver)]));
   /** @type {Record<string, () => unknown>} */
@@ -273,7 +273,8 @@ class Connection {
           sidecar.send('k');
           if (kind === 'a' && value.replies) watched?.push([request.commands, value.replies]);
           this.#noteSent(commands);
-          return live ?? read(value.replies ?? commands.map(() => ({ class: value.failed[0], error: value.failed[1] })), driver);
+          if (live || value.replies) return live ?? read(value.replies, driver);
+          throw Reflect.construct(Error, [value.failed[1]], driver.classes[value.failed[0]] ?? Error);
         } else {
           if (!kind) run.noteCall();
           throw frames.refused(value);

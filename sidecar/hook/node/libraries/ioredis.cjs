@@ -3,6 +3,7 @@
 'use strict';
 
 const { AsyncLocalStorage } = require('node:async_hooks');
+const { existsSync } = require('node:fs');
 const { need, onLoad, wrap } = require('../core/patching.cjs');
 const { Connection, isOfConnection } = require('../kinds/redis.cjs');
 const runs = require('../core/runs.cjs');
@@ -36,7 +37,8 @@ function intercepted(command, send) {
 /** @param {any} exported @param {any} file */
 function cover({ default: Redis }, file) {
   const [{ default: Command }, { default: Pipeline }] = [file.require('./Command'), file.require('./Pipeline')];
-  const classes = file.require('redis-errors');
+  const hasDecoder = existsSync(`${file.path}/resp/errors.js`); // from version 6 on
+  const classes = { ...file.require('redis-errors'), ...(hasDecoder && file.require('./resp/errors')) };
   need(Redis, 'options', 'status');
   need(Command, 'args', 'name', 'promise', 'reject', 'resolve');
   const { sendCommand } = Redis.prototype;
@@ -73,7 +75,12 @@ function cover({ default: Redis }, file) {
         for (const each of calls) sendNow(client, each);
         return result();
       },
-      send: () => Promise.all(calls.map((each) => intercepted(each[0], () => sendNow(client, each)))),
+      send: () => Promise.all(calls.map(async ([command, ...rest]) => {
+        const reply = await intercepted(command, () => sendNow(client, [command, ...rest]));
+        // The client would send the script's text from a stack that does not show its caller.
+        const isMissing = command.constructor !== Command && reply instanceof Error && reply.message.startsWith('NOSCRIPT');
+        return isMissing ? intercepted(command, () => sendNow(client, [command])) : reply;
+      })),
       deliver(replies) {
         for (const [index, [command]] of calls.entries()) {
           const reply = replies[index];
