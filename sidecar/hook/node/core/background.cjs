@@ -79,7 +79,8 @@ function isRootedBySdk(frames) {
 
 /** Returns the place of the function that roots the calling code, unless a handler or a known library awaits it. */
 function backgroundRoot(frames = stack(Infinity)) {
-  const [root, own] = [frames.at(-1), frames.findLast((frame) => !packageOf(frame))];
+  const root = frames.findLast((frame) => packageOf(frame) !== 'standard-as-callback'); // it calls ioredis's callbacks
+  const own = frames.findLast((frame) => !packageOf(frame));
   if (!root || isKnown(root) || (own && isHandler(own, own === root))) return undefined;
   if (own && runs.request() && ANSWERING.some((each) => each.test(headOf(own)[1]))) return undefined;
   if (own === root && isRootedBySdk(frames)) return undefined;
