@@ -83,9 +83,8 @@ SKIPPED = {
         """,
         """
         await spent(async () => {
-          for (let wait; (wait = (await fetch(`${URL}/limited`, { method: 'POST' })).headers.get('retry-after')); ) {
-            await sleep(wait);
-          }
+          const ask = async () => (await fetch(`${URL}/limited`, { method: 'POST' })).headers.get('retry-after');
+          for (let wait; (wait = await ask()); ) await sleep(wait);
         });
         await call('/pay'); await hold();
         """,
