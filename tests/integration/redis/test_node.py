@@ -18,7 +18,6 @@ HEAD = """
     import { Queue, QueueEvents } from 'bullmq';
     import Redis from 'ioredis';
     import Valkey from 'iovalkey';
-    import limiters from 'rate-limiter-flexible';
     import * as redis from 'redis';
     import * as redis5 from 'redis5';
     import Redlock from 'redlock';
@@ -123,12 +122,6 @@ TUTORIALS = {
           return await pay();
         });
     """),
-    "limiter": (0, """
-        const limiter = new limiters.RateLimiterRedis({ storeClient: shared, points: 1, duration: 600 });
-        const { remainingPoints } = await limiter.consume('caller');
-        await pay(); await hold();
-        return remainingPoints;
-    """),
     "watch": (14, """
         const r = await redis.createClient({ url }).connect();
         for (;;) {
@@ -163,6 +156,16 @@ TUTORIALS = {
     "pooled1": ("1,2,3", POOLED),
     "pooled2": ("1,2,3", POOLED),
 }  # fmt: skip
+MIDDLEWARE = """
+    const { RateLimiterRedis } = require('rate-limiter-flexible');
+    const limiter = new RateLimiterRedis({ storeClient: shared, points: 1e6, duration: 600 });
+    const http = require('node:http');
+    const { createServer } = http;
+    http.createServer = (next) => createServer((request, response) => {
+      const caller = /event-stream/.test(request.headers.accept) ? 'streams' : 'others';
+      limiter.consume(caller).then(() => next(request, response), () => response.writeHead(429).end());
+    });
+"""
 WORKER = "new (require('bullmq').Worker)('jobs', (job) => shared.incr(job.data.key), { connection });"
 
 
@@ -192,7 +195,7 @@ async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, s
     preload = preload_of(local, server, server.url.replace("//", f"//agent:{PASSWORD}@"))
     with subprocess.Popen(["node", "-e", preload + WORKER], cwd=local.stage.directory) as worker:
         try:
-            await start(local, preload, "--unrecorded", "review")
+            await start(local, preload + MIDDLEWARE, "--unrecorded", "review")
             tasks = {case: send(local, shop, case, *code, TYPES) for case, code in CLIENTS.items()}
             tasks |= {case: send(local, shop, case, code) for case, (_, code) in TUTORIALS.items()}
             await local.holding(*tasks.values())
@@ -213,8 +216,9 @@ async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, s
     assert {server("GET", each) for each in ("locked", "counted", "bull:jobs:id")} == {"1"}
     assert {server("LLEN", each) for each in ("order", "piped1", "piped2")} == {"4"}
     assert {server("GET", each) for each in ("pooled1", "pooled2")} == {"3"}
+    assert server("GET", "rlflx:streams") == str(len(tasks))
     paid = sorted(path.rpartition("/")[2] for _, path, *_ in shop.seen)
-    assert paid == sorted([*CLIENTS, "cache", "history", "job", "limiter", "lock", "redlock"])
+    assert paid == sorted([*CLIENTS, "cache", "history", "job", "lock", "redlock"])
     assert PASSWORD not in repr([await local.stage.journal(each.task_id) for each in tasks.values()])
 
 

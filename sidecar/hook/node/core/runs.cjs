@@ -119,6 +119,10 @@ function request() {
 /** Whether one of the hook's adapters has called this code, which is therefore no use of the agent's. */
 const isInAdapter = () => storage.getStore() === null;
 
+/** Stands in a run's place for the code that answers one of the sidecar's polls or probes. */
+const PROBE = {};
+const isInProbe = () => storage.getStore() === PROBE;
+
 /** Makes the calling code go on as a worker that has taken an item of this run. */
 function serve(producer) {
   const own = isServing() ? storage.getStore().own : current();
@@ -157,4 +161,4 @@ function ofMessage(token, after) {
   return run;
 }
 
-module.exports = { BY_SITE, Run, current, request, isInAdapter, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };
+module.exports = { BY_SITE, PROBE, Run, current, request, isInAdapter, isInProbe, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };

@@ -111,6 +111,13 @@ function written(reply, driver) {
   return { [Object.getPrototypeOf(reply) ? 'object' : 'bare']: Object.entries(reply).map(([name, each]) => [name, written(each, driver)]) };
 }
 
+/** Makes an error without its class's constructor, which may take other arguments. @param {Function} kind @param {string} message */
+function errorOf(kind, message) {
+  const error = Object.setPrototypeOf(new Error(message), kind.prototype);
+  Error.captureStackTrace(error); // its first line has the class's name
+  return error;
+}
+
 /**
  * Undoes `written`.
  * @param {any} data @param {Driver} driver
@@ -121,7 +128,7 @@ function read(data, driver) {
   if (typeof data === 'number') return driver.hasStringNumbers ? `${data}` : data;
   if (Object(data) !== data) return data;
   if (Array.isArray(data)) return data.map((each) => read(each, driver));
-  if ('error' in data) return Reflect.construct(Error, [data.error], driver.classes[data.class] ?? driver.ServerError);
+  if ('error' in data) return errorOf(driver.classes[data.class] ?? driver.ServerError, data.error);
   const [[kind, value]] = Object.entries(data);
   const object = () => Object.fromEntries(value.map((/** @type {any[]} */ [name, each]) => [name, read(each, driver)]));
   /** @type {Record<string, () => unknown>} */
@@ -177,7 +184,7 @@ class Connection {
     // A recorded function is protected as a whole.
     if (!(run && isStep && this.isRecorded) || run.token.startsWith('fn')) {
       const isUse = !run && takes.length ? noteWorker(takes) : others.length > 0 || inner.length < batch.commands.length;
-      const refusal = isUse ? this.report() : undefined;
+      const refusal = isUse && !runs.isInProbe() ? this.report() : undefined; // as for a rate limiter in middleware
       return this.after(() => this.#pass(batch, refusal));
     }
     return background.withCurrentDoubt(() => {
@@ -274,7 +281,7 @@ class Connection {
           if (kind === 'a' && value.replies) watched?.push([request.commands, value.replies]);
           this.#noteSent(commands);
           if (live || value.replies) return live ?? read(value.replies, driver);
-          throw Reflect.construct(Error, [value.failed[1]], driver.classes[value.failed[0]] ?? Error);
+          throw errorOf(driver.classes[value.failed[0]] ?? Error, value.failed[1]);
         } else {
           if (!kind) run.noteCall();
           throw frames.refused(value);
