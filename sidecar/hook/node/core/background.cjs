@@ -14,11 +14,11 @@ const sources = require('./sources.cjs');
 const { setImmediate } = timers; // an agent's test may replace the global one
 
 const PLACES_MAX = 4096;
-/** Servers, agent frameworks and HTTP clients, by package or scope. What they start serves the run that called them. */
+/** Servers, agent frameworks, HTTP clients and locks, by package or scope. What they start serves the run that called them. */
 const KNOWN = new Set(
   `@a2a-js @ai-sdk @anthropic-ai @aws-sdk @fastify @genkit-ai @google @hono @koa @langchain @mastra @modelcontextprotocol
    @nestjs @openai @smithy @strands-agents agent-base ai axios body-parser express fastify follow-redirects gaxios genkit
-   got hono koa ky langchain langsmith node-fetch openai p-retry raw-body router stripe superagent undici`.split(/\s+/),
+   got hono koa ky langchain langsmith node-fetch openai p-retry raw-body redlock router stripe superagent undici`.split(/\s+/),
 );
 /** The place of code whose doubt never ends. */
 const UNPROVABLE = 'unprovable';
@@ -79,7 +79,8 @@ function isRootedBySdk(frames) {
 
 /** Returns the place of the function that roots the calling code, unless a handler or a known library awaits it. */
 function backgroundRoot(frames = stack(Infinity)) {
-  const [root, own] = [frames.at(-1), frames.findLast((frame) => !packageOf(frame))];
+  const root = frames.findLast((frame) => packageOf(frame) !== 'standard-as-callback'); // it calls ioredis's callbacks
+  const own = frames.findLast((frame) => !packageOf(frame));
   if (!root || isKnown(root) || (own && isHandler(own, own === root))) return undefined;
   if (own && runs.request() && ANSWERING.some((each) => each.test(headOf(own)[1]))) return undefined;
   if (own === root && isRootedBySdk(frames)) return undefined;
