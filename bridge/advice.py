@@ -282,11 +282,11 @@ CASES: Final[Mapping[str, Case]] = {
         "replayed, and are not sent again.",
         (
             Choice(
-                "not_done", "The keys are there, you have put them back, or their loss does no harm",
-                "The next run goes on as if Redis had all its writes, and sends its new commands without asking.",
+                "not_done", "The keys do no harm as they are, or you have put them right",
+                "The next run uses the database as it is, and sends its new commands without asking.",
             ),
         ),
-        "Have Redis keep its data, with appendonly yes. " + _SQL_HARMLESS,
+        "If Redis has lost data, set appendonly yes. " + _SQL_HARMLESS,
         subject="{call}, to the database as it is now",
     ),
     "session_lost": Case(

@@ -34,6 +34,7 @@ OWN_QUEUE: Final = (
     "that process, or may be delivered again"
 )
 LOST_WRITE: Final = "Redis has restarted, and may have lost what an earlier run wrote"
+LATER_WRITE: Final = "a read that has no recording would see a write which this run has yet to repeat"
 LAPSED_LOCK: Final = "a lock that an earlier run took in Redis no longer holds its token, so others may hold it"
 
 _FRAMING: Final = ("MULTI", "EXEC")
@@ -42,6 +43,7 @@ _WITH_KEY_COUNT: Final = ("EVAL", "EVALSHA", "FCALL")
 _WITH_PASSWORDS: Final = ("ACL", "AUTH", "CONFIG", "HELLO", "MIGRATE", "SENTINEL")
 _TURNED_AWAY: Final = ("NOSCRIPT", "MOVED", "ASK", "TRYAGAIN", "LOADING")
 """A client hides these errors by trying again. Another process may not meet them."""
+_OF_MANY_KEYS: Final = re.compile(r"KEYS|SCAN|RANDOMKEY|DBSIZE|FT\..*")
 _TOKEN_LENGTH_MIN: Final = 16
 _NAMES_SHOWN, _NAME_LENGTH_MAX = 4, 200
 _UNDESCRIBED: Final = "?"
@@ -95,6 +97,11 @@ class CommandTable:
         """Returns whether the server flags a command as ``readonly``."""
         row = self._row(command)
         return name_of(command) in _FRAMING or (len(row) > 2 and "readonly" in _items(row[2]))
+
+    def is_always_read(self, command: Command) -> bool:
+        """Returns whether every command of this one's name is a read that does not block."""
+        is_plain = self._row(command) is _items(self._rows.get(name_of(command)))
+        return is_plain and self.is_read(command) and not name_of(command).startswith("XREAD")
 
     def keys_of(self, command: Command) -> list[str]:
         """Returns the keys that a command may write, as far as they are texts and have fixed places."""
@@ -242,6 +249,15 @@ def in_doubt(outcomes: Iterable[Mapping[str, Any]], server: str) -> dict[str, Ke
     """Returns the keys that a task last wrote before the server's restart, from its writes' outcomes in order."""
     last = {key: (each.get("server"), state) for each in outcomes for key, state in states_in(each).items()}
     return {key: state for key, (wrote_to, state) in last.items() if wrote_to != server or not server}
+
+
+def may_see(commands: Iterable[Command], outcomes: Sequence[Mapping[str, Any]]) -> bool:
+    """Returns whether some reads may show the writes that have these outcomes."""
+    written = {key for each in outcomes for key in states_in(each)}
+    return any(
+        _OF_MANY_KEYS.fullmatch(name_of(command)) or not written.isdisjoint(map(str, command[1:]))
+        for command in (commands if outcomes else ())
+    )
 
 
 class Locks:

@@ -13,12 +13,15 @@ commands and replies. The frames are like those of ``functions``:
 A request has the ``server`` as the client names it, the ``peer`` that it is connected to, the ``db``, the
 ``commands`` and ``fresh`` values. It has a ``queue`` if the process takes jobs from one of its arguments. Between
 WATCH and EXEC it has ``watched``: the commands and the replies of each step that was replayed since WATCH.
+
+``g`` is true if commands of these names are always reads. The hook then sends the run's further ones by itself, and
+reports their replies as drawn values; see ``bridge.steps.kinds.value``. So those wait for no commit.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -48,13 +51,13 @@ class Server:
     Attributes:
         is_repeatable: an operator has declared that.
         is_unrecorded: the task began under a release that did not record Redis, and has used this server.
-        checked: the databases in which the run has looked for lost writes.
+        writes: by database, the earlier runs' writes, once the run has made sure that the server has them.
     """
 
     is_repeatable: bool
     is_unrecorded: bool = False
     table: CommandTable = field(default_factory=CommandTable)
-    checked: set[str] = field(default_factory=set)
+    writes: dict[str, dict[Recording, Json]] = field(default_factory=dict)
 
 
 class RedisCall(FunctionCall):
@@ -125,36 +128,40 @@ class RedisCall(FunctionCall):
         return f"{self._asked['server']}/{self._asked['db']}"
 
     async def begin(self, step: OpenStep) -> str:
-        """See ``Performer.begin``. A re-run's first step in a database looks for lost writes."""
-        self._step, server = step, self._server
+        """See ``Performer.begin``. A re-run stops if the database is not as its replay would have the agent think."""
+        self._step, server, history = step, self._server, step.driver.history
         if step.run.secrets.finds_in(redis.named_values(self._asked["commands"])):
             step.call = replace(step.call, private=("commands",))
         if self._asked.get("queue"):
             step.held_members["because"] = redis.OWN_QUEUE
-        is_exempt = (
-            server.is_repeatable or step.env.config.offline or step.driver.history.is_allowed(step.call.target)
-        )
-        if not (is_exempt or self._database in server.checked):
-            if await self._has_lost_write(step):
-                await self._hold(step, redis.LOST_WRITE)
-            server.checked.add(self._database)
+        if not (server.is_repeatable or step.env.config.offline or history.is_allowed(step.call.target)):
+            if (writes := server.writes.get(self._asked["db"])) is None:
+                if await self._has_lost(writes := await self._earlier_writes(step), step.env.clock.wall_ms()):
+                    await self._hold(step, redis.LOST_WRITE)
+                server.writes[self._asked["db"]] = writes
+            if writes and not step.call.effect and history.find(step.identity) is None:
+                unused = history.unused_effects(from_turn=step.driver.facts.from_turn)
+                if redis.may_see(self._asked["commands"], [writes[each] for each in unused if each in writes]):
+                    await self._hold(step, redis.LATER_WRITE)
         return await super().begin(step)
 
-    async def _has_lost_write(self, step: OpenStep) -> bool:
-        history, outcomes = step.driver.history, []
+    async def _earlier_writes(self, step: OpenStep) -> dict[Recording, Json]:
+        """Returns the outcomes of the earlier runs' writes to this database, oldest first."""
+        history, found = step.driver.history, {}
         writes = (each for each in history.unused.values() if each.target == step.call.target and each.effect)
-        for position in sorted(each.answer_at for each in writes if each.answer_at and each.run != history.run):
-            with suppress(ValueError, KeyError):  # it is encrypted with another key, and will not be replayed
-                outcomes.append(object_at(json.loads(content_of(await step.journal.read(position)))))
-        if not (outcomes := [each for each in outcomes if each.get("db") == self._asked["db"]]):
-            return False
-        wall_ms = step.env.clock.wall_ms()
-        written = redis.in_doubt(outcomes, (await self._look((), wall_ms))[0])
+        for each in sorted(writes, key=lambda each: each.answer_at):
+            if each.answer_at and each.run != history.run:
+                with suppress(ValueError, KeyError):  # it is encrypted with another key, and will not be replayed
+                    found[each] = object_at(json.loads(content_of(await step.journal.read(each.answer_at))))
+        return {each: outcome for each, outcome in found.items() if outcome.get("db") == self._asked["db"]}
+
+    async def _has_lost(self, writes: Mapping[Recording, Json], wall_ms: int) -> bool:
+        written = redis.in_doubt(writes.values(), (await self._look((), wall_ms))[0]) if writes else {}
         found = (await self._look([*written], wall_ms))[1] if written else {}
         return not all(state.is_kept_in(found[key], wall_ms) for key, state in written.items())
 
     async def _hold(self, step: OpenStep, reason: str) -> None:
-        """Stops the run before its first use of a database.
+        """Stops the run before it uses the database.
 
         Raises:
             CallRefused: always.
@@ -206,7 +213,7 @@ class RedisCall(FunctionCall):
         if not self._frames.empty():
             raise UpstreamFailed("the command's caller is gone", sent=False)
         self._has_run = True
-        self._write(b"g")
+        self._write(b"g", write(self._step is not None and all(map(self._server.table.is_always_read, commands))))
         frame = await self._frames.get()
         if frame[:1] == b"i":
             raise ConnectionResetError("the command was interrupted")

@@ -106,6 +106,9 @@ TUTORIALS = {
     "history": (2, """
         await shared.rpush('history', JSON.stringify({ at: Date.now(), id: crypto.randomUUID() }));
         await pay();
+        await shared.set('large', 'x'.repeat(20000));
+        const read = async () => `${await shared.llen('history')} ${(await shared.get('large')).length}`;
+        if (await read() + await read() !== '1 200001 20000') return 'misread';
         await shared.rpush('history', 'paid'); await hold();
         return await shared.llen('history');
     """),
@@ -177,7 +180,9 @@ def preload_of(local, server, url):
 
 async def start(local, preload, *options):
     main, agent = local.stage.directory / "main.cjs", str(AGENT[1].with_suffix(".cjs"))
-    main.write_text(f"{preload}\nPromise.all([nodeRedis.connect(), pool.connect()]).then(() => require({agent!r}));")
+    main.write_text(
+        f"{preload}\nPromise.all([nodeRedis.connect(), pool.connect()]).then(() => require({agent!r}));"
+    )
     await local.start(["node", main], *options)
 
 
@@ -206,7 +211,9 @@ async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, s
         finally:
             worker.kill()
 
-    assert {case: results[case] for case in TUTORIALS} == {case: json.dumps(each[0]) for case, each in TUTORIALS.items()}
+    assert {case: results[case] for case in TUTORIALS} == {
+        case: json.dumps(each[0]) for case, each in TUTORIALS.items()
+    }
     for case in CLIENTS:
         first, again = local.noted(case)
         assert (again, server("GET", f"{case}p")) == (first, "3")
@@ -225,8 +232,12 @@ async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, s
 async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(local, server, shop):
     await start(local, preload_of(local, server, server.url) + WORKER)
     await wait_for(lambda: "cmd=bzpopmin" in server("CLIENT", "LIST"), SLOW_S)
-    lock = send(local, shop, "lock", "await new Redlock([shared]).acquire(['busy'], 600000); await hold(); await pay();")
-    queue = send(local, shop, "queue", "await new Queue('jobs', { connection }).add('a', { key: 'n' }); await hold();")
+    lock = send(
+        local, shop, "lock", "await new Redlock([shared]).acquire(['busy'], 600000); await hold(); await pay();"
+    )
+    queue = send(
+        local, shop, "queue", "await new Queue('jobs', { connection }).add('a', { key: 'n' }); await hold();"
+    )
     flight = send(local, shop, "flight", "note('hold'); return await nodeRedis.brPop('reply', 0);")
     await local.holding(lock, queue, flight)
     await wait_for(lambda: "cmd=brpop" in server("CLIENT", "LIST"), SLOW_S)

@@ -71,6 +71,12 @@ TUTORIALS = {
         result = limiter.hit(limits.parse("1/hour"), "caller")
         pay(); hold()
     """,
+    "reads": """
+        r.set("large", "x" * 20_000)
+        seen = [(r.incr("read"), r.get("read"), r.get("read"), len(r.get("large"))) for _ in range(2)]
+        result = seen == [(1, b"1", b"1", 20_000), (2, b"2", b"2", 20_000)]
+        pay(); hold()
+    """,
     "watch": """
         def double(pipe):
             value = int(pipe.get("stock"))
@@ -118,9 +124,9 @@ async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, s
         first, again = local.noted(case)
         assert (again, server("GET", f"{case}p")) == (first, "3")
         assert first.count("Error") == 2, first
-    assert [results[each] for each in TUTORIALS] == ["'paid'", "2", "'paid'", "True", "None", "True"]
+    assert [results[each] for each in TUTORIALS] == ["'paid'", "2", "'paid'", "True", "True", "None", "True"]
     assert [server("GET", each) for each in ("locked", "conversation", "stock")] == ["1", "", "14"]
-    assert payments(shop) == sorted([*CLIENTS, "cache", "history", "limiter", "lock"])
+    assert payments(shop) == sorted([*CLIENTS, "cache", "history", "limiter", "lock", "reads"])
     stored = repr([await local.stage.journal(tasks[each].task_id) for each in ("cache", "history")])
     assert "REDIS" in stored
     assert PASSWORD not in stored
@@ -146,7 +152,8 @@ async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(lo
         done.wait(); hold()
     """)  # fmt: skip
     flight = send(local, server, shop, "flight", "note('hold'); result = r.brpop('reply')")
-    await local.holding(lock, queue, flight)
+    early = send(local, server, shop, "early", "IS_RESTARTED and r.get('count'); r.incr('count'); hold()")
+    await local.holding(lock, queue, flight, early)
     await wait_for(lambda: "cmd=brpop" in server("CLIENT", "LIST"), SLOW_S)
     server("SET", "busy", "another holder's token")
     await local.kill_agent(lock, queue, flight)
@@ -154,6 +161,7 @@ async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(lo
     assert (await local.review(lock))["because"] == [rules.LAPSED_LOCK]
     assert (await local.review(queue))["because"] == [rules.OWN_QUEUE]
     assert (await local.review(flight))["call"] == f"REDIS 127.0.0.1:{server.port}#BRPOP"
+    assert (await local.review(early))["use"] == rules.LATER_WRITE
     assert not shop.seen
     await local.resolve(queue, "--no")
     await local.resolve(flight, "--yes", "--result", '["reply", "7"]')

@@ -20,6 +20,8 @@ const REPEATS_MAX = 1000;
 const STACKS_MAX = proxy.COMMAND ? 2000 : 50_000;
 /** A longer report is sent by itself. */
 const HEADER_BYTES_MAX = 6000;
+/** More replies than this do not wait for the next call or output. */
+const REPLY_BYTES_MAX = 256 << 10;
 const TRIES_MAX = 3;
 /** How many of a run's calls are searched for the previous turn's draws, and how many of those are reported. */
 const [LEFT_CALLS, LEFT_MAX] = [8, 48];
@@ -62,6 +64,8 @@ class Draws {
   /** Its `Waits`, once it has waited, and its `Clock` for each monotonic source that it has read. */
   waits;
   monotonic = new Map();
+  /** By server and names of Redis commands, whether it reports their replies as values. */
+  readNames = new Map();
   /** How many calls it has made. */
   calls = 0;
   /** The length of the longest wait of earlier runs, or 0. */
@@ -88,6 +92,7 @@ class Draws {
   #follows = true;
   #mayHaveLeft = false;
   #tries = 0;
+  #replyBytes = 0;
   #isBehind;
   /** The libraries' modules that have waited. */
   #waiters = new Set();
@@ -175,6 +180,19 @@ class Draws {
     this.#earlier.delete(found);
     Draws.#hasReplayedSecret ||= isSecret;
     return value === null ? undefined : [found, value];
+  }
+
+  /** Returns the key of a read's next reply, and an earlier run's reply. It has the whole request, so no miss voids it. */
+  nextReply(request) {
+    const key = this.#counted(request);
+    this.#fetchNow();
+    return [key, this.#earlier?.get(key)];
+  }
+
+  /** Keeps the reply to a read for the next report. */
+  noteReply(key, reply, size) {
+    this.note(key, reply);
+    if ((this.#replyBytes += size + key.length) > REPLY_BYTES_MAX) this.flush();
   }
 
   /** Returns the earlier draws that this run has not been given. */
@@ -363,6 +381,7 @@ class Draws {
     const report = this.#report(secrets);
     if (report && !('follows' in this.#ask(report))) return false;
     for (const each of [this.clocks, this.ticks, this.values]) each.clear();
+    this.#replyBytes = 0;
     if (report?.waits) this.waits.confirm(report.waits);
     this.ids = new Map([...this.ids].slice(-IDS_KEPT));
     this.#reported = new Set(this.ids.values());

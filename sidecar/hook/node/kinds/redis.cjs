@@ -5,7 +5,9 @@
 'use strict';
 
 const { isUtf8 } = require('node:buffer');
+const { createHash } = require('node:crypto');
 const background = require('../core/background.cjs');
+const { drawsOf } = require('./draws.cjs');
 const frames = require('../core/frames.cjs');
 const fresh = require('./fresh.cjs');
 const { guarded } = require('../core/patching.cjs');
@@ -43,6 +45,8 @@ const OF_CHANNELS = /^([PS]?(PUBLISH|(UN)?SUBSCRIBE)|MONITOR)$/;
 const NEVER_IN_STEP = /^(AUTH|HELLO|MONITOR|QUIT|RESET|SELECT|WATCH|[PS]?(UN)?SUBSCRIBE)$/;
 const TAKING = /^(B?([LR]POP|RPOPLPUSH|LMOVE|[LZ]MPOP|ZPOPM(IN|AX))|XREAD(GROUP)?)$/;
 const QUEUES_MAX = 4096;
+/** A read with a longer reply is made again as a step, and so are the run's further ones of its name. */
+const REPLY_BYTES_MAX = 16 << 10;
 const IS_PRIVATE = process.env.DHP_PROXY_HOSTS === '*';
 
 /** @type {Set<string>} The arguments with which this process's workers take jobs. */
@@ -192,7 +196,7 @@ class Connection {
       return this.#inTurn(run, takes.length > 0, async () => {
         const token = await known;
         if (takes.length && token.endsWith('?')) return [this.#pass(batch, noteWorker(takes) ? this.report() : undefined)];
-        const replies = this.#isInMulti ? undefined : await this.#step(run, token, batch).catch((error) => batch.commands.map(() => error));
+        const replies = this.#isInMulti ? undefined : await this.#record(run, token, batch).catch((error) => batch.commands.map(() => error));
         return [replies ? batch.deliver(replies) : this.#pass(batch, this.report())];
       });
     });
@@ -244,12 +248,43 @@ class Connection {
     return failure ? { failed: [failure.constructor.name, failure.message] } : { replies: written(replies, this.#driver) };
   }
 
+  /** @param {any} outcome */
+  #repliesIn({ replies, failed }) {
+    if (replies) return read(replies, this.#driver);
+    throw errorOf(this.#driver.classes[failed[0]] ?? Error, failed[1]);
+  }
+
+  /**
+   * Like `#step`, but a first run's read passes the sidecar by, once that has said that its name stands for reads.
+   * Every batch is counted, so that a re-run finds the same replies without knowing that.
+   * @param {any} run @param {string} token @param {Batch} batch
+   */
+  async #record(run, token, batch) {
+    const [draws, server] = [drawsOf(run), JSON.stringify([this.#server, this.#db])];
+    const names = `${server} ${batch.commands.map(nameOf)}`;
+    const request = JSON.stringify(batch.commands.map((command) => command.map((each) => textOf(Buffer.from(each)))));
+    const [key, earlier] = draws.nextReply(`redis:${createHash('sha256').update(server + request).digest('hex').slice(0, 24)}`);
+    const isPlain = !(token.endsWith('?') || this.#watched.has(run));
+    if (isPlain && earlier) return this.#repliesIn(earlier);
+    if (isPlain && draws.readNames.get(names)) {
+      const live = await runs.using(null, batch.send);
+      const outcome = this.#outcomeOf(live);
+      const size = JSON.stringify(outcome).length;
+      if (draws.readNames.set(names, size <= REPLY_BYTES_MAX).get(names)) {
+        draws.noteReply(key, outcome, size);
+        return live;
+      }
+    }
+    // A re-run's miss must still reach the sidecar.
+    return this.#step(run, token, batch, () => run.rerun || draws.readNames.has(names) || draws.readNames.set(names, true));
+  }
+
   /**
    * Returns the replies of a step, or undefined if it is to be sent unrecorded.
-   * @param {any} run @param {string} token @param {Batch} batch
+   * @param {any} run @param {string} token @param {Batch} batch @param {() => unknown} onRead
    * @returns {Promise<any[] | undefined>}
    */
-  async #step(run, token, { commands, send }) {
+  async #step(run, token, { commands, send }, onRead) {
     const count = (/** @type {string} */ name) => commands.filter((each) => nameOf(each) === name).length;
     if (count('MULTI') !== count('EXEC')) return undefined;
     const [driver, watched] = [this.#driver, this.#watched.get(run)];
@@ -273,6 +308,7 @@ class Connection {
           const ask = () => driver.ask(value.map((/** @type {any[]} */ each) => each.map((part) => (part.bytes ? bytesOf(part) : part))));
           sidecar.send('r', this.#isInMulti ? {} : this.#outcomeOf(await runs.using(null, ask)));
         } else if (kind === 'g') {
+          if (value) onRead();
           sidecar.send('r', this.#outcomeOf((live = await runs.using(null, send))));
         } else if (kind === 'p') {
           return undefined;
@@ -280,8 +316,7 @@ class Connection {
           sidecar.send('k');
           if (kind === 'a' && value.replies) watched?.push([request.commands, value.replies]);
           this.#noteSent(commands);
-          if (live || value.replies) return live ?? read(value.replies, driver);
-          throw errorOf(driver.classes[value.failed[0]] ?? Error, value.failed[1]);
+          return live ?? this.#repliesIn(value);
         } else {
           if (!kind) run.noteCall();
           throw frames.refused(value);

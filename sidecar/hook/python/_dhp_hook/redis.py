@@ -6,15 +6,18 @@ import json
 import re
 from base64 import b64decode, b64encode
 from contextlib import closing, suppress
+from hashlib import sha256
 from typing import Any
 
 from . import loops, runs
-from .drawn import fresh
+from .drawn import draws, fresh
 from .functions import PAUSE_S, Conversation
 from .uses import reports
 from .work import background
 
 STEP, OF_CONNECTION, UNRECORDED = "step", "of the connection", "unrecorded"
+REPLY_BYTES_MAX = 16 << 10
+"""A read with a longer reply is made again as a step, and so are the run's further ones of its name."""
 
 _OF_CONNECTION = frozenset(
     (
@@ -107,6 +110,40 @@ def role_of(commands: list[list[bytes]]) -> str:
     return UNRECORDED if is_inside else STEP
 
 
+class Reads:
+    """Lets a first run's read pass the sidecar by, once that has said that its name stands for reads.
+
+    Every exchange is counted, so that a re-run finds the same replies without knowing that.
+    """
+
+    def __init__(self, server: str, db: str, data: bytes, names: tuple[bytes, ...]) -> None:
+        self._run, self._names = runs.current(), (server, names)
+        self._drawn: Any = self._run and draws.of(self._run)
+        self._key = self._drawn.counted("redis:" + sha256(f"{server}/{db}".encode() + data).hexdigest()[:24])
+
+    @property
+    def may_pass(self) -> bool:
+        """Whether the commands may be sent without a step."""
+        return self._drawn.read_names.get(self._names) is True and not background.is_in_doubt()
+
+    def earlier(self) -> Any:
+        """Returns an earlier run's outcome, or None."""
+        return None if background.is_in_doubt() else self._drawn.earlier_reply(self._key)
+
+    def allow(self) -> None:
+        """Notes that the sidecar has called the commands reads. A re-run's miss must still reach the sidecar."""
+        if self._run is not None and not self._run.rerun:
+            self._drawn.read_names.setdefault(self._names, True)
+
+    def keep(self, outcome: dict[str, Any]) -> bool:
+        """Keeps the outcome of commands that have passed. Returns False if it is too long for that."""
+        if (size := len(repr(outcome))) > REPLY_BYTES_MAX:
+            self._drawn.read_names[self._names] = False
+            return False
+        self._drawn.note_reply(self._key, outcome, size + len(self._key))
+        return True
+
+
 class Exchange(Conversation):
     """One command, pipeline or transaction.
 
@@ -115,13 +152,14 @@ class Exchange(Conversation):
 
     Attributes:
         is_replayed: its outcome is a recorded one.
+        is_read: commands of these names are always reads.
     """
 
     path = "/.dhp/redis"
 
     def __init__(self, request: dict[str, Any], commands: list[list[bytes]]) -> None:
         super().__init__("a Redis command")
-        self._commands, self.is_replayed = commands, False
+        self._commands, self.is_replayed, self.is_read = commands, False, False
         self.request = request | {"commands": [[*map(text_of, each)] for each in commands]}
 
     def _request(self) -> dict[str, Any]:
@@ -151,6 +189,7 @@ class Exchange(Conversation):
                 if kind == b"x":
                     self._send(b"r", await send(json.loads(line[1:])))
                 elif kind == b"g":
+                    self.is_read = json.loads(line[1:])
                     self._send(b"r", outcome := await self._send_own(send))
                 elif kind in (b"a", b"d", b"p"):
                     self.is_replayed = self._has_begun = kind == b"a"

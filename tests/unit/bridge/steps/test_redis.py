@@ -43,6 +43,11 @@ def test_only_what_the_server_flags_as_readonly_is_a_read(commands, expected):
     assert identified(*commands).effect is expected
 
 
+def test_a_name_stands_for_reads_only_if_it_has_no_subcommands():
+    commands = [["GET", "a"], ["XINFO", "STREAM", "s"], ["MSET", "a", "1"]]
+    assert [*map(table_for(commands).is_always_read, commands)] == [True, False, False]
+
+
 def test_every_command_is_a_write_if_the_server_does_not_tell():
     table = CommandTable()
     table.learn(table.question([["GET", "a"]]), {"error": "NOPERM"})
@@ -130,6 +135,13 @@ def test_only_the_last_write_of_a_key_before_a_restart_is_in_doubt():
     ]
     assert redis.in_doubt(outcomes, server) == {"b": KeyState(0, 1, "x"), "c": KeyState(digest="?")}
     assert [*redis.in_doubt([{"server": "", "keys": [["a", None]]}], redis.run_id(None))] == ["a"]
+
+
+def test_a_read_may_see_a_write_to_its_key_and_a_scan_any():
+    written = [{"keys": [["a", None]]}]
+    reads = [["MGET", "b", "a"], ["GET", "b"], ["SCAN", "0"]]
+    assert [redis.may_see([each], written) for each in reads] == [True, False, True]
+    assert not redis.may_see(reads, [])
 
 
 def test_a_probes_reply_becomes_a_state():

@@ -30,6 +30,8 @@ STREAM_DRAWS = 4096
 """Beyond that, one seed stands for this many pseudo-random draws."""
 HEADER_BYTES_MAX = 6000
 """A longer report is sent by itself."""
+REPLY_BYTES_MAX = 256 << 10
+"""More replies than this do not wait for the next call or output."""
 TRIES_MAX = 3
 LIBRARY_SEED = "order"
 IDS_KEPT = 16
@@ -52,6 +54,7 @@ class Draws:
         ticks: like ``clocks``, for readings that no output waits for; see ``note_tick``.
         clock, waits: its ``monotonic.Clock`` and its ``waits.Waits``, once it has used them.
         calls: how many calls it has made.
+        read_names: by server and names of Redis commands, whether it reports their replies as values.
         longest_wait_ms: the length of the longest wait of earlier runs, or 0.
         ids: the keys of the ids among them and of the newest others, by their text.
         unsent_ids: the keys of the libraries' new ids that no call has had yet, by their text.
@@ -70,7 +73,8 @@ class Draws:
         self.ticks: dict[str, Any] = {}
         self.clock: Any = None
         self.waits: Any = None
-        self.calls = self.longest_wait_ms = 0
+        self.calls = self.longest_wait_ms = self._reply_bytes = 0
+        self.read_names: dict[object, bool] = {}
         self.ids: dict[str, str] = {}
         self.unsent_ids: dict[str, str] = {}
         self.secrets: list[Any] = []
@@ -155,6 +159,18 @@ class Draws:
                     return None
             value = values.pop(found) if found is not None and self._follows else None
             return None if found is None or value is None else (found, value)
+
+    def earlier_reply(self, key: str) -> Any:
+        """Returns the reply to an earlier run's read, or None. Its key has the whole request, so no miss voids it."""
+        self.fetch()
+        return (self._earlier or {}).pop(key, None)
+
+    def note_reply(self, key: str, reply: Any, size: int) -> None:
+        """Keeps the reply to a read for the next report."""
+        self.note(key, reply)
+        self._reply_bytes += size
+        if self._reply_bytes > REPLY_BYTES_MAX:
+            self.flush()
 
     def is_behind(self) -> bool:
         """Returns whether a re-run has yet to repeat a recorded step. It may block."""
@@ -358,6 +374,7 @@ class Draws:
         with self._lock:
             if (report := self._report(**secrets or {})) and "follows" not in self.ask(report):
                 return False
+            self._reply_bytes = 0
             if "waits" in report:
                 self.waits.confirm(report["waits"])
             self.ids = dict([*self.ids.items()][-IDS_KEPT:])

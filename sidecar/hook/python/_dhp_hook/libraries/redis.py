@@ -22,17 +22,22 @@ if TYPE_CHECKING:
 else:
     redis = Lazy("redis")
 
+_PUBLISH, _PUBLISH_LINES = b"*3\r\n$7\r\nPUBLISH\r\n", 7
+"""An agent may publish each token, so that command is not parsed."""
+
 
 class _State:
     """The hook's state of one connection.
 
     Attributes:
+        server: the target of its steps, or "" if it is not recorded. It changes only with a new socket.
         replies: those that the client has yet to read.
         watched: between WATCH and EXEC, the commands and replies that have been replayed; otherwise None.
         is_in_multi: the client sends a transaction's commands one by one, so they are no steps.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, connection: Any) -> None:
+        self.server = _server_of(connection)
         self.replies: deque[Any] = deque()
         self.watched: list[Any] | None = None
         self.is_in_multi = False
@@ -47,7 +52,8 @@ class _State:
 
 
 def _state_of(connection: Any) -> _State:
-    state: _State = vars(connection).get("_dhp_state") or vars(connection).setdefault("_dhp_state", _State())
+    state: _State = vars(connection).get("_dhp_state") or _State(connection)
+    connection._dhp_state = state
     return state
 
 
@@ -133,9 +139,27 @@ class _Client:
         return {"replies": _written(replies)}
 
     async def record(self, connection: Any, data: bytes, commands: list[list[bytes]]) -> bool:
-        """Makes commands a step, and keeps their replies. Returns False if they are to be sent unrecorded."""
-        watched, failures = _state_of(connection).watched, list[Exception]()
-        request = {"server": _server_of(connection), "peer": _peer_of(connection), "db": str(connection.db or 0)}
+        """Records commands, and keeps their replies. Returns False if they are to be sent unrecorded."""
+        state, failures = _state_of(connection), list[Exception]()
+        reads = redis.Reads(state.server, str(connection.db or 0), data, (*(each[0] for each in commands),))
+        outcome = None if state.watched is not None else reads.earlier()
+        if state.watched is None and reads.may_pass:
+            live = await self._exchange(connection, data, len(commands), failures)
+            outcome = live if reads.keep(live) else None
+        if (outcome := outcome or await self._step(connection, data, commands, reads, failures)) is None:
+            return False
+        if "failed" in outcome:
+            name, text = outcome["failed"]
+            raise failures[0] if failures else getattr(self.errors, name, self.errors.ConnectionError)(text)
+        _state_of(connection).replies.extend(outcome["replies"])
+        return True
+
+    async def _step(
+        self, connection: Any, data: bytes, commands: Any, reads: Any, failures: list[Exception]
+    ) -> Any:
+        """Returns the outcome of a step, or None."""
+        server, watched = _state_of(connection).server, _state_of(connection).watched
+        request = {"server": server, "peer": _peer_of(connection), "db": str(connection.db or 0)}
         step = redis.Exchange(request | ({} if watched is None else {"watched": watched}), commands)
 
         async def send(others: Any) -> Any:
@@ -145,23 +169,21 @@ class _Client:
                 return {"failed": ["ConnectionError", "the connection broke while keys were watched"]}
             return await self._exchange(connection, data, len(commands), failures)
 
-        if (outcome := await step.carry_out(send, is_async=self.is_async)) is None:
-            return False
-        if "failed" in outcome:
-            name, text = outcome["failed"]
-            raise failures[0] if failures else getattr(self.errors, name, self.errors.ConnectionError)(text)
-        if watched is not None and step.is_replayed:
-            watched.append([step.request["commands"], outcome["replies"]])
-        _state_of(connection).replies.extend(outcome["replies"])
-        return True
+        outcome = await step.carry_out(send, is_async=self.is_async)
+        if step.is_read:
+            reads.allow()
+        if watched is not None and step.is_replayed and outcome is not None:
+            watched.append([step.request["commands"], outcome.get("replies")])
+        return outcome
 
 
 def _commands_of(connection: Any, packed: Any) -> tuple[bytes, list[list[bytes]]]:
     """Returns the bytes that a client is about to send, and their commands; none if they cannot be a step."""
-    if isinstance(packed, (list, tuple, bytes)) and _server_of(connection):
+    if isinstance(packed, (list, tuple, bytes)) and _state_of(connection).server:
         with suppress(ValueError, TypeError):
             data = packed if isinstance(packed, bytes) else b"".join(packed)
-            if all(commands := redis.commands_in(data)):
+            is_one_message = data.startswith(_PUBLISH) and data.count(b"\r\n") == _PUBLISH_LINES
+            if not is_one_message and all(commands := redis.commands_in(data)):
                 return data, commands
     return b"", []
 
@@ -172,27 +194,38 @@ def patch(module: Any) -> None:
     require(kind, "encoder", "db")
     client = _Client(kind, sys.modules[f"{module.__name__.partition('.')[0]}.exceptions"])
     result, finishing = client.result, None if client.is_async else finish
+    run = finishing or (lambda coroutine: coroutine)
     foreign.marks_probes[:] = [True]
 
-    @wrap(kind, "send_packed_command", finishing)
-    async def send(original: Function, connection: Any, command: Any, *args: Any, **kwargs: Any) -> None:
-        data, commands = _commands_of(connection, command)
-        role, names = commands and redis.role_of(commands), [each[0].upper() for each in commands]
+    async def send(
+        original: Function, connection: Any, data: bytes, commands: Any, *args: Any, **kwargs: Any
+    ) -> None:
+        role, names = redis.role_of(commands), [each[0].upper() for each in commands]
         is_whole = not _state_of(connection).is_in_multi and names.count(b"MULTI") == names.count(b"EXEC")
-        if not (is_whole and commands and role == redis.STEP and await client.record(connection, data, commands)):
-            with runs.inside_store() if commands and role == redis.OF_CONNECTION else nullcontext():
-                await result(original(connection, command, *args, **kwargs))
+        if not (is_whole and role == redis.STEP and await client.record(connection, data, commands)):
+            with runs.inside_store() if role == redis.OF_CONNECTION else nullcontext():
+                await result(original(connection, [data], *args, **kwargs))
         _state_of(connection).note_sent(names)
 
-    @wrap(kind, "read_response", finishing)
-    async def read(original: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
-        if not (replies := _state_of(connection).replies):
-            return await result(original(connection, *args, **kwargs))
-        is_raw = args[0] if args else kwargs.get("disable_decoding")
-        reply = _read(replies.popleft(), bytes if is_raw else connection.encoder.decode, client.errors)
-        if isinstance(reply, Exception):
+    async def kept_reply(connection: Any, *args: Any, **kwargs: Any) -> Any:
+        decode = bytes if (args[0] if args else kwargs.get("disable_decoding")) else connection.encoder.decode
+        if isinstance(reply := _read(_state_of(connection).replies.popleft(), decode, client.errors), Exception):
             raise reply
         return reply
+
+    # These two are no coroutines, so that a command which passes costs little.
+    @wrap(kind, "send_packed_command")
+    def send_packed_command(original: Function, connection: Any, command: Any, *args: Any, **kwargs: Any) -> Any:
+        data, commands = _commands_of(connection, command)
+        if not commands:
+            return original(connection, command, *args, **kwargs)
+        return run(send(original, connection, data, commands, *args, **kwargs))
+
+    @wrap(kind, "read_response")
+    def read_response(original: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
+        if _state_of(connection).replies:
+            return run(kept_reply(connection, *args, **kwargs))
+        return original(connection, *args, **kwargs)
 
     @wrap(kind, "disconnect", finishing)
     async def disconnect(original: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
@@ -201,5 +234,5 @@ def patch(module: Any) -> None:
 
     @wrap(kind, "connect_check_health" if hasattr(kind, "connect_check_health") else "connect", finishing)
     async def connect(original: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
-        with runs.inside_store() if _server_of(connection) else nullcontext():
+        with runs.inside_store() if _state_of(connection).server else nullcontext():
             return await result(original(connection, *args, **kwargs))
