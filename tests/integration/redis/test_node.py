@@ -1,4 +1,4 @@
-"""The commands of ioredis and node-redis are steps. Each case is a task of one agent, so one kill serves them all."""
+"""The commands of ioredis and node-redis are steps. Each case is a task of one agent, and one kill serves all."""
 
 import json
 import subprocess
@@ -165,7 +165,7 @@ MIDDLEWARE = """
     const http = require('node:http');
     const { createServer } = http;
     http.createServer = (next) => createServer((request, response) => {
-      const caller = /event-stream/.test(request.headers.accept) ? 'streams' : 'others';
+      const caller = request.headers['dhp-run'] ? 'messages' : 'others';
       limiter.consume(caller).then(() => next(request, response), () => response.writeHead(429).end());
     });
 """
@@ -223,7 +223,7 @@ async def test_a_rerun_gets_its_replies_and_sends_nothing_again(local, server, s
     assert {server("GET", each) for each in ("locked", "counted", "bull:jobs:id")} == {"1"}
     assert {server("LLEN", each) for each in ("order", "piped1", "piped2")} == {"4"}
     assert {server("GET", each) for each in ("pooled1", "pooled2")} == {"3"}
-    assert server("GET", "rlflx:streams") == str(len(tasks))
+    assert server("GET", "rlflx:messages") == str(len(tasks))
     paid = sorted(path.rpartition("/")[2] for _, path, *_ in shop.seen)
     assert paid == sorted([*CLIENTS, "cache", "history", "job", "lock", "redlock"])
     assert PASSWORD not in repr([await local.stage.journal(each.task_id) for each in tasks.values()])
