@@ -119,9 +119,8 @@ function request() {
 /** Whether one of the hook's adapters has called this code, which is therefore no use of the agent's. */
 const isInAdapter = () => storage.getStore() === null;
 
-/** Stands in a run's place for the code that answers one of the sidecar's polls or probes. */
-const PROBE = {};
-const isInProbe = () => storage.getStore() === PROBE;
+/** Whether the calling code answers a request for the card, or one of A2A without a run, such as a poll. */
+const isInProbe = () => Boolean(storage.getStore()?.isProbe);
 
 /** Makes the calling code go on as a worker that has taken an item of this run. */
 function serve(producer) {
@@ -161,4 +160,4 @@ function ofMessage(token, after) {
   return run;
 }
 
-module.exports = { BY_SITE, PROBE, Run, current, request, isInAdapter, isInProbe, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };
+module.exports = { BY_SITE, Run, current, request, isInAdapter, isInProbe, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };

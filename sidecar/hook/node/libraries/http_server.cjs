@@ -33,7 +33,9 @@ function install() {
     // In http2, a request is emitted from within its stream's event.
     const [target, socket] = isRequest ? [args[0].url, args[0].socket] : [headers[':path'], args[0].session?.socket];
     const request = isRequest && args[0].stream ? runs.request() : guarded('a request', () => requestOf(headers, String(target), socket));
-    const owner = run ?? (headers['dhp-uncounted'] && !headers['dhp-run'] ? runs.PROBE : request) ?? false;
+    const isProbe = !(proxy.COMMAND || headers['dhp-run']) && (!request || String(target).includes('/.well-known/agent'));
+    const owner = run ?? (isProbe ? Object.assign(request ?? {}, { isProbe }) : request) ?? false;
+    if (isProbe) (isRequest ? args[1] : args[0])?.once?.('close', () => (owner.isProbe = false)); // it may have started a worker
     if (run?.previous) drawsOf(run); // its calls may have to report that run's draws
     if ((owner || runs.current()) && typeof args[0]?.emit === 'function' && Object.isExtensible(args[0])) {
       // The events of the request's body come from its socket, which is older than the run.
