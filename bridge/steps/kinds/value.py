@@ -5,7 +5,8 @@ The hook gives each draw a key, and reports it with the run's next call or befor
 
 - ``clocks``: readings by key, in clear.
 - ``drawn``: other values by key, encrypted. With ``secret``, they come from a source of keys and nonces, and
-  ``content`` identifies the call in which they occurred. ``null`` withdraws a value.
+  ``content`` identifies the call in which they occurred. ``null`` withdraws a value. The outcomes of most
+  Redis reads are such values too.
 - ``texts``: by key, how those secrets begin where they occurred; encrypted.
 - ``left``: the libraries' draws in this call that were made for the task that it is ``after``; encrypted. They are
   for that task's rehearsal.

@@ -14,8 +14,8 @@ A request has the ``server`` as the client names it, the ``peer`` that it is con
 ``commands`` and ``fresh`` values. It has a ``queue`` if the process takes jobs from one of its arguments. Between
 WATCH and EXEC it has ``watched``: the commands and the replies of each step that was replayed since WATCH.
 
-``g`` is true if commands of these names are always reads. The hook then sends the run's further ones by itself, and
-reports their replies as drawn values; see ``bridge.steps.kinds.value``. So those wait for no commit.
+``g`` is true if commands of these names are always reads. The hook then sends the run's further ones by itself,
+and reports their replies as drawn values; see ``bridge.steps.kinds.value``. So those wait for no commit.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ class RedisCall(FunctionCall):
         return f"{self._asked['server']}/{self._asked['db']}"
 
     async def begin(self, step: OpenStep) -> str:
-        """See ``Performer.begin``. A re-run stops if the database is not as its replay would have the agent think."""
+        """See ``Performer.begin``. A re-run stops if the database would contradict its replay."""
         self._step, server, history = step, self._server, step.driver.history
         if step.run.secrets.finds_in(redis.named_values(self._asked["commands"])):
             step.call = replace(step.call, private=("commands",))

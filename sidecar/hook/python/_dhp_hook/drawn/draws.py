@@ -161,7 +161,7 @@ class Draws:
             return None if found is None or value is None else (found, value)
 
     def earlier_reply(self, key: str) -> Any:
-        """Returns the reply to an earlier run's read, or None. Its key has the whole request, so no miss voids it."""
+        """Returns the reply to an earlier run's read, or None. Its key has the request, so no miss voids it."""
         self.fetch()
         return (self._earlier or {}).pop(key, None)
 
