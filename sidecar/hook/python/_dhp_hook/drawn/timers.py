@@ -53,6 +53,8 @@ def reading(taken: float, frame: Any) -> float:
     """Returns the reading for the caller of one of the hook's frames."""
     if ((run := _work().run) is None and not shift) or (frame := frame.f_back) is None:
         return taken
+    if frame.f_globals.get("__package__") == "asyncio":  # it reads often, and keeps the real clock
+        return taken
     try:
         return monotonic.read(run, frame, taken)
     except Exception as error:
