@@ -603,7 +603,15 @@ says what each kill would cost. Your own files stay as they are.
     add_options(parser, texts)
     add_options(parser, ("agent.url", "user", "agent.authorization_file", "record.routes", "record.masks"))
     add_options(
-        parser, ("record.repeatable", "record.idempotent", "record.effects", "record.commands", "store.url")
+        parser,
+        (
+            "record.repeatable",
+            "record.idempotent",
+            "record.effects",
+            "record.commands",
+            "record.functions",
+            "store.url",
+        ),
     )
 
 

@@ -840,6 +840,9 @@ def _greet(
         lines.append(recording or "no calls are recorded, so a re-run repeats them")
     for line in lines:
         log.info("%s", line, extra=PLAIN)
+    if config.record.functions and (proxy is None or (config.command and not proxy.has_named_functions)):
+        cause = "the agent's server is no Python program with the hook" if proxy else "no calls are recorded"
+        log.warning("--record-function records nothing, because %s", cause)
 
 
 def _warn_of_idle_cap(config: Config) -> None:

@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from bridge.calls.identity.keys import MASKS, CallRules
@@ -59,6 +59,38 @@ class RecordedHost:
 
     def __str__(self) -> str:
         return self.name if self.port is None else authority(self.name, self.port)
+
+
+class NamedFunction(NamedTuple):
+    """One item of ``record.functions``. ``place`` is a module, or the end of a file's path."""
+
+    place: str
+    name: str
+    repeatable: bool
+    ignore: tuple[str, ...]
+
+    @classmethod
+    def parse(cls, text: str) -> NamedFunction:
+        """Parses ``MODULE:NAME[:repeatable][:ignore=A+B]``.
+
+        Raises:
+            ValueError: with the cause.
+        """
+        place, name, *options = [each.strip() for each in (text if ":" in text else f"{text}:").split(":")]
+        name = name.replace("<locals>.", "")
+        if not (place and name):
+            raise ValueError("it needs a module and a function, with a colon between them")
+        if not (place.endswith(".py") or all(each.replace("-", "_").isidentifier() for each in place.split("."))):
+            raise ValueError(f"{place!r} is neither a module nor a file that ends in .py")
+        ignore: list[str] = []
+        for option in options:
+            if option.startswith("ignore="):
+                ignore += option.removeprefix("ignore=").split("+")
+            elif option != "repeatable":
+                raise ValueError(f"{option!r} is neither repeatable nor ignore=NAME")
+        if not all(each.isidentifier() for each in (*name.split("."), *ignore)):
+            raise ValueError("the function or an ignored parameter is not a Python name")
+        return cls(place.removeprefix("./"), name, "repeatable" in options, tuple(ignore))
 
 
 def _targets(items: str) -> list[str]:
@@ -142,6 +174,10 @@ class RecordOptions:
         "", "targets whose calls all count as effects, also a GET; written like record.idempotent",
         flag="--record-effects", shape="list", shown="none"
     )
+    functions: str = option(
+        "", "Python functions whose calls are recorded, each as MODULE:NAME[:repeatable][:ignore=A+B]",
+        flag="--record-function", shape="list", shown="none"
+    )
     commands: Literal["observe", "record", "off"] = option(
         "observe", "the programs that the agent starts: observe records them and sees what they use; "
         "record counts each as an effect; off lets a re-run start them again", flag="--record-commands"
@@ -191,6 +227,23 @@ class RecordOptions:
                 raise ConfigError(f"record.masks: {text!r} is not valid: {error}", hint) from None
         idempotent, repeatable, effects = map(self._declared, (self.idempotent, self.repeatable, self.effects))
         return CallRules(idempotent, repeatable, masks, effects)
+
+    def named_functions(self) -> list[NamedFunction]:
+        """Returns the items of ``functions``.
+
+        Raises:
+            ConfigError: an item is malformed, or a function is named twice in different ways.
+        """
+        found: dict[tuple[str, str], NamedFunction] = {}
+        for text in filter(str.strip, self.functions.split(",")):
+            try:
+                item = NamedFunction.parse(text)
+            except ValueError as error:
+                hint = "write shop.tools:place_order, or shop.tools:Shop.find:repeatable:ignore=self+db"
+                raise ConfigError(f"--record-function {text.strip()!r} is not valid: {error}", hint) from None
+            if found.setdefault((item.place, item.name), item) != item:
+                raise ConfigError(f"--record-function names {item.place}:{item.name} twice", "remove one of them")
+        return [*found.values()]
 
     def _declared(self, items: str) -> list[str]:
         """Returns a list's declarations. One that gives a route's address also stands under the route's name."""

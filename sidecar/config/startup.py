@@ -64,6 +64,7 @@ def validate_for_run(config: Config) -> Config:
     config.record.upstreams()
     config.record.recorded_hosts()
     config.record.excepted_hosts()
+    config.record.named_functions()
     config.record.rules()
     _check_workspace(config)
     config.tls.check(config.auth.mode, config.agent.ca_file)

@@ -80,7 +80,7 @@ class Endpoints:
         return {
             "routes": ",".join(f"{name}={environment.masked_url(url)}" for name, url in upstreams.items()),
             "fingerprints": {name: environment.fingerprint(url) for name, url in upstreams.items()},
-            "hosts": record.hosts, "except_hosts": record.except_hosts,
+            "hosts": record.hosts, "except_hosts": record.except_hosts, "functions": record.functions,
             "directory": str(self._proxy.credentials.directory),
         }  # fmt: skip
 
@@ -120,7 +120,9 @@ class Endpoints:
             return await self._recorder.attribution.note_hook(
                 token, int(sender) if sender.isdecimal() else 0, calls_ms or None
             )
-        if path == "/.dhp/note":
+        if path == "/.dhp/note" and "functions" in report:
+            self._proxy.has_named_functions = True
+        elif path == "/.dhp/note":
             text = report.get("text", "")[:NOTE_CHARACTERS_MAX]
             self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))
         elif path == "/.dhp/unrecorded" and "program" in report:

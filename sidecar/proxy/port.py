@@ -39,6 +39,7 @@ class ProxyPort:
         processes: those of such an agent.
         may_serve: until it is set, clients wait. An agent that has outlived the last sidecar may have a lost run.
         commands: the agent's, if they are recorded.
+        has_named_functions: a Python hook has looked for the functions of ``record.functions``.
 
     Raises:
         ConfigError: the port, the CA's files or the user's own proxy cannot be used.
@@ -63,6 +64,7 @@ class ProxyPort:
         self._set_routes(self._routes_for(env), Dialer(self.record.port))
         self.default_cas = environment.default_cas({})
         self.commands: Commands | None = None
+        self.has_named_functions = False
 
     @property
     def summary(self) -> str:

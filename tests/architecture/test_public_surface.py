@@ -115,7 +115,7 @@ def test_option_names_match_those_in_released_config_files() -> None:
         "record.routes", "record.hosts", "record.except_hosts", "record.disabled", "record.requests",
         "record.no_requests", "record.port", "record.directory",
         "record.idempotent", "record.repeatable", "record.effects", "record.commands", "record.on_divergence",
-        "record.masks", "record.max_tokens",
+        "record.functions", "record.masks", "record.max_tokens",
         "record.max_usd", "record.answer_bytes_max",
         "children.outlive_parent", "children.depth_max", "children.first_contact_s",
         "workspace.directory", "workspace.exclude", "workspace.bytes_max", "workspace.wait_s",

@@ -79,7 +79,7 @@ def install(record: RecordOptions, directory: str, command: Sequence[str], env: 
     record, fingerprints = _active_options(record)
     routes = Routes(record.upstreams(), record.recorded_hosts(), record.port, unrecorded_hosts(record, env, 0))
     variables = route_variables(record, env, fingerprints) | proxy_of_hook(
-        routes, ProxyCredentials(record, env).grant
+        record, routes, ProxyCredentials(record, env).grant
     )
     try:
         loading = hook.install(Path(directory).absolute(), variables)
@@ -110,7 +110,7 @@ def exec_environment(
         **({"NODE_USE_ENV_PROXY": "1"} if record.hosts else {}),
         **hook.environment(env),
         **hook.hash_seed(env, credentials.secret.encode()),
-        **proxy_of_hook(routes, credentials.grant),
+        **proxy_of_hook(record, routes, credentials.grant),
     }
 
 
@@ -148,5 +148,6 @@ def _fetch_options(local: RecordOptions) -> _ActiveOptions | None:
         directory = local.directory or found["directory"]  # another container may mount it elsewhere
         routes, hosts, excepted = found["routes"], found["hosts"], found.get("except_hosts", "")
         record = replace(local, directory=directory, routes=routes, hosts=hosts, except_hosts=excepted)
+        record = replace(record, functions=found.get("functions", ""))
         return _ActiveOptions(record, found.get("fingerprints"))
     return None

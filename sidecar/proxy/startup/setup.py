@@ -88,7 +88,7 @@ def prepare(terms: Terms, place: Place, env: Mapping[str, str]) -> Setup:
         **environment.proxy_variables(routes, grant, env, offline=terms.offline),
         **hook.environment(env, place.python),
         **jvm_variables(grant, env, place.program),
-        **environment.proxy_of_hook(routes, grant),
+        **environment.proxy_of_hook(terms.record, routes, grant),
         **({"DHP_PROXY_OFFLINE": "1"} if terms.offline else {}),
     }
     privileged = privileged_program() if sys.platform == "linux" else ""

@@ -270,7 +270,7 @@ def _config(base: Config, root: Path, sandbox: Sandbox, intents: Sequence[Json])
     record = replace(
         config.record, routes=",".join(f"{name}={url}" for name, url in routes.items()), masks=base.record.masks,
         except_hosts=base.record.except_hosts, repeatable=base.record.repeatable, effects=base.record.effects,
-        idempotent=base.record.idempotent, commands=base.record.commands,
+        idempotent=base.record.idempotent, commands=base.record.commands, functions=base.record.functions,
     )  # fmt: skip
     agent = replace(
         base.agent, authorization_file=_absolute(base.agent.authorization_file),

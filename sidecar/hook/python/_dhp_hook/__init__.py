@@ -16,8 +16,10 @@ from . import patching, runs, variables
 from .lazy import TYPE_CHECKING, Any, Lazy, load
 
 if TYPE_CHECKING:
+    from . import named
     from .uses import changes, presence
 else:
+    named = Lazy("named")
     changes = Lazy("uses.changes")
     presence = Lazy("uses.presence")
 
@@ -186,6 +188,8 @@ def install() -> None:
         on_import(SESSIONS)
         on_import(MAIL, REDIS, SOCKETS, NATIVE, DATABASES)
         on_import(DATABASES_ON_SOCKETS if variables.HOOK["DHP_PROXY_HOSTS"] == "*" else {})
+        if variables.HOOK["DHP_HOOK_FUNCTIONS"]:
+            named.install()
 
 
 def on_import(*tables: "dict[str, str]") -> None:

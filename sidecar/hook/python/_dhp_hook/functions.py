@@ -368,7 +368,8 @@ class _Call(Conversation):
         """Returns a description that equals no recording, for a value that has none."""
         log_once(
             f"a re-run cannot recognize a call of {self._function.name} by its {kind} {name} ({reason}), so it "
-            f'needs a review. If the {kind} does not tell calls apart, use @recorded(ignore="{name}")'
+            f"needs a review. If the {kind} does not tell calls apart, add :ignore={name} to its "
+            f'--record-function, or use @recorded(ignore="{name}")'
         )
         return os.urandom(16).hex()
 

@@ -24,6 +24,8 @@ _unsigned: "list[Any]" = []
 _replaced: "dict[int, list[tuple[Any, str, Any]]]" = {}
 """By thread, what the adapter at work has replaced: each owner, name and earlier value."""
 _INHERITED = object()
+original_code: "dict[int, tuple[Any, Any]]" = {}
+"""By its id, each code object that ``named`` has made, and the one that it replaces."""
 before_import: "dict[str, Callable[[], None]]" = {}
 """By module: a function to call before the program imports that module."""
 on_unsupported: "list[Callable[[str], None]]" = []

@@ -31,9 +31,10 @@ monotonic = time.monotonic
 shift: "list[float]" = []
 """Holds how far the agent's monotonic clock is ahead of the real one, once it is; see ``drawn.monotonic``."""
 
+at_request: "list[Callable[[], None]]" = []
 at_first_message: "list[Callable[[], None]]" = []
 at_message: "list[Callable[[Run], None]]" = []
-"""``install`` fills these two lists with the work that must precede the first message, and each message."""
+"""``install`` fills these lists with the work that must precede each request, the first message, and each message."""
 lock = RLock()
 """Guards all of the hook's tables. It is one lock, so that a forked child can reset it."""
 
@@ -331,6 +332,8 @@ def after_fork() -> None:
 def of_message(token: "str | None", rerun: "str | None", after: "str | None" = None) -> "Run | None":
     """Returns the run that a request's ``DHP-Run``, ``DHP-Rerun`` and ``DHP-After`` headers describe."""
     global _known, _by_id
+    for prepare in at_request:
+        prepare()
     if (
         type(token) is not str
         or len(token) > 128

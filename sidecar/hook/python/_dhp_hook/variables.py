@@ -21,7 +21,7 @@ HOOK = {
     name: os.environ.get(name, "")
     for name in (
         "DHP_PROXY", "DHP_PROXY_HOSTS", "DHP_PROXY_EXCEPT", "DHP_PROXY_OFFLINE", "DHP_PROXY_STRICT",
-        "DHP_RELAY_PYTHON", "DHP_COMMANDS", "DHP_HOOK_CHILD",
+        "DHP_RELAY_PYTHON", "DHP_COMMANDS", "DHP_HOOK_CHILD", "DHP_HOOK_FUNCTIONS",
     )
 }  # fmt: skip
 """The hook's own variables. A test may have cleared the environment by the time that they are needed."""

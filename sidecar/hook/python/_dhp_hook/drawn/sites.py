@@ -16,7 +16,7 @@ from itertools import islice
 
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Iterator
-from ..patching import log_once
+from ..patching import log_once, original_code
 
 if TYPE_CHECKING:
     Site = tuple[str, tuple[str, ...]]
@@ -39,7 +39,7 @@ def of(frame: Any) -> Site:
             place, variables = _in_source(frame)
         except _NO_SOURCE:
             place, variables = _in_bytecode(frame), ()
-            if not code.co_filename.startswith("<"):
+            if not (code.co_filename.startswith("<") or id(code) in original_code):
                 log_once(f"{code.co_filename} is not the running code's source, so its ids are known by bytecode")
         if len(_known) >= SITES_MAX:
             _known.clear()
@@ -65,7 +65,7 @@ def _in_bytecode(frame: Any) -> object:
 def _in_source(frame: Any) -> tuple[object, tuple[str, ...]]:
     code = frame.f_code
     codes, statements = _parsed(code.co_filename)
-    if code not in codes:
+    if original_code.get(id(code), (code,))[-1] not in codes:
         raise LookupError("the file was edited after it was loaded, or an import hook has rewritten it")
     around, call = (_by_column if hasattr(code, "co_positions") else _by_line)(frame, statements)
     statement, parents = around
