@@ -457,8 +457,8 @@ CASES: Final[Mapping[str, Case]] = {
         "The agent {use}, which is not recorded. A re-run does that again.",
         _FIND_USES,
         _REPEAT,
-        "Do that in a Python function that has the decorator @recorded, or keep files in --workspace. If a repeat "
-        "does no harm, {declaration}.",
+        "Do that in a Python function that --record-function names or that has the decorator @recorded, or keep "
+        "files in --workspace. If a repeat does no harm, {declaration}.",
         subject="the task, which repeats what is not recorded",
     ),
     "unrecorded/unobserved": Case(
@@ -681,7 +681,10 @@ def _words(mark: Mark) -> dict[str, str]:
     shown = call.partition(" ")[2] if kind_of_entry(mark) is StepKind.COMMAND else call
     declaration = _declaration(mark, call)
     idempotent = declaration.replace("--record-repeatable", "--record-idempotent")
-    ignore = 'If a value that differs does not tell calls apart, leave it out with @recorded(ignore="NAME"). '
+    ignore = (
+        'If a value that differs does not tell calls apart, leave it out with @recorded(ignore="NAME"), or with '
+        ":ignore=NAME in --record-function. "
+    )
     return {
         "call": f"SQL {mark['statement']}" if "statement" in mark else shown,
         "step": step,
@@ -701,7 +704,9 @@ def _declaration(mark: Mark, call: str) -> str:
     """Returns how to declare that a call or a use may be repeated."""
     start = "start the sidecar with"
     if kind_of_entry(mark) is StepKind.FUNCTION:
-        return "decorate the function with @recorded(repeatable=True)"
+        return (
+            "add :repeatable to the function's --record-function, or decorate it with @recorded(repeatable=True)"
+        )
     if "places" in mark or "place" in mark:
         return f"{start} {repeatable_option(mark['places'] if 'places' in mark else [mark['place']])}"
     if kind_of_entry(mark) is StepKind.SQL:

@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -15,7 +16,7 @@ from bridge.admission import settings_directory as settings_directory  # noqa: P
 from bridge.advice import described, repeatable_option
 from bridge.jsontext import Json
 from bridge.lifecycle import answered
-from bridge.lifecycle.coverage import UNRECORDED, Use
+from bridge.lifecycle.coverage import LEFT_OPEN, UNRECORDED, Use
 from bridge.lifecycle.handoff import Handoff
 
 PROTECTED, PROTECTED_EXCEPT, NOT_OBSERVED = "protected", "protected_except", "not_observed"
@@ -111,11 +112,13 @@ def remaking_repeats(handoff: Handoff, repeatable: Sequence[str], *, is_hooked: 
     return bool(find_uses(handoff.calls, repeatable, is_hooked=is_hooked))
 
 
-def remedy(use: Use) -> str:
-    """Returns how to protect a use, or to declare it harmless."""
+def remedy(use: Use, option: str = "") -> str:
+    """Returns how to protect a use, or to declare it harmless. ``option`` records the functions that made it."""
     verb, name = use
     protect = (
-        "do that in a Python function that has the decorator @recorded"
+        f"to record it, give the sidecar {option}"
+        if option
+        else "do that in a Python function that --record-function names, or that has the decorator @recorded"
         if verb in ("used", "started")
         else "give --workspace a directory that holds it"
     )
@@ -138,6 +141,7 @@ class Protection(NamedTuple):
         was_unattached, is_checked: see ``Coverage``.
         costs: the other costs of a kill, each after its cause.
         exemptions: the uses that the gate has exempted, each with its rule.
+        options: the ``--record-function`` that would record a use, where one is known.
     """
 
     verdict: str
@@ -147,6 +151,7 @@ class Protection(NamedTuple):
     is_checked: bool = False
     costs: Sequence[tuple[str, str]] = ()
     exemptions: Sequence[tuple[Use, Exempt]] = ()
+    options: Mapping[Use, str] = {}
 
     @classmethod
     def of(cls, handoff: Handoff, home: str, *, has_late_use: bool = False) -> Protection:
@@ -158,7 +163,14 @@ class Protection(NamedTuple):
         costs = [*_costs(handoff, exemptions, has_late_use=has_late_use).items()]
         verdict = (PROTECTED_EXCEPT if uses or costs else PROTECTED) if is_observed else NOT_OBSERVED
         harmless = [(kind, name) for kind, name in found if name in coverage.declared]
-        return cls(verdict, uses, harmless, coverage.was_unattached, coverage.is_checked, costs, exemptions)
+        options = {
+            ("used", name): f"--record-function {shlex.quote(','.join(sorted(functions)))}"
+            for name, functions in coverage.functions.items()
+            if LEFT_OPEN not in functions
+        }
+        return cls(
+            verdict, uses, harmless, coverage.was_unattached, coverage.is_checked, costs, exemptions, options
+        )
 
     @property
     def headline(self) -> str:
@@ -207,14 +219,17 @@ class Protection(NamedTuple):
         return "system check: none, so the writes and connections of native code were not seen"
 
     def _remedy(self, use: Use) -> str:
-        return UNOBSERVED_REMEDY if self.verdict == NOT_OBSERVED and use[0] == "used" else remedy(use)
+        is_unobserved = self.verdict == NOT_OBSERVED and use[0] == "used" and use not in self.options
+        return UNOBSERVED_REMEDY if is_unobserved else remedy(use, self.options.get(use, ""))
 
     def as_json(self) -> Json:
         """Returns the verdict as ``show --json`` prints it."""
         return {
             "verdict": self.verdict,
             "uses": [
-                {"verb": verb, "name": name, "remedy": self._remedy((verb, name))} for verb, name in self.uses
+                {"verb": verb, "name": name, "remedy": self._remedy((verb, name))}
+                | ({"option": self.options[verb, name]} if (verb, name) in self.options else {})
+                for verb, name in self.uses
             ],
             "repeatable": [name for _, name in self.harmless],
             "costs": [{"cause": cause, "cost": cost} for cause, cost in self.costs],

@@ -83,11 +83,11 @@ class NamedFunction(NamedTuple):
         if not (place.endswith(".py") or all(each.replace("-", "_").isidentifier() for each in place.split("."))):
             raise ValueError(f"{place!r} is neither a module nor a file that ends in .py")
         ignore: list[str] = []
-        for option in options:
-            if option.startswith("ignore="):
-                ignore += option.removeprefix("ignore=").split("+")
-            elif option != "repeatable":
-                raise ValueError(f"{option!r} is neither repeatable nor ignore=NAME")
+        for word in options:
+            if word.startswith("ignore="):
+                ignore += word.removeprefix("ignore=").split("+")
+            elif word != "repeatable":
+                raise ValueError(f"{word!r} is neither repeatable nor ignore=NAME")
         if not all(each.isidentifier() for each in (*name.split("."), *ignore)):
             raise ValueError("the function or an ignored parameter is not a Python name")
         return cls(place.removeprefix("./"), name, "repeatable" in options, tuple(ignore))

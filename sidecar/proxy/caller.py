@@ -186,6 +186,11 @@ class Caller:
             if not run.uses.unmetered:
                 await self.note_unmetered(run.token, server, path)
 
+    def _is_functions_browser(self, token: str, env: Mapping[str, str]) -> bool:
+        """Whether a running function has started Playwright's browser, and no page was opened outside one."""
+        is_own = token in self._recorder.attribution.functions and "PW_LANG_NAME" in env
+        return is_own and not any(each.uses.browsing for each in self._recorder.runs_of(""))
+
     async def _guard(self, server: Origin, command: CommandSession | None) -> None:
         """Journals or refuses the connection of a program that lacks the proxy's password or its CA.
 
@@ -198,6 +203,7 @@ class Caller:
         async def check() -> None:
             nonlocal checked
             is_shared = command.may_serve_others if command else RUN not in program.env
+            is_shared = is_shared and not self._is_functions_browser(token, program.env)
             state = is_shared, [(each.token, each.is_wanted) for each in self._recorder.runs_of("")]
             if state != checked:
                 is_in_step = bool(command and command.call and not is_shared)

@@ -152,7 +152,7 @@ class Endpoints:
         if address.isprintable() and address and not self._proxy.is_harmless(address):
             if not (facts := report.get("facts", "")) and await self._proxy.is_own(address):
                 return await self._recorder.gate.note_own_server(token, address, may_store=True)
-            return await self._recorder.gate.note_connection(token, address, facts)
+            return await self._recorder.gate.note_connection(token, address, facts, report.get("function", ""))
         return {}
 
     async def _take_upload(self, target: str, envelope: Envelope) -> bool:

@@ -167,8 +167,8 @@ class CallJournal:
             text = " ".join(f"{name} {change[name][:200]}" for name in ("wrote", "started") if name in change)
             await self.committed(self.append({"phase": CallPhase.LOCAL, "call": 0, "change": text}))
 
-    async def note_unrecorded(self, address: str) -> None:
-        """Commits a run's first use of an address that is not recorded.
+    async def note_unrecorded(self, address: str, function: str = "") -> None:
+        """Commits a run's first use of an address that is not recorded, and the first by each of its functions.
 
         A slow store delays that only briefly, unless a review depends on it.
 
@@ -180,8 +180,10 @@ class CallJournal:
             address = FURTHER_ADDRESSES
         declaration = self._declaration("used", address)
         must_commit = self.asks_review and not declaration
-        if address not in run.uses.unrecorded:
-            self.append({"phase": CallPhase.UNRECORDED, "call": 0, "address": address} | declaration)
+        is_new = bool(function) and not declaration and run.uses.note_function(address, function)
+        if is_new or address not in run.uses.unrecorded:
+            entry = {"phase": CallPhase.UNRECORDED, "call": 0, "address": address} | declaration
+            self.append(entry | ({"function": function} if is_new else {}))
             run.uses.unrecorded.add(address)
         elif not must_commit:
             return

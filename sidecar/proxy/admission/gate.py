@@ -1,7 +1,8 @@
 """Gathers the facts about a use, asks ``bridge.admission``, and journals its answer. A rehearsal's use is refused.
 
 A hook reports to ``GET /.dhp/local?ACTION=TARGET``, or for an address to ``GET /.dhp/unrecorded?address=``, and
-waits for the answer. It may add its ``facts`` and ``callers``, and a file's ``real`` path. The answer may have:
+waits for the answer. It may add its ``facts`` and ``callers``, a file's ``real`` path, and for an address the
+agent's ``function`` that uses it. The answer may have:
 
 - ``refused``: the operation fails.
 - ``rule``: the exemption.
@@ -106,6 +107,8 @@ class Gate:
             )
             self._attribution.note_checked(is_checked=bool(self.system.directory))
             return {"new": True} if is_new else {}
+        elif action == "browses" and (run := self._attribution.active(token)) is not None:
+            run.uses.browsing[name] = None
         elif action == "read":
             return await self._note_read(self._attribution.active(token), name)
         elif action in ("used", "loaded") and not is_in_step:  # a driver; any run may use one that is loaded
@@ -117,7 +120,7 @@ class Gate:
             return await self._note_change(token, use, report.get("real", ""))
         return {}
 
-    async def note_connection(self, token: str, address: str, facts: str = "") -> Json:
+    async def note_connection(self, token: str, address: str, facts: str = "", function: str = "") -> Json:
         """Takes a report about a connection that does not lead through the proxy, or about a database."""
         use = Use(Verb.USED, address, _facts(facts))
         token = self._attribution.foreign.checked(token.removesuffix("?"))
@@ -126,7 +129,7 @@ class Gate:
         if not token and self.system.is_claimed(address):  # a pool's own traffic
             use = use.having(Fact.STORE)
         self.system.note_report(use, token)
-        return await self._note_address(token, use)
+        return await self._note_address(token, use, function)
 
     async def note_own_server(self, token: str, address: str, *, may_store: bool) -> Json:
         """Like ``note_connection``, for a server that is one of the agent's processes."""
@@ -147,10 +150,10 @@ class Gate:
         self.system.note_report(use, "", is_foreign=True)
         return {} if self._attribution.runs_of("") else {"idle": True}
 
-    async def _note_address(self, token: str, use: Use) -> Json:
+    async def _note_address(self, token: str, use: Use, function: str = "") -> Json:
         address = await self.as_declared(use.target)
         use = use._replace(target=address)
-        return await self.note(token, use, write=lambda journal: journal.note_unrecorded(address))
+        return await self.note(token, use, write=lambda journal: journal.note_unrecorded(address, function))
 
     async def _note_seen(self, run: Run, use: Use) -> None:
         if use.verb == Verb.USED:
@@ -177,8 +180,9 @@ class Gate:
             return {"refused": "it may belong to a run that was given up, or that may only replay"}
         for run in runs:
             is_covered = is_in_step and run.token == token and run.journal is not None
-            if not is_covered and (refusal := await self.note_connection(run.token, address)):
-                return refusal
+            for function in [] if is_covered else [*run.uses.browsing] or [""]:
+                if refusal := await self.note_connection(run.token, address, function=function):
+                    return refusal
         return {}
 
     async def as_declared(self, address: str) -> str:

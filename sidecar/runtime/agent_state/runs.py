@@ -26,6 +26,7 @@ from bridge.calls.spend import Spend
 from bridge.calls.stored.requests import RequestWriter
 from bridge.forks.retries import RETRY
 from bridge.jsontext import object_at
+from bridge.lifecycle.coverage import LEFT_OPEN
 from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.states import State
 from bridge.steps.attribution import Finished, Suspect
@@ -335,6 +336,9 @@ class OpenCalls:
             self.waited_at = time.monotonic()
 
 
+FUNCTIONS_MAX, FUNCTION_LENGTH_MAX = 32, 300
+
+
 @dataclass(eq=False, slots=True)
 class RunUses:
     """The gate's notes about the files, programs and connections that a run uses outside its steps.
@@ -342,6 +346,8 @@ class RunUses:
     Attributes:
         note: see ``UnrecordedWatch.note_use``.
         unrecorded: the addresses of the connections that are journalled as not recorded.
+        functions: each of those addresses with an agent's function that has used it.
+        browsing: the agent's functions that have opened a page in a browser.
         unmetered: the addresses among those that lead to a model.
         files_reported: how many files of the workspace the hook has reported.
         left_open: the files that have changed during the turn, and that the agent still has open.
@@ -353,6 +359,8 @@ class RunUses:
 
     note: Callable[[str, str, str], bool] = lambda _task, _verb, _name: False
     unrecorded: set[str] = field(default_factory=set)
+    functions: set[tuple[str, str]] = field(default_factory=set)
+    browsing: dict[str, None] = field(default_factory=dict)
     unmetered: set[str] = field(default_factory=set)
     files_reported: int = 0
     left_open: set[str] = field(default_factory=set)
@@ -360,6 +368,17 @@ class RunUses:
     exemptions: dict[tuple[str, ...], None] = field(default_factory=dict)
     watched_files: Sequence[str] = ()
     has_repeated: bool = False
+
+    def note_function(self, address: str, function: str) -> bool:
+        """Returns whether a function's use of an address is to be journalled."""
+        has_room = function == LEFT_OPEN or len(self.functions) < FUNCTIONS_MAX
+        if (
+            is_new := has_room
+            and len(function) <= FUNCTION_LENGTH_MAX
+            and (address, function) not in self.functions
+        ):
+            self.functions.add((address, function))
+        return is_new
 
 
 @dataclass(eq=False, slots=True)

@@ -16,10 +16,11 @@ from . import patching, runs, variables
 from .lazy import TYPE_CHECKING, Any, Lazy, load
 
 if TYPE_CHECKING:
-    from . import named
+    from . import named, suggestions
     from .uses import changes, presence
 else:
     named = Lazy("named")
+    suggestions = Lazy("suggestions")
     changes = Lazy("uses.changes")
     presence = Lazy("uses.presence")
 
@@ -117,6 +118,13 @@ NATIVE = dict.fromkeys(
     "native.patch",
 ) | dict.fromkeys(("grpc._channel", "grpc.aio._channel"), "native.patch_grpc")  # fmt: skip
 NATIVE["zmq.sugar.socket"] = "native.patch_zmq"
+UNRECORDED = {
+    "playwright._impl._greenlets": "playwright.patch_greenlets",
+    "playwright.async_api._generated": "playwright.patch_async",
+    "playwright.sync_api._generated": "playwright.patch_blocking",
+    "pymongo.periodic_executor": "pymongo.patch",
+}
+"""These clients have no steps. Their adapters let a recorded function cover them."""
 VALUES = {
     "bson.objectid": "bson.patch",
     "cryptography.hazmat.primitives.ciphers.aead": "ciphers.patch_aead",
@@ -185,8 +193,9 @@ def install() -> None:
     on_import(SIGNALS)
     if not runs.IS_COMMAND:
         runs.at_message.append(lambda run: presence.on_message(run))
+        runs.name_function.append(lambda: suggestions.function_at_work())
         on_import(SESSIONS)
-        on_import(MAIL, REDIS, SOCKETS, NATIVE, DATABASES)
+        on_import(MAIL, REDIS, SOCKETS, NATIVE, UNRECORDED, DATABASES)
         on_import(DATABASES_ON_SOCKETS if variables.HOOK["DHP_PROXY_HOSTS"] == "*" else {})
         if variables.HOOK["DHP_HOOK_FUNCTIONS"]:
             named.install()

@@ -101,7 +101,7 @@ class Recorded:
             if name in self._ignore or "RunnableConfig" in annotation:
                 continue
             try:
-                found[name] = _described(_dependencies(value) if _is_context(value) else value)
+                found[name] = _described(_dependencies(value) if is_context(value) else value)
             except values.Unsupported as error:
                 found[name] = error
         return found
@@ -128,6 +128,15 @@ class Recorded:
                 except values.Unsupported as error:
                     state[name] = error
         return state
+
+
+def is_recognizable(value: object) -> bool:
+    """Whether a re-run can recognize a call by an argument or a captured variable."""
+    try:
+        _described(_state(value, ()))
+    except values.Unsupported:
+        return False
+    return True
 
 
 def _described(value: object) -> Any:
@@ -181,14 +190,15 @@ def _state(value: Any, within: tuple[Any, ...]) -> Any:
     if inspect.isfunction(value):
         inner = {} if (value := inspect.unwrap(value)) in within else _closure(value) | _defaults(value)
         return [value.__qualname__, {name: _state(each, (*within, value)) for name, each in inner.items()}]
-    return _dependencies(value) if _is_context(value) else value
+    return _dependencies(value) if is_context(value) else value
 
 
 def _holds_object(described: object) -> bool:
     return f'"{values.TAG}": "object"' in json.dumps(described)
 
 
-def _is_context(value: object) -> bool:
+def is_context(value: object) -> bool:
+    """Whether a value is one that a framework passes to a tool besides the model's arguments."""
     return any(
         each.__name__ in _CONTEXTS.get(each.__module__.partition(".")[0], ()) for each in type(value).__mro__
     )

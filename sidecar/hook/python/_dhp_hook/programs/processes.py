@@ -61,7 +61,8 @@ def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[st
         if run is not None and not runs.IS_COMMAND and "DHP_STDIO_RELAY" not in env and not _RECORDS_COMMANDS:
             log_once(_OWN_ENVIRONMENT)
         return {}
-    function = run.token if run is not None and run.token.startswith("fn") else ""
+    token = run.token if run is not None else runs.starter.get() or ""
+    function = token.removesuffix("?") if token.startswith("fn") else ""
     added: dict[str, str] = _hook_first(env) | children.network_variables(env, function)
     if run is None and "PYTHONHASHSEED" not in env and _is_python(arguments):  # a worker or a reloader
         added |= variables.hash_seed

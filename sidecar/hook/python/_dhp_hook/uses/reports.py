@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 REMEMBERED_MAX = 4096
 FILE_ACTIONS = ("wrote", "appended", "created")
+LEFT_OPEN = "-"
+"""Stands for a function that shares a page or a transaction. Then no function is suggested for that address."""
 _TARGET_MAX = 1000
 _FUNCTIONS_MAX, _FRAMES_MAX = 6, 24
 _STANDARD_LIBRARY = (os.path.dirname(os.__file__), "<frozen ")
@@ -30,7 +32,7 @@ class Answers:
     """The gate's answers for one run, or for the code without a run since the last message.
 
     Attributes:
-        known: by action, target, facts and callers. The target is "" if the answer holds for any.
+        known: by action, target, facts, function and callers. The target is "" if the answer holds for any.
         covered: the directories whose files need no report, each with a final slash.
     """
 
@@ -66,10 +68,11 @@ def report(action: str, target: str, facts: Sequence[str] = (), callers: Sequenc
         return {}
     run, facts = runs.current(), (*facts, *["store"] * runs.in_store.get())
     token = run.token if run else runs.foreign_token()
-    exact, general = ((action, each, facts, bool(token), *callers) for each in (target, ""))
+    function = _function_at_work() if action == "address" and not facts else ""
+    exact, general = ((action, each, facts, bool(token), function, *callers) for each in (target, ""))
     if (answer := answers.known.get(exact, answers.known.get(general))) is not None:
         return answer
-    more = {"facts": ",".join(facts), "callers": ",".join(callers)}
+    more = {"facts": ",".join(facts), "callers": ",".join(callers), "function": function}
     if action in FILE_ACTIONS:
         more["real"] = os.path.realpath(target)[-_TARGET_MAX:]
     path = "unrecorded" if action == "address" else "local"
@@ -92,6 +95,17 @@ def report(action: str, target: str, facts: Sequence[str] = (), callers: Sequenc
     elif action in FILE_ACTIONS and "within" in answer:
         answers.covered += (answer["within"] + os.sep,)
     return answer
+
+
+def _function_at_work() -> str:
+    run = runs.current()
+    return "" if run is None or run.token.startswith("fn") else "".join(each() for each in runs.name_function)
+
+
+def note_browsing() -> None:
+    """Names the function that opens a page, for the addresses that the run's browser will use."""
+    if (run := runs.current()) is not None and not run.token.startswith("fn"):
+        report("browses", _function_at_work() or LEFT_OPEN)
 
 
 def send(path: str, name: str, text: str, token: str, **more: str) -> dict[str, Any]:

@@ -1,0 +1,176 @@
+"""Tools with real clients that are not recorded: ``show`` suggests the option, and with it a kill repeats nothing.
+
+A case is skipped unless its library can be imported, and ``mongod``, ``mysqld`` or Chromium is on ``PATH``.
+"""
+
+import shutil
+import signal
+import socket
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+
+import pytest
+
+from sidecar.testing.processes import free_port, wait_for
+from tests.integration.local.conftest import SLOW_S
+from tests.integration.local.test_named_functions import agent_with, suggested
+from tests.integration.support.browser import CHROMIUM, FLAGS
+from tests.integration.support.origin import Handler, origin
+
+pytestmark = pytest.mark.matrix
+
+MONGO = """
+    from pymongo import MongoClient
+
+    orders = MongoClient("127.0.0.1", %d).shop.orders
+
+    def use(item):
+        return str(orders.insert_one({"item": item}).inserted_id)
+"""
+MYSQL = """
+    import pymysql
+
+    def connect():
+        return pymysql.connect(host="127.0.0.1", port=%d, user="root", database="shop")
+
+    def use(item):
+        with connect() as connection, connection.cursor() as cursor:
+            cursor.execute("INSERT INTO orders (item) VALUES (%%s)", (item,))
+            connection.commit()
+            return cursor.lastrowid
+"""
+GRPC = """
+    import grpc
+
+    def use(item):
+        with grpc.insecure_channel("127.0.0.1:%d") as channel:
+            return channel.unary_unary("/shop.Shop/Order")(item.encode()).decode()
+"""
+BROWSER = """
+    from playwright.sync_api import sync_playwright
+
+    def use(item):
+        with sync_playwright() as playwright:
+            browser = playwright.chromium.launch(executable_path=%r, args=%r)
+            page = browser.new_page()
+            page.goto(f"http://shop.test/order/{item}")
+            text = page.inner_text("body")
+            browser.close()
+            return text
+"""
+ASYNC_BROWSER = """
+    from playwright.async_api import async_playwright
+
+    async def use(item):
+        async with async_playwright() as playwright:
+            browser = await playwright.chromium.launch(executable_path=%r, args=%r)
+            page = await browser.new_page()
+            await page.goto(f"http://shop.test/order/{item}")
+            return await page.inner_text("body")
+"""
+TASK = """
+    from shop import tools
+    result = tools.use("tea")
+    result = asyncio.run(result) if inspect.iscoroutine(result) else result
+    note("used", value=repr(result))
+"""
+
+
+def program(name):
+    return shutil.which(name) or pytest.skip(f"{name} is not on PATH")
+
+
+@contextmanager
+def serving(*command):
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
+        try:
+            yield
+        finally:
+            server.kill()
+
+
+async def listening(port):
+    def is_open():
+        with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+            return True
+
+    await wait_for(is_open, SLOW_S, "the server listens")
+
+
+async def check(local, tools, count):
+    """``count`` returns how many orders the server has had."""
+    agent = agent_with(local.stage.directory, tools=tools)
+    await local.start(agent)
+    assert "Traceback" not in (text := await local.result(first := local.send(TASK))), text
+    option = await suggested(local, first)
+    assert (option, count()) == (["--record-function", "shop.tools:use"], 1), await local.command(
+        "show", first.task_id
+    )
+    local.sidecar.signal(signal.SIGTERM)
+    await local.sidecar.exited(SLOW_S)
+    local.stage.processes.remove(local.sidecar)
+    (local.stage.directory / "notes.log").unlink()  # so that the next agent holds
+
+    await local.start(agent, "--unrecorded", "review", *option)
+    await local.kill_agent(second := local.send(TASK, "hold()"))
+
+    await second.ended(SLOW_S)
+    assert "not recorded" not in (shown := await local.command("show", second.task_id)), shown
+    assert [await local.result(second)] * 2 == local.noted("used")
+    assert (count(), len(local.noted("start"))) == (2, 2)
+
+
+async def test_mongodb(local, tmp_path_factory):
+    pymongo, port, data = pytest.importorskip("pymongo"), free_port(), tmp_path_factory.mktemp("mongo")
+    with serving(program("mongod"), "--port", str(port), "--dbpath", data, "--nounixsocket"):
+        await listening(port)
+        with pymongo.MongoClient("127.0.0.1", port) as client:
+            await check(local, MONGO % port, lambda: client.shop.orders.count_documents({}))
+
+
+async def test_mysql(local, tmp_path_factory):
+    pymysql, port, data = pytest.importorskip("pymysql"), free_port(), tmp_path_factory.mktemp("mysql")
+    server = [program("mysqld"), "--no-defaults", "--user=root", f"--datadir={data}"]
+    subprocess.run([*server, "--initialize-insecure"], check=True, capture_output=True)
+    with serving(*server, "--bind-address=127.0.0.1", f"--port={port}", f"--socket={data}/s", "--mysqlx=OFF"):
+        await listening(port)
+        with closing(pymysql.connect(host="127.0.0.1", port=port, user="root", autocommit=True)) as connection:
+            cursor = connection.cursor()
+            cursor.execute("CREATE DATABASE shop")
+            cursor.execute("CREATE TABLE shop.orders (id SERIAL, item TEXT)")
+            await check(local, MYSQL % port, lambda: cursor.execute("SELECT * FROM shop.orders"))
+
+
+async def test_grpc(local):
+    grpc, orders = pytest.importorskip("grpc"), []
+
+    def order(item, _context):
+        orders.append(item)
+        return b"%d" % len(orders)
+
+    methods = {"Order": grpc.unary_unary_rpc_method_handler(order)}
+    server = grpc.server(ThreadPoolExecutor(1), [grpc.method_handlers_generic_handler("shop.Shop", methods)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    try:
+        await check(local, GRPC % port, orders.__len__)
+    finally:
+        server.stop(None).wait()
+
+
+class Shop(Handler):
+    def answer(self):
+        self.respond(b"%d" % len(self.server.seen))
+
+
+@pytest.mark.skipif(not CHROMIUM, reason="Chromium is not on PATH")
+@pytest.mark.parametrize("tools", [BROWSER, ASYNC_BROWSER], ids=["blocking", "async"])
+async def test_playwright(local, tools, monkeypatch):
+    flags = [*FLAGS, "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
+    with origin(Shop) as site:  # as the user's proxy, it also takes the calls that Chromium makes for itself
+        for name in ("http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"):
+            monkeypatch.setenv(name, site.url)
+        for name in ("no_proxy", "NO_PROXY"):
+            monkeypatch.setenv(name, "127.0.0.1,localhost")
+        await check(local, tools % (CHROMIUM, flags), lambda: str(site.seen).count("/order/tea"))
