@@ -148,7 +148,8 @@ class Waits:
         with self._lock:
             began_ms = runs.ORIGINALS[1]() // 1_000_000
             number = self._note([site, round(seconds * 1000), began_ms]) if is_recorded else 0
-            self._pending[wait := Wait(self, number, seconds, loop)] = True
+            wait = Wait(self, number, seconds, loop)
+            self._pending[wait] = True
             if self.may_shorten:
                 self.loops.update({} if loop is None else {loop: get_ident()})
                 if is_recorded and not self._is_pacing:
