@@ -69,6 +69,17 @@ ASYNC_BROWSER = """
             await page.goto(f"http://shop.test/order/{item}")
             return await page.inner_text("body")
 """
+KEPT_BROWSER = """
+    from playwright.sync_api import sync_playwright
+
+    def launch():
+        global page
+        page = sync_playwright().start().chromium.launch(executable_path=%r, args=%r).new_page()
+
+    def use(item):
+        page.goto(f"http://shop.test/order/{item}")
+"""
+LAUNCH = CHROMIUM, [*FLAGS, "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
 TASK = """
     from shop import tools
     result = tools.use("tea")
@@ -102,7 +113,8 @@ async def check(local, tools, count):
     """``count`` returns how many orders the server has had."""
     agent = agent_with(local.stage.directory, tools=tools)
     await local.start(agent)
-    assert "Traceback" not in (text := await local.result(first := local.send(TASK))), text
+    first = local.send(TASK)
+    assert "Traceback" not in await local.result(first)
     option = await suggested(local, first)
     assert (option, count()) == (["--record-function", "shop.tools:use"], 1), await local.command(
         "show", first.task_id
@@ -116,7 +128,7 @@ async def check(local, tools, count):
     await local.kill_agent(second := local.send(TASK, "hold()"))
 
     await second.ended(SLOW_S)
-    assert "not recorded" not in (shown := await local.command("show", second.task_id)), shown
+    assert "not recorded" not in await local.command("show", second.task_id)
     assert [await local.result(second)] * 2 == local.noted("used")
     assert (count(), len(local.noted("start"))) == (2, 2)
 
@@ -164,13 +176,42 @@ class Shop(Handler):
         self.respond(b"%d" % len(self.server.seen))
 
 
-@pytest.mark.skipif(not CHROMIUM, reason="Chromium is not on PATH")
-@pytest.mark.parametrize("tools", [BROWSER, ASYNC_BROWSER], ids=["blocking", "async"])
-async def test_playwright(local, tools, monkeypatch):
-    flags = [*FLAGS, "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
-    with origin(Shop) as site:  # as the user's proxy, it also takes the calls that Chromium makes for itself
+@pytest.fixture
+def site(monkeypatch):
+    """As the user's proxy, it serves ``shop.test``, and takes the calls that Chromium makes for itself."""
+    if not CHROMIUM:
+        pytest.skip("Chromium is not on PATH")
+    with origin(Shop) as server:
         for name in ("http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"):
-            monkeypatch.setenv(name, site.url)
+            monkeypatch.setenv(name, server.url)
         for name in ("no_proxy", "NO_PROXY"):
             monkeypatch.setenv(name, "127.0.0.1,localhost")
-        await check(local, tools % (CHROMIUM, flags), lambda: str(site.seen).count("/order/tea"))
+        yield server
+
+
+@pytest.mark.parametrize("tools", [BROWSER, ASYNC_BROWSER], ids=["blocking", "async"])
+async def test_playwright(local, site, tools):
+    await check(local, tools % LAUNCH, lambda: str(site.seen).count("/order/tea"))
+
+
+async def test_the_browser_of_a_function_counts_for_no_other_task(local, site):
+    await local.start(
+        agent_with(local.stage.directory, tools=BROWSER % LAUNCH), "--record-function", "shop.tools:use"
+    )
+    await local.holding(other := local.send("hold()"))
+
+    await local.result(local.send(TASK))
+
+    assert str(site.seen).count("/order/tea") == 1
+    assert "not recorded" not in await local.command("show", other.task_id)
+
+
+async def test_a_browser_that_outlives_its_function_still_works(local, site):
+    agent = agent_with(local.stage.directory, tools=KEPT_BROWSER % LAUNCH)
+    await local.start(agent, "--record-function", "shop.tools:launch")
+
+    await local.result(task := local.send("from shop import tools; tools.launch(); tools.use('tea')"))
+
+    assert str(site.seen).count("/order/tea") == 1
+    assert "not recorded: shop.test:80" in await local.command("show", task.task_id)
+    assert await suggested(local, task) == []

@@ -167,7 +167,7 @@ def _trampoline(code: CodeType, target: _Target) -> CodeType:
     if made.co_freevars != code.co_freevars:
         raise TypeError("the closure has another order")
     constants = tuple(target if type(each) is bytes else each for each in made.co_consts)
-    more = {"co_qualname": code.co_qualname} if hasattr(code, "co_qualname") else {}
+    more: dict[str, Any] = {"co_qualname": code.co_qualname} if hasattr(code, "co_qualname") else {}
     return made.replace(co_consts=constants, co_name=code.co_name, co_firstlineno=code.co_firstlineno, **more)
 
 
