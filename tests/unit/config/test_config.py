@@ -310,7 +310,14 @@ def test_every_option_is_documented_with_both_trade_offs() -> None:
             assert row.unit in row.name.replace(".", "_").split("_"), row.name
 
 
-SHORTER_FLAGS = ("--record-except", "--no-record", "--no-record-requests", "--max-running", "--max-usd")
+SHORTER_FLAGS = (
+    "--record-except",
+    "--record-function",
+    "--no-record",
+    "--no-record-requests",
+    "--max-running",
+    "--max-usd",
+)
 
 
 def test_flags_are_spelt_like_their_options() -> None:
