@@ -36,6 +36,7 @@ REVIEWS = {
     "diverged/unused": review("diverged", f"POST {FUNCTIONS}#pay", happened=True),
     "diverged/sql": review("diverged", INSERT, differs=["$.values"], because=["a value differs"]),
     "diverged/sql_statement": review("diverged", INSERT, use="it is lost"),
+    "diverged/redis": review("diverged", "REDIS cache:6379#GET", kind="redis", use="it is lost"),
     "unrecorded": {"reason": "unrecorded", "use": "used a:1", "places": ["a:1"]},
     "unrecorded/unobserved": {"reason": "unrecorded", "use": "", "places": [], "unobserved": True},
     "stored_session/shared": review("stored_session", shared=True),
