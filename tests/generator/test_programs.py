@@ -11,7 +11,7 @@ from tests.generator.deployment import LANGUAGES
 from tests.generator.programs import VOCABULARY, generate, walk
 
 EXAMPLES = [json.loads(path.read_text()) for path in sorted(Path(__file__).with_name("examples").glob("*.json"))]
-SEEDS = {"python": 8, "node": 7}
+SEEDS = {"python": 18, "node": 7}
 COUNT = 11
 
 pytestmark = [
