@@ -339,7 +339,7 @@ class Recorder:
         """Journals a hook's report of draws, and returns the values of earlier runs for the request's ``scope``.
 
         The answer says whether the run ``follows`` its journal. It is empty if the hook should ask again later.
-        A re-run also learns whether it ``is_behind``, and the ``rests`` of its ``pending`` waits.
+        A re-run learns whether it ``is_behind`` or ``has_redone`` work, and the ``rests`` of ``pending`` waits.
         """
         with suppress(CallRefused, StoreError):
             # An agent that reports may block its event loop, so it cannot wait for its sidecar to reattach.
@@ -357,6 +357,7 @@ class Recorder:
             if isinstance(driver := run.steps, StepDriver) and (run.follows_others or run.journal is None):
                 progress = driver.progress
                 taken["is_behind"] = progress.due_at < inf and not progress.has_sent
+                taken["has_redone"] = progress.has_redone
                 if report is not None and isinstance(pending := request.get("pending"), list):
                     numbers, is_idle = [*map(str, pending)], request.get("idle") is True
                     taken["rests"] = values.rests(report.process, numbers, progress, is_idle=is_idle)

@@ -3,9 +3,10 @@
 A command is a list of arguments. An argument, or a string in a reply, is a text, or ``{bytes}`` in base64 if it is
 no UTF-8. An error in a reply is ``{error}``, with the server's line. Other types of replies are the hook's affair.
 
-An outcome has the ``replies``, or ``failed`` if the connection broke. That of a write also has the ``server``'s
-run id, and the ``keys`` as the write has left them. So a re-run can tell whether the server still has a write,
-and a lock its token. It has ``queue`` if the agent's own process takes its jobs from one of those keys.
+An outcome has the ``replies``, or ``failed`` if the connection broke, with ``refused`` if nothing was done.
+That of a write also has the ``server``'s run id, and the ``keys`` as the write has left them. So a re-run can
+tell whether the server still has a write, and a lock its token. It has ``queue`` if the agent's own process takes
+its jobs from one of those keys.
 """
 
 from __future__ import annotations
@@ -47,24 +48,30 @@ _OF_MANY_KEYS: Final = re.compile(r"KEYS|SCAN|RANDOMKEY|DBSIZE|FT\..*")
 _TOKEN_LENGTH_MIN: Final = 16
 _NAMES_SHOWN, _NAME_LENGTH_MAX = 4, 200
 _UNDESCRIBED: Final = "?"
+_BY_ONE: Final = ["INCRBY", "1"]
+_APPENDING: Final = re.compile(r"[LR]PUSHX?|SADD|XADD|INCR|P?EXPIRE(AT)?")
 _PROBE: Final = """
-local key = KEYS[1]
-local function ask(name, ...) return redis.call(name, key, ...) end
-local kind, size, sample = ask('TYPE').ok, 0, {}
+local function ask(name, ...) return redis.call(name, KEYS[1], ...) end
+local kind, size, content = ask('TYPE').ok, 0, nil
 if kind == 'none' then return {} end
-if kind == 'string' then
-  sample = {ask('GETRANGE', 0, 4095)}
-  if #sample[1] == 4096 then sample[2] = ask('STRLEN') end
-  if #sample[1] < 16 and sample[1]:match('^%d+$') then size = tonumber(sample[1]) end
-elseif kind == 'list' then size, sample = ask('LLEN'), {ask('LINDEX', 0), ask('LINDEX', -1)}
-elseif kind == 'stream' then size, sample = ask('XLEN'), {(ask('XREVRANGE', '+', '-', 'COUNT', 1)[1] or {})[1]}
-elseif kind == 'hash' then size = ask('HLEN'); if size <= 64 then sample = ask('HGETALL') end
-elseif kind == 'set' then size = ask('SCARD'); if size <= 64 then sample = ask('SMEMBERS') end
-elseif kind == 'zset' then size, sample = ask('ZCARD'), ask('ZRANGE', -32, -1, 'WITHSCORES') end
-if kind == 'hash' or kind == 'set' then table.sort(sample) end
-return {ask('PTTL'), size, redis.sha1hex(table.concat(sample, ' '))}
+local counting = ({list = 'LLEN', hash = 'HLEN', set = 'SCARD', zset = 'ZCARD', stream = 'XLEN'})[kind]
+if counting then size = ask(counting) end
+if kind == 'string' and ask('STRLEN') <= 65536 then
+  content = {ask('GET')}
+  if #content[1] < 16 and content[1]:match('^%d+$') then size = tonumber(content[1]) end
+elseif size <= 32 then
+  if kind == 'list' then content = ask('LRANGE', 0, -1) end
+  if kind == 'zset' then content = ask('ZRANGE', 0, -1, 'WITHSCORES') end
+  if kind == 'set' then content = ask('SMEMBERS') end
+  if kind == 'hash' then
+    content = ask('HKEYS')
+    for at, field in ipairs(content) do content[at] = field .. '=' .. ask('HGET', field) end
+  end
+  if kind == 'hash' or kind == 'set' then table.sort(content) end
+end
+return {ask('PTTL'), size, content and redis.sha1hex(table.concat(content, ' ')) or '?'}
 """
-"""Describes a key at a bounded cost, and changes nothing. The size of a counter is its value."""
+"""Describes a key, and changes nothing. Only a small value gets a digest. The size of a counter is its value."""
 
 
 def name_of(command: Command) -> str:
@@ -123,7 +130,7 @@ def _items(reply: object) -> Sequence[Any]:
 def identify(asked: Json, table: CommandTable, context: CallContext, *, is_repeatable: bool) -> tuple[Call, bytes]:
     """Identifies the hook's request, and returns the data that stands for it too."""
     commands, target = asked["commands"], asked["server"]
-    data = write({"db": asked["db"], "commands": [*map(_steady, commands)]})
+    data = write({"db": asked["db"], "commands": [*map(_normalized, commands)]})
     call = keys.describe_local(StepKind.REDIS, target, "REDIS /", data, {FRESH_HEADER: asked["fresh"]}, context)
     names = [*dict.fromkeys(_SCRIPTS.get(each, each) for each in map(name_of, commands) if each not in _FRAMING)]
     shown = "+".join(re.sub(r"[^\w.]", "_", each, flags=re.ASCII)[:24] for each in names[:_NAMES_SHOWN])
@@ -136,7 +143,7 @@ def identify(asked: Json, table: CommandTable, context: CallContext, *, is_repea
     ), data
 
 
-def _steady(command: Command) -> Command:
+def _normalized(command: Command) -> Command:
     """Returns a command without the parts that depend on the process which sends it."""
     name, rest = name_of(command), [*command[1:]]
     if name in _SCRIPTS and rest:  # a client may send a script's text only once for each connection
@@ -210,20 +217,38 @@ def run_id(reply: object) -> str:
 
 
 class KeyState(NamedTuple):
-    """A key at one moment. ``expires_ms`` is a wall-clock time or 0, and a missing key has no ``digest``."""
+    """A key at one moment.
+
+    Attributes:
+        expires_ms: a wall-clock time, or 0.
+        digest: "" if the key is missing, and ``_UNDESCRIBED`` if its value is too large or of another type.
+        only_grew: the task has only added to it, so a larger size shows that nothing is lost.
+    """
 
     expires_ms: int = 0
     size: int = 0
     digest: str = ""
+    only_grew: bool = False
 
     def is_kept_in(self, now: KeyState | None, wall_ms: int) -> bool:
         """Returns whether a restarted server has this state, or a later one. ``now`` is None if unknown."""
         if 0 < self.expires_ms <= wall_ms:
             return True
-        if now is None or not self.digest:
-            return now is not None and bool(now.expires_ms or not now.digest)
-        has_grown = now.size > self.size and self.digest != _UNDESCRIBED
-        return has_grown or (now.digest, now.size) == (self.digest, self.size)
+        if now is None:
+            return False
+        is_equal = (now.digest, now.size) == (self.digest, self.size)
+        if self.only_grew and self.size:
+            return is_equal or now.size > self.size
+        return is_equal and self.digest != _UNDESCRIBED
+
+
+def written_keys(commands: Iterable[Command], table: CommandTable) -> dict[str, bool]:
+    """Returns the first keys that some commands may write, each with whether they only add to it."""
+    found: dict[str, bool] = {}
+    for command in commands:
+        is_adding = bool(_APPENDING.fullmatch(name_of(command))) or [name_of(command), *command[2:]] == _BY_ONE
+        found |= {key: is_adding and found.get(key, True) for key in table.keys_of(command)}
+    return dict([*found.items()][:KEYS_MAX])
 
 
 def probe(key: str) -> Command:
@@ -247,7 +272,11 @@ def states_in(outcome: Mapping[str, Any]) -> dict[str, KeyState]:
 
 def in_doubt(outcomes: Iterable[Mapping[str, Any]], server: str) -> dict[str, KeyState]:
     """Returns the keys that a task last wrote before the server's restart, from its writes' outcomes in order."""
-    last = {key: (each.get("server"), state) for each in outcomes for key, state in states_in(each).items()}
+    last: dict[str, tuple[str, KeyState]] = {}
+    for each in outcomes:
+        for key, state in states_in(each).items():
+            only_grew = state.only_grew and (key not in last or last[key][1].only_grew)
+            last[key] = each["server"], state._replace(only_grew=only_grew)
     return {key: state for key, (wrote_to, state) in last.items() if wrote_to != server or not server}
 
 

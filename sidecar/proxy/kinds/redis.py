@@ -70,7 +70,7 @@ class RedisCall(FunctionCall):
         self._rules, self._asked, self._server = rules, Json(), Server(is_repeatable=False)
         self._step: OpenStep | None = None
         self._replies: Sequence[Any] = ()
-        self._in_place: Json | None = None  # the outcome that the agent gets without having sent its commands
+        self._substitute: Json | None = None  # the outcome that the agent gets without having sent its commands
 
     async def _answer(self, asked: Json) -> None:
         self._asked = asked
@@ -208,8 +208,8 @@ class RedisCall(FunctionCall):
         commands = self._asked["commands"]
         if redis.is_transaction(commands) and await self._has_stale_reads():
             await self._ask([["UNWATCH"]])
-            self._has_run, self._in_place = True, {"replies": redis.aborted(commands)}
-            return Answer(write(self._in_place), OUTCOME)
+            self._has_run, self._substitute = True, {"replies": redis.aborted(commands)}
+            return Answer(write(self._substitute), OUTCOME)
         if not self._frames.empty():
             raise UpstreamFailed("the command's caller is gone", sent=False)
         self._has_run = True
@@ -220,7 +220,7 @@ class RedisCall(FunctionCall):
         if frame[:1] != b"r":
             raise UpstreamFailed("the command's process gave no outcome", sent=frame[:1] != b"n")
         if "replies" not in (outcome := json.loads(frame[1:])):
-            return Answer(frame[1:], OUTCOME, redis.IN_DOUBT)
+            return Answer(frame[1:], OUTCOME, redis.NOT_DONE if outcome.get("refused") else redis.IN_DOUBT)
         if redis.is_turned_away(outcome["replies"]):
             return Answer(frame[1:], OUTCOME, redis.NOT_DONE, "the client tries again")
         self._replies = outcome["replies"]
@@ -246,14 +246,12 @@ class RedisCall(FunctionCall):
         members = {"queue": True} if self._asked.get("queue") else {}
         if not step.call.effect.guarded:
             return members
-        keys = [
-            *dict.fromkeys(key for each in self._asked["commands"] for key in self._server.table.keys_of(each))
-        ]
-        server, states = await self._look(keys[: redis.KEYS_MAX], step.env.clock.wall_ms())
+        keys = redis.written_keys(self._asked["commands"], self._server.table)
+        server, states = await self._look([*keys], step.env.clock.wall_ms())
         step.driver.locks.note_written(self._database, keys)
-        found = [[key, state and [*state]] for key, state in states.items()]
+        found = [[key, state and [*state._replace(only_grew=keys[key])]] for key, state in states.items()]
         return members | {"db": self._asked["db"], "server": server, "keys": found}
 
     async def confirm(self) -> None:
         """See ``LocalPerformer.confirm``."""
-        self._write(b"d", write(self._in_place))
+        self._write(b"d", write(self._substitute))

@@ -226,7 +226,8 @@ KEPT = {
     ),
     "time-out that did not fire": (
         """
-        async with asyncio.timeout(WAIT * 3):
+        async with asyncio.timeout_at(asyncio.get_running_loop().time() + WAIT) as limit:
+            limit.reschedule(limit.when() + WAIT * 2)
             await later('/slow')
             await asyncio.sleep(WAIT - 2)
         result = True

@@ -170,9 +170,7 @@ async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(lo
 
 async def test_a_restart_that_loses_a_lasting_write_needs_a_review(local, server, shop):
     await start(local)
-    saved = send(
-        local, server, shop, "saved", "r.rpush('a', 1); r.incr('b'); r.set('c', 1); r.delete('c'); hold()"
-    )
+    saved = send(local, server, shop, "saved", "r.rpush('a', 1); r.hset('h', 'f', 1); r.delete('c'); hold()")
     expired = send(local, server, shop, "expired", "r.set('d', 1, px=50); hold(); r.get('d')")
     lost = send(local, server, shop, "lost", """
         r.rpush("e", 1); note("pushed")

@@ -189,6 +189,16 @@ class Draws {
     return [key, this.#earlier?.get(key)];
   }
 
+  /** Drops the earlier runs' replies, which a live write may have outdated. */
+  forgetReplies() {
+    for (const key of this.#earlier?.keys() ?? []) if (key.startsWith('redis:')) this.#earlier.delete(key);
+  }
+
+  /** Whether some work of a re-run has really run again, or nobody can tell. It blocks. */
+  hasRedone() {
+    return this.#ask({}).has_redone ?? true;
+  }
+
   /** Keeps the reply to a read for the next report. */
   noteReply(key, reply, size) {
     this.note(key, reply);

@@ -255,7 +255,7 @@ class Connection {
   }
 
   /**
-   * Like `#step`, but a first run's read passes the sidecar by, once that has said that its name stands for reads.
+   * Like `#step`, but a first run sends a read directly, once the sidecar has classified its command as read-only.
    * Every batch is counted, so that a re-run finds the same replies without knowing that.
    * @param {any} run @param {string} token @param {Batch} batch
    */
@@ -309,6 +309,7 @@ class Connection {
           sidecar.send('r', this.#isInMulti ? {} : this.#outcomeOf(await runs.using(null, ask)));
         } else if (kind === 'g') {
           if (value) onRead();
+          else drawsOf(run).forgetReplies();
           sidecar.send('r', this.#outcomeOf((live = await runs.using(null, send))));
         } else if (kind === 'p') {
           return undefined;

@@ -230,7 +230,7 @@ function followTimer(draws, timer, site) {
   // A throttle that compares a replayed reading with another task's would pause for that reading's whole age.
   const clock = [...draws.monotonic.values()].find((each) => each.replayedAt === draws.calls);
   const isThrottle = clock && site.startsWith('sleep') && lengthMs > 2 * draws.longestWaitMs + 1000;
-  waits.follow(timer, site, isThrottle ? lengthMs - clock.lagMs : undefined);
+  waits.follow(timer, site, isThrottle && !draws.hasRedone() ? lengthMs - clock.lagMs : undefined);
 }
 
 module.exports = { SHORTEST_MS, followTimer };

@@ -22,11 +22,14 @@ REPLY_BYTES_MAX = 16 << 10
 _OF_CONNECTION = frozenset(
     (
         b"ASKING", b"AUTH", b"CLIENT", b"CLUSTER", b"COMMAND", b"DISCARD", b"ECHO", b"HELLO", b"INFO", b"MODULE",
-        b"PING", b"QUIT", b"READONLY", b"READWRITE", b"RESET", b"ROLE", b"SELECT", b"UNWATCH", b"WATCH",
+        b"PING", b"QUIT", b"READONLY", b"READWRITE", b"RESET", b"ROLE", b"SELECT", b"SENTINEL", b"UNWATCH",
+        b"WATCH",
     )
 )  # fmt: skip
 """Each process sends these as it needs them, and they change no data."""
 _OF_CHANNELS = re.compile(rb"[PS]?(PUBLISH|(UN)?SUBSCRIBE)|MONITOR")
+_NEVER_IN_STEP = re.compile(rb"AUTH|HELLO|MONITOR|QUIT|RESET|SELECT|WATCH|[PS]?(UN)?SUBSCRIBE")
+"""A replay would not change the connection as these do."""
 _TAKING = re.compile(rb"B?([LR]POP|RPOPLPUSH|LMOVE|[LZ]MPOP|ZPOPM(IN|AX))|XREAD(GROUP)?")
 _OF_CELERY = re.compile(rb"_kombu\.binding|celery-task-meta-")
 """A process declares its queues once. A job's result is read live, because a replay would miss its message."""
@@ -107,11 +110,11 @@ def role_of(commands: list[list[bytes]]) -> str:
         return UNRECORDED
     # A recorded function, a tool's process and a framework's stored session are protected as a whole.
     is_inside = run is None or run.is_command or run.token.startswith("fn") or runs.in_store.get()
-    return UNRECORDED if is_inside else STEP
+    return UNRECORDED if is_inside or any(map(_NEVER_IN_STEP.fullmatch, names)) else STEP
 
 
 class Reads:
-    """Lets a first run's read pass the sidecar by, once that has said that its name stands for reads.
+    """Lets a first run send a read directly, once the sidecar has classified its command as read-only.
 
     Every exchange is counted, so that a re-run finds the same replies without knowing that.
     """
@@ -134,6 +137,10 @@ class Reads:
         """Notes that the sidecar has called the commands reads. A re-run's miss must still reach the sidecar."""
         if self._run is not None and not self._run.rerun:
             self._drawn.read_names.setdefault(self._names, True)
+
+    def note_live_write(self) -> None:
+        """Notes that the run may have changed what earlier runs have read."""
+        self._drawn.forget_replies()
 
     def keep(self, outcome: dict[str, Any]) -> bool:
         """Keeps the outcome of commands that have passed. Returns False if it is too long for that."""

@@ -112,7 +112,11 @@ def test_an_operators_result_becomes_replies(commands, result, replies):
     ("written", "now", "is_kept"),
     [
         (KeyState(0, 2, "a"), KeyState(0, 2, "a"), True),
-        (KeyState(0, 2, "a"), KeyState(0, 3, "b"), True),
+        (KeyState(0, 2, "a", only_grew=True), KeyState(0, 3, "b"), True),
+        (KeyState(0, 99, "?", only_grew=True), KeyState(0, 99, "?"), True),
+        (KeyState(0, 99, "?", only_grew=True), KeyState(0, 98, "?"), False),
+        (KeyState(0, 99, "?"), KeyState(0, 99, "?"), False),
+        (KeyState(0, 9, "a"), KeyState(0, 10, "b"), False),
         (KeyState(0, 2, "a"), KeyState(0, 2, "b"), False),
         (KeyState(200, 0, "a"), KeyState(), False),
         (KeyState(50, 0, "a"), KeyState(), True),
@@ -120,7 +124,7 @@ def test_an_operators_result_becomes_replies(commands, result, replies):
         (KeyState(0, 0, "?"), KeyState(0, 5, "a"), False),
         (KeyState(), KeyState(), True),
         (KeyState(), KeyState(0, 0, "a"), False),
-        (KeyState(), KeyState(900, 0, "a"), True),
+        (KeyState(), KeyState(900, 0, "a"), False),
     ],
 )
 def test_a_restarted_server_has_kept_a_key_only_on_evidence(written, now, is_kept):
@@ -137,6 +141,21 @@ def test_only_the_last_write_of_a_key_before_a_restart_is_in_doubt():
     assert [*redis.in_doubt([{"server": "", "keys": [["a", None]]}], redis.run_id(None))] == ["a"]
 
 
+def test_a_key_has_only_grown_if_every_write_to_it_adds():
+    commands = [
+        ["RPUSH", "a", "x"],
+        ["LPOP", "b"],
+        ["RPUSH", "b", "x"],
+        ["INCRBY", "c", "1"],
+        ["INCRBY", "d", "-1"],
+    ]
+    table = CommandTable()
+    table.learn(question := table.question(commands), [["", 2, ["write"], 1, 1, 1]] * len(question))
+    assert redis.written_keys(commands, table) == {"a": True, "b": False, "c": True, "d": False}
+    outcomes = [{"server": "old", "keys": [["b", [0, 1, "x", each]]]} for each in (False, True)]
+    assert not redis.in_doubt(outcomes, "new")["b"].only_grew
+
+
 def test_a_read_may_see_a_write_to_its_key_and_a_scan_any():
     written = [{"keys": [["a", None]]}]
     reads = [["MGET", "b", "a"], ["GET", "b"], ["SCAN", "0"]]
@@ -146,7 +165,12 @@ def test_a_read_may_see_a_write_to_its_key_and_a_scan_any():
 
 def test_a_probes_reply_becomes_a_state():
     replies = [[], [-1, 2, "a"], [50, 0, "a"], {"error": "NOPERM"}]
-    assert [redis.state_of(each, 100) for each in replies] == [KeyState(), (0, 2, "a"), (150, 0, "a"), None]
+    assert [redis.state_of(each, 100) for each in replies] == [
+        KeyState(),
+        KeyState(0, 2, "a"),
+        KeyState(150, 0, "a"),
+        None,
+    ]
     assert redis.probe("key")[2:] == ["1", "key"]
 
 

@@ -165,6 +165,12 @@ class Draws:
         self.fetch()
         return (self._earlier or {}).pop(key, None)
 
+    def forget_replies(self) -> None:
+        """Drops the earlier runs' replies that this run has not been given."""
+        earlier = self._earlier or {}
+        for key in [key for key in earlier.copy() if key.startswith("redis:")]:
+            earlier.pop(key, None)
+
     def note_reply(self, key: str, reply: Any, size: int) -> None:
         """Keeps the reply to a read for the next report."""
         self.note(key, reply)

@@ -80,12 +80,13 @@ class Clock:
         return taken - since < SPIN_S and self._drawn.is_behind()
 
 
-def read(run: runs.Run | None, frame: Any, taken: float) -> float:
+def read(run: runs.Run | None, frame: Any, taken: float, *, is_loops: bool) -> float:
     """Returns the reading that the code in a frame gets: an earlier run's, or the one that was just taken."""
     frame, origin, _ = askers.of(frame)
     while origin is askers.LIBRARY and str(frame.f_globals.get("__name__")).startswith(_CACHES):
         frame, origin, _ = askers.of(frame.f_back)
-    if origin is not askers.AGENT and origin is not askers.LIBRARY:
+    # A library asks an event loop for the time in order to set that loop's timers.
+    if origin is not askers.AGENT and (origin is not askers.LIBRARY or is_loops):
         return taken
     if run is None or (drawn := draws.of(run)) is None:
         return taken + sum(shift) if origin is askers.AGENT else taken

@@ -49,23 +49,23 @@ def clock(original: Function) -> Function:
     return call
 
 
-def reading(taken: float, frame: Any) -> float:
-    """Returns the reading for the caller of one of the hook's frames."""
+def reading(taken: float, frame: Any, *, is_loops: bool = False) -> float:
+    """Returns the reading for the caller of one of the hook's frames. ``is_loops``: it asks an event loop."""
     if ((run := _work().run) is None and not shift) or (frame := frame.f_back) is None:
         return taken
     if frame.f_globals.get("__package__") == "asyncio":  # it reads often, and keeps the real clock
         return taken
     try:
-        return monotonic.read(run, frame, taken)
+        return monotonic.read(run, frame, taken, is_loops=is_loops)
     except Exception as error:
         log_once(f"a clock reading cannot be replayed, because the hook raised {type(error).__name__}")
         return taken
 
 
-def on_real_clock(when: Any, frame: Any) -> Any:
-    """Returns a deadline for the event loop. If the agent has computed it, it comes from the agent's clock."""
+def on_real_clock(when: Any, frame: Any, sign: int = 1) -> Any:
+    """Moves a deadline of the agent's from its clock to the event loop's, or with a ``sign`` of -1 back."""
     run = _work().run
-    lag = run.drawn.clock.lag if run and run.drawn and run.drawn.clock else -sum(shift)
+    lag = sign * (run.drawn.clock.lag if run and run.drawn and run.drawn.clock else -sum(shift))
     return (
         when + lag if lag and type(when) is float and askers.of(_outside_hook(frame))[1] is askers.AGENT else when
     )

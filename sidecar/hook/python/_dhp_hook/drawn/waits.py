@@ -331,7 +331,9 @@ def begin(library: str, frame: Any, seconds: float, *, is_sleep: bool, loop: Any
         drawn.note_waiter(library)
     # A throttle that compares a replayed reading with another task's would pause for that reading's whole age.
     clock = drawn.clock
-    if is_sleep and clock and clock.replayed_at == drawn.calls and seconds > 2 * drawn.longest_wait_ms / 1000 + 1:
+    follows_replay = is_sleep and clock and clock.replayed_at == drawn.calls and not run.has_other_processes
+    is_throttle = follows_replay and seconds > 2 * drawn.longest_wait_ms / 1000 + 1
+    if is_throttle and not drawn.ask({}).get("has_redone", True):
         wait = Wait(waits, 0, seconds, loop)
         wait.shorten(max(0.0, seconds - clock.lag))
         return wait

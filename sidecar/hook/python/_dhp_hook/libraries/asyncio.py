@@ -28,7 +28,9 @@ def patch_timers(module: Any) -> None:
     def time(self: Any) -> float:
         if module.time.monotonic is not monotonic:  # a test has replaced the clock
             return original_time(self)  # type: ignore[no-any-return]
-        return now() if work().run is None and not runs.shift else timers.reading(now(), sys._getframe())
+        if work().run is None and not runs.shift:
+            return now()
+        return timers.reading(now(), sys._getframe(), is_loops=True)
 
     original_time, monotonic = kind.time, module.time.monotonic
     replace(kind, "time", like(original_time, time))
@@ -48,6 +50,10 @@ def patch_timeouts(module: Any) -> None:
     @wrap(module, "timeout_at")
     def timeout_at(original: Function, when: Any) -> Any:
         return original(timers.on_real_clock(when, sys._getframe()))
+
+    @wrap(module.Timeout, "when")
+    def when(original: Function, timeout: Any) -> Any:
+        return timers.on_real_clock(original(timeout), sys._getframe(), -1)
 
     @wrap(module.Timeout, "reschedule")
     def reschedule(original: Function, timeout: Any, when: Any) -> Any:

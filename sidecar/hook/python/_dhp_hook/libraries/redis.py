@@ -135,7 +135,8 @@ class _Client:
                         replies.append(error)
         except Exception as error:
             failures.append(error)
-            return {"failed": [type(error).__name__, str(error)]}
+            is_loading = count == 1 and isinstance(error, self.errors.BusyLoadingError)
+            return {"failed": [type(error).__name__, str(error)], "refused": is_loading}
         return {"replies": _written(replies)}
 
     async def record(self, connection: Any, data: bytes, commands: list[list[bytes]]) -> bool:
@@ -172,6 +173,8 @@ class _Client:
         outcome = await step.carry_out(send, is_async=self.is_async)
         if step.is_read:
             reads.allow()
+        elif not step.is_replayed:
+            reads.note_live_write()
         if watched is not None and step.is_replayed and outcome is not None:
             watched.append([step.request["commands"], outcome.get("replies")])
         return outcome

@@ -24,7 +24,7 @@ def patch_loop_class(module: Any) -> None:
 def patch_timers(module: Any) -> None:
     """Covers the clock and the timers of uvloop. Its ``call_at`` calls ``call_later``."""
     kind, now = module.Loop, module.Loop.time
-    replace(kind, "time", like(now, lambda self: timers.reading(now(self), sys._getframe())))
+    replace(kind, "time", like(now, lambda self: timers.reading(now(self), sys._getframe(), is_loops=True)))
 
     @wrap(kind, "call_at")
     def call_at(original: Function, loop: Any, when: Any, callback: Any, *args: Any, **kwargs: Any) -> Any:
