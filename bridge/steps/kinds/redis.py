@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from hashlib import sha1
 from itertools import pairwise
+from sys import maxsize
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity import keys
@@ -268,6 +269,15 @@ def states_in(outcome: Mapping[str, Any]) -> dict[str, KeyState]:
     return {
         key: KeyState(*each) if each else KeyState(digest=_UNDESCRIBED) for key, each in outcome.get("keys", ())
     }
+
+
+def assumed_states(commands: Sequence[Command], table: CommandTable) -> dict[str, KeyState]:
+    """Stands in for ``states_in`` after an operator's word. ``SET NX`` has taken a lock; other writes end one."""
+    states = dict.fromkeys(written_keys(commands, table), KeyState())
+    for each in commands:
+        if name_of(each) == "SET" and each[4:] and _possible_tokens(each):
+            states[str(each[1])] = KeyState(maxsize, 0, _digest(each[2])[:16])
+    return states
 
 
 def in_doubt(outcomes: Iterable[Mapping[str, Any]], server: str) -> dict[str, KeyState]:

@@ -185,8 +185,12 @@ class RedisCall(FunctionCall):
             step.held_members["because"] = redis.OWN_QUEUE
             return None
         if step.call.effect.guarded and step.driver.facts.policy.sends:
-            locks, states = step.driver.locks, redis.states_in(outcome)
-            commands, last_ms = self._asked["commands"], step.driver.history.last_ms
+            locks, commands, last_ms = step.driver.locks, self._asked["commands"], step.driver.history.last_ms
+            states = (
+                redis.assumed_states(commands, self._server.table)
+                if recording.result
+                else redis.states_in(outcome)
+            )
             if locked := locks.note_replayed(self._database, commands, states, last_ms):
                 for key, state in (await self._look(locked, step.env.clock.wall_ms()))[1].items():
                     locks.note_found(self._database, key, state)

@@ -192,6 +192,13 @@ def test_a_replayed_lock_lapses_unless_it_still_holds_its_token(command):
     assert not locks.has_lapsed(500)
 
 
+def test_an_operators_word_takes_a_lock_or_releases_it():
+    locks, taking, releasing = Locks(), [["SET", "l", TOKEN, "NX", "PX", "9"]], [["EVALSHA", "s", "1", "l", TOKEN]]
+    for commands, has_lapsed in ((taking, True), (releasing, False)):
+        locks.note_replayed("db", commands, redis.assumed_states(commands, table_for(commands)), 100)
+        assert locks.has_lapsed(200) == has_lapsed
+
+
 def test_a_cached_value_a_released_lock_and_one_that_the_first_run_outlived_are_no_locks():
     locks, taking = Locks(), [["SET", "l", TOKEN, "NX"]]
     assert locks.note_replayed("db", [["SET", "l", TOKEN, "EX", "9"]], {"l": holding(500)}, 100) == []
