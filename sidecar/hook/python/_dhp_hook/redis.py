@@ -120,8 +120,9 @@ class Reads:
     """
 
     def __init__(self, server: str, db: str, data: bytes, names: tuple[bytes, ...]) -> None:
-        self._run, self._names = runs.current(), (server, names)
-        self._drawn: Any = self._run and draws.of(self._run)
+        run: Any = runs.current()
+        drawn: Any = draws.of(run)
+        self._drawn, self._is_rerun, self._names = drawn, run.rerun, (server, names)
         self._key = self._drawn.counted("redis:" + sha256(f"{server}/{db}".encode() + data).hexdigest()[:24])
 
     @property
@@ -135,7 +136,7 @@ class Reads:
 
     def allow(self) -> None:
         """Notes that the sidecar has called the commands reads. A re-run's miss must still reach the sidecar."""
-        if self._run is not None and not self._run.rerun:
+        if not self._is_rerun:
             self._drawn.read_names.setdefault(self._names, True)
 
     def note_live_write(self) -> None:
