@@ -21,7 +21,8 @@ from pathlib import Path
 
 from tests.generator.bench import Options, bench_in
 from tests.generator.deployment import LANGUAGES
-from tests.generator.programs import VOCABULARY, generate, text_of
+from tests.generator.keys import NO_REDIS
+from tests.generator.programs import REDIS, VOCABULARY, generate, text_of
 from tests.overlay import ROOT
 
 BATCH = 50
@@ -56,6 +57,9 @@ def programs_for(given):
         for each in given.replay:
             yield from map(json.loads, [each] if each.startswith("{") else Path(each).read_text().splitlines())
         return
+    if NO_REDIS:
+        say(f"without {', '.join(REDIS)}: {NO_REDIS}")
+        given.without += REDIS
     end = time.monotonic() + 60 * given.minutes
     batches = (generate(f"{given.seed}/{number}", BATCH, given.without) for number in itertools.count())
     yield from itertools.takewhile(lambda _: time.monotonic() < end, itertools.chain.from_iterable(batches))

@@ -19,6 +19,7 @@ import psutil
 from sidecar.testing.processes import CARD_PATH, Process, free_port, wait_for
 from tests.frameworks.environments import node_modules
 from tests.integration.launch.conftest import running
+from tests.overlay import overlay
 
 HERE = Path(__file__).parent
 PACKAGES = HERE / "node_packages"
@@ -69,6 +70,8 @@ class Deployment:
         self.agent_url, self.control = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{control}"
         self.url, probe = self.agent_url, self.agent_url + CARD_PATH
         variables = {"XDG_STATE_HOME": str(directory), **VARIABLES, **dict(variables)}
+        if language == "python":
+            variables["PYTHONPATH"] = str(overlay(HERE / "redis_py.txt"))
         if sidecar:
             ports = ["--port", front, "--control-port", control, "--record-port", 0, "--grpc-port", 0]
             journals = ["--store", store.create_database() if store else directory / "journal.db"]

@@ -13,7 +13,8 @@ import re
 import shutil
 from collections import Counter, defaultdict
 
-from tests.generator.programs import LONG_WAIT_S, WORDS, uses
+from tests.generator.keys import KEY, STEPS
+from tests.generator.programs import LONG_WAIT_S, REDIS, WORDS, uses
 
 SQL = ("insert", "transaction")
 COMMANDS_ARE_OBSERVED = os.geteuid() == 0 or not any(map(shutil.which, ("sudo", "doas", "newuidmap")))
@@ -34,14 +35,14 @@ class Fault(Exception):
 def is_held(word):
     """Whether a service or the client holds the word back while its ``during`` events happen."""
     kind = WORDS[word["do"]]
-    return kind.asks or (bool(kind.call) and word["do"] not in SQL)
+    return kind.asks or word["do"] in REDIS or (bool(kind.call) and word["do"] not in SQL)
 
 
 def judge(trial, alone):
     """Returns the faults of a finished trial."""
     if trial.faults:
         return trial.faults
-    checks = (_results, _visits, _calls, _outcomes, _preambles, _waits, _beats, _values, _runs, _clients)
+    checks = (_results, _visits, _calls, _keys, _outcomes, _preambles, _waits, _beats, _values, _runs, _clients)
     return [fault for check in checks for fault in check(trial, alone)]
 
 
@@ -114,6 +115,25 @@ def _calls(trial, alone):
             yield Fault(f"repeated {kind}", f"{at} was carried out {counts[at]} times")
         elif kind and not counts[at] and _is_due(trial, at) and not word.get("gives_up"):
             yield Fault("lost call", f"{at} was never carried out")
+
+
+def _keys(trial, alone):
+    """Redis has the same counts, the same order in each history, and no lock. ``_calls`` checks the entries."""
+
+    def of_completed(run):
+        found = {}
+        for word, own in zip(run.words.values(), trial.words.values(), strict=True):
+            if "key" in word and all(_is_due(trial, at) for at in _sharing(trial, own["key"])):
+                value = run.keys.get(word["key"])
+                found[word["key"]] = [each["at"] for each in value] if isinstance(value, list) else value
+        return _shape(found)
+
+    if of_completed(trial) != of_completed(alone):
+        yield Fault("redis", f"Redis has {of_completed(trial)}, and alone {of_completed(alone)}")
+
+
+def _sharing(trial, key):
+    return [at for at, word in trial.words.items() if word.get("key") == key]
 
 
 def _polls(trial, word):
@@ -239,7 +259,13 @@ def doubted_words(trial, task, review, requests):
         named = re.findall(rf"{trial.run}[.\w]+(?![.\w~!])", requests.get(mark["step"], ""))
         words = [trial.words[at] for at in named[:1] if at in trial.words]
         words = words or [own[at] for at in among if _fits(own[at], mark.get("call", ""))]
-        if reason == "unknown_effect":
+        if reason == "unknown_effect" and mark.get("call", "").startswith("REDIS"):
+            words = _cut_writes(trial, own, *_command_of(mark, requests))
+            asked = words and (words[-1]["at"], words[-1]["doubted"])
+            is_allowed = words and trial.questions[asked] < words.count(words[-1])
+            trial.questions.update([asked] if words else ())
+            words, reason = words[-1:], "Redis write"
+        elif reason == "unknown_effect":
             is_allowed = trial.questions[task.at, reason] < doubts.total()
         elif reason == "diverged" and [each["do"] for each in words] == ["pay_pid"] and not _is_crowded(task):
             is_allowed = trial.kills and not trial.questions[words[0]["at"], reason]
@@ -251,6 +277,25 @@ def doubted_words(trial, task, review, requests):
         trial.questions[task.at, reason] += 1
         found[mark["step"]] = words
     return found
+
+
+def _command_of(mark, requests):
+    """Returns the key of a review's Redis command, and which step of its word that is."""
+    key = KEY.search(requests.get(mark["step"], ""))
+    return key and key[0], STEPS.get(mark.get("call", "").rpartition("#")[2])
+
+
+def _cut_writes(trial, own, key, step):
+    """Returns for each kill the word whose write to Redis may have been in flight, with that step as ``doubted``.
+
+    The other reviews of ``docs/redis.md`` have no cause here: the server never restarts, and no lock expires.
+    """
+    return [
+        own[at] | {"doubted": step}
+        for kill in (trial.kills if key and step not in (None, "read") else ())
+        for at in _sharing(trial, key)
+        if at in own and at in kill.open and not any(each.startswith(f"{at}.") for each in kill.open)
+    ]
 
 
 def _fits(word, label):
@@ -266,6 +311,8 @@ def _is_crowded(task):
 
 def _may_need_review(word, kill):
     """The table "What a kill costs", for a word that was open at a kill."""
+    if word["do"] in REDIS:  # see ``_cut_writes``
+        return False
     if word["do"] in SQL:
         return word.get("database") == "sqlite"
     if kill.whom == "agent":
@@ -295,7 +342,9 @@ def _is_rarer_reason(trial, task, reason):
 def _is_unrecorded(trial, at, crowded):
     """Whether a word is a step in the background beside another task: see "What is not recorded"."""
     name = trial.words[at]["do"]
-    return at in crowded and "background." in at and bool(WORDS[name].call or name in ("command", "select"))
+    return (
+        at in crowded and "background." in at and bool(WORDS[name].call or name in ("command", "select", "lock"))
+    )
 
 
 def _has_unrecorded(trial, task, crowded):

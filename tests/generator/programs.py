@@ -12,6 +12,7 @@ Any word may have lists of events, ``before`` and ``during``. Among an argument'
 from __future__ import annotations
 
 import json
+import re
 from typing import NamedTuple
 
 import hypothesis
@@ -23,6 +24,9 @@ CLIENTS = ("usual", "usual", "other")
 TIMERS = ("usual", "other")
 """The two ways of each language to sleep, to time out and to read a monotonic clock."""
 TRANSPORTS = ("http", "stdio")
+REDIS = ("counter", "history", "lock")
+LANDS = (True, False)
+"""Whether Redis has carried out the command that is held back for the events ``during`` a word."""
 LONG_WAIT_S = 8
 """No replay of a wait takes this long, even on a busy machine."""
 
@@ -78,6 +82,10 @@ WORDS = {
     "mcp_look": Word(1, {"transport": TRANSPORTS}, "read"),
     "mcp_book": Word(2, {"transport": TRANSPORTS}, "effect"),
     "mcp_refund": Word(2, {"transport": TRANSPORTS}, "effect", asks=True),
+    # INCR and GET, RPUSH and LRANGE, and a lock around other words. ``held`` is the step that events hit.
+    "counter": Word(2, {"held": ("write", "read"), "lands": LANDS}, "effect"),
+    "history": Word(2, {"held": ("write", "read"), "lands": LANDS}, "effect"),
+    "lock": Word(2, {"held": ("take", "release"), "lands": LANDS}, blocks={"words": "lock"}),
     "parallel": Word(3, blocks={"words": "branch", "beside": "aside"}),
     "background": Word(2, blocks={"words": "aside"}),
     "later": Word(1, blocks={"words": "after the answer"}),
@@ -99,12 +107,14 @@ _PLAIN = [name for name, word in WORDS.items() if not (word.blocks or word.asks 
 PLACES = {
     "task": [*WORDS],
     # Only one branch asks, so that the order of a task's questions is fixed.
-    "branch": [*_PLAIN, *_TIMED, "ask", "mcp_refund", "order", "transaction"],
-    "aside": [*_PLAIN, "order", "transaction"],
+    "branch": [*_PLAIN, *_TIMED, "ask", "mcp_refund", "order", "transaction", "lock"],
+    "aside": [*_PLAIN, "order", "transaction", "lock"],
     "transaction": ["model", "pay", "draw", "sleep"],
     "order": ["pay", "draw", "sleep"],
-    "crowd": ["pay", "model", "draw", "say", "sleep", "wait"],
-    "visit": [name for name in _PLAIN if name not in ("say", "compute")],
+    "lock": ["pay", "model", "draw", "sleep", "counter", "history"],
+    "crowd": ["pay", "model", "draw", "say", "sleep", "wait", "counter", "history"],
+    # In Node, a visit's command would wait behind the one that is held back for it.
+    "visit": [name for name in _PLAIN if name not in ("say", "compute", *REDIS)],
     "after the answer": ["pay", "model", "sleep"],
 }
 """The words that may stand in each place."""
@@ -192,6 +202,8 @@ def labelled(words, prefix, keeps):
         copy = {**word, "at": f"{prefix}.{index}{word['do']}"}
         for key in VOCABULARY[word["do"]].blocks:
             copy[key] = labelled(word[key], f"{copy['at']}.{key[0]}", keeps)
+        if word["do"] in REDIS:  # the words of one block share a key, as do those of a conversation's tasks
+            copy["key"] = f"{word['do']}:{re.sub(r't[0-9]+$', '', prefix)}"
         if VOCABULARY[word["do"]].pays:
             copy["payment"] = {"do": "pay", "client": "usual", "at": f"{copy['at']}.payment"}
         for moment in (each for each in MOMENTS if each in word):

@@ -1,4 +1,4 @@
-"""What the agents call: a model, a shop, an MCP server and two databases. Every answer is unique."""
+"""What the agents call: a model, a shop, an MCP server, two databases and Redis. Every answer is unique."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from aiohttp import web
 from sidecar.testing.postgres import PostgresServer, query
 from sidecar.testing.processes import free_port
 from tests.generator.agents.tools import HttpServer
+from tests.generator.keys import NO_REDIS, Relay
+from tests.integration.redis.conftest import Server
 
 SCHEMA = (
     "CREATE TABLE orders (label text, seen text, answer text)",
@@ -38,10 +40,11 @@ class Services:
     Attributes:
         settings: the addresses, for an agent.
         listeners: for each label's first part, a coroutine function that gets a call before it is answered.
+        redis: the ``Relay``, unless no server is installed.
     """
 
     def __init__(self, directory, postgres):
-        self.port, self.listeners = free_port(), {}
+        self.port, self.listeners, self.redis = free_port(), {}, None
         url = f"http://127.0.0.1:{self.port}"
         self.settings = {"services": url, "postgres": postgres.url(), "sqlite": str(directory / "shop.db")}
         with closing(sqlite3.connect(self.settings["sqlite"], isolation_level=None)) as file:
@@ -114,6 +117,11 @@ async def serving(directory):
         tools = stack.enter_context(HttpServer(services.settings["services"]))
         stack.callback(tools.shutdown)
         services.settings["mcp"] = tools.url
+        if not NO_REDIS:
+            stack.callback((server := Server("redis", directory)).stop)
+            services.redis, port = Relay(server), free_port()
+            stack.callback((await asyncio.start_server(services.redis.serve, "127.0.0.1", port)).close)
+            services.settings["redis"] = f"redis://127.0.0.1:{port}"
         app = web.Application()
         app.router.add_post("/pay/{at}", services.pay)
         app.router.add_get("/get/{at}", services.get)

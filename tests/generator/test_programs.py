@@ -8,7 +8,8 @@ import pytest
 
 from tests.generator.bench import Options, bench_in
 from tests.generator.deployment import LANGUAGES
-from tests.generator.programs import VOCABULARY, generate, walk
+from tests.generator.keys import NO_REDIS
+from tests.generator.programs import REDIS, VOCABULARY, generate, uses, walk
 
 EXAMPLES = [json.loads(path.read_text()) for path in sorted(Path(__file__).with_name("examples").glob("*.json"))]
 SEEDS = {"python": 18, "node": 7}
@@ -24,15 +25,19 @@ pytestmark = [
 @pytest.mark.parametrize("language", LANGUAGES)
 async def test_programs_behave_as_they_do_alone(tmp_path, language):
     async with bench_in(tmp_path, Options(language)) as bench:
-        for program in [*EXAMPLES, *generate(SEEDS[language], COUNT)]:
+        examples = [each for each in EXAMPLES if not (NO_REDIS and uses(each, *REDIS))]
+        for program in [*examples, *generate(SEEDS[language], COUNT, without=REDIS)]:
             verdict = await bench.run(program)
             assert not verdict.faults, "\n".join([*verdict.trial.timeline, verdict.report(bench.options)])
+    if NO_REDIS:
+        pytest.skip(f"all programs pass, except that those with Redis were left out: {NO_REDIS}")
 
 
 def test_the_seeds_are_fixed_and_use_every_word_and_event():
-    first, second = ([generate(seed, COUNT) for seed in SEEDS.values()] for _ in range(2))
+    first, second = ([generate(seed, COUNT, without=REDIS) for seed in SEEDS.values()] for _ in range(2))
     assert first == second
-    assert {each["do"] for each in walk(first)} == set(VOCABULARY)
+    assert {each["do"] for each in walk(first)} == set(VOCABULARY) - {*REDIS}
+    assert {each["do"] for each in walk(EXAMPLES)} >= {*REDIS}
 
 
 @pytest.mark.matrix

@@ -13,8 +13,9 @@ from dataclasses import dataclass, field
 
 import aiohttp
 
-from tests.generator import oracle
-from tests.generator.programs import EVENTS, MOMENTS, WORDS, labelled, uses, walk
+from tests.generator import keys, oracle
+from tests.generator.programs import EVENTS, MOMENTS, REDIS, WORDS, labelled, uses, walk
+from tests.generator.services import Call
 
 EXTENSION = "urn:dhp:a2a:durable-handoff:v1"
 HEADERS = {"A2A-Version": "1.0", "A2A-Extensions": EXTENSION}
@@ -78,6 +79,7 @@ class Trial:
         run: the first part of this run's labels.
         words: the words by their labels.
         calls: what the services have carried out.
+        keys: what Redis has at the end.
         visits: the results of the requests to ``/chat``; None if a kill may have hit one.
         notes: how often the agent has printed each ``(note, label)``.
         spans: for each word, its runs in their order.
@@ -105,6 +107,8 @@ class Trial:
         # After work that has outlasted any task, no earlier turn is replayed: docs/internals/conversations.md.
         self._shares_contexts = not (uses(program, "later") and uses(program, "kill"))
         self.questions, self.unanswered, self._doubted = Counter(), {}, {}
+        self.keys, self._redis = {}, services.redis if uses(program, *REDIS) else None
+        assert self._redis or not uses(program, *REDIS), keys.NO_REDIS
         self._killing, self._ending = asyncio.Lock(), asyncio.Event()
         self._began = self._progress = time.monotonic()
 
@@ -133,6 +137,8 @@ class Trial:
     async def play(self):
         self.deployment.notes()
         self._services.listeners[self.run] = self._called
+        if self._redis:
+            self._redis.listeners[self.run] = self._relayed
         try:
             async with asyncio.TaskGroup() as self._group:
                 watchers = [self._group.create_task(each) for each in (self._watch(), self._operate())]
@@ -144,8 +150,15 @@ class Trial:
             self.faults += stopped.exceptions[:1]
         finally:
             del self._services.listeners[self.run]
+            if self._redis:
+                del self._redis.listeners[self.run]
+        self.keys = await self._keys()
         self.calls += await self._services.rows(self.run)
+        self.calls += [Call(at, seen, "done") for at, seen in keys.writes(self.keys, self.words)]
         return self
+
+    async def _keys(self):
+        return await self._redis.keys(self.run) if self._redis else {}
 
     async def _settle(self):
         """Ends the faults, and waits for the work that outlasts the tasks."""
@@ -233,6 +246,19 @@ class Trial:
             await asyncio.sleep(ANSWER_S[word["do"]])
         elif word.get("gives_up"):
             await self._hold(word)
+
+    async def _relayed(self, key, step, has_landed):
+        """Holds a Redis command or its reply back for its word's events. Returns whether they have killed."""
+        self._read_notes()
+        if has_landed:
+            self._log(f"redis: {step} {key}")
+        for at, word in self.words.items():
+            is_meant = (word.get("key"), word.get("held"), word.get("lands")) == (key, step, has_landed)
+            if is_meant and at in self._open and (at, "during") not in self._fired:
+                kills = len(self.kills)
+                await self._events_of(at)
+                return len(self.kills) > kills and uses(word.get("during"), "kill")
+        return False
 
     async def _hold(self, word):
         """Keeps an answer back until the agent has paid for giving up.
@@ -457,7 +483,10 @@ class Trial:
             self._log(f"review: {task.at} {json.dumps(review)}")
             self._doubted[key] = oracle.doubted_words(self, task, review, requests)
         answers = {call.at: call.answer for call in [*self.calls, *await self._services.rows(self.run)]}
-        truths = {step: _truth(task, words, answers) for step, words in self._doubted[key].items()}
+        truths, stored = {}, await self._keys()
+        for step, words in self._doubted[key].items():
+            is_redis = len(words) == 1 and "doubted" in words[0]
+            truths[step] = keys.truth(words[0], stored, self.words) if is_redis else _truth(task, words, answers)
         order = {"task": task.id, "action": "fail", "why": "the operator cannot tell", "by": "generator"}
         if all(each is not None for each in truths.values()):
             done = {step: each[0] for step, each in truths.items() if each}

@@ -16,6 +16,7 @@ import { StdioClientTransport } from '@modelcontextprotocol/sdk/client/stdio.js'
 import { StreamableHTTPClientTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
 import { ElicitRequestSchema } from '@modelcontextprotocol/sdk/types.js';
 import express from 'express';
+import { Redis } from 'ioredis';
 import pg from 'pg';
 
 /** @typedef {Record<string, any>} Word */
@@ -27,6 +28,8 @@ const [SHORT_MS, LONG_MS, POLL_MS, EARLY_MS] = [100, 900_000, 50, 10];
 process.env.TZ = `Etc/${readFileSync(`${settings.gates}/zone`, 'utf8')}`;
 /** @type {Record<string, string>} */
 const PREAMBLES = { date: `Today is ${new Date().toDateString()}.`, time: `It is ${new Date().toLocaleString('en-US')}.` };
+const UNLOCK = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
+const cache = settings.redis && new Redis(settings.redis);
 const [memory, jobs, askers] = [new Map(), new Map(), new Map()];
 
 /** @param {string} what @param {unknown} [value] */
@@ -208,6 +211,21 @@ const WORDS = {
   mcp_refund(word, seen, job) {
     askers.set(word.at, job);
     return tool(word, seen);
+  },
+  async counter(word, seen) {
+    const count = await cache.incr(word.key);
+    seen.push(`${word.at}=${count},${await cache.get(word.key)}`);
+  },
+  async history(word, seen) {
+    const length = await cache.rpush(word.key, JSON.stringify(bodyOf(word, seen)));
+    const labels = (await cache.lrange(word.key, 0, -1)).map((/** @type {string} */ each) => JSON.parse(each).at);
+    seen.push(`${word.at}=${length},${labels}`);
+  },
+  async lock(word, seen, job) {
+    const token = randomUUID();
+    if (!(await cache.set(word.key, token, 'PX', LONG_MS, 'NX'))) throw new Error('the lock is taken');
+    await job.run(word.words, seen);
+    if (!(await cache.eval(UNLOCK, 1, word.key, token))) throw new Error('the lock was lost');
   },
   async parallel(word, seen, job) {
     const branches = await Promise.all([job.run(word.words, [...seen]), job.run(word.beside, [...seen])]);

@@ -2,7 +2,8 @@
 
 A message is a list of words. Each word yields a value, ``LABEL~WHAT`` or ``LABEL!ERROR``, and each call carries
 the values before it. So a wrong answer shows in all later calls, and in the result. ``POST /chat`` runs words
-outside any task. The agent prints its progress, which the sidecar does not record.
+outside any task. The agent prints its progress, which the sidecar does not record. A value that every run must
+have alike is written ``LABEL=WHAT``.
 """
 
 import asyncio
@@ -21,6 +22,7 @@ from pathlib import Path
 
 import httpx
 import psycopg
+import redis.asyncio
 import uvicorn
 from a2a.server.agent_execution import AgentExecutor
 from a2a.server.request_handlers import DefaultRequestHandler
@@ -47,6 +49,7 @@ PREAMBLES = {
     "time": f"It is {datetime.now():%Y-%m-%d %H:%M:%S}.",  # noqa: DTZ005
 }
 web = httpx.AsyncClient(timeout=None, limits=httpx.Limits(max_connections=None))
+cache = "redis" in SETTINGS and redis.asyncio.from_url(SETTINGS["redis"], socket_timeout=None)
 shared, memory, jobs, askers, late = {}, {}, {}, {}, set()
 
 
@@ -325,6 +328,19 @@ class Job:
     async def do_mcp_refund(self, word, seen):
         askers[word["at"]] = self
         return await tool(word, seen)
+
+    async def do_counter(self, word, seen):
+        count = await cache.incr(word["key"])
+        seen.append(f"{word['at']}={count},{int(await cache.get(word['key']))}")
+
+    async def do_history(self, word, seen):
+        length = await cache.rpush(word["key"], json.dumps(body_of(word, seen)))
+        labels = [json.loads(each)["at"] for each in await cache.lrange(word["key"], 0, -1)]
+        seen.append(f"{word['at']}={length},{','.join(labels)}")
+
+    async def do_lock(self, word, seen):
+        async with cache.lock(word["key"], timeout=LONG_S, blocking=False):
+            await self.run(word["words"], seen)
 
     async def do_parallel(self, word, seen):
         first, second = await asyncio.gather(self.run(word["words"], [*seen]), self.run(word["beside"], [*seen]))
