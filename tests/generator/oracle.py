@@ -290,12 +290,13 @@ def _cut_writes(trial, own, key, step):
 
     The other reviews of ``docs/redis.md`` have no cause here: the server never restarts, and no lock expires.
     """
-    return [
-        own[at] | {"doubted": step}
-        for kill in (trial.kills if key and step not in (None, "read") else ())
-        for at in _sharing(trial, key)
-        if at in own and at in kill.open and not any(each.startswith(f"{at}.") for each in kill.open)
-    ]
+    found = []
+    for kill in trial.kills if key and step not in (None, "read") else ():
+        # An agent that outlives its sidecar by a moment begins further words.
+        for at in [at for at in _sharing(trial, key) if at in own and at in kill.open][:1]:
+            is_inside_lock = kill.whom == "agent" and any(each.startswith(f"{at}.") for each in kill.open)
+            found += [] if is_inside_lock else [own[at] | {"doubted": step}]
+    return found
 
 
 def _fits(word, label):
