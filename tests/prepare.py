@@ -60,7 +60,10 @@ PACKAGES = {
         "gunicorn": partial(overlay, INTEGRATION / "workers" / "gunicorn.txt"),
         "lowest SDK": partial(overlay, INTEGRATION / "compat" / "lowest_sdk.txt"),
     },
-    "generator": {"generator's agent in Node": partial(environments.node_modules, deployment.PACKAGES)},
+    "generator": {
+        "generator's agent in Node": partial(environments.node_modules, deployment.PACKAGES),
+        "generator's redis-py": partial(overlay, deployment.HERE / "redis_py.txt"),
+    },
     "frameworks": {name: FRAMEWORKS[name] for name in FRAMEWORKS_IN_CI},
     "published": {
         "Node suites": partial(environments.node_modules, node_suites.PINS),
