@@ -157,5 +157,5 @@ async def test_an_sdk_agent_that_works_silently_on_an_answer_is_not_sent_it_agai
     await until_journalled(stage, seen.task_id, "suspended", 2)
     last = stage.send(sidecar, "no", taskId=seen.task_id)
     await last.ended()
-    assert (stage.directory / "sdk.jsonl").read_text().count("yes late") == 2  # its start and its end
+    assert (stage.directory / "sdk.jsonl").read_text().count("yes late") == 3  # its arrival, start and end
     assert last.completed
