@@ -123,7 +123,7 @@ def pay_with_pid(word, context):
 def act(word, context, history):
     verb, _, argument = word.partition(":")
     if verb in ("http", "clock", "session"):
-        prompt = [*history, time.perf_counter()] if verb == "clock" else history
+        prompt = [*history, time.clock_gettime(time.CLOCK_MONOTONIC)] if verb == "clock" else history
         body = json.dumps({"model": "m", "messages": prompt} | ({"user": context} if verb == "session" else {}))
         url = word if verb == "http" else argument
         urllib.request.urlopen(
