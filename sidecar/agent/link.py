@@ -21,6 +21,7 @@ from bridge.a2a.protocol.dialect import V03
 from bridge.a2a.protocol.faults import refusal_object
 from bridge.a2a.protocol.push_config import of_agent
 from bridge.a2a.reconciliation.shown import history_contains
+from bridge.calls.identity.attribution import POLL_HEADER, RUN_HEADER
 from sidecar.agent.address import AgentAddress, CardView, loopback_port
 from sidecar.agent.binding import Binding
 from sidecar.agent.client import AgentHttpClient, AgentSettings, gauges
@@ -456,6 +457,7 @@ class HttpAgentLink(AgentMonitor):
     def _poll(self, view: CardView, first: PendingCall, headers: Mapping[str, str], tenant: str) -> PollRun:
         interval = (self._settings.poll_min_s, self._settings.poll_max_s)
         began, refused_at, was_shown = time.monotonic(), self.refused_at, False
+        headers = {**headers, POLL_HEADER: "1"} if RUN_HEADER in headers else headers
 
         async def get_task(task: str) -> Json | RunEnd:
             nonlocal was_shown

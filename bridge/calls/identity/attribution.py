@@ -19,6 +19,8 @@ AFTER_HEADER: Final = "dhp-after"
 """The token of the run that has had the turn before a message."""
 RERUN_HEADER: Final = "dhp-rerun"
 """Tells the hook in the agent to fetch the ids that earlier runs sent out."""
+POLL_HEADER: Final = "dhp-poll"
+"""Tells the hook that a request with a run's token only polls. No re-run makes the same number of those."""
 
 _TRACEPARENT = re.compile(r"\s*[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-([0-9a-f]{2})", re.IGNORECASE)
 _STATED = re.compile(r"(?:^|,)\s*dhp=([0-9a-f]*)")

@@ -16,7 +16,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from hashlib import sha1
 from itertools import pairwise
-from sys import maxsize
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity import keys
@@ -49,6 +48,7 @@ _OF_MANY_KEYS: Final = re.compile(r"KEYS|SCAN|RANDOMKEY|DBSIZE|FT\..*")
 _TOKEN_LENGTH_MIN: Final = 16
 _NAMES_SHOWN, _NAME_LENGTH_MAX = 4, 200
 _UNDESCRIBED: Final = "?"
+_FAR_FUTURE_MS: Final = 2**53
 _BY_ONE: Final = ["INCRBY", "1"]
 _APPENDING: Final = re.compile(r"[LR]PUSHX?|SADD|XADD|INCR|P?EXPIRE(AT)?")
 _PROBE: Final = """
@@ -276,7 +276,7 @@ def assumed_states(commands: Sequence[Command], table: CommandTable) -> dict[str
     states = dict.fromkeys(written_keys(commands, table), KeyState())
     for each in commands:
         if name_of(each) == "SET" and each[4:] and _possible_tokens(each):
-            states[str(each[1])] = KeyState(maxsize, 0, _digest(each[2])[:16])
+            states[str(each[1])] = KeyState(_FAR_FUTURE_MS, 0, _digest(each[2])[:16])
     return states
 
 

@@ -18,8 +18,8 @@ NAMES = ("ann", "bob")
 @pytest.mark.parametrize(
     ("way", "steps"),
     matrix(
-        [("streams", "34"), ("polled", "2"), ("streams", "12345"), ("polled", "12345")],
-        ci=[("streams", "34"), ("polled", "2")],
+        [("streams", "34"), ("polled", "15"), ("streams", "12345"), ("polled", "12345")],
+        ci=[("streams", "34"), ("polled", "15")],
     ),
 )
 async def test_no_kill_costs_a_review_a_memory_or_a_second_write(local, server, shop, monkeypatch, way, steps):

@@ -119,6 +119,9 @@ function request() {
 /** Whether one of the hook's adapters has called this code, which is therefore no use of the agent's. */
 const isInAdapter = () => storage.getStore() === null;
 
+/** Set once a Redis client is in use, so that a rate limiter's count of a poll is no step. */
+const polls = { haveNoRun: false };
+
 /** Whether the calling code answers a request for the card, or one of A2A without a run, such as a poll. */
 const isInProbe = () => Boolean(storage.getStore()?.isProbe);
 
@@ -160,4 +163,4 @@ function ofMessage(token, after) {
   return run;
 }
 
-module.exports = { BY_SITE, Run, current, request, isInAdapter, isInProbe, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };
+module.exports = { BY_SITE, Run, current, request, isInAdapter, isInProbe, polls, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };

@@ -167,6 +167,7 @@ class Connection {
     this.#server = { path: path || undefined, host: proxy.bare(host || 'localhost'), port: Number(port ?? 6379) };
     this.#db = String(db ?? 0);
     this.#driver = driver;
+    runs.polls.haveNoRun = true;
     this.isRecorded = path ? IS_PRIVATE : proxy.records(this.#server);
   }
 

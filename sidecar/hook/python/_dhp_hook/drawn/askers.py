@@ -88,7 +88,7 @@ def _agents_packages() -> "set[str]":
     """Returns the installed packages that the command names: by ``-m``, as a script or as ``MODULE:APP``."""
     if not _installed:
         main: Any = sys.modules.get("__main__")
-        names = [each.partition(":")[0] for each in sys.argv[1:] if ":" in each]
+        names = [each.partition(":")[0] for each in sys.argv[1:] if ":" in each and "://" not in each]
         names.append(getattr(getattr(main, "__spec__", None), "name", ""))
         if os.path.basename(os.path.dirname(file := getattr(main, "__file__", None) or "")) == "bin":
             try:

@@ -7,7 +7,7 @@ from contextlib import closing, nullcontext
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
 from ..patching import Harmless, Refused
-from ..work.foreign import request_of
+from ..work.foreign import marks_probes, request_of
 
 if TYPE_CHECKING:
     from ..drawn import draws, occurrences, waits
@@ -18,6 +18,8 @@ else:
 
 
 def run_of(headers: Any, name: str = "dhp-run", rerun: str = "dhp-rerun") -> runs.Run | None:
+    if marks_probes and headers.get("HTTP_DHP_POLL" if name.isupper() else "dhp-poll"):
+        return None
     after = headers.get("HTTP_DHP_AFTER" if name.isupper() else "dhp-after")
     run = runs.of_message(headers.get(name), headers.get(rerun), after)
     if run is not None and headers.get(rerun) == "1":
@@ -27,6 +29,8 @@ def run_of(headers: Any, name: str = "dhp-run", rerun: str = "dhp-rerun") -> run
 
 
 async def run_of_async(headers: Any) -> runs.Run | None:
+    if marks_probes and headers.get("dhp-poll"):
+        return None
     run = runs.of_message(headers.get("dhp-run"), headers.get("dhp-rerun"), headers.get("dhp-after"))
     if run is not None and headers.get("dhp-rerun") == "1":
         import asyncio
@@ -72,7 +76,7 @@ def asgi_headers(scope: Any) -> dict[str, str]:
     return {
         name.decode(): value.decode("latin-1")
         for name, value in scope.get("headers") or ()
-        if name in (b"dhp-run", b"dhp-rerun", b"dhp-after", b"dhp-uncounted", b"a2a-version")
+        if name in (b"dhp-run", b"dhp-rerun", b"dhp-after", b"dhp-poll", b"dhp-uncounted", b"a2a-version")
     }
 
 

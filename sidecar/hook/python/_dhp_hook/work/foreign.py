@@ -28,7 +28,7 @@ class Request:
 
     Attributes:
         peer: the client's ``HOST:PORT``, or "" while that is not known.
-        is_probe: it asks for the card, or is one of A2A without a run, such as a poll. It is not foreign.
+        is_probe: it asks for the card, polls, or is one of A2A without a run. It is not foreign.
     """
 
     def __init__(self, target: str, peer: str, sender: str, *, is_probe: bool = False) -> None:
@@ -78,7 +78,7 @@ def request_of(header: Function, target: str, peer: Any) -> Request | None:
     if token and header("a2a-version") and len(_a2a_paths) < _PATHS_MAX:
         _a2a_paths.add(path)
     is_a2a = header("a2a-version") or path in _a2a_paths
-    if marks_probes and not token and (is_a2a or "/.well-known/agent" in path):
+    if marks_probes and (header("dhp-poll") or (not token and (is_a2a or "/.well-known/agent" in path))):
         return Request(target, "", "", is_probe=True)
     if runs.IS_COMMAND or is_a2a or (token and not runs.is_foreign(token)):
         return None
