@@ -375,7 +375,8 @@ class History:
         if earlier is not None:
             earlier.effect = Effect.REPEATABLE  # the held call replaces it from now on
             earlier.replaced = is_same or earlier.key == recording.key
-            recording.answer_at, recording.stands_for = 0 if has_result else earlier.answer_at, earlier
+            recording.answer_at = 0 if has_result else earlier.answer_at
+            recording.take_place_of(earlier)
         given = {"result": effect.get("result"), "response": effect.get("response")}
         recording.result = None if recording.answer_at else given
         self._note_effect(recording)
@@ -417,7 +418,7 @@ class History:
             fails_again = self.replays_failure(each)
             answered, is_late = each.outcome is Outcome.ANSWERED or fails_again, each.is_late and not fails_again
             is_same = each.is_for(call, other_keys) and self._has_context_of(each, call)
-            if each.is_withheld or not (is_same or each.answers_by_label(call)):
+            if each.is_withheld or not (is_same or (each.answers_by_label(call) and not self._has_own(call))):
                 continue
             is_exact = own_key == each.idempotency_key if own_key else answered and each.key == call.key
             is_this_runs = each.key_run == self.run and not each.origin
@@ -432,6 +433,10 @@ class History:
             if rank > best_rank:
                 best, best_rank = each, rank
         return best
+
+    def _has_own(self, call: Step) -> bool:
+        """Whether a call has a recording, apart from those in whose place an operator has put another."""
+        return any(each.is_for(call) and not (each.is_overruled or each.replaced) for each in self._open.values())
 
     def _has_context_of(self, recording: Recording, call: Step) -> bool:
         """Whether a message is for a recording's conversation. Each fresh context id stands for one old one."""
@@ -667,6 +672,8 @@ class History:
 
         That is so if an earlier effect on its target is still unused, or if there was one and the run has missed.
         """
+        if call.effect.guarded and any(each.may_stand_for(call) for each in self._open.values()):
+            return True
         if not call.effect.guarded or self.is_allowed(call.target) or self.repeats_original(call):
             return self.repeats_original(call)
         affected = call.target in self._affected

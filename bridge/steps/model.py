@@ -9,6 +9,7 @@ from typing import NamedTuple
 from bridge.calls.identity.fresh import Fresh
 from bridge.calls.identity.keys import Effect
 from bridge.calls.identity.start_values import Places
+from bridge.jsontext import Json
 from bridge.step_kinds import StepKind
 
 
@@ -37,6 +38,7 @@ class Step(NamedTuple):
         parent: the live step that makes it, or 0. Replaying that step uses this one up.
         text: returns its content, to search for ids.
         path: an HTTP request's label with its whole path, which may hold a secret.
+        differences: returns the places in which it differs from a recording's outline.
     """
 
     target: str
@@ -64,6 +66,7 @@ class Step(NamedTuple):
     path: str = ""
     server: str = ""
     principal_keys: Sequence[str] = ()
+    differences: Callable[[Json], Sequence[str]] = lambda _: ()
 
 
 class Outcome(Enum):

@@ -15,11 +15,13 @@ from bridge.steps.model import Delivery, Ending, Outcome, Step
 
 HUNG_UP: Final = "the agent hung up"
 """The ``reason`` of a ``failed`` entry whose agent was given nothing."""
+PATHS_MAX: Final = 10
+"""How many of the places in which a call differs from a recording are stored."""
 
 
 @dataclass(eq=False, slots=True)
 class Recording:
-    """One recorded step. Its outline and its answer stay in the journal.
+    """One recorded step. Its request and its answer stay in the journal.
 
     Attributes:
         call: the position of its first entry.
@@ -38,8 +40,10 @@ class Recording:
             and the answer to an equal call goes first.
         missed: this run made a different call in its place.
         resolved: an operator has said whether it happened.
-        matches_by_label: an operator has kept a diverged effect from being sent, so any call of its label matches.
-        varying_words: as such, the positions of the numbers and ids in its label that differ between runs.
+        outline, miss_paths: if it was held as diverged, its outline, and where it differed from ``nearest``.
+        matches_by_label: an operator has kept a diverged effect from being sent, so it matches in another form too.
+        varying_words, varying_paths: as such, the positions of the numbers and ids in its label, and the places in
+            its request, that differ between runs.
         stands_for: as such, the effect of an earlier run whose place it takes.
         refused_at: the position of its answer, if it is a command that has ended and cannot be replayed.
         replaced: the agent got no answer and sent an equal request, so this try is never replayed.
@@ -130,7 +134,10 @@ class Recording:
     is_optional: bool = False
     is_given_twice: bool = False
     kind: StepKind = StepKind.HTTP
+    outline: Json | None = None
+    miss_paths: Sequence[str] = ()
     varying_words: Collection[int] = ()
+    varying_paths: Collection[str] = ()
     stands_for: Recording | None = None
     refused_at: int = 0
 
@@ -168,6 +175,8 @@ class Recording:
             parent=intent.get("parent", 0),
             is_optional="optional" in intent,
             kind=kind_of_entry(intent),
+            outline=intent.get("outline") if reason == DIVERGED else None,
+            miss_paths=intent.get("miss", {}).get("paths", ()),
         )
 
     @property
@@ -208,11 +217,27 @@ class Recording:
         return self.label.replace(self.target, "", 1) == call.label.replace(call.target, "", 1)
 
     def answers_by_label(self, call: Step) -> bool:
-        """Whether an operator's word about this call covers another."""
+        """Whether an operator's word about this call covers another, which differs only where runs do.
+
+        A label alone does not tell two payments apart, because it leaves their bodies out and masks their ids.
+        """
+        if not self.may_stand_for(call):
+            return False
+        paths = call.differences(self.outline) if self.outline else ()
+        return all(any(_is_within(path, each) for each in self.varying_paths) for path in paths)
+
+    def may_stand_for(self, call: Step) -> bool:
+        """Whether an operator has kept this effect from being sent, and a call has its label."""
         if not self.matches_by_label or self.label == call.label:
             return self.matches_by_label
         differing = varying_words(self, call)
         return bool(differing) and differing <= {*self.varying_words}
+
+    def take_place_of(self, earlier: Recording) -> None:
+        """Notes an operator's word that this held call is an earlier effect in another form."""
+        is_cut = len(self.miss_paths) >= PATHS_MAX
+        self.stands_for, earlier.matches_by_label = earlier, False
+        self.varying_paths = {*earlier.varying_paths, *self.miss_paths, *["$"] * is_cut}
 
     def has_headers_of(self, call: Step) -> bool:
         """Whether a call has the headers that this one had."""
@@ -242,6 +267,10 @@ class Recording:
         """Whether a call is the same request, apart from what may vary between runs."""
         same = self.key == call.key or self.masked_key in (call.masked_key, *call.other_keys, *other_keys)
         return same and self.has_headers_of(call) and self.has_caller_of(call)
+
+
+def _is_within(path: str, outer: str) -> bool:
+    return path == outer or path.startswith((f"{outer}.", f"{outer}["))
 
 
 def varying_words(one: Recording, other: Step | Recording) -> set[int]:

@@ -24,7 +24,7 @@ from bridge.steps import inputs as on
 from bridge.steps.kinds.catalog import KINDS, rules_of
 from bridge.steps.machine import explained
 from bridge.steps.model import Outcome
-from bridge.steps.records import Recording
+from bridge.steps.records import PATHS_MAX, Recording
 from bridge.workspace.tree import escaped
 from sidecar.errors import FilesInDoubt
 from sidecar.ports import AgentLink, Probe
@@ -39,7 +39,6 @@ from sidecar.util.secret_search import THREAD_BYTES
 
 log = logging.getLogger(__name__)
 
-PATHS_MAX = 10
 DEATH_NOTICED_S = 0.25
 """After a hang-up, the time for an agent's other connections to close as well if it has died."""
 _OF_GATEWAYS = (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)

@@ -230,6 +230,10 @@ class Call:
         earlier = self.with_branch or self.unrenamed or self.verbatim
         return (self,) if earlier is None else (self, *earlier.forms)
 
+    def differences(self, recorded: Json) -> list[str]:
+        """See the function ``differences``."""
+        return differences(recorded, self)
+
     def text(self) -> str:
         """Returns what identifies the call, to search for ids. Frameworks fill an A2A message's metadata."""
         body, varying = self.content["body"], self.fresh.varying

@@ -162,7 +162,10 @@ def test_an_effect_on_a_new_target_may_be_any_unused_one_of_the_original(step):
     playback = fork.playback(2)
     assert (playback.take(moved(n=1)).answer_at, playback.diverges(moved(n=2))) == (FIRST + 1, True)
     fork.hold(moved(n=2), FIRST + 2, 2, "not_done")
-    assert not fork.playback(3).diverges(moved(n=3))
+    playback = fork.playback(3)
+    assert playback.diverges(moved(n=3))  # it may be the first in another form
+    playback.take(moved(n=1))
+    assert not playback.diverges(moved(n=3))
 
 
 def test_a_fork_that_has_used_the_originals_effects_may_have_one_on_a_new_target():

@@ -1,11 +1,12 @@
 """Which recording answers a call, when a run has diverged, and what a review changes."""
 
+import json
 from dataclasses import replace
 
 import pytest
 
 from bridge.calls.identity.fresh import Fresh
-from bridge.calls.identity.keys import Call, Effect
+from bridge.calls.identity.keys import Call, CallRules, Effect, describe, differences, outline
 from bridge.calls.services.apis import Api
 from bridge.calls.stored.ledger import (
     FORMAT_ENTRY,
@@ -18,6 +19,7 @@ from bridge.errors import FormatNewer
 from bridge.journal import Kind
 from bridge.lifecycle.handoff import Handoff
 from bridge.steps.playback import Delivery, Outcome, Playback, Recording, outcome_of
+from bridge.steps.records import PATHS_MAX
 from tests.unit.bridge.support.journals import TASK, journal
 
 
@@ -187,6 +189,54 @@ def test_a_diverged_effect_that_is_done_is_answered_in_any_form(history, result,
     playback = history.playback(3)
     assert playback.take(pay("r")).answer_at == answer_at
     assert not playback.diverges(pay("s"))
+
+
+def payment(order, **body):
+    return describe("shop", "POST", f"/pay/{order}", {}, json.dumps(body).encode(), rules=CallRules())
+
+
+def confirm(history, held, first, earlier, run=2):
+    """Holds a call that has missed a recording, and says that it is done."""
+    miss = {"nearest": first, "paths": differences(outline(earlier), held)[:PATHS_MAX]}
+    number = history.begin(held, run, "held", reason="diverged", outline=outline(held), miss=miss)
+    history.resolve(number, run, "done")
+    return number
+
+
+ORDERS = "3f2a9c1e-7b4d-4e8a-9c21-5d6f7a8b9c0d", "9b1c2d3e-4f5a-4b6c-8d7e-0f1a2b3c4d5e"
+
+
+def test_the_word_about_a_payment_does_not_answer_another_one_of_its_label(history):
+    first = history.made(earlier := payment(ORDERS[0], cents=5, by={"pid": 1}))
+    confirm(history, payment(ORDERS[0], cents=5, by={"pid": 2}), first, earlier)
+    playback = history.playback(3)
+    others = payment(ORDERS[1], cents=5, by={"pid": 3}), payment(ORDERS[0], cents=6, by={"pid": 3})
+    assert {each.label for each in others} == {earlier.label}
+    assert [(playback.find(each), playback.diverges(each)) for each in others] == [(None, True)] * 2
+    assert playback.take(payment(ORDERS[0], cents=5, by={"pid": [3]})).answer_at == first + 1
+    assert not any(map(playback.diverges, others))
+
+
+def test_a_second_word_adds_the_places_that_vary(history):
+    first = history.made(one := payment(1, pid=1, minute=1))
+    held = confirm(history, two := payment(1, pid=2, minute=1), first, one)
+    confirm(history, payment(1, pid=2, minute=2), held, two, run=3)
+    playback = history.playback(4)
+    assert playback.take(payment(1, pid=3, minute=3)).answer_at == first + 1
+    assert playback.find(payment(1, pid=4, minute=3)) is None
+
+
+def test_a_body_that_varies_in_more_places_than_are_stored_may_vary_anywhere(history):
+    one, two, three = (payment(ORDERS[0], items=[each] * (PATHS_MAX + 2)) for each in "abc")
+    confirm(history, two, history.made(one), one)
+    assert history.playback(3).find(three)
+    assert not history.playback(3).find(payment(ORDERS[1], items=["c"]))
+
+
+def test_a_call_with_a_recording_of_its_own_does_not_take_a_word_about_another(history):
+    first, own = history.made(pay("p")), history.begin(pay("other"))
+    history.resolve(history.begin(pay("q"), 2, "held", first, reason="diverged"), 2, "done")
+    assert history.playback(3).take(pay("other")).call == own
 
 
 def at(path, target="shop"):
