@@ -93,12 +93,23 @@ def program(name):
 
 
 @contextmanager
-def serving(*command):
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
+def serving(*command, **options):
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, **options) as server:
         try:
             yield
         finally:
             server.kill()
+
+
+@contextmanager
+def mysqld(data, port):
+    """Serves the empty table ``shop.orders``."""
+    server = [program("mysqld"), "--no-defaults", "--user=root", f"--datadir={data}"]
+    subprocess.run([*server, "--initialize-insecure"], check=True, capture_output=True)
+    (script := data / "init.sql").write_text("CREATE DATABASE shop;\nCREATE TABLE shop.orders (id SERIAL, item TEXT);")
+    server += ["--bind-address=127.0.0.1", f"--port={port}", f"--socket={data}/s", "--mysqlx=OFF"]
+    with serving(*server, f"--init-file={script}"):
+        yield
 
 
 async def listening(port):
@@ -143,14 +154,10 @@ async def test_mongodb(local, tmp_path_factory):
 
 async def test_mysql(local, tmp_path_factory):
     pymysql, port, data = pytest.importorskip("pymysql"), free_port(), tmp_path_factory.mktemp("mysql")
-    server = [program("mysqld"), "--no-defaults", "--user=root", f"--datadir={data}"]
-    subprocess.run([*server, "--initialize-insecure"], check=True, capture_output=True)
-    with serving(*server, "--bind-address=127.0.0.1", f"--port={port}", f"--socket={data}/s", "--mysqlx=OFF"):
+    with mysqld(data, port):
         await listening(port)
         with closing(pymysql.connect(host="127.0.0.1", port=port, user="root", autocommit=True)) as connection:
             cursor = connection.cursor()
-            cursor.execute("CREATE DATABASE shop")
-            cursor.execute("CREATE TABLE shop.orders (id SERIAL, item TEXT)")
             await check(local, MYSQL % port, lambda: cursor.execute("SELECT * FROM shop.orders"))
 
 

@@ -1,8 +1,7 @@
-"""An a2a-sdk agent that uses Redis as tutorials do: ``agent.py DIRECTORY REDIS_URL SHOP_URL [polled]``.
+"""An a2a-sdk agent that uses its stores as tutorials do: ``agent.py DIRECTORY REDIS_URL SHOP_URL WAY``.
 
-It has a rate limiter in middleware, a lock, a flag, a cache, a history and a count in memory.
-With ``polled`` it does not stream, and keeps that count in a session of the OpenAI Agents SDK.
-A task whose message is ``NAME STEP`` waits to be killed at that step, once.
+It has a rate limiter in middleware. ``WORK`` has the ways; a ``polled`` agent does not stream.
+A task whose message is ``NAME STEP`` waits to be killed at that step, unless ``notes.log`` says that it has.
 """
 
 import asyncio
@@ -10,6 +9,7 @@ import json
 import os
 import sys
 import time
+from collections import Counter
 from pathlib import Path
 
 import httpx
@@ -25,17 +25,116 @@ from starlette.applications import Starlette
 from starlette.middleware.base import BaseHTTPMiddleware
 from starlette.responses import Response
 
-DIRECTORY, URL, SHOP = Path(sys.argv[1]), *sys.argv[2:4]
+DIRECTORY, URL, SHOP, WAY = Path(sys.argv[1]), *sys.argv[2:5]
 LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 HELD = {json.loads(each).get("value") for each in (DIRECTORY / "notes.log").read_text().splitlines()}
 client = redis.from_url(URL, decode_responses=True)
-turns = {}
-if IS_POLLED := "polled" in sys.argv:
+turns = Counter()
+sys.path.append(str(DIRECTORY))
+if WAY == "polled":
     from agents.extensions.memory import RedisSession
+elif WAY == "job":
+    import jobs
+elif WAY == "tools":
+    import tools
+elif WAY.endswith("graph"):
+    from langgraph.checkpoint.redis import AsyncRedisSaver, RedisSaver
+    from langgraph.graph import START, MessagesState, StateGraph
 
 
 def note(what, value=None):
     os.write(LOG, json.dumps({"what": what, "value": value, "pid": os.getpid()}).encode() + b"\n")
+
+
+def waits(text, number):
+    if is_due := text.endswith(f" {number}") and text not in HELD:
+        note("hold", text)
+    return is_due
+
+
+async def step(text, number):
+    if waits(text, number):
+        await asyncio.Event().wait()
+
+
+async def pay(text):
+    async with httpx.AsyncClient() as web:
+        await web.post(f"{SHOP}/pay/{text.replace(' ', '')}")
+
+
+async def shop(name, text):
+    """A lock, a flag, a cache and a history. Its count is in memory, or in a session of the OpenAI Agents SDK."""
+    lock = client.lock(f"busy:{name}", timeout=600, blocking=False)
+    if not await lock.acquire():
+        return "this conversation is busy"
+    await step(text, 1)
+    flag = await client.get("flag")
+    if WAY == "polled":
+        session = RedisSession(name, redis_client=client)
+        await session.add_items([{"role": "user", "content": text}])
+        turns[name] = len(await session.get_items())
+    await step(text, 2)
+    await client.rpush(f"history:{name}", text)
+    await step(text, 3)
+    await pay(text)
+    await client.setex(f"cache:{name}", 600, text)
+    await step(text, 4)
+    counts = [turns[name], await client.llen(f"history:{name}")]
+    await lock.release()
+    await step(text, 5)
+    return f"{flag} {counts}"
+
+
+async def job(name, text):
+    await step(text, 1)
+    pending = jobs.count.delay(f"counted:{name}")
+    await step(text, 2)
+    count = pending.get()
+    await step(text, 3)
+    await pay(text)
+    await step(text, 4)
+    return f"{turns[name]} {count}"
+
+
+async def use_tools(name, text):
+    results = []
+    for number, tool in enumerate(tools.ALL, 1):
+        results.append(await asyncio.to_thread(tool, name, text))
+        await step(text, number)
+    return f"{turns[name]} {results}"
+
+
+def graph_of(text):
+    """Returns a graph of three nodes, the second of which pays."""
+
+    def node(number):
+        def work(state):
+            if number == 2:
+                httpx.post(f"{SHOP}/pay/{text.replace(' ', '')}")
+            while waits(text, number):
+                time.sleep(600)
+            return {"messages": [("ai", f"{number} of {len(state['messages'])}")]}
+
+        return f"node{number}", work
+
+    return StateGraph(MessagesState).add_sequence([*map(node, (1, 2, 3))]).add_edge(START, "node1")
+
+
+async def think(name, text):
+    arguments = {"messages": [("user", text)]}, {"configurable": {"thread_id": name}}
+    if WAY == "graph":
+        with RedisSaver.from_conn_string(URL) as saver:
+            saver.setup()
+            state = await asyncio.to_thread(graph_of(text).compile(checkpointer=saver).invoke, *arguments)
+    else:
+        async with AsyncRedisSaver.from_conn_string(URL) as saver:
+            await saver.asetup()
+            state = await graph_of(text).compile(checkpointer=saver).ainvoke(*arguments)
+    await step(text, 4)
+    return ", ".join(each.content for each in state["messages"])
+
+
+WORK = {"streams": shop, "polled": shop, "job": job, "tools": use_tools, "graph": think, "async graph": think}
 
 
 async def limit(request, call_next):
@@ -49,34 +148,8 @@ class Shopper(AgentExecutor):
     async def execute(self, context, event_queue):
         await event_queue.enqueue_event(new_task_from_user_message(context.message))
         updater, text = TaskUpdater(event_queue, context.task_id, context.context_id), context.get_user_input()
-        name, stop = text.split()
-        turns[name] = turns.get(name, 0) + 1
-
-        async def step(number):
-            if str(number) == stop and text not in HELD:
-                note("hold", text)
-                await asyncio.Event().wait()
-
-        lock = client.lock(f"busy:{name}", timeout=600, blocking=False)
-        answer = "this conversation is busy"
-        if await lock.acquire():
-            await step(1)
-            flag = await client.get("flag")
-            if IS_POLLED:
-                session = RedisSession(name, redis_client=client)
-                await session.add_items([{"role": "user", "content": text}])
-                turns[name] = len(await session.get_items())
-            await step(2)
-            await client.rpush(f"history:{name}", text)
-            await step(3)
-            async with httpx.AsyncClient() as web:
-                await web.post(f"{SHOP}/pay/{name}{stop}")
-            await client.setex(f"cache:{name}", 600, stop)
-            await step(4)
-            counts = [turns[name], await client.llen(f"history:{name}")]
-            await lock.release()
-            await step(5)
-            answer = f"{flag} {counts}"
+        turns[name := text.split()[0]] += 1
+        answer = await WORK[WAY](name, text)
         await updater.complete(updater.new_agent_message([Part(text=answer)]))
 
     async def cancel(self, context, event_queue):
@@ -88,10 +161,10 @@ card = AgentCard(
     name="shopper",
     version="1",
     supported_interfaces=[interface],
-    capabilities=AgentCapabilities(streaming=not IS_POLLED),
+    capabilities=AgentCapabilities(streaming=WAY != "polled"),
 )
 handler = DefaultRequestHandler(agent_executor=Shopper(), task_store=InMemoryTaskStore(), agent_card=card)
 app = Starlette(routes=[*create_jsonrpc_routes(handler, "/rpc"), *create_agent_card_routes(card)])
 app.add_middleware(BaseHTTPMiddleware, dispatch=limit)
 note("start")
-uvicorn.run(app, host="127.0.0.1", port=0, log_level="warning")
+uvicorn.run(app, host="127.0.0.1", port=int(os.environ.get("PORT", "0")), log_level="warning")

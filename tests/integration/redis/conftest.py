@@ -22,9 +22,12 @@ class Server:
         self.url = f"redis://127.0.0.1:{self.port}"
         self._start()
 
-    def _start(self):
+    def _command(self):
         options = ["--bind", "127.0.0.1", "--port", str(self.port), "--save", "", "--dir", self._directory]
-        self._process = subprocess.Popen([self._programs[0], *options], stdout=subprocess.DEVNULL)
+        return [self._programs[0], *options]
+
+    def _start(self):
+        self._process = subprocess.Popen(self._command(), stdout=subprocess.DEVNULL)
         deadline = time.monotonic() + SLOW_S
         while self("PING") != "PONG":
             assert time.monotonic() < deadline

@@ -2,40 +2,25 @@
 
 import os
 import signal
-from pathlib import Path
 
 import pytest
 
-from sidecar.testing.processes import wait_for
-from sidecar.testing.stage import message
-from tests.frameworks.environments import python_of
-from tests.integration.local.conftest import SLOW_S
+from tests.integration.redis.conversations import CASES, STEPS, alone, killed, world_of
 from tests.matrix import matrix
 
-NAMES = ("ann", "bob")
+SAMPLES = [("python", "streams", "34"), ("python", "polled", "15"), ("python", "async graph", "32")]
+SAMPLES += [("node", "polled", "15")]
 
 
 @pytest.mark.parametrize(
-    ("way", "steps"),
-    matrix(
-        [("streams", "34"), ("polled", "15"), ("streams", "12345"), ("polled", "12345")],
-        ci=[("streams", "34"), ("polled", "15")],
-    ),
+    ("language", "way", "steps"), matrix([*SAMPLES, *((*each, STEPS[each[1]]) for each in CASES)], SAMPLES)
 )
-async def test_no_kill_costs_a_review_a_memory_or_a_second_write(local, server, shop, monkeypatch, way, steps):
-    monkeypatch.setenv("OPENAI_AGENTS_DISABLE_TRACING", "1")
-    server("SET", "flag", "on")
-    agent = [python_of("redis"), Path(__file__).with_name("agent.py")]
-    await local.start(agent, "--unrecorded", "review", arguments=[server.url, shop.url, way])
-    for turn, step in enumerate(steps, 1):
-        tasks = [
-            local.stage.stream(local.sidecar, "SendStreamingMessage", message(f"{each} {step}", contextId=each))
-            for each in NAMES
-        ]
-        await wait_for(lambda: len(local.noted("hold")) == 2 * turn, SLOW_S)  # noqa: B023
-        os.kill(local.sidecar.notes("start")[-1]["pid"], signal.SIGKILL)
-        for each in tasks:
-            await local.result(each)
-            assert each.said == [f"on {[turn] * 2}"]
-    assert sorted(path for _, path, *_ in shop.seen) == [f"/pay/{each}{step}" for each in NAMES for step in steps]
-    assert server("KEYS", "busy:*") == ""
+async def test_no_kill_costs_a_review_a_memory_or_a_second_write(local, monkeypatch, language, way, steps):
+    async with world_of(language, way, local.stage.directory / "alone") as world:
+        expected = await alone(world, steps)
+    assert len(expected[1][0]) == 2 * len(steps)
+    async with world_of(language, way, local.stage.directory) as world:
+        for name, value in world.env.items():
+            monkeypatch.setenv(name, value)
+        await local.start(world.command[:2], "--unrecorded", "review", arguments=world.command[3:])
+        assert await killed(world, steps, local.sidecar.url, lambda pid: os.kill(pid, signal.SIGKILL)) == expected
