@@ -1,5 +1,5 @@
 // The Node twin of agent.py, on the a2a-js SDK, with rate-limiter-flexible, Redlock, node-redis and BullMQ.
-import { appendFileSync, readFileSync } from 'node:fs';
+import { openSync, readFileSync, writeSync } from 'node:fs';
 import { AgentCard, Task, TaskStatusUpdateEvent } from '@a2a-js/sdk';
 import { AgentEvent, DefaultRequestHandler, InMemoryTaskStore } from '@a2a-js/sdk/server';
 import { UserBuilder, agentCardHandler, jsonRpcHandler } from '@a2a-js/sdk/server/express';
@@ -12,7 +12,8 @@ import Redlock from 'redlock';
 
 const [directory, url, shopUrl, way] = process.argv.slice(2);
 const log = `${directory}/notes.log`;
-const note = (what, value) => appendFileSync(log, `${JSON.stringify({ what, value, pid: process.pid })}\n`);
+const notes = openSync(log, 'a');
+const note = (what, value) => writeSync(notes, `${JSON.stringify({ what, value, pid: process.pid })}\n`);
 note('start');
 const held = new Set(readFileSync(log, 'utf8').trim().split('\n').map((each) => JSON.parse(each).value));
 

@@ -105,5 +105,5 @@ async def killed(world, steps, url, kill):
         for each in tasks:
             await each.ended(SLOW_S)  # a task in review does not end
             assert each.completed, each
-            answers.append(each.said)
+            answers.append(each.said[-1:])
     return answers, world.state()

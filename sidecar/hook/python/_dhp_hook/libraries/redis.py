@@ -19,8 +19,10 @@ from ..work import foreign
 
 if TYPE_CHECKING:
     from .. import redis
+    from ..uses import sockets
 else:
     redis = Lazy("redis")
+    sockets = Lazy("uses.sockets")
 
 _PUBLISH, _PUBLISH_LINES = b"*3\r\n$7\r\nPUBLISH\r\n", 7
 """An agent may publish each token, so that command is not parsed."""
@@ -34,6 +36,7 @@ class _State:
         replies: those that the client has yet to read.
         watched: between WATCH and EXEC, the commands and replies that have been replayed; otherwise None.
         is_in_multi: the client sends a transaction's commands one by one, so they are no steps.
+        users: see ``sockets.Repeating``.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -41,6 +44,7 @@ class _State:
         self.replies: deque[Any] = deque()
         self.watched: list[Any] | None = None
         self.is_in_multi = False
+        self.users: dict[str, object] = {}
 
     def note_sent(self, names: list[bytes]) -> None:
         for name in names:
@@ -52,9 +56,9 @@ class _State:
 
 
 def _state_of(connection: Any) -> _State:
-    state: _State = vars(connection).get("_dhp_state") or _State(connection)
-    connection._dhp_state = state
-    return state
+    if (state := vars(connection).get("_dhp_state")) is None:
+        state = connection._dhp_state = _State(connection)
+    return state  # type: ignore[no-any-return]
 
 
 def _server_of(connection: Any) -> str:
@@ -126,7 +130,7 @@ class _Client:
         """Sends commands, and returns their outcome. The error of a broken connection is added to ``failures``."""
         replies = []
         try:
-            with runs.inside_store():
+            with runs.inside_store(), sockets.Repeating(_state_of(connection).users, "step"):
                 await self.result(self._send(connection, [data]))
                 for _ in range(count):
                     try:
@@ -181,12 +185,16 @@ class _Client:
 
 
 def _commands_of(connection: Any, packed: Any) -> tuple[bytes, list[list[bytes]]]:
-    """Returns the bytes that a client is about to send, and their commands; none if they cannot be a step."""
+    """Returns the bytes that a client is about to send, and their commands; none if they cannot be a step.
+
+    Only for a single message are there bytes without commands.
+    """
     if isinstance(packed, (list, tuple, bytes)) and _state_of(connection).server:
         with suppress(ValueError, TypeError):
             data = packed if isinstance(packed, bytes) else b"".join(packed)
-            is_one_message = data.startswith(_PUBLISH) and data.count(b"\r\n") == _PUBLISH_LINES
-            if not is_one_message and all(commands := redis.commands_in(data)):
+            if data.startswith(_PUBLISH) and data.count(b"\r\n") == _PUBLISH_LINES:
+                return data, []
+            if all(commands := redis.commands_in(data)):
                 return data, commands
     return b"", []
 
@@ -210,6 +218,10 @@ def patch(module: Any) -> None:
                 await result(original(connection, [data], *args, **kwargs))
         _state_of(connection).note_sent(names)
 
+    async def publish(original: Function, connection: Any, *args: Any, **kwargs: Any) -> None:
+        with sockets.Repeating(_state_of(connection).users, "message"):
+            await result(original(connection, *args, **kwargs))
+
     async def kept_reply(connection: Any, *args: Any, **kwargs: Any) -> Any:
         decode = bytes if (args[0] if args else kwargs.get("disable_decoding")) else connection.encoder.decode
         if isinstance(reply := _read(_state_of(connection).replies.popleft(), decode, client.errors), Exception):
@@ -220,6 +232,8 @@ def patch(module: Any) -> None:
     @wrap(kind, "send_packed_command")
     def send_packed_command(original: Function, connection: Any, command: Any, *args: Any, **kwargs: Any) -> Any:
         data, commands = _commands_of(connection, command)
+        if data and not commands:
+            return run(publish(original, connection, command, *args, **kwargs))
         if not commands:
             return original(connection, command, *args, **kwargs)
         return run(send(original, connection, data, commands, *args, **kwargs))
