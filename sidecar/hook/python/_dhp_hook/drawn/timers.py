@@ -19,6 +19,8 @@ else:
 
 _SERVERS = ("hypercorn", "langgraph_api", "langgraph_runtime_inmem", "sse_starlette", "uvicorn", "websockets")
 """Their waits belong to a connection or to the process."""
+_METERS = frozenset(f"redis.{way}{name}" for way in ("", "asyncio.") for name in ("client", "connection"))
+"""They time each command. Like asyncio, they read the clock often, and keep the real one."""
 _TIME_OUTS = ("asyncio.tasks", "asyncio.timeouts")
 _LOOPS = ("asyncio.events", "asyncio.runners", "uvloop")
 _work, _harmless = runs.work.get, Harmless("a wait may be served again")
@@ -53,7 +55,7 @@ def reading(taken: float, frame: Any, *, is_loops: bool = False) -> float:
     """Returns the reading for the caller of one of the hook's frames. ``is_loops``: it asks an event loop."""
     if ((run := _work().run) is None and not shift) or (frame := frame.f_back) is None:
         return taken
-    if frame.f_globals.get("__package__") == "asyncio":  # it reads often, and keeps the real clock
+    if frame.f_globals.get("__package__") == "asyncio" or frame.f_globals.get("__name__") in _METERS:
         return taken
     try:
         return monotonic.read(run, frame, taken, is_loops=is_loops)

@@ -19,10 +19,8 @@ from ..work import foreign
 
 if TYPE_CHECKING:
     from .. import redis
-    from ..uses import sockets
 else:
     redis = Lazy("redis")
-    sockets = Lazy("uses.sockets")
 
 _PUBLISH, _PUBLISH_LINES = b"*3\r\n$7\r\nPUBLISH\r\n", 7
 """An agent may publish each token, so that command is not parsed."""
@@ -36,7 +34,7 @@ class _State:
         replies: those that the client has yet to read.
         watched: between WATCH and EXEC, the commands and replies that have been replayed; otherwise None.
         is_in_multi: the client sends a transaction's commands one by one, so they are no steps.
-        users: see ``sockets.Repeating``.
+        users: the last runs that have sent a step and a message. Their uses of the socket have been reported.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -45,6 +43,10 @@ class _State:
         self.watched: list[Any] | None = None
         self.is_in_multi = False
         self.users: dict[str, object] = {}
+
+    def sending(self, way: str) -> Any:
+        """Returns the block in which the client sends. After a run's first, the other adapters can skip it."""
+        return runs.using(None) if self.users.get(way, self) is runs.current() else nullcontext()
 
     def note_sent(self, names: list[bytes]) -> None:
         for name in names:
@@ -128,9 +130,9 @@ class _Client:
 
     async def _exchange(self, connection: Any, data: bytes, count: int, failures: list[Exception]) -> Any:
         """Sends commands, and returns their outcome. The error of a broken connection is added to ``failures``."""
-        replies = []
+        replies, state = [], _state_of(connection)
         try:
-            with runs.inside_store(), sockets.Repeating(_state_of(connection).users, "step"):
+            with runs.inside_store(), state.sending("step"):
                 await self.result(self._send(connection, [data]))
                 for _ in range(count):
                     try:
@@ -141,6 +143,7 @@ class _Client:
             failures.append(error)
             is_loading = count == 1 and isinstance(error, self.errors.BusyLoadingError)
             return {"failed": [type(error).__name__, str(error)], "refused": is_loading}
+        state.users["step"] = runs.current()
         return {"replies": _written(replies)}
 
     async def record(self, connection: Any, data: bytes, commands: list[list[bytes]]) -> bool:
@@ -219,8 +222,10 @@ def patch(module: Any) -> None:
         _state_of(connection).note_sent(names)
 
     async def publish(original: Function, connection: Any, *args: Any, **kwargs: Any) -> None:
-        with sockets.Repeating(_state_of(connection).users, "message"):
+        with (state := _state_of(connection)).sending("message"):
             await result(original(connection, *args, **kwargs))
+        if runs.current() is not None:
+            state.users["message"] = runs.current()
 
     async def kept_reply(connection: Any, *args: Any, **kwargs: Any) -> Any:
         decode = bytes if (args[0] if args else kwargs.get("disable_decoding")) else connection.encoder.decode

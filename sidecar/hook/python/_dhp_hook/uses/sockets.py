@@ -14,7 +14,7 @@ from . import reports
 
 harmless = Harmless("a connection may be missing from its task's journal")
 is_probing = ContextVar("dhp_probing", default=False)
-"""Set while it is tried whether a connection opens, and while an adapter repeats a use that has been reported."""
+"""Set while it is tried whether a connection opens. Nothing is sent meanwhile."""
 _served: set[object] = set()
 """The local addresses of the connections that this process has accepted."""
 _accepted: WeakSet[Any] = WeakSet()
@@ -32,7 +32,7 @@ def note_accepted(connection: Any) -> None:
 
 def before_write(connection: Any) -> None:
     """Reports the peer of a socket that the current run is about to write to."""
-    if is_probing.get() or (type(connection).__module__ == "socket" and connection in _accepted):
+    if type(connection).__module__ == "socket" and connection in _accepted:
         return
     try:
         peer = connection.getpeername()
@@ -74,28 +74,6 @@ class Opening:
         if failure is BlockingIOError or (failure is None and self.is_open):
             with harmless:
                 on_audit("socket.connect", self._connection, self._address)
-
-
-class Repeating:
-    """A block that uses a connection. If the current run has used it in the same way, that needs no report.
-
-    Args:
-        users: the connection's last user for each way, which the block updates unless it fails.
-    """
-
-    def __init__(self, users: dict[str, object], way: str) -> None:
-        self._users, self._way, self._run = users, way, runs.current()
-
-    def __enter__(self) -> None:
-        self._before = is_probing.set(self._run is not None and self._users.get(self._way) is self._run)
-
-    def __exit__(self, failure: object, *_: object) -> None:
-        if failure is None:
-            self._users[self._way] = self._run
-        try:  # noqa: SIM105
-            is_probing.reset(self._before)
-        except ValueError:  # see ``runs.using``
-            pass
 
 
 def before_use(address: Any) -> None:
