@@ -22,6 +22,10 @@ from bridge.lifecycle.push import PUSHES, Body, Outbox, apply_push_entry
 from bridge.lifecycle.queue import Place
 from bridge.lifecycle.states import TRANSITIONS, State
 from bridge.review import decisions
+from bridge.step_kinds import StepKind
+
+_SHOW_NO_WORK = ("unrecorded", "outside", "grant", "memory", "values", "format", "answer", "delivered")
+"""The phases of ``call`` entries that do not prove that an agent has accepted a request."""
 
 GRANT: Final = answered.GRANT
 
@@ -369,8 +373,10 @@ def _call(handoff: Handoff, entry: Entry, body: Body) -> None:
         handoff.exempt += len(entry.body or b"")
     elif body.get("phase") == "fork":  # nor do the entries that a fork has copied count
         handoff.exempt = max(handoff.exempt, handoff.size)
-    else:  # an agent's rate limiter may read the clock, or ask its store, before it turns a request away
-        handoff.called |= body.get("phase") not in ("unrecorded", "outside", "grant", "memory", "values")
+    elif body.get("phase") == "intent":  # a rate limiter may count in Redis before it turns a request away
+        handoff.called |= body.get("kind") != StepKind.REDIS
+    else:
+        handoff.called |= body.get("phase") not in _SHOW_NO_WORK
 
 
 def _on_ended(handoff: Handoff, entry: Entry, _: Body) -> None:

@@ -9,7 +9,7 @@ Tasks wait in *lanes*, one for each caller and depth in a tree. Each is served i
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import sha256
 from itertools import chain, groupby, zip_longest
 from typing import Final, NamedTuple
@@ -81,6 +81,11 @@ def queue_entries(place: Place, by: str, *, unsent: bool = False) -> list[Draft]
     released = {"reason": QUEUED, "by": by} | ({"unsent": True} if unsent else {})
     queued = {"reason": QUEUED, "queue": place._asdict()}
     return [Draft(Kind.ORPHANED, write(released)), Draft(Kind.ORPHANED, write(queued))]
+
+
+def was_turned_away(orphaned: Mapping[str, object]) -> bool:
+    """Returns whether an ``orphaned`` entry takes a run back. No re-run repeats what its rate limiter did."""
+    return orphaned.get("reason") == QUEUED and "unsent" in orphaned
 
 
 class QueueQuery(NamedTuple):

@@ -18,6 +18,7 @@ from bridge.calls.identity.start_values import Starts
 from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, CallPhase, step_of
 from bridge.journal import Kind
 from bridge.jsontext import Json
+from bridge.lifecycle.queue import was_turned_away
 from bridge.review import DONE, decisions
 from bridge.steps.model import Delivery, Outcome, Step
 from bridge.steps.records import Recording, varying_words
@@ -28,7 +29,9 @@ NEAREST_OF: Final = 8
 """How many recordings a miss is compared with."""
 KEY_TRUSTED_MS: Final = 23 * 3_600_000
 """Stripe may forget an idempotency key after 24 hours. The last hour allows for hosts' clocks that differ."""
-READ_KINDS: Final = (Kind.CALL, Kind.RESOLVED, Kind.STEP, Kind.SUSPENDED, Kind.INPUT, Kind.EVENT, Kind.BOUND)
+READ_KINDS: Final = (
+    Kind.CALL, Kind.RESOLVED, Kind.STEP, Kind.SUSPENDED, Kind.INPUT, Kind.EVENT, Kind.BOUND, Kind.ORPHANED,
+)  # fmt: skip
 """The entries that ``History.apply`` needs."""
 
 _FAILURES_KEPT: Final = 10_000
@@ -102,6 +105,7 @@ class History:
         self._last_effect_at = 0  # the position of this run's newest effect that is no retry
         self._superseded_before = -inf  # a run has diverged from the runs before this one
         self._reached = 0.0  # the newest recording that this run has taken, optional ones apart; inf beyond them
+        self._bound_at = 0  # the position at which the newest run began
         self._resumes_at = 0  # the position of the last checkpoint
         self._due: deque[Recording] = deque()  # of earlier runs, in the order in which they were asked for
         self._effects: deque[Recording] = deque()  # the guarded effects among those
@@ -148,12 +152,14 @@ class History:
         elif kind is Kind.SUSPENDED:
             self.before_question = max(self.before_question, self._last_made)
             self._drop_last_answered()
+        elif kind is Kind.ORPHANED and was_turned_away(body):
+            self._open = OrderedDict((call, each) for call, each in self._open.items() if call < self._bound_at)
         elif kind is Kind.INPUT:
             self._inputs.append(position)
             self._turn_ms = None
         elif kind is Kind.BOUND and body.get("fresh"):
             self._last_input, self._turn_ms = max(self._inputs, default=0), None
-            self._last_made = 0
+            self._last_made, self._bound_at = 0, position
         elif kind is Kind.STEP and self.run:
             self._apply_receipts(body.get("receipts") or ())
             if "state" in body:
@@ -162,7 +168,7 @@ class History:
     def _note_act(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
         if kind is Kind.BOUND and body.get("fresh"):
             self.last_act = self._acted_at
-        elif body.get("phase") != CallPhase.READS or "bypassed" in body:
+        elif kind is not Kind.ORPHANED and (body.get("phase") != CallPhase.READS or "bypassed" in body):
             self._acted_at = position
 
     def _apply_receipts(self, marks: Sequence[Mapping[str, Any]]) -> None:

@@ -93,10 +93,11 @@ async def with_tools(directory):
 async def in_containers(engine, world, steps, *options):
     agent, directory = SimpleNamespace(image=lambda engine: engine.base()), world.directory
     directory.chmod(0o777)
+    (directory / "home").mkdir()  # it lets the user reach a Python that is below /root
     (directory / "notes.log").chmod(0o666)
     shared = [Path("/usr"), ROOT / ".venv", Path(sys.base_prefix), *Path("/etc").glob("chromium*")]
     mounts = [word for each in shared for word in ("-v", f"{each}:{each}:ro")]
-    mounts += ["-v", f"{directory}:{directory}", "--tmpfs", "/tmp:mode=1777", "--tmpfs", "/root:mode=755"]
+    mounts += ["-v", f"{directory}:{directory}", "--tmpfs", "/tmp:mode=1777", "-v", f"{directory}/home:/root"]
     options = ["--insecure", "--unrecorded=review", *options]
     with closing(ContainerPair(engine, agent, world, directory, options)) as pair:
         await pair.create_sidecar()

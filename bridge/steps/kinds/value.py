@@ -37,6 +37,7 @@ from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.ledger import SECRET_REUSED, SECRET_SHARED, CallPhase
 from bridge.journal import TERMINAL, Kind
 from bridge.jsontext import Json, object_at
+from bridge.lifecycle.queue import was_turned_away
 from bridge.review import DONE
 from bridge.steps.kinds.secret import Name, ShownSecrets, marks_of
 from bridge.steps.kinds.wait import Waits
@@ -44,7 +45,7 @@ from bridge.steps.kinds.wait import Waits
 OUTPUT: Final = "output"
 """The ``content`` of a secret that has occurred in the agent's output."""
 READ_KINDS: Final = frozenset(
-    {Kind.CALL, Kind.BOUND, Kind.EVENT, Kind.STEP, Kind.SUSPENDED, Kind.RESOLVED, *TERMINAL}
+    {Kind.CALL, Kind.BOUND, Kind.EVENT, Kind.STEP, Kind.SUSPENDED, Kind.RESOLVED, Kind.ORPHANED, *TERMINAL}
 )
 """The entries that ``DrawnValues.apply`` needs."""
 
@@ -122,6 +123,7 @@ class DrawnValues:
         self._announced: set[Name] = set()  # those in its outputs, which may still be on their way
         self._misused: set[Name] = set()
         self._has_checkpoint = self._is_offset = False
+        self._bound_at = 0  # the position at which the newest run began
         self._waits: dict[str, Waits] = {}  # by process
 
     # --- loading ----------------------------------------------------------------------------------------------
@@ -137,8 +139,13 @@ class DrawnValues:
         self.shown.apply(body.get("event"))
         if kind is Kind.BOUND:
             if body.get("fresh"):
+                self._bound_at = position
                 self._unfollowed.clear()
                 self._is_offset = self._has_checkpoint and not self.run
+        elif kind is Kind.ORPHANED:
+            if was_turned_away(body):
+                self.entries = {at: each for at, each in self.entries.items() if at < self._bound_at}
+                self._taken.clear()
         elif kind is Kind.STEP:
             self._apply_step(body)
         elif kind is Kind.RESOLVED:

@@ -106,7 +106,9 @@ def mysqld(data, port):
     """Serves the empty table ``shop.orders``."""
     server = [program("mysqld"), "--no-defaults", "--user=root", f"--datadir={data}"]
     subprocess.run([*server, "--initialize-insecure"], check=True, capture_output=True)
-    (script := data / "init.sql").write_text("CREATE DATABASE shop;\nCREATE TABLE shop.orders (id SERIAL, item TEXT);")
+    (script := data / "init.sql").write_text(
+        "CREATE DATABASE shop;\nCREATE TABLE shop.orders (id SERIAL, item TEXT);"
+    )
     server += ["--bind-address=127.0.0.1", f"--port={port}", f"--socket={data}/s", "--mysqlx=OFF"]
     with serving(*server, f"--init-file={script}"):
         yield

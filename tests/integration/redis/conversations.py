@@ -46,7 +46,9 @@ class World:
     def state(self):
         """Returns the payments, and what Redis has of the conversations."""
         keys = sorted(key for name in NAMES for key in self.server("KEYS", f"*:{name}").split())
-        values = [self.server("LRANGE", key, 0, -1) if "history" in key else self.server("GET", key) for key in keys]
+        values = [
+            self.server("LRANGE", key, 0, -1) if "history" in key else self.server("GET", key) for key in keys
+        ]
         paid = sorted(path for _, path, *_ in self.shop.seen if "/pay/" in path)
         return paid, dict(zip(keys, values, strict=True))
 

@@ -10,6 +10,7 @@ from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import python_of
 from tests.integration.launch.conftest import running
 from tests.integration.local.conftest import AGENT, SLOW_S
+from tests.integration.local.test_named_functions import agent_with
 from tests.matrix import matrix
 
 PASSWORD = "hunter2-correct-horse"
@@ -216,6 +217,40 @@ async def test_a_task_that_has_used_redis_unrecorded_goes_on_that_way(local, ser
     await start(local)
     await wait_for(lambda: local.sidecar.logged("completed after 2 runs"), SLOW_S)
     assert (server("GET", "n"), payments(shop)) == ("2", ["old"])
+
+
+LIMITER = """
+    import redis
+    limiter, serve = redis.Redis.from_url(%r), Agent.do_POST
+
+    def limited(self):
+        if "DHP-Run" not in self.headers or limiter.incr("rate") < 100:
+            return serve(self)
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response(429)
+        self.send_header("Retry-After", "1")
+        self.end_headers()
+        note("limited")
+
+    Agent.do_POST = limited
+"""
+
+
+async def test_a_limiter_that_has_turned_a_queued_task_away_is_asked_again(local, server, shop):
+    agent = agent_with(local.stage.directory, LIMITER % server.url)
+    await local.start([python_of("redis"), agent[1]], "--max-running", "1")
+    first = local.send("note('hold')", "while not (DIRECTORY / 'go').exists(): time.sleep(0.01)", "result = 1")
+    await local.holding(first)
+    queued = send(local, server, shop, "queued", "r.incr('n'); pay(); hold()")
+    await wait_for(lambda: queued.frames, SLOW_S)
+    server("SET", "rate", 100)
+    (local.stage.directory / "go").touch()
+    await wait_for(lambda: len(local.noted("limited")) > 2, SLOW_S)
+    server("DEL", "rate")
+    await wait_for(lambda: len(local.noted("hold")) == 2, 20, "the queued task runs")
+    await local.kill_agent()
+    await local.result(queued)
+    assert (server("GET", "n"), payments(shop)) == ("1", ["queued"])
 
 
 JOBS = """

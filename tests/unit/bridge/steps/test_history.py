@@ -191,6 +191,14 @@ def test_a_diverged_effect_that_is_done_is_answered_in_any_form(history, result,
     assert not playback.diverges(pay("s"))
 
 
+def test_the_steps_of_a_run_that_was_turned_away_are_not_replayed(history):
+    history.made(pay("count"))
+    history.entries.append((Kind.ORPHANED, {"reason": "queued", "unsent": True}))
+    accepted = history.made(pay("count"))
+    history.entries.append((Kind.ORPHANED, {"reason": "agent_gone"}))
+    assert [*history.playback(2).unused] == [accepted]
+
+
 def payment(order, **body):
     return describe("shop", "POST", f"/pay/{order}", {}, json.dumps(body).encode(), rules=CallRules())
 

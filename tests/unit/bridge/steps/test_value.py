@@ -82,6 +82,16 @@ def test_only_draws_that_a_step_or_an_output_followed_are_given_again():
     assert given(task.rerun()) == {"a": 1, "b": 2}
 
 
+def test_the_draws_of_a_run_that_was_turned_away_are_not_given_again():
+    task = Journal()
+    task.drew(clocks={"limiter-0": 1})
+    task.showed()
+    task.add(Kind.ORPHANED, reason="agent_gone")
+    assert given(loaded(task, 2))
+    task.add(Kind.ORPHANED, reason="queued", unsent=True)
+    assert not given(loaded(task, 2))
+
+
 def test_a_draw_is_journalled_once_and_only_a_reading_in_clear():
     task = Journal()
     ((body, private),) = task.drew(call(), clocks={"a": 1}, values={"b": 2})
