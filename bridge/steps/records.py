@@ -41,7 +41,7 @@ class Recording:
         missed: this run made a different call in its place.
         resolved: an operator has said whether it happened.
         outline, miss_paths: if it was held as diverged, its outline, and where it differed from ``nearest``.
-        matches_by_label: an operator has kept a diverged effect from being sent, so it matches in another form too.
+        matches_by_label: an operator has kept a diverged effect from being sent, so another form matches too.
         varying_words, varying_paths: as such, the positions of the numbers and ids in its label, and the places in
             its request, that differ between runs.
         stands_for: as such, the effect of an earlier run whose place it takes.

@@ -29,7 +29,7 @@ without a new nonce, its hook posts ``encrypts``. An empty answer withholds it.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity.keys import Call
@@ -149,14 +149,7 @@ class DrawnValues:
         elif kind is Kind.STEP:
             self._apply_step(body)
         elif kind is Kind.RESOLVED:
-            if any(each["phase"] != DONE for each in body.get("effects") or ()):  # the other call will be sent
-                self._withdraw_misused()
-            if any((each["step"], each["phase"]) == (SECRET_SHARED, DONE) for each in body.get("effects") or ()):
-                self.released.update(self._shared)
-            if any((each["step"], each["phase"]) == (SECRET_REUSED, DONE) for each in body.get("effects") or ()):
-                self._no_nonces |= self._misused
-                self._misused.clear()
-            self._shared = []
+            self._apply_decisions(body.get("effects") or ())
         elif kind is Kind.CALL and body["phase"] == CallPhase.VALUES:
             self._apply_values(position, dict(body))
         elif kind is not Kind.CALL or body["phase"] in _STEPS:
@@ -175,6 +168,16 @@ class DrawnValues:
         own = {(each["process"], key) for each in self.entries.values() for key in each.get("drawn", ())}
         guarded = (name for name, marks in self._inherited.items() if self.released.isdisjoint(marks))
         self.shown.keep(own | {*filter(self.shown.was_shown, guarded)})
+
+    def _apply_decisions(self, effects: Collection[Json]) -> None:
+        if any(each["phase"] != DONE for each in effects):  # the other call will be sent
+            self._withdraw_misused()
+        if any((each["step"], each["phase"]) == (SECRET_SHARED, DONE) for each in effects):
+            self.released.update(self._shared)
+        if any((each["step"], each["phase"]) == (SECRET_REUSED, DONE) for each in effects):
+            self._no_nonces |= self._misused
+            self._misused.clear()
+        self._shared = []
 
     def _apply_step(self, body: Mapping[str, Any]) -> None:
         # Keys count from a run's start. So a run that resumes from a checkpoint shares them only with its like.

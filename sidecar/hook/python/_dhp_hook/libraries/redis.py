@@ -146,6 +146,13 @@ class _Client:
         state.users["step"] = runs.current()
         return {"replies": _written(replies)}
 
+    async def publish(self, send: Function, connection: Any, *args: Any, **kwargs: Any) -> None:
+        """Sends a message, unrecorded."""
+        with (state := _state_of(connection)).sending("message"):
+            await self.result(send(connection, *args, **kwargs))
+        if runs.current() is not None:
+            state.users["message"] = runs.current()
+
     async def record(self, connection: Any, data: bytes, commands: list[list[bytes]]) -> bool:
         """Records commands, and keeps their replies. Returns False if they are to be sent unrecorded."""
         state, failures = _state_of(connection), list[Exception]()
@@ -221,12 +228,6 @@ def patch(module: Any) -> None:
                 await result(original(connection, [data], *args, **kwargs))
         _state_of(connection).note_sent(names)
 
-    async def publish(original: Function, connection: Any, *args: Any, **kwargs: Any) -> None:
-        with (state := _state_of(connection)).sending("message"):
-            await result(original(connection, *args, **kwargs))
-        if runs.current() is not None:
-            state.users["message"] = runs.current()
-
     async def kept_reply(connection: Any, *args: Any, **kwargs: Any) -> Any:
         decode = bytes if (args[0] if args else kwargs.get("disable_decoding")) else connection.encoder.decode
         if isinstance(reply := _read(_state_of(connection).replies.popleft(), decode, client.errors), Exception):
@@ -238,7 +239,7 @@ def patch(module: Any) -> None:
     def send_packed_command(original: Function, connection: Any, command: Any, *args: Any, **kwargs: Any) -> Any:
         data, commands = _commands_of(connection, command)
         if data and not commands:
-            return run(publish(original, connection, command, *args, **kwargs))
+            return run(client.publish(original, connection, command, *args, **kwargs))
         if not commands:
             return original(connection, command, *args, **kwargs)
         return run(send(original, connection, data, commands, *args, **kwargs))
