@@ -82,8 +82,11 @@ async def with_tools(directory):
             service.start()
             stack.callback(service.stop, None)
             site = stack.enter_context(origin(Site))  # as the user's proxy, it takes Chromium's own calls too
-            world.env |= dict.fromkeys(("http_proxy", "https_proxy"), site.url)
-            world.env |= {"no_proxy": "127.0.0.1,localhost", "HOME": str(directory)}
+            proxies = dict.fromkeys(("http_proxy", "https_proxy"), f"http://127.0.0.1:{site.server_port}")
+            proxies["no_proxy"] = "127.0.0.1,localhost"
+            world.env |= (
+                proxies | {name.upper(): each for name, each in proxies.items()} | {"HOME": str(directory)}
+            )
             (directory / "tools.py").write_text(f"MONGO, MYSQL, GRPC, LAUNCH = {[*ports, LAUNCH]}\n{TOOLS}")
             for each in ports:
                 await listening(each)
@@ -100,7 +103,9 @@ async def in_containers(engine, world, steps, *options):
     mounts += ["-v", f"{directory}:{directory}", "--tmpfs", "/tmp:mode=1777", "-v", f"{directory}/home:/root"]
     options = ["--insecure", "--unrecorded=review", *options]
     with closing(ContainerPair(engine, agent, world, directory, options)) as pair:
-        await pair.create_sidecar()
+        await pair.create_sidecar(
+            [f"--env={name}={each}" for name, each in world.env.items() if "proxy" in name.lower()]
+        )
         box = pair.create_agent([*RESTRICTED, "--user=1000", *mounts], world.command)
         await until_ready(*pair.parts)
         return await killed(world, steps, pair.url, lambda pid: box.run("bash", "-c", f"kill -9 {pid}"))

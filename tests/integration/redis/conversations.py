@@ -92,6 +92,7 @@ async def alone(world, steps):
             for text in texts:
                 body = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message(text)}
                 answer = (await web.post(f"http://127.0.0.1:{port}/rpc", json=body)).json()
+                assert "result" in answer, answer
                 answers.append([answer["result"]["task"]["status"]["message"]["parts"][0]["text"]])
     return answers, world.state()
 
