@@ -102,10 +102,14 @@ class RunDatabases {
     const reads = numbered.sort(([one], [other]) => one - other).map(([, read]) => read).filter(Boolean);
     this.open.clear();
     this.#size = 0;
-    if (!reads.length) return;
-    const request = { op: 'reads', token: this.token, reads, statements: [...new Set(reads.flatMap((each) => each.shown))] };
-    guarded('the reads of a database', () => proxy.askNow(PATH, this.token, JSON.stringify(request)));
+    if (reads.length) sendReads(this.token, reads);
   }
+}
+
+/** Has reads journalled. If the token is in doubt, the sidecar takes them only from the one run at work. */
+function sendReads(token, reads) {
+  const request = { op: 'reads', token, reads, statements: [...new Set(reads.flatMap((each) => each.shown))] };
+  guarded('the reads of a database', () => proxy.askNow(PATH, token, JSON.stringify(request)));
 }
 
 const databasesOf = (run) => (run.databases ??= new RunDatabases(run.token));
@@ -190,26 +194,37 @@ class Share {
     });
   }
 
-  /** Returns its rows from an index on, unless they may be another run's. */
+  get #mayBeAnothers() {
+    return this.token.endsWith('?') && runs.all().length > 1;
+  }
+
+  /** Returns its rows from an index on. */
   #piece(at, members) {
-    if (this.token.endsWith('?') && runs.all().length > 1) return undefined;
     const [{ target, identity }, entries] = [this.database, this.entries.slice(at)];
     this.#journalled = this.entries.length;
     return { id: this.#id, target, database: identity, after: this.after, at, rows: entries.map(rowOf), shown: entries.map(shownOf), ...members };
   }
 
-  /** Returns the rows of an open transaction that the journal lacks. */
+  /** Returns the rows of an open transaction that the journal lacks, unless they may be another run's. */
   nextPiece() {
     if (!this.isOpen || this.held) return undefined;
     if (!this.isWhole) report(this.run, this.database.target);
+    if (this.#mayBeAnothers) return undefined;
     return this.#piece(this.#journalled, { is_open: true, runs_again: this.runsAgain || !this.isWhole });
   }
 
   /** Notes that it has ended without changing anything. Of one that would have run again, the journal has only digests. */
   noteRead(commits) {
     this.isOpen = false;
-    if (!this.isWhole) report(this.run, this.database.target);
-    else databasesOf(this.run).noteRead(this.number, this.#piece(this.runsAgain ? 0 : this.#journalled, { commits }), this.size);
+    if (!this.isWhole) {
+      report(this.run, this.database.target);
+      return;
+    }
+    const piece = this.#piece(this.runsAgain ? 0 : this.#journalled, { commits });
+    if (this.#mayBeAnothers) {
+      databasesOf(this.run).flush();
+      sendReads(this.token, [piece]);
+    } else databasesOf(this.run).noteRead(this.number, piece, this.size);
   }
 }
 

@@ -199,11 +199,16 @@ class RunDatabases:
             self.open.pop(share, None)
             reads += [(share.number, None, piece, "")] if (piece := share.next_piece()) else []
         if pieces := [*_pieces(reads)]:
-            statements = [*{each for piece in pieces for each in piece["shown"]}]
-            # After an error they run again, and the sidecar keeps them from seeing the run's own writes.
-            with suppress(RuntimeError), Channel.take(is_async=False) as channel:
-                channel.tell({"op": "reads", "token": self._token, "reads": pieces, "statements": statements})
-                finish(channel.answer())
+            send_reads(self._token, pieces)
+
+
+def send_reads(token: str, pieces: list[dict[str, Any]]) -> None:
+    """Has reads journalled. If the token is in doubt, the sidecar takes them only from the one run at work."""
+    statements = [*{each for piece in pieces for each in piece["shown"]}]
+    # After an error they run again, and the sidecar keeps them from seeing the run's own writes.
+    with suppress(RuntimeError), Channel.take(is_async=False) as channel:
+        channel.tell({"op": "reads", "token": token, "reads": pieces, "statements": statements})
+        finish(channel.answer())
 
 
 def _pieces(reads: list[Read]) -> Iterator[dict[str, Any]]:

@@ -12,7 +12,7 @@ from ..drawn import fresh
 from ..lazy import TYPE_CHECKING, Any, Lazy
 from ..patching import Refused
 from . import sql
-from .databases import ROW_BYTES, SHOWN_MAX, Channel, Database, numbers, report
+from .databases import ROW_BYTES, SHOWN_MAX, Channel, Database, numbers, report, send_reads
 from .drivers import ROWS_BYTES_MAX, Driver, Operation
 
 if TYPE_CHECKING:
@@ -181,8 +181,11 @@ class Share:
         self.run.databases.open.pop(self, None)
         if not self.is_whole:
             report(self.run, self.database.target)
-        elif not (self.token.endswith("?") and len(runs.known()) > 1):
-            piece = self._piece(
-                0 if self.runs_again else self._journalled
-            )  # the journal has only digests of those
-            self.run.databases.note_read(self.number, piece | {"commits": commits}, self.size)
+            return
+        start = 0 if self.runs_again else self._journalled  # the journal has only digests of those
+        piece = self._piece(start) | {"commits": commits}
+        if (token := self.token).endswith("?") and len(runs.known()) > 1:
+            self.run.databases.flush()
+            send_reads(token, [piece])
+        else:
+            self.run.databases.note_read(self.number, piece, self.size)
