@@ -42,7 +42,7 @@ from sidecar.cluster.node import Cluster, open_store_and_session
 from sidecar.cluster.workers import ClusterWorkStore
 from sidecar.config import WILDCARDS, Config, content_keys, peer_secrets
 from sidecar.config.agent_variables import for_agent
-from sidecar.config.keys import KeyRing
+from sidecar.config.keys import KeyRing, comment_warnings, names_ring
 from sidecar.config.local_token import LocalToken
 from sidecar.config.options import authority, is_loopback
 from sidecar.errors import AgentExited, ConfigError, DeclaredLost, StoreError
@@ -224,6 +224,7 @@ class Sidecar:
             cluster,
         )
         self.keys, self._authenticator = _key_ring(config), authenticator
+        self.name_keys, self._request_keys = names_ring(config, self.keys), self.keys.for_requests()
         self._proxy_session = session.session  # at a gateway, that of the sidecar to which it proxies
         gateway_tokens = GatewayTokens(self._gateway_keys)
         self.agent_side = agent_side or AgentSideClient(config.agent_user)
@@ -330,8 +331,9 @@ class Sidecar:
         self.store_watch = StoreHealthCheck(store.check_writable)
         self.bypass = Bypass(env, link, store, self.store_watch, self._write_obstacle)
         self.inquiries = Inquiries(
-            env, lease, self.peers, agent, self.siblings.post, self.push_sender, lambda key: Vault(KeyRing([key]))
-        )
+            env, lease, self.peers, agent, self.siblings.post, self.push_sender, Vault(self._request_keys),
+            lambda key: Vault(KeyRing([key])),
+        )  # fmt: skip
         access = self._access = AccessControl(env, link, store, credentials, ownership, self.inquiries)
         self.forks = Forks(env, lease, self.peers, store, credentials, claimer, ownership)
         reading = TaskQueries(env, lease, store, ownership)
@@ -473,7 +475,7 @@ class Sidecar:
     def group_label(self) -> str:
         """Returns a name that only sidecars of this group and key have, or "" before the group is known."""
         group = self.lease.group.encode()
-        return hmac.digest(self.keys.derive("group label")[0], group, "sha256").hex()[:32] if group else ""
+        return hmac.digest(self.name_keys.derive("group label")[0], group, "sha256").hex()[:32] if group else ""
 
     def a2a_app(self, announced_url: str) -> App:
         """Returns the application for the A2A port: the front, and the routes for other sidecars."""
@@ -484,7 +486,7 @@ class Sidecar:
         )
         app = only_known_hosts(app, config.host_names)
         app = with_inquiries(app, self.inquiries.answer) if config.auth.mode == "agent" else app
-        keys = partial(keys_of, announced_url, self.keys)
+        keys = partial(keys_of, announced_url, self._request_keys)
         return RouteEndpoint(
             app, self.env, self.lease, self.link, self.scheduler, self.store, self.claimer, self.ownership, keys
         )
@@ -544,7 +546,7 @@ class Sidecar:
 
     def _gateway_keys(self) -> tuple[bytes, ...]:
         """Returns the keys of gateways' tokens. Peers without a secret use the receiver's session nonce."""
-        ring = self.keys if self.config.shares_key else KeyRing([self._proxy_session])
+        ring = self._request_keys if self.config.shares_key else KeyRing([self._proxy_session])
         return ring.derive("gateway tokens")
 
     def _agent_changed(self) -> None:
@@ -588,6 +590,8 @@ def _limit_memory(config: Config, scheduler: RunScheduler, metrics: Metrics) -> 
 
 
 def _key_ring(config: Config) -> KeyRing:
+    for warning in comment_warnings(config):
+        log.warning("%s", warning)
     if not config.store.remote:
         ring = KeyRing.from_config(config, config.store_path.with_name(f"{config.store_path.name}-key"))
         with suppress(ConfigError):  # its first use reports the problem
@@ -799,7 +803,7 @@ def _keepers(
     env = for_agent(config, os.environ)
     if proxy is None:
         return Launcher(config, env, services)
-    seed_key = sidecar.keys.derive("hash seed")[0]
+    seed_key = sidecar.name_keys.derive("hash seed")[0]
     if not config.attaches:
         return Launcher(config, proxy.agent_environment(env) | hook.hash_seed(env, seed_key), services)
     memos = MemoWriter(sidecar.agent, sidecar.runs, lambda: bool(sidecar.steps.secrets))

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from sidecar.config.keys import KeyRing
-from sidecar.config.secret_files import SECRET_LEAST, read_secrets
+from sidecar.config.secret_files import SECRET_LEAST, KeyFile
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESSIV
@@ -37,7 +37,16 @@ def ciphers() -> dict[str, AESSIV]:
     """
     from cryptography.hazmat.primitives.ciphers.aead import AESSIV  # noqa: PLC0415 - it takes 8 MB
 
-    secrets = read_secrets(_named[0] or os.environ.get(VARIABLE, ""), "--secret-key-file", SECRET_LEAST)
-    rings = [KeyRing([each]) for each in secrets]
+    file = _read()
+    rings = [KeyRing([each]) for each in (*file.keys, *file.comments)]
     # AES-256-SIV takes two keys.
     return {ring.fingerprint: AESSIV(ring.derive("content mac")[0] + ring.derive("content")[0]) for ring in rings}
+
+
+def of_comments() -> list[str]:
+    """Returns the fingerprints of the key file's comments."""
+    return [KeyRing([each]).fingerprint for each in _read().comments]
+
+
+def _read() -> KeyFile:
+    return KeyFile.read(_named[0] or os.environ.get(VARIABLE, ""), "--secret-key-file", SECRET_LEAST)

@@ -9,13 +9,13 @@ from __future__ import annotations
 import hmac
 import os
 import secrets
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
 from sidecar.config import Config, fallback_secrets
-from sidecar.config.secret_files import MAKE_ONE, SECRET_LEAST, read_secrets
+from sidecar.config.secret_files import MAKE_ONE, SECRET_LEAST, KeyFile, is_comment
 from sidecar.errors import ConfigError
 from sidecar.util.files import sync
 from sidecar.util.host import flush
@@ -31,18 +31,22 @@ class KeyRing:
         configured: the current secret and older ones. If there is none, the secret in ``own_file`` is current.
         own_file: a file for a random secret, created on first use if it is needed; None if there is no local disk.
         older: further secrets, which are never current.
+        comments: the key files' comments, see ``KeyFile``; None to leave out those of ``own_file`` too.
 
     Raises:
         ConfigError: there is neither a secret nor a place for one.
     """
 
-    def __init__(self, configured: Sequence[str], own_file: Path | None = None, older: Sequence[str] = ()) -> None:
+    def __init__(
+        self, configured: Sequence[str], own_file: Path | None = None, older: Sequence[str] = (),
+        comments: Sequence[str] | None = (),
+    ) -> None:  # fmt: skip
         if not configured and own_file is None:
             raise ConfigError(
                 "there is no key for encrypting clients' credentials, and this store has no directory for one",
                 f"give every sidecar of the store the same --secret-key-file; {MAKE_ONE}",
             )
-        self._configured, self._own_file, self._older = configured, own_file, older
+        self._configured, self._own_file, self._older, self._comments = configured, own_file, older, comments
         self._derived: dict[str, tuple[bytes, ...]] = {}
 
     @classmethod
@@ -56,18 +60,24 @@ class KeyRing:
             ConfigError: the key file is unreadable or has a short secret, or there is no key at all.
         """
         shared = [config.cluster_secret] if config.cluster_secret else []
-        older = [*shared, *fallback_secrets(config), *stored]
+        fallbacks = fallback_secrets(config)
+        older = [*shared, *fallbacks.keys, *stored]
         if config.secret_key_file:
-            configured = read_secrets(config.secret_key_file, "--secret-key-file", SECRET_LEAST)
+            file = KeyFile.read(config.secret_key_file, "--secret-key-file", SECRET_LEAST)
             # A cluster secret may be shorter than a key, and must be able to move to the key file.
-            if len(configured[0]) < KEY_MIN and configured[0] not in older:
+            # Release 0.5.0 measured the first line, even if that was a comment.
+            if max(len(file.keys[0]), len(file.first)) < KEY_MIN and file.keys[0] not in older:
                 raise ConfigError(
                     f"{config.secret_key_file} holds no secret of at least {KEY_MIN} characters", MAKE_ONE
                 )
-            return cls(configured, own_file, older)
+            return cls(file.keys, own_file, older, [*file.comments, *fallbacks.comments])
         # Without peers, sidecars of release 0.1 ignore the secret's file, and may still share this store.
         ignored = config.cluster_secret_file and not config.peer_urls and own_file is not None
-        return cls([] if ignored else shared or stored, own_file, older)
+        return cls([] if ignored else shared or stored, own_file, older, fallbacks.comments)
+
+    def for_requests(self) -> KeyRing:
+        """Returns the ring that authenticates other sidecars' requests. It lacks comments, which can be guessed."""
+        return KeyRing(self._configured, self._own_file, self._older, None)
 
     def derive(self, purpose: str) -> tuple[bytes, ...]:
         """Returns a purpose's 32-byte keys: first the current one, then those that verify or decrypt older data.
@@ -86,12 +96,39 @@ class KeyRing:
         return self.derive("fingerprint")[0][:4].hex()
 
     def _secrets(self) -> list[str]:
-        own: list[str] = []
+        own = KeyFile([], [])
         if self._own_file is not None and (not self._configured or self._own_file.exists()):
-            own = read_secrets(str(_create_secret_file(self._own_file)), "the store's key file", KEY_MIN)
+            own = KeyFile.read(str(_create_secret_file(self._own_file)), "the store's key file", KEY_MIN)
         # Release 0.1 took a byte order mark for a part of the secret.
-        spellings = ((each.removeprefix(BOM), each) for each in (*self._configured, *own, *self._older))
-        return list(dict.fromkeys(each for both in spellings for each in both))
+        comments = () if self._comments is None else (*self._comments, *own.comments)
+        lines = (*self._configured, *own.keys, *self._older, *comments)
+        return list(dict.fromkeys(each for line in lines for each in (line.removeprefix(BOM), line)))
+
+
+def names_ring(config: Config, ring: KeyRing) -> KeyRing:
+    """Returns the ring for the agent's hash seed and the group's label. They protect no data.
+
+    Recordings depend on both, so they keep following the key file's first line, even if that is a comment.
+    """
+    first = KeyFile.read(config.secret_key_file, "--secret-key-file", SECRET_LEAST).first
+    return KeyRing([first]) if first else ring
+
+
+def comment_warnings(config: Config) -> Iterator[str]:
+    """Yields a warning for each key file that has a line with #. It quotes none, since that may be a secret."""
+    for name in filter(None, (config.secret_key_file, config.cluster_secret_fallback_file)):
+        file = KeyFile.read(name, "the key file", 0)
+        if is_comment(file.keys[0]):
+            yield (
+                f"every line of {name} starts with #, so such a line is the key. If it is a comment, it can be "
+                f"guessed: stop all sidecars, and add a real key; {MAKE_ONE}"
+            )
+        elif file.comments:
+            yield (
+                f"a line of {name} starts with #, so it is no key. It only opens what a release up to 0.5.0 has "
+                "encrypted with it. Leave it unchanged until those tasks are deleted, then remove it; in an "
+                "encrypted store, dhp-sidecar migrate --encrypt-content moves their content to the real key now"
+            )
 
 
 def _create_secret_file(path: Path) -> Path:

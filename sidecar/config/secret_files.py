@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hmac
 from pathlib import Path
+from typing import NamedTuple
 
 from sidecar.errors import AgentRefuses, ConfigError
 from sidecar.util.text_files import BOM, decoded, encoding_of
@@ -35,17 +36,39 @@ def read_secret(file: str, name: str) -> str:
     return text
 
 
-def read_secrets(file: str, name: str, least: int) -> list[str]:
-    """Returns the secrets of a file that has one per line; none if ``file`` is "".
+class KeyFile(NamedTuple):
+    """The lines of a file that has one secret per line.
 
-    Raises:
-        ConfigError: the file is unreadable or empty, or a secret is shorter than ``least``.
+    Releases up to 0.5.0 took a line that starts with # for a secret, so it may have encrypted stored data.
+
+    Attributes:
+        keys: the secrets, the current one first. If every line starts with #, these are its lines.
+        comments: the other lines. They only decrypt.
+        first: the first line.
     """
-    lines = (line.strip() for line in read_secret(file, name).splitlines()) if file else ()
-    found = [line for line in lines if line.removeprefix(BOM)]
-    if any(len(each) < least for each in found):
-        raise ConfigError(f"{name} {file} has a secret of fewer than {least} characters", MAKE_ONE)
-    return found
+
+    keys: list[str]
+    comments: list[str]
+    first: str = ""
+
+    @classmethod
+    def read(cls, file: str, name: str, least: int) -> KeyFile:
+        """Reads a file. It has no lines if ``file`` is "".
+
+        Raises:
+            ConfigError: the file is unreadable or empty, or a key is shorter than ``least``.
+        """
+        stripped = (line.strip() for line in read_secret(file, name).splitlines()) if file else ()
+        lines = [line for line in stripped if line.removeprefix(BOM)]
+        keys = [line for line in lines if not is_comment(line)] or lines
+        if any(len(each) < least for each in keys):
+            raise ConfigError(f"{name} {file} has a secret of fewer than {least} characters", MAKE_ONE)
+        return cls(keys, [line for line in lines if line not in keys], *lines[:1])
+
+
+def is_comment(line: str) -> bool:
+    """Returns whether a line of a file of secrets starts with #."""
+    return line.removeprefix(BOM).lstrip().startswith("#")
 
 
 def read_tokens(file: str, name: str = "--operator-token-file") -> list[str]:
@@ -54,8 +77,7 @@ def read_tokens(file: str, name: str = "--operator-token-file") -> list[str]:
     Raises:
         ConfigError: the file is unreadable, has no token, or has one that is short or does not fit in a header.
     """
-    lines = (line.removeprefix(BOM).strip() for line in read_secrets(file, name, 0))
-    tokens = [line for line in lines if not line.startswith("#")]
+    tokens = [line.removeprefix(BOM).strip() for line in KeyFile.read(file, name, 0).keys if not is_comment(line)]
     if not tokens or not all(
         len(each) >= SECRET_LEAST and each.isascii() and each.isprintable() for each in tokens
     ):

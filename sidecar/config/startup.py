@@ -16,7 +16,7 @@ from sidecar.config.loading import record_directory
 from sidecar.config.options import (
     is_loopback,
 )
-from sidecar.config.secret_files import MAKE_ONE, SECRET_LEAST, read_secret, read_secrets
+from sidecar.config.secret_files import MAKE_ONE, SECRET_LEAST, KeyFile, read_secret
 from sidecar.config.settings import Config
 from sidecar.errors import ConfigError, StoreError
 from sidecar.util.host import boot_id, network_id
@@ -201,14 +201,15 @@ def cluster_secret(config: Config) -> str:
     return secret
 
 
-def fallback_secrets(config: Config) -> list[str]:
+def fallback_secrets(config: Config) -> KeyFile:
     """Returns the secrets of ``cluster_secret_fallback_file``, however short."""
-    return read_secrets(config.cluster_secret_fallback_file, "--cluster-secret-fallback-file", 1)
+    return KeyFile.read(config.cluster_secret_fallback_file, "--cluster-secret-fallback-file", 1)
 
 
 def peer_secrets(config: Config) -> tuple[bytes, ...]:
     """Returns the secrets that a peer may prove, the preferred one first. ``config`` is validated for a run."""
-    configured = [config.cluster_secret, *(each for each in fallback_secrets(config) if len(each) >= SECRET_LEAST)]
+    fallbacks = (each for each in fallback_secrets(config).keys if len(each) >= SECRET_LEAST)
+    configured = [config.cluster_secret, *fallbacks]
     # Release 0.1 takes a byte order mark for a part of the secret.
     return tuple(dict.fromkeys(text.encode() for each in configured for text in (each, each.removeprefix(BOM))))
 
@@ -221,6 +222,6 @@ def strong_cluster_secret(config: Config) -> str:
             f"the cluster's secret has {len(secret)} characters, at least {SECRET_LEAST} are needed",
             f"{MAKE_ONE}; what the short one has encrypted stays readable with --cluster-secret-fallback-file",
         )
-    if fallback_secrets(config) and not secret:
+    if fallback_secrets(config).keys and not secret:
         raise ConfigError("there are fallback secrets, but no cluster secret", "give --cluster-secret-file too")
     return secret

@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterable
 from typing import Final, TypeVar
 
 from bridge.journal import BULK_BEGINS, Kind
-from sidecar.config.content_keys import VARIABLE, ciphers
+from sidecar.config.content_keys import VARIABLE, ciphers, of_comments
 from sidecar.errors import StoreCorrupt, StoreKeyMissing
 from sidecar.store.metering import METERED_HEAD, METERED_TAIL, usage_members
 
@@ -65,6 +65,11 @@ def fingerprint_of(body: bytes) -> str:
     """Returns the fingerprint of the key that has sealed a body."""
     end = body.rfind(b" ")
     return body[end - _FINGERPRINT_BYTES : end].decode(errors="replace")
+
+
+def weak_marks() -> list[bytes]:
+    """Returns the texts that mark a body which is sealed with a comment of the key file."""
+    return [_MEMBER + each.encode() + b" " for each in of_comments()]
 
 
 def opened(body: Body) -> Body:

@@ -26,7 +26,7 @@ import sidecar
 from bridge.consensus.placement import MEMBERS
 from sidecar.config import Config, cluster_secret, fallback_secrets
 from sidecar.config.keys import KeyRing
-from sidecar.config.secret_files import read_secrets
+from sidecar.config.secret_files import KeyFile
 from sidecar.config.store_url import redacted
 from sidecar.errors import ConfigError, SchemaNewer, SecretUnreadable, StoreCorrupt
 from sidecar.ops.inspect import OK, CommandOutput, verdict_of
@@ -262,12 +262,14 @@ def _keys(snapshot: Snapshot, config: Config) -> list[Json]:
 
 def _secrets(config: Config) -> dict[str, str]:
     """Returns the configured secrets, each with the place that it came from."""
-    found = dict.fromkeys(fallback_secrets(config), config.cluster_secret_fallback_file)
+    fallbacks = fallback_secrets(config)
+    found = dict.fromkeys(fallbacks.keys + fallbacks.comments, config.cluster_secret_fallback_file)
     if shared := cluster_secret(config):
         found[shared] = config.cluster_secret_file or "DHP_SIDECAR_CLUSTER_SECRET"
     own = None if config.store.remote else auxiliary_path(config.store_path, "key")
     for file in (str(own) if own and own.exists() else "", config.secret_key_file):
-        found |= dict.fromkeys(read_secrets(file, "the key file", 1), file)
+        lines = KeyFile.read(file, "the key file", 1)
+        found |= dict.fromkeys(lines.keys + lines.comments, file)
     return found
 
 

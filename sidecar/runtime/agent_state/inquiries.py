@@ -108,17 +108,18 @@ class Inquiries:
 
     Args:
         post: reaches other sidecars.
-        sealer: uses the sidecars' shared key.
+        sealer: uses the sidecars' shared key. It may open a reply with any older one, since that needs a nonce.
+        for_questions: likewise, with only the keys that authenticate a request.
         sealer_of: returns a sealer for a secret.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917
         self, env: Environment, lease: OwnLease, peers: PeerDirectory, agent: LocalAgent, post: Post,
-        sealer: Sealer, sealer_of: Callable[[str], Sealer],
+        sealer: Sealer, for_questions: Sealer, sealer_of: Callable[[str], Sealer],
     ) -> None:  # fmt: skip
         self._env, self._lease, self._peers, self._agent = env, lease, peers, agent
         self._post, self._sealer_of = post, sealer_of
-        self._shared_sealer = sealer
+        self._shared_sealer, self._for_questions = sealer, for_questions
 
     async def query(self, question: Question, task: TaskAccess, *, anywhere: bool = False) -> Reply:
         """Asks the agent that has a task's run or, if that is silent, another one of the task's group.
@@ -146,7 +147,7 @@ class Inquiries:
         Raises:
             SecretUnreadable: it does not come from a sidecar that has the key.
         """
-        vault = self._sealer(self._lease.session)
+        vault = self._sealer(self._lease.session, self._for_questions)
         inquiry = vault.unseal(sealed.decode("ascii", "replace")).get("inquiry")
         if not isinstance(inquiry, list):
             raise SecretUnreadable("the encrypted value is not a question")
@@ -170,11 +171,11 @@ class Inquiries:
         ]
         return sorted(ready, key=lambda row: row.name != task.host)[:2]
 
-    def _sealer(self, session: str) -> Sealer:
-        return self._shared_sealer if self._env.config.shares_key else self._sealer_of(session)
+    def _sealer(self, session: str, shared: Sealer) -> Sealer:
+        return shared if self._env.config.shares_key else self._sealer_of(session)
 
     async def _query_sidecar(self, sidecar: SessionRow, question: Question) -> Reply:
-        vault, nonce = self._sealer(sidecar.session), secrets.token_hex(16)
+        vault, nonce = self._sealer(sidecar.session, self._shared_sealer), secrets.token_hex(16)
         sealed = vault.seal({"inquiry": [nonce, *question._replace(headers={**question.headers})]})
         with suppress(AgentError, SecretUnreadable, TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):

@@ -12,7 +12,16 @@ from sidecar.store.postgres.connection import Database
 from sidecar.store.postgres.maintenance import Maintenance
 from sidecar.store.postgres.sessions import SessionTable
 from sidecar.store.postgres.statements import SCHEMA, Statement, is_sealed
-from sidecar.store.sealing import CLEAR_LEFT, KEY_USED, REVISION_ENDS, check_keys, current_key, sealed
+from sidecar.store.sealing import (
+    CLEAR_LEFT,
+    KEY_USED,
+    REVISION_ENDS,
+    check_keys,
+    current_key,
+    opened,
+    sealed,
+    weak_marks,
+)
 from sidecar.store.shared import STUB_BEGINS
 
 BATCH_ROWS, BATCH_BYTES = 500, 8 << 20
@@ -110,7 +119,8 @@ def turn_on(database: Database) -> None:
 
 
 def seal_rest(database: Database) -> Iterator[float]:
-    """Seals what is still in clear, and yields about the share that is done. Sidecars may run meanwhile."""
+    """Seals what is in clear or under a comment, and yields about the share done. Sidecars may run meanwhile."""
+    Maintenance(database).keep_first(current_key(), "")
     done, total = 0, int(database.run(_ROWS)[0][0] or 1)
     for column in _COLUMNS:
         for rows in _seal_column(database, column):
@@ -123,8 +133,10 @@ def seal_rest(database: Database) -> Iterator[float]:
 def _seal_column(database: Database, column: _Column) -> Iterator[int]:
     """Yields the number of rows in each batch. Each row commits alone, so that no sidecar's write deadlocks."""
     table, key, given = f"{SCHEMA}.{column.table}", ", ".join(column.key), ":" + ", :".join(column.key)
+    weak = (f"position(decode('{each.hex()}', 'hex') in {column.name}) > 0" for each in weak_marks())
+    is_due = " OR ".join((column.is_clear(), *weak))
     read = Statement(f"""
-SELECT {key}, kind, CASE WHEN {column.is_clear()} THEN {column.name} END FROM (
+SELECT {key}, kind, CASE WHEN {is_due} THEN {column.name} END FROM (
     SELECT {key}, {column.kind} AS kind, {column.name}, sum(octet_length({column.name})) OVER (
         ORDER BY {key} ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS size
     FROM {table} WHERE ({key}) > ({given}) ORDER BY {key} LIMIT {BATCH_ROWS}) batch
@@ -132,7 +144,7 @@ WHERE coalesce(size, 0) < {BATCH_BYTES} ORDER BY {key}
 """)
     # A row that has been erased meanwhile stays so.
     write = Statement(f"""
-UPDATE {table} SET {column.name} = :content WHERE ({key}) = ({given}) AND {column.is_clear()}
+UPDATE {table} SET {column.name} = :content WHERE ({key}) = ({given}) AND ({is_due})
 RETURNING {SCHEMA}.durably()
 """)
     place = column.key
@@ -140,5 +152,5 @@ RETURNING {SCHEMA}.durably()
         for *values, kind, body in rows:
             place = dict(zip(column.key, values, strict=True))
             if body is not None:
-                database.run(write, content=sealed(body, kind), **place)
+                database.run(write, content=sealed(opened(body), kind), **place)
         yield len(rows)

@@ -11,7 +11,7 @@ from bridge.consensus.placement import MEMBERS
 from sidecar.errors import StoreUnavailable
 from sidecar.failpoints import reach
 from sidecar.records import Encryption
-from sidecar.store.sealing import CLEAR_LEFT, ENDS, REVISION_ENDS, current_key, sealed
+from sidecar.store.sealing import CLEAR_LEFT, ENDS, REVISION_ENDS, current_key, opened, sealed, weak_marks
 from sidecar.store.shared import STUB_BEGINS
 from sidecar.store.sqlite.connection import connect, translate_errors
 from sidecar.store.sqlite.database import lock_exclusively, one_at_a_time, prepare
@@ -59,7 +59,7 @@ def turn_on(path: Path) -> None:
 
 
 def seal_rest(path: Path) -> Iterator[float]:
-    """Seals what is still in clear, and yields the share that is done. After a kill, it can be called again."""
+    """Seals what is in clear or under a comment, and yields the share done. It can be repeated after a kill."""
     with (
         translate_errors(f"encrypting the store {path}"),
         closing(lock_exclusively(path)),
@@ -67,6 +67,7 @@ def seal_rest(path: Path) -> Iterator[float]:
     ):
         total = sum(connection.execute(f"SELECT count(*) FROM {each}").fetchone()[0] for each in _TABLES)  # noqa: S608
         done = 0
+        connection.execute(KEEP, (current_key(), ""))
         for table in _TABLES:
             after = 0
             while rowids := _seal_batch(connection, table, after):
@@ -83,12 +84,12 @@ def _seal_batch(connection: sqlite3.Connection, table: str, after: int) -> list[
     """Seals some rows in one transaction, and returns the ids of all that it has looked at."""
     kind_sql, condition = _TABLES[table]
     read = f"SELECT rowid, {kind_sql}, body FROM {table} WHERE rowid > ? AND {condition} ORDER BY rowid LIMIT ?"  # noqa: S608
-    rowids, changed, size = list[int](), list[tuple[bytes, int]](), 0
+    rowids, changed, size, weak = list[int](), list[tuple[bytes, int]](), 0, weak_marks()
     with closing(connection.execute(read, (after, BATCH_ROWS))) as rows:
         for rowid, kind, body in rows:
             rowids.append(rowid)
-            if body and not body.endswith(ENDS):
-                changed.append((sealed(body, kind), rowid))
+            if body and (not body.endswith(ENDS) or any(each in body for each in weak)):
+                changed.append((sealed(opened(body), kind), rowid))
                 size += len(body)
             if size > BATCH_BYTES:
                 break

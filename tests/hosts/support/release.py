@@ -14,7 +14,7 @@ from sidecar.testing import nursery
 from tests.integration.support.forking import PRELOADED, server_with
 from tests.integration.support.processes import ROOT, Process
 
-RELEASES = {"0.1.0": "5b6cee1", "0.2.0": "e70910f1", "0.3.0": "de954d72", "0.4.0": "80073b59"}
+RELEASES = {"0.1.0": "5b6cee1", "0.2.0": "e70910f1", "0.3.0": "de954d72", "0.4.0": "80073b59", "0.5.0": "e9e8ff7d"}
 IMPORTED = ("sidecar.cli", "sidecar.main", "alembic.command", "alembic.autogenerate", "alembic.config")
 
 
@@ -40,6 +40,12 @@ def release_0_3(tmp_path_factory):
 def release_0_4(tmp_path_factory):
     """A directory with the packages of 0.4.0."""
     return checked_out("0.4.0", tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def release_0_5(tmp_path_factory):
+    """A directory with the packages of 0.5.0."""
+    return checked_out("0.5.0", tmp_path_factory)
 
 
 def checked_out(version, tmp_path_factory, parts=("sidecar", "bridge")):
