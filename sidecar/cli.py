@@ -19,6 +19,7 @@ import sidecar
 from sidecar import failpoints
 from sidecar.config import OPTIONS, Config, content_keys, load, validate_for_run
 from sidecar.config.agent_variables import for_agent
+from sidecar.config.declarations import declarations
 from sidecar.config.options import nearest, parse
 from sidecar.config.paths import argument as path_argument
 from sidecar.errors import ConfigError, OrderRefused, SidecarError
@@ -352,7 +353,7 @@ def inspect_or_order(args: argparse.Namespace, config: Config) -> int:
     if args.command == "test":
         from sidecar.tools.regression import command, containment, kills  # noqa: PLC0415 - the server's libraries
 
-        allowed = [each.strip() for items in args.allow for each in items.split(",") if each.strip()]
+        allowed = [each.place for each in declarations(",".join(args.allow))]
         limits = containment.Containment(allowed, args.uncontained)
         if args.kill:
             return kills.run(screen, config, args.files, args.timeout, limits, count=args.kills, seed=args.seed)

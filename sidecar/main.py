@@ -23,7 +23,6 @@ from urllib.parse import urldefrag, urlsplit
 
 import uvloop
 
-from bridge.calls.spend import leads_to_model
 from bridge.jsontext import parse
 from bridge.lifecycle.handoff import Handoff
 from bridge.protection import HOW_TO_ATTACH, NOT_ATTACHED
@@ -850,14 +849,13 @@ def _greet(
 
 
 def _warn_of_idle_cap(config: Config) -> None:
-    record = config.record
-    cap = "--max-usd" if record.max_usd else "record.max_tokens" if record.max_tokens else ""
+    record, cap = config.record, config.record.cap
     if cap and not (config.recording or config.gateway):
         remedy = (
             "remove --no-record" if config.has_keeper else "give --record, or start the agent with: run -- COMMAND"
         )
         log.warning("%s has no effect, because no calls are recorded; %s", cap, remedy)
-    elif cap and (left_out := [each.name for each in record.excepted_hosts() if leads_to_model(each.name)]):
+    elif cap and (left_out := [each.name for each in record.excepted_hosts()]):
         log.warning(
             "%s does not count the calls to %s, which --record-except leaves out", cap, ", ".join(left_out)
         )

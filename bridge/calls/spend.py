@@ -7,7 +7,11 @@ unknown members. ``meter`` has:
 - ``details``, ``terms`` and ``cached``: see ``UsageReader``. ``cached`` comes last, for ``store.overview``;
 - ``open``: a stream may still report its usage;
 - ``cut``: the answer has ended early, so its usage may be incomplete. It is "run" if the whole run was lost;
-- ``job``: the id of an answer that is made in the background. The call that fetches it has its usage.
+- ``job``: the id of an answer that is made in the background. The call that fetches it has its usage;
+- ``usd``: the cost that the provider has reported, which goes before a list price;
+- ``route``: for a call that is no known model call, its ``route_of``. A cap then covers further calls there.
+
+Such a call is only metered. Its API, its keys and its being an effect do not depend on anything here.
 """
 
 from __future__ import annotations
@@ -15,6 +19,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
+from hashlib import sha256
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
@@ -24,14 +29,25 @@ from bridge.calls.services.apis import MODEL_HOST, MODELS, is_model_path
 from bridge.calls.stored.ledger import CallPhase
 from bridge.journal import Entry, Kind
 from bridge.jsontext import Json, object_at, parse_stored
+from bridge.step_kinds import StepKind
 
 _NAME_MAX: Final = 120
-_IN_PATH = re.compile(r"/(?:models?|deployments)/([^/]+?)(?::[a-zA-Z]+\Z|/|\Z)")
+_IN_PATH = re.compile(r"/(?:models?|deployments|serving-endpoints)/([^/]+?)(?::[a-zA-Z]+\Z|/|\Z)")
 _FREE = re.compile(r"(?:(?:count|compute|input)[-_]?tokens|tokenize|moderations)\Z", re.IGNORECASE)
 _BILLED_LATER = re.compile(
     r"(/(v1|openai)(/messages)?/batches|/v1/batch/jobs|/v1/videos|/batchPredictionJobs|/model-invocation-job"
     r"|:(batchGenerateContent|predictLongRunning))\Z"
 )
+_OTHER_PROVIDERS = re.compile(
+    r"(/serving-endpoints/[^/]+/invocations"  # databricks-sdk
+    r"|/ml/v1(/deployments/[^/]+)?/text/(chat|generation|embeddings|rerank)(_stream)?"  # ibm-watsonx-ai
+    r"|/services/(aigc/(text|multimodal)-generation/generation|embeddings/.+)"  # dashscope
+    r"|/cortex/inference:(complete|embed))/?\Z"  # Snowflake: Cortex REST API
+)
+_MODEL_HEADERS: Final = ("ai-language-model-id", "ai-model-id")  # @ai-sdk/gateway
+_MODEL_MEMBERS: Final = ("model", "model_id", "modelId", "model_name", "modelUri")
+_PROMPT_MEMBERS: Final = frozenset({"messages", "prompt", "input", "inputs", "contents"})
+_SAMPLING_MEMBERS: Final = frozenset({"max_tokens", "maxTokens", "temperature"})
 _JOB = re.compile(r"/responses/([^/]+?)(/cancel)?\Z")
 _SOCKET_PATH = re.compile(r"(/responses|/(v\d\w*|openai)/(realtime|live)(/\w+)?|BidiGenerate\w+)/?\Z")
 CUT_TRIES_MAX: Final = 2
@@ -82,23 +98,60 @@ class Cost(NamedTuple):
 
 
 def model_of(call: Call) -> str:
-    """Returns the model that a request names in its body or its path, or ""."""
-    named = call.body.get("model") if isinstance(call.body, dict) else None
-    if not (named and isinstance(named, str)):
-        found = _IN_PATH.search(urlsplit(call.context.url).path)
-        named = unquote(found[1]) if found else ""
+    """Returns the model that a request names in its body, its headers or its path, or ""."""
+    found = _IN_PATH.search(urlsplit(call.context.url).path)
+    names = (*map(object_at(call.body).get, _MODEL_MEMBERS), *map(call.headers.get, _MODEL_HEADERS))
+    named = next((each for each in names if each and isinstance(each, str)), unquote(found[1]) if found else "")
     return named.removeprefix("models/")[:_NAME_MAX]
 
 
 def is_paid_for(call: Call) -> bool:
-    """Returns whether a model's provider charges for a call."""
+    """Returns whether a model's provider is known to charge for a call, so that its answer must say how much."""
     path = urlsplit(call.context.url).path
-    return not _FREE.search(path) if call.api in MODELS else bool(call.body and _BILLED_LATER.search(path))
+    if call.api in MODELS:
+        return not _FREE.search(path)
+    has_prompt = not _PROMPT_MEMBERS.isdisjoint(object_at(call.body))
+    is_of_gateway = any(map(call.headers.get, _MODEL_HEADERS))
+    is_known = _BILLED_LATER.search(path) or is_of_gateway or (has_prompt and _OTHER_PROVIDERS.search(path))
+    return bool(call.body and is_known)
+
+
+def resembles_model_call(call: Call) -> bool:
+    """Returns whether a call to an unknown API has a prompt, and a model or the options of one."""
+    body = object_at(call.body)
+    is_plain = call.kind is StepKind.HTTP and not _PROMPT_MEMBERS.isdisjoint(body)
+    return is_plain and (any(map(body.get, _MODEL_MEMBERS)) or not _SAMPLING_MEMBERS.isdisjoint(body))
+
+
+def route_of(call: Call) -> str:
+    """Returns a digest of a call's method, target and path, without the segments that may be ids."""
+    start, _, path = call.content["path"].partition("/")
+    segments = ("" if re.search(r"\d", each) else each for each in path.split("/"))
+    return sha256("/".join((start, *segments)).encode()).hexdigest()[:12]
+
+
+def usage_reader(call: Call, *, is_of_job: bool, has_cap: bool) -> UsageReader | None:
+    """Returns the reader for the usage of a call that is no known model call, or None if it is not metered.
+
+    Args:
+        call: the call.
+        is_of_job: it fetches an answer of which the task has yet to pay the cost.
+        has_cap: the task has a cap, so any answer may count.
+    """
+    if call.kind is not StepKind.HTTP or job_of(call):
+        return UsageReader() if is_of_job else None
+    if is_paid_for(call) or resembles_model_call(call):
+        return UsageReader(searches=True, in_lists=True)
+    if not has_cap:
+        return None
+    sent = UsageReader(searches=True, in_lists=True)
+    sent.read(call.body)  # an agent that logs its usage may get it back
+    return None if any(sent.usage) else UsageReader(searches=True, in_lists=bool(call.effect))
 
 
 def job_of(call: Call) -> str:
     """Returns the id of the background answer that a call may be about, or ""."""
-    found = None if call.api in MODELS else _JOB.search(urlsplit(call.context.url).path)
+    found = None if call.api in MODELS or call.body else _JOB.search(urlsplit(call.context.url).path)
     return unquote(found[1]) if found else ""
 
 
@@ -120,7 +173,8 @@ def meter_of(call: Call, read: UsageReader, *, is_open: bool = False, cut: str =
     is_job = call.api in MODELS and object_at(call.body).get("background") is True and not any(read.usage)
     job = read.job if is_job else job_of(call)
     optional: Json = {"job": job} if job else {"open": is_open, "cut": cut}
-    optional |= {"details": read.details, "terms": read.terms}
+    optional |= {"details": read.details, "terms": read.terms, "usd": read.usd}
+    optional["route"] = read.searches and route_of(call)
     present = {name: value for name, value in optional.items() if value}
     return {"meter": {"model": model, "host": host, **present, "cached": [*read.cached]}}
 
@@ -128,6 +182,8 @@ def meter_of(call: Call, read: UsageReader, *, is_open: bool = False, cut: str =
 def cost_of(body: Mapping[str, Any], at: int, prices: PriceList) -> Cost | None:
     """Returns the cost in the body of a ``call`` entry, or None if it has none of its own."""
     meter, usage = body.get("meter"), body.get("usage") or (0, 0)
+    if meter and "usd" in meter:
+        return Cost(meter["usd"], int("cut" in meter))
     if not any(usage):
         return None if meter is None or "job" in meter else Cost(unknown=1)
     usd = prices(_metered(meter, usage), at) if meter else None
@@ -211,7 +267,7 @@ class Spend:
             self._estimated += cost.usd * (self._cut.pop(key, 0) + self._lost)
             self._lost = 0
         elif body.get("usage"):
-            self._unknown = f"the model {meter.get('model', '')!r} has no known price"
+            self._unknown = f"the model {meter.get('model') or meter.get('host', '')!r} has no known price"
         elif "open" not in meter:
             self._unknown = f"an answer of {meter['model'] or meter['host']!r} reported no usage"
 

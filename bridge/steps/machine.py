@@ -483,7 +483,7 @@ class Machine:
             return do.Refuse(request, "optional", f"{step.label} has no recording")
         if not policy.sends:
             return do.Refuse(request, "not_recorded", f"{step.label} {explained(miss)}")
-        if step.is_paid and 0 < policy.max_tokens <= facts.tokens:
+        if (step.is_paid or step.is_capped) and 0 < policy.max_tokens <= facts.tokens:
             text = f"The task has used {facts.tokens:,} tokens, and record.max_tokens is {policy.max_tokens:,}."
             return do.Refuse(request, "max_tokens", text, stops=True)
         if request.overspent:

@@ -76,7 +76,7 @@ class KeyRing:
         return cls([] if ignored else shared or stored, own_file, older, fallbacks.comments)
 
     def for_requests(self) -> KeyRing:
-        """Returns the ring that authenticates other sidecars' requests. It lacks comments, which can be guessed."""
+        """Returns the ring that authenticates other sidecars' requests. A comment can be guessed."""
         return KeyRing(self._configured, self._own_file, self._older, None)
 
     def derive(self, purpose: str) -> tuple[bytes, ...]:

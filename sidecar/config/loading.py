@@ -51,6 +51,7 @@ def load(flags: Mapping[str, str], env: Mapping[str, str], command: Sequence[str
     if command or settings.get("attach"):  # a kill costs every task of the process an attempt; see ``CrashGuard``
         found["takeover.attempts_max"] = LAUNCHED_ATTEMPTS_MAX
     values = {**found, **settings, "command": tuple(command), "explicit": frozenset(settings)}
+    values |= {"record.starts_agent": bool(command), "record.is_attached": bool(settings.get("attach"))}
     return _validate(_with_schemes(build(Config, values)))
 
 

@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from pathlib import Path
 from typing import Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from bridge.calls.identity.keys import MASKS, CallRules
-from bridge.step_kinds import StepKind, kind_of_target
-from bridge.steps.kinds.transaction import declared_form, is_declared
+from bridge.step_kinds import FUNCTIONS, STDIO_SERVERS, StepKind, kind_of_target
+from bridge.steps.kinds.transaction import is_declared
+from sidecar.config.declarations import Declaration, declarations, is_path
 from sidecar.config.options import authority, is_loopback, option, plain_url
 from sidecar.errors import ConfigError
 
 _ROUTE_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 _MASK = re.compile(r"(?:\\.|\{\d*,\d*\}|\[(?:\\.|[^\]\\])*\]|[^,])+")  # {1,2} and [a,b] stay whole
+_DATABASE = re.compile(r"[\w-]+/[^:#]+\.(db|sqlite3?)")
 _HOST_NAME = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
 
+DECLARING = ("idempotent", "repeatable", "effects")
 ANSWER_BYTES_LIMIT = 8 << 20
 """Even with every byte escaped, an entry of this size fits in a message between peers."""
 
@@ -93,13 +96,6 @@ class NamedFunction(NamedTuple):
         return cls(place.removeprefix("./"), name, "repeatable" in options, tuple(ignore))
 
 
-def _targets(items: str) -> list[str]:
-    """Returns a list's declarations without a scheme or a trailing slash, and with the target in lower case."""
-    plain = (name for each in items.split(",") for name in (_places(each) if _names_database(each) else [each]))
-    bare = (re.sub(r"(?i)\Ahttps?://", "", each).rstrip("/") for each in plain)
-    return [re.sub(r"\A[^/#]+", lambda target: target[0].lower(), each) for each in bare if each]
-
-
 def _is_address(text: str) -> bool:
     try:
         ipaddress.ip_address(text)
@@ -131,7 +127,7 @@ class ChildOptions:
 
 @dataclass(frozen=True, slots=True)
 class RecordOptions:
-    """Options for recording the agent's calls to models and tools."""
+    """Options for recording the agent's calls to models and tools. ``load`` sets the last two, which are none."""
 
     routes: str = option(
         "", "record the agent's calls to URL, which it reaches at http://127.0.0.1:8475/NAME; may be repeated",
@@ -202,8 +198,15 @@ class RecordOptions:
         8 << 20, "largest answer that is recorded, at most 8MiB; a larger one is passed on unrecorded",
         unit="bytes", at_least=1024, less="more calls are repeated or reviewed", more="larger journals"
     )
+    starts_agent: bool = False
+    is_attached: bool = False
 
     # fmt: on
+
+    @property
+    def cap(self) -> str:
+        """The name of the option that limits a task's spending, or ""."""
+        return "--max-usd" if self.max_usd else "record.max_tokens" if self.max_tokens else ""
 
     def rules(self) -> CallRules:
         """Returns the declarations about targets, and the masks.
@@ -213,7 +216,11 @@ class RecordOptions:
         """
         if self.answer_bytes_max > ANSWER_BYTES_LIMIT:
             raise ConfigError("record.answer_bytes_max is above 8MiB", "lower it")
-        if any(kind_of_target(each) is StepKind.STDIO for each in _targets(self.idempotent)):
+        idempotent, repeatable, effects = (
+            [*dict.fromkeys(pattern for each in self.declared(name) for pattern in each.patterns)]
+            for name in DECLARING
+        )
+        if any(each.lower().startswith(STDIO_SERVERS) for each in self.idempotent.split(",")):
             raise ConfigError(
                 "record.idempotent names an MCP server over stdio, which gets no Idempotency-Key",
                 "list its tools in record.repeatable if they are safe to repeat",
@@ -225,7 +232,6 @@ class RecordOptions:
             except re.error as error:
                 hint = f"give {', '.join(MASKS)} or a regular expression"
                 raise ConfigError(f"record.masks: {text!r} is not valid: {error}", hint) from None
-        idempotent, repeatable, effects = map(self._declared, (self.idempotent, self.repeatable, self.effects))
         return CallRules(idempotent, repeatable, masks, effects)
 
     def named_functions(self) -> list[NamedFunction]:
@@ -245,31 +251,48 @@ class RecordOptions:
                 raise ConfigError(f"--record-function names {item.place}:{item.name} twice", "remove one of them")
         return [*found.values()]
 
-    def _declared(self, items: str) -> list[str]:
-        """Returns a list's declarations. One that gives a route's address also stands under the route's name."""
-        found, routes = _targets(items), self.upstreams()
-        for item in [*found]:
-            for name, url in routes.items():
-                [address] = _targets(url)
-                if f"{address}/".startswith(f"{item}/"):
-                    found.append(name)
-                elif item.startswith((f"{address}/", f"{address}#")):
-                    found.append(name + item.removeprefix(address))
+    def declared(self, option_name: str) -> list[Declaration]:
+        """Returns the items of one of ``DECLARING``. One with a route's address also stands under its name."""
+        found, routes = [], self.upstreams()
+        has_relative = self.starts_agent and option_name == "repeatable"
+        for item in declarations(getattr(self, option_name), routes, has_relative=has_relative):
+            if problem := self._hazard(option_name, item):
+                found.append(item._replace(patterns=(), problem=problem))
+                continue
+            is_widened = option_name == "effects" and bool(item.wider)  # more effects cost only reviews
+            patterns = [*item.patterns, *item.wider] if is_widened else [*item.patterns]
+            patterns += [name for each in patterns for name in _under_routes(each, routes)]
+            found.append(item._replace(patterns=patterns, problem="" if is_widened else item.problem))
         return found
 
-    def unmatched_declarations(self) -> list[str]:
-        """Returns the declared targets that are no route and no recorded host."""
+    def _hazard(self, option_name: str, item: Declaration) -> str:
+        if option_name == "idempotent" and item.place.lower().startswith(STDIO_SERVERS):
+            return "an MCP server over stdio gets no Idempotency-Key"
+        return "with --attach, a path must be absolute" if self.is_attached and item.is_relative else ""
+
+    def declared_items(self, *, every_host: bool) -> Iterator[tuple[str, Declaration]]:
+        """Yields each declaration after its flag. Its ``problem`` also says if the other options make it void."""
+        for name in DECLARING:
+            for item in self.declared(name):
+                problem = item.problem or self._obstacle(name, item, every_host=every_host)
+                yield f"--record-{name}", item._replace(problem=problem)
+
+    def _obstacle(self, option_name: str, item: Declaration, *, every_host: bool) -> str:
+        if item.place.startswith(FUNCTIONS):
+            return "only :repeatable in --record-function, or its decorator, declares anything of a function"
+        if not item.is_http:
+            return "" if option_name == "repeatable" else "the option covers only HTTP calls and MCP tools"
+        # An address with a port may be one that the agent uses without a recording.
+        if kind_of_target(item.place) or (option_name == "repeatable" and re.fullmatch(r"[^/]*:\d+", item.place)):
+            return ""
+        hosts = [re.sub(r"(:\d+)?([/#].*)?\Z", "", each) for each in item.patterns]
+        excepted = [each for each in self.excepted_hosts() if each.port is None]
+        if option_name != "repeatable" and any(each.covers(hosts[-1], 0) for each in excepted):
+            return "--record-except leaves its host out"
         known = [*self.upstreams(), *(each.name for each in self.recorded_hosts())]
-
-        def matches(target: str) -> bool:
-            named = any(fnmatchcase(each, target) or fnmatchcase(target, each) for each in known)
-            return named or kind_of_target(target) is StepKind.STDIO
-
-        # A file or an address with a port may be one that the agent uses without a recording.
-        repeatable = (each for each in self.repeatable.split(",") if not re.fullmatch(r"/.*|[^/]*:\d+", each))
-        items = [*self.idempotent.split(","), *repeatable, *self.effects.split(",")]
-        hosts = ([re.sub(r"(:\d+)?([/#].*)?\Z", "", each) for each in self._declared(item)] for item in items)
-        return [targets[0] for targets in hosts if targets and not any(map(matches, targets))]
+        if every_host or any(fnmatchcase(a, b) or fnmatchcase(b, a) for a in known for b in hosts):
+            return ""
+        return "it is no route and no recorded host; correct it, or add it to --record or --record-hosts"
 
     def upstreams(self) -> dict[str, str]:
         """Returns each route's URL, without a trailing slash, by its name in lower case.
@@ -305,7 +328,7 @@ class RecordOptions:
         Raises:
             ConfigError: an item is not a host.
         """
-        return _hosts("record.hosts", self.hosts)
+        return _hosts("record.hosts", declarations(self.hosts))
 
     def covers(self, target: str, *, every_host: bool) -> bool:
         """Returns whether a route or a host is recorded. A stdio server or a function always is."""
@@ -313,7 +336,7 @@ class RecordOptions:
         if target in self.upstreams() or kind in (StepKind.STDIO, StepKind.FUNCTION):
             return True
         if kind is StepKind.SQL:
-            places = [name for each in self.except_hosts.split(",") for name in _places(each)]
+            places = [pattern for each in self._excepted() for pattern in each.patterns]
             return every_host and not is_declared(target, places)
         if kind is StepKind.COMMAND:
             return every_host and self.commands != "off"
@@ -333,46 +356,43 @@ class RecordOptions:
 
     def relative_paths(self) -> list[str]:
         """Returns the items that name a file from the working directory or the home directory."""
-        items = f"{self.idempotent},{self.repeatable},{self.effects},{self.except_hosts}".split(",")
-        paths = (each for each in items if _names_database(each) and _is_path(each))
-        return [each for each in paths if not declared_form(each).startswith("/")]
+        items = f"{self.idempotent},{self.repeatable},{self.effects}".split(",")
+        paths = [each for each in items if is_path(each) and declarations(each)[0].is_relative]
+        return paths + [each.place for each in self._excepted() if each.is_relative]
 
     def excepted_hosts(self) -> tuple[RecordedHost, ...]:
-        """Returns the items of ``except_hosts``.
+        """Returns the hosts among ``except_hosts``.
 
         Raises:
-            ConfigError: an item is not a host.
+            ConfigError: an item is neither a host nor a database.
         """
-        items = (each * (not _names_database(each)) for each in self.except_hosts.split(","))
-        return _hosts("record.except_hosts", ",".join(items))
+        return _hosts("record.except_hosts", [each for each in self._excepted() if not each.is_file])
+
+    def _excepted(self) -> list[Declaration]:
+        """A file's bare name passes for a host, and one like ``data/cache.db`` cannot be a host."""
+        items = declarations(self.except_hosts)
+        return [declarations(f"./{each.place}")[0] if _DATABASE.fullmatch(each.place) else each for each in items]
 
 
-def _names_database(item: str) -> bool:
-    """Whether an item is a database's URL or a file's path. A file's bare name passes for a host."""
-    return declared_form(item) != item.rstrip("/") or item.startswith(("/", "./", "../", "~/"))
+def _under_routes(pattern: str, routes: dict[str, str]) -> Iterator[str]:
+    """Yields a pattern with a route's name in place of its address, which may be written with its port."""
+    for name, url in routes.items():
+        parts = urlsplit(url)
+        port = parts.port or (443 if parts.scheme == "https" else 80)
+        for server in dict.fromkeys((parts.netloc.lower(), authority(parts.hostname or "", port))):
+            address = server + parts.path
+            if f"{address}/".startswith(f"{pattern}/"):
+                yield name
+            elif pattern.startswith((f"{address}/", f"{address}#")):
+                yield name + pattern.removeprefix(address)
 
 
-def _is_path(item: str) -> bool:
-    found = declared_form(item)
-    return found.startswith(("/", ".", "~")) or (item.lower().startswith("sqlite") and found != item)
-
-
-def _places(item: str) -> list[str]:
-    """Returns the names of a database or a file. The hook reports some paths with their links unresolved."""
-    found = declared_form(item)
-    if not _is_path(item):
-        return [found]
-    path = Path(found).expanduser()
-    return [*dict.fromkeys(map(str, (path.resolve(), path.absolute())))]
-
-
-def _hosts(name: str, items: str) -> tuple[RecordedHost, ...]:
+def _hosts(name: str, items: list[Declaration]) -> tuple[RecordedHost, ...]:
     found = []
-    for number, text in enumerate(filter(None, items.split(",")), 1):
+    for item in items:
         try:
-            found.append(RecordedHost.parse(text))
+            found.append(RecordedHost.parse("" if item.problem and not _is_address(item.place) else item.place))
         except ValueError:
-            shown = f"item {number}" if "@" in text or "?" in text else repr(text)
-            hint = "write api.example.com, *.example.com or HOST:PORT, without a path"
-            raise ConfigError(f"{name}: {shown} is not a host", hint) from None
+            hint = "write api.example.com, *.example.com or HOST:PORT, without a path or a database's number"
+            raise ConfigError(f"{name}: {item.shown!r} is not a host", hint) from None
     return tuple(found)

@@ -331,7 +331,7 @@ class Config:
         """The names, besides those of loopback, that a request's ``Host`` header may have; ``*`` for any."""
         if not self.allowed_hosts and not is_loopback(self.host):
             return ("*",)
-        return (self.host, self.public_url, *filter(None, self.allowed_hosts.split(",")))
+        return (self.host, self.public_url, *self.allowed_hosts.replace(",", " ").split())
 
     @property
     def peer_urls(self) -> tuple[str, ...]:

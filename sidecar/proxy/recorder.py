@@ -80,7 +80,9 @@ class Recorder:
     ) -> None:  # fmt: skip
         self._env, self._lease = env, lease
         self.attribution, self.steps, self.runs_of = attribution, steps, attribution.runs_of
-        self._shared = SharedHttpState(link, Children(env.config.children, sender.cancel_child))
+        self._shared = SharedHttpState(
+            link, Children(env.config.children, sender.cancel_child), env.config.record.cap
+        )
         self._unattributed = UnattributedEffects(env, store, steps, journal_of)
         self.parser = CallParser(env.config, self._shared, digest_keys, self._is_active)
         self.gate = Gate(env, attribution, steps, self._unattributed.journal)
@@ -88,12 +90,6 @@ class Recorder:
         self.connections = Connections(env, attribution, steps, self._shared.children.sidecars)
         self.mcp = McpSessions(self._shared, store, attribution, steps)
         self._refreshes = Refreshes(env, store, sender, attribution, steps, self.parser.principals)
-        for target in () if env.config.has_keeper else env.config.record.unmatched_declarations():
-            log.warning(
-                "%r in record.idempotent, record.repeatable or record.effects is no route and no recorded host, "
-                "so it has no effect; correct it, or add it to --record or --record-hosts",
-                target,
-            )
 
     async def handle(self, request: Request, send: Send, reply: Reply) -> None:
         """Like ``answer``, for an HTTP call. ``reply`` is called at most once."""
@@ -255,6 +251,7 @@ class Recorder:
 
     async def _answer_step(self, run: Run, request: StepRequest) -> None:
         journal, close = self.steps.journal(run, request.hung_up), run.open_call(request.hung_up)
+        run.uses.note_call(request.call)
         try:
             driver = await self.steps.of(journal)
             if run.journal is None and _is_warm_up(run, request, driver.history):

@@ -253,7 +253,7 @@ class CallJournal:
             self.run.owner.on_children()
         if "transaction" in intent or needs_renaming(call, intent):
             position = self.require_format(GATE_FORMAT) or position
-        if call.with_branch is not None:
+        if call.with_branch is not None or (call.former is not None and call.effect):
             position = self.require_format(BRANCH_FORMAT) or position
         if number := KINDS[call.kind].format:
             return self.require_format(number) or position

@@ -56,7 +56,7 @@ def _model(name: str, host: str) -> tuple[Provider, ModelInfo] | None:
         provider = table.find_provider(None, None, f"https://{host}")
     with suppress(LookupError):
         return table.find_provider_model(name, provider, None, None)
-    return None
+    return _model(name.partition("/")[2], host) if "/" in name else None  # a gateway's MAKER/MODEL
 
 
 def _counts(call: Metered, provider: Provider) -> dict[str, Any]:

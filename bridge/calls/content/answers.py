@@ -18,6 +18,7 @@ from bridge.errors import MalformedJson
 from bridge.jsontext import Json, object_at, write
 
 _PARSED: Final = MODELS | {Api.MCP_CALL, Api.A2A_MESSAGE}
+_MAY_REPORT: Final = re.compile(rb"oken|OKEN|eval_count|providerMetadata")
 _LINE_TYPES: Final = ("text/event-stream", "ndjson", "jsonl", "stream+json")
 _FAILURES: Final = ("error", "response.failed")
 _LAST_EVENTS: Final = ("message_stop", "response.completed", "response.incomplete", "message-end")
@@ -31,7 +32,7 @@ class AnswerReader:
     Args:
         api: the request's API.
         request_body: the parsed request, which says how many choices to expect.
-        is_of_job: the request fetches a model's answer that is made in the background.
+        meter: reads the usage, if the request is no known model call and its answer may report one.
 
     Attributes:
         streams: the agent may act on parts of the answer before its end.
@@ -42,15 +43,17 @@ class AnswerReader:
         child: the newest id and state of the task that an A2A answer is about.
     """
 
-    def __init__(self, api: Api, request_body: object, content_type: str, *, is_of_job: bool = False) -> None:
-        self._api, self._content_type, self._is_of_job = api, content_type.lower(), is_of_job
+    def __init__(
+        self, api: Api, request_body: object, content_type: str, meter: UsageReader | None = None
+    ) -> None:
+        self._api, self._content_type, self._is_metered = api, content_type.lower(), meter is not None
         self._ids, self._choices = request_ids(request_body), _choices_requested(object_at(request_body))
         self._parser = _parser(api, self._content_type)
         self.streams = self._parser is not None
         self.final, self.questions = False, set[str]()
         self.result: Json | None = None
         self.child = Progress()
-        self.meter = UsageReader()
+        self.meter = meter or UsageReader()
         self._chunks: list[bytes] = []
         self._stopped: set[int] = set()
         self._whole = self._failed = False
@@ -83,7 +86,7 @@ class AnswerReader:
     def feed(self, chunk: bytes) -> None:
         """Takes the next bytes of the answer."""
         if self._parser is None:
-            if self._api in _PARSED or self._is_of_job:
+            if self._api in _PARSED or self._is_metered:
                 self._chunks.append(chunk)
         elif not self.final:
             self._read(self._parser.feed(chunk))
@@ -93,11 +96,14 @@ class AnswerReader:
         """Notes that the body has ended without a transport error."""
         if self._parser is not None:
             self._read(self._parser.finish())
-        elif self._api in _PARSED or self._is_of_job:
+        elif self._api in _PARSED:
             text, self._chunks = b"".join(self._chunks), []
             value = decoded(text)
             self._failed |= value is None and ("json" in self._content_type or not text)
             self._read(map(object_at, value if isinstance(value, list) else [value]))
+        else:
+            text, self._chunks = b"".join(self._chunks), []
+            self.meter.read(decoded(text) if _MAY_REPORT.search(text) else None)
         self._whole |= not self._has_marker
 
     def resume(self) -> None:
@@ -114,10 +120,10 @@ class AnswerReader:
                 self._read_a2a(event)
             elif self._api in MODELS:
                 self._read_model(event)
-            elif self._is_of_job:
-                self.meter.read(event)
-            elif isinstance(self._parser, AwsFrames):
-                self._failed |= event is BROKEN
+            else:
+                self._failed |= isinstance(self._parser, AwsFrames) and event is BROKEN
+                if self._is_metered:
+                    self.meter.read(event)
 
     def _read_mcp(self, event: Json) -> None:
         note_questions(self.questions, [event])

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any, Final, NamedTuple, TypeGuard
 
 from bridge.jsontext import Json, object_at, write
@@ -55,19 +57,36 @@ _TOKENS_MAX: Final = 1 << 40
 _WORD_MAX, _ITEMS_MAX, _DEPTH_MAX = 16, 8, 3
 REPORT_BYTES_MAX: Final = 640
 _JOB_MAX: Final = 128
+_MODEL_MEMBERS: Final = ("model", "modelVersion", "modelId", "model_id")
+_DOLLARS = re.compile(r"\d{1,6}(\.\d+)?(e-\d+)?")
+# The words of the names under which any other provider may report its tokens.
+_WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
+_FILLERS: Final = frozenset({"token", "tokens", "count", "num", "n", "text", "total", "used", "usage"})
+_SIDES: Final = (
+    frozenset({"input", "prompt", "in", "evaluated"}),
+    frozenset({"output", "completion", "generated", "candidates", "out", "predicted"}),
+)
+_TOTAL: Final = 2
+_SEARCH_DEPTH, _SEARCH_ITEMS, _NAME_MAX = 6, 256, 40
 
 
 class UsageReader:
     """Follows the events of one answer.
 
+    Args:
+        searches: the provider's form is not known, so counts of tokens are looked for anywhere in the answer.
+        in_lists: also in its lists. Those of a read hold data, such as a log of other calls.
+
     Attributes:
+        usd: the cost that Vercel's AI Gateway has reported, or 0.
         model: the model that the answer names, or "".
         job: the answer's id, by which an answer that is made in the background is fetched, or "".
         cached: the input tokens that were read from a cache, and those that were written to it.
         terms: the service tier and the speed, if they are not the usual ones.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, searches: bool = False, in_lists: bool = False) -> None:
+        self.searches, self._in_lists, self._found, self.usd = searches, in_lists, [0, 0, 0], 0.0
         self.model, self.job, self.cached = "", "", [0, 0]
         self.terms: dict[str, str] = {}
         self._counts: dict[tuple[int, str], int] = {}
@@ -76,7 +95,10 @@ class UsageReader:
     @property
     def usage(self) -> Usage:
         """The usage reported so far; zeros if there is none."""
-        row = min((row for row, _ in self._counts), default=0)
+        if not self._counts:
+            used_in, used_out, total = self._found
+            return Usage(used_in or max(0, total - used_out), used_out)
+        row = min(row for row, _ in self._counts)
         _, inputs, outputs = _USAGE[row]
         used = Usage(*(sum(self._counts.get((row, name), 0) for name in names) for names in (inputs, outputs)))
         total = self._reports.get(row, {}).get("total_tokens") if row == 0 else None
@@ -91,11 +113,20 @@ class UsageReader:
             del report[max(report, key=lambda name: len(write({name: report[name]})))]
         return {} if _COUNTED.issuperset(_names_of_counts(report)) else report
 
-    def read(self, event: Json) -> None:
-        """Takes the next event."""
+    def read(self, value: object) -> None:
+        """Takes the next event, or the whole answer."""
+        event = object_at(value)
+        if self.searches:
+            found = _search(value, "", _SEARCH_DEPTH, in_lists=self._in_lists)
+            self._found = [*map(max, self._found, found)]  # streams report running totals
+        if gateway := object_at(event, "providerMetadata", "gateway"):
+            costs = (
+                str(gateway.get(name)) for name in ("cost", "marketCost")
+            )  # the first is 0 with one's own key
+            self.usd = max((self.usd, *(float(each) for each in costs if _DOLLARS.fullmatch(each))))
         holder = object_at(event, "response") or object_at(event, "message")
         if not self.model:
-            self.model = _text(event.get("model") or event.get("modelVersion") or holder.get("model"))
+            self.model = _text(next(filter(None, map(event.get, _MODEL_MEMBERS)), holder.get("model")))
             self.job = _text((holder or event).get("id"))[:_JOB_MAX]
         if _USAGE_MEMBERS.isdisjoint(event):
             return
@@ -118,6 +149,38 @@ class UsageReader:
             found = (object_at(reported, *path[:-1]).get(path[-1]) for path in paths)
             self.cached[kind] = max((self.cached[kind], *filter(_is_count, found)))
         return bool(counts)
+
+
+def _search(value: object, name: str, depth: int, *, in_lists: bool) -> list[int]:
+    """Returns the input, the output and the total that a value reports. The items of a list add up."""
+    found = [0, 0, 0]
+    if isinstance(value, dict) and depth:
+        for inner, each in value.items():
+            if (
+                _is_count(each)
+                and len(inner) <= _NAME_MAX
+                and (side := _side(name[:_NAME_MAX], inner)) is not None
+            ):
+                found[side] = max(found[side], each)
+            elif isinstance(each, dict | list):
+                found = [*map(max, found, _search(each, inner, depth - 1, in_lists=in_lists))]
+    elif isinstance(value, list) and depth and in_lists:
+        for each in filter(object_at, value[:_SEARCH_ITEMS]):
+            found = [*map(int.__add__, found, _search(each, name, depth - 1, in_lists=True))]
+    return [min(each, _TOKENS_MAX) for each in found]
+
+
+@lru_cache(1024)
+def _side(outer: str, name: str) -> int | None:
+    """Returns a member's index in the result of ``_search``, or None. ``outer`` names its object."""
+    around, words = ({each.lower() for each in _WORD.findall(text)} for text in (outer, name))
+    if words.isdisjoint(("token", "tokens")):
+        words |= around
+    if words.isdisjoint(("token", "tokens")):
+        return None
+    if not (rest := words - _FILLERS):
+        return _TOTAL if words & {"total", "used", "usage"} or around == {"usage"} else None
+    return next((side for side, names in enumerate(_SIDES) if rest <= names), None)
 
 
 def _is_count(value: object) -> TypeGuard[int]:

@@ -141,6 +141,8 @@ class Call:
         verbatim: the same call with its volatile parts, if it has any. Releases before 0.4.0 stored its keys.
         unrenamed: the same call with its made-up values, if it has any. Release 0.4.0 stored its keys.
         with_branch: the same call with the branch in Claude's prompt, if any. Release 0.5.0 stored its keys.
+        former: the call as release 0.5.0 saw it, if only one of the two is an effect.
+        names: those under which it may be declared.
         handles: the made-up values that the model may use, in order.
         parent: the step of the command that makes it, or 0.
     """
@@ -173,6 +175,8 @@ class Call:
     unrenamed: Call | None = field(default=None, repr=False)
     handles: Sequence[str] = ()
     with_branch: Call | None = field(default=None, repr=False)
+    former: Call | None = field(default=None, repr=False)
+    names: Sequence[str] = field(default=(), repr=False)
 
     @property
     def message_ids(self) -> tuple[str, ...]:
@@ -302,11 +306,17 @@ def describe(  # noqa: PLR0913
 
 def _described(  # noqa: PLR0913
     target: str, method: str, path: str, headers: Mapping[str, str], data: bytes, body: object, *,
-    rules: CallRules, context: CallContext,
+    rules: CallRules, context: CallContext, as_before: bool = False,
 ) -> Call:  # fmt: skip
     content_type = headers.get("content-type", "")
     fields = multipart_fields(data, content_type) if body is None else body
-    api, is_effect = classify(method, context.url or f"http://{target}{path}", headers, fields)
+    classified = partial(classify, method, context.url or f"http://{target}{path}", headers, fields)
+    api, is_effect = classified(as_before=as_before)
+    former = None
+    if not as_before and is_effect != classified(as_before=True).effect:
+        former = _described(
+            target, method, path, headers, data, body, rules=rules, context=context, as_before=True
+        )
     bare, _, query = path.partition("?")
     child = ChildMessage.of(path, headers, body) if api is Api.HTTP and method == "POST" else None
     subscribes = subscribed_task(bare, body) is not None
@@ -336,10 +346,10 @@ def _described(  # noqa: PLR0913
         masked_key = _digest(content)
     tool = _tool(body) if api is Api.MCP_CALL else None
     suffix = "" if tool is None else f"#{tool}"
-    names = _names(target, bare, suffix)
+    names = _names(target, bare, suffix, *[bare.rstrip("/") + suffix] * bool(suffix), url=context.url)
     is_effect = is_effect and tool not in context.read_only
     may_be_declared = api is not Api.MCP_SESSION and not (api is Api.MCP_CALL and is_mcp_list(body))
-    is_effect = is_effect or (may_be_declared and _is_listed(names, rules.effects))
+    is_effect = is_effect or (may_be_declared and is_listed(names, rules.effects))
     api = Api.HTTP if is_effect and api in UNJOURNALLED else api
     effect = _declared(names, rules) if is_effect else Effect.NONE
     counted = _counted_headers(headers, of_model=of_model)
@@ -366,6 +376,8 @@ def _described(  # noqa: PLR0913
         credentials=credentials,
         context=context,
         kind=kind_of_target(target) or _KINDS.get(api, StepKind.HTTP),
+        former=former if former and bool(former.effect) != is_effect else None,
+        names=names,
     )
     return _with_loose_keys(call)
 
@@ -405,7 +417,7 @@ def describe_local(
 
 def is_declared(target: str, path: str, patterns: Sequence[str]) -> bool:
     """Returns whether one of the operator's declarations names a target, or a path at it."""
-    return _is_listed(_names(target, path), patterns)
+    return is_listed(_names(target, path), patterns)
 
 
 def _with_loose_keys(call: Call) -> Call:
@@ -578,19 +590,28 @@ def _tool(body: object) -> str:
     return str(object_at(body, "params").get("name") if method == "tools/call" else method)
 
 
-def _names(target: str, *suffixes: str) -> list[str]:
+def _names(target: str, *suffixes: str, url: str = "") -> list[str]:
     """Returns the names under which a call may be declared. A host without a port stands for every port."""
-    return [host + suffix for host in (target, re.sub(r":\d+\Z", "", target)) for suffix in ("", *suffixes)]
+    hosts = [target, re.sub(r":\d+\Z", "", target)]
+    for scheme, port in (("https", 443), ("http", 80)):
+        hosts += [f"{target}:{port}"] * url.startswith(f"{scheme}://{target}/")
+    return [host + suffix for host in dict.fromkeys(hosts) for suffix in ("", *suffixes)]
 
 
-def _is_listed(names: Sequence[str], patterns: Sequence[str]) -> bool:
-    return any(fnmatchcase(name, glob) for each in patterns for glob in (each, each + "/*") for name in names)
+def is_listed(names: Sequence[str], patterns: Sequence[str]) -> bool:
+    """Returns whether a declaration covers one of a call's names. ``HOST/PATH#TOOL`` needs one with a tool."""
+    return any(
+        fnmatchcase(name, glob) and ("#" in glob or not re.match("[^#]*/.*#", name))
+        for each in patterns
+        for glob in (each, each + "/*")
+        for name in names
+    )
 
 
 def _declared(names: Sequence[str], rules: CallRules) -> Effect:
-    if _is_listed(names, rules.repeatable):
+    if is_listed(names, rules.repeatable):
         return Effect.REPEATABLE
-    return Effect.IDEMPOTENT if _is_listed(names, rules.idempotent) else Effect.ONCE
+    return Effect.IDEMPOTENT if is_listed(names, rules.idempotent) else Effect.ONCE
 
 
 def _masked(value: object, masks: Sequence[re.Pattern[str]]) -> object:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -77,7 +77,8 @@ class Endpoint(NamedTuple):
         only: a pattern for the name of every member of the body.
         methods: separated by spaces.
         unless: the options that make the request an effect, separated by spaces. Each is a header, a query
-            parameter or a member of the body; ``a.b`` is a nested member.
+            parameter or a member of the body; ``a.b`` is a nested member, or an item of a list.
+        is_new: releases up to 0.5.0 lack the row; see ``classify``.
     """
 
     api: Api
@@ -90,6 +91,7 @@ class Endpoint(NamedTuple):
     only: str = ""
     methods: str = "POST"
     unless: str = ""
+    is_new: bool = False
 
 
 _ID = "[^/]+"
@@ -102,6 +104,12 @@ _SEARCH_OPTIONS = (
     "|country|location|lang(uage)?|gl|hl|tbs|depth|time_range|autocorrect|auto_parameters|chunks_per_source"
     r"|num(_?results)?|(max|include|exclude|search)_?\w+|(start|end)\w+date"
 )
+_SEARXNG_OPTIONS = (
+    "q|format|categories|category_.+|engines|language|pageno|time_range|safesearch|theme|timeout_limit"
+    "|(en|dis)abled_(plugins|engines)|image_proxy|autocomplete|results_on_new_tab"
+)
+_SCRAPE_ACTS = "actions profile domainTools alexandria webhook formats.changeTracking"
+_new_read = partial(Endpoint, Api.READ, is_new=True)
 
 # fmt: off
 ENDPOINTS: Final = (
@@ -221,6 +229,25 @@ ENDPOINTS: Final = (
              header="content-type: application/x-git-upload-pack-request"),
     Endpoint(Api.READ, "langsmith: Client", "/runs/(query|stats)", header=_LANGSMITH),
     Endpoint(Api.READ, "botocore: s3", field="select-type: 2", header="authorization: AWS4-.+/s3/aws4_request.*"),
+    _new_read("Firecrawl: Scrape", r"^/v\d/scrape", "url", host=r"api\.firecrawl\.dev", unless=_SCRAPE_ACTS),
+    _new_read("Firecrawl: Scrape, self-hosted", r"^/v\d/scrape", "url formats|onlyMainContent|origin",
+              unless=_SCRAPE_ACTS),
+    _new_read("Jina: Reader, Search", host=r"(eu[.-])?[rs]\.jina\.ai",
+              unless="injectPageScript injectFrameScript"),
+    _new_read("SearXNG: Search API", r"^|^(/searx(ng)?)?/search", "q format|categories|engines|pageno|safesearch",
+              only=_SEARXNG_OPTIONS),
+    _new_read("Qdrant: Points", f"/collections/{_ID}/points", "ids",
+              only="ids|with_payload|with_vectors?|shard_key"),
+    _new_read("Qdrant: Points", f"/collections/{_ID}/(facet|points/search/matrix/(pairs|offsets))",
+              only="key|limit|filter|exact|sample|using|shard_key"),
+    _new_read("Elasticsearch: ES|QL, EQL", f"^/(_query|{_ID}/_eql/search)", "query", unless="keep_on_completion"),
+    _new_read("mem0ai: MemoryClient", r"^/v\d/memories/search", "query"),
+    _new_read("mem0ai: MemoryClient.get_all", "^/v[23]/memories", "filters", host=r"api\.mem0\.ai",
+              unless="messages"),
+    _new_read("mem0: REST server", "^/search", "query user_id|agent_id|run_id",
+              only="query|(user|agent|run)_id|filters|limit|top_k|threshold"),
+    _new_read("zep-cloud: searches",
+              rf"^/api/v\d/((graph|sessions(/{_ID})?)/search|graphs/{_ID}/(search/[\w-]+|context))", "query|text"),
 
     # Telemetry.
     Endpoint(Api.TELEMETRY, "OTLP/HTTP", "/v1/(traces|metrics|logs)",
@@ -346,6 +373,8 @@ _STATEFUL_MEMBERS: Final = (
     "agent", "agent_id", "agent_reference", "cachedContent", "cached_content",  # these may bring tools of any kind
     "webhook", "webhook_completed", "callback",  # Replicate, Deepgram: the result is posted elsewhere
 )  # fmt: skip
+_WEBUI_MEMBERS: Final = ("tool_ids", "tool_servers", "terminal_id", "chat_id")  # Open WebUI: Tools & Runs
+_HOSTED_AGENT = re.compile(rf"/protocols/openai/|^/api/projects/{_ID}/(agents|applications)/")  # azure-ai-projects
 _MODELS_WITH_TOOLS = re.compile(r"(groq/)?compound(-beta)?(-mini)?")
 
 MODEL_HOST: Final = re.compile(
@@ -375,7 +404,9 @@ _ROWS: Final = tuple((each, re.compile(rf"(?:{each.path})/?\Z")) for each in END
 _EFFECT: Final = Classified(Api.HTTP, effect=True)
 
 
-def classify(method: str, url: str, headers: Mapping[str, str], body: object) -> Classified:
+def classify(
+    method: str, url: str, headers: Mapping[str, str], body: object, *, as_before: bool = False
+) -> Classified:
     """Returns a request's API, and whether it is an effect. Never raises, and reads no prompt's text.
 
     Args:
@@ -383,6 +414,7 @@ def classify(method: str, url: str, headers: Mapping[str, str], body: object) ->
         url: the absolute URL at the upstream.
         headers: by lower-case name.
         body: the parsed JSON or form, or None. A multipart form has "" for each file.
+        as_before: answer as release 0.5.0 did, whose recordings have keys that depend on the answer.
     """
     try:
         parts = urlsplit(url)
@@ -395,10 +427,13 @@ def classify(method: str, url: str, headers: Mapping[str, str], body: object) ->
     # A server may honour an override or ignore it, so both methods must be harmless.
     if any(each and str(each).upper() not in {method, *_SAFE_METHODS} for each in overrides):
         return _EFFECT
-    api = _protocol(request, body) or _endpoint(request)
+    api = _protocol(request, body) or _endpoint(request, as_before=as_before)
     if api is None:
-        return Classified(Api.HTTP, method not in _SAFE_METHODS or _may_mutate(request))
+        acts = not as_before and aws.names_action(request.host, query, headers)
+        return Classified(Api.HTTP, method not in _SAFE_METHODS or _may_mutate(request) or acts)
     if api in MODELS:
+        if not as_before and _is_hosted_agent(request):
+            return Classified(api, effect=True)
         inline = [] if api is Api.OPENAI_CHAT else [*_inline_tools(request.members)]
         return Classified(api, "callback" in query or _model_acts(request.members) or not _are_harmless(inline))
     return Classified(api, api is Api.HTTP or (api is Api.MCP_CALL and request.members["method"] == "tools/call"))
@@ -434,10 +469,11 @@ def is_mcp_list(body: object) -> bool:
     return _is(_MCP_LIST_METHODS, object_at(body).get("method"))
 
 
-def _endpoint(request: _Request) -> Api | None:
+def _endpoint(request: _Request, *, as_before: bool) -> Api | None:
     if len(request.path) > _PATH_MAX:
         return None
-    api = next((row.api for row in _rows_at(request.host, request.path) if _fits(row, request)), None)
+    rows = (row for row in _rows_at(request.host, request.path) if not (as_before and row.is_new))
+    api = next((row.api for row in rows if _fits(row, request)), None)
     may_be_aws = api is None and request.method == "POST"
     return (
         Api.READ
@@ -466,8 +502,10 @@ def _fits(row: Endpoint, request: _Request) -> bool:
 
 def _has_option(request: _Request, option: str) -> bool:
     outer, _, name = option.rpartition(".")
-    members = object_at(request.members.get(outer)) if outer else request.members
-    return members.get(name) is not None or option in request.query or option in request.headers
+    holder = request.members.get(outer) if outer else request.members
+    if isinstance(holder, list):
+        return any(name in (each, object_at(each).get("type")) for each in holder)
+    return object_at(holder).get(name) not in (None, []) or option in request.query or option in request.headers
 
 
 def _is(pattern: str | re.Pattern[str], value: object) -> bool:
@@ -545,6 +583,16 @@ def _model_acts(body: Mapping[str, Any]) -> bool:
             body,
             *(object_at(body, name) for name in ("toolConfig", "additionalModelRequestFields", "request")),
         )
+    )
+
+
+def _is_hosted_agent(request: _Request) -> bool:
+    """Whether a request in a model's protocol goes to a server that runs tools of its own, or keeps the chat."""
+    features = object_at(request.members, "features")
+    return bool(
+        _HOSTED_AGENT.search(request.path)
+        or any(map(request.members.get, _WEBUI_MEMBERS))
+        or any(map(features.get, ("code_interpreter", "memory")))
     )
 
 

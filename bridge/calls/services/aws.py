@@ -11,6 +11,22 @@ from bridge.calls.services.aws_reads import BY_PATH, BY_TARGET, BY_VERSION
 
 _CBOR_PATH: Final = re.compile(r"/service/([\w.]+)/operation/(\w+)\Z")
 _SIGNING_NAME: Final = re.compile(r"AWS4-\S+ Credential=[^/]+/\d{8}/[\w-]+/([\w-]+)/aws4_request")
+_DATED: Final = re.compile(r"\d{4}-\d\d-\d\d")
+_OPERATION: Final = re.compile(r"[A-Z][a-z]\w*")
+_READING_VERB: Final = re.compile(r"(Batch)?(Describe|Get|List|Query|Search|Select)")
+_QUERY_MARKS: Final = frozenset({"X-Amz-Credential", "AWSAccessKeyId", "MessageBody", "QueueUrl", "TopicArn"})
+
+
+def names_action(host: str, query: Mapping[str, str], headers: Mapping[str, str]) -> bool:
+    """Returns whether a URL names an operation of the query protocol that is no read. It works by GET too.
+
+    Other clouds have copied the protocol. Only an operation's verb says whether one of theirs is a read.
+    """
+    action, version = query.get("Action", ""), query.get("Version", "")
+    is_aws = host.endswith(".amazonaws.com") or headers.get("authorization", "").startswith("AWS4-")
+    if not (_OPERATION.fullmatch(action) and (is_aws or _DATED.fullmatch(version) or _QUERY_MARKS & query.keys())):
+        return False
+    return action not in _names(BY_VERSION[version]) if version in BY_VERSION else not _READING_VERB.match(action)
 
 
 def is_read(

@@ -131,7 +131,10 @@ It implies no other format.
 """
 CHOSEN_ID_ENTRY: Final = FORMAT_ENTRY | {"format": CHOSEN_ID_FORMAT}
 BRANCH_FORMAT: Final = 11
-"""The format of a task with a model call whose loose keys leave out a branch, which format 10 would miss."""
+"""The format of a task with a model call whose loose keys leave out a branch, which format 10 would miss.
+
+Also that of a task with an effect that format 10 takes for harmless, and would send again.
+"""
 REDIS_FORMAT: Final = 11
 """The format of a task with a recorded Redis command. A reader of format 10 would send it again."""
 NEWEST_FORMAT: Final = 11
@@ -210,6 +213,7 @@ class CallLedger:
         sent, recorded, replayed, missed: numbers of calls.
         input_tokens, output_tokens: the usage that models reported, over all runs.
         saved_tokens: the usage of the answers that were replayed.
+        metered_routes: see ``route`` in ``calls.spend``.
         misses: the first misses. The later ones usually follow from them.
         unsettled: the effects that must not be sent again without an operator, by step.
         unattributed: the answered effects of unknown origin, by step. They stop a re-run, but not their own run.
@@ -238,6 +242,7 @@ class CallLedger:
     input_tokens: int = 0
     output_tokens: int = 0
     saved_tokens: int = 0
+    metered_routes: set[str] = field(default_factory=set)
     misses: list[Json] = field(default_factory=list)
     unsettled: dict[str, Json] = field(default_factory=dict)
     unattributed: dict[str, Json] = field(default_factory=dict)
@@ -369,6 +374,7 @@ class CallLedger:
         earlier_in, earlier_out = body.get("again", (0, 0))
         self.input_tokens += used_in - earlier_in
         self.output_tokens += used_out - earlier_out
+        self.metered_routes.update(filter(None, [body.get("meter", {}).get("route")]))
         mark = None if body.get("unknown") else self.unsettled.pop(step, None)
         self._failed.update([step] if body.get("unknown") and step in self.unsettled else ())
         is_clear = "unknown" not in body and "omitted" not in body

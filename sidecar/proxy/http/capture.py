@@ -5,6 +5,7 @@ from __future__ import annotations
 from http import HTTPStatus
 
 from bridge.calls.content.answers import AnswerReader
+from bridge.calls.content.usage import UsageReader
 from bridge.calls.identity.keys import Call
 from bridge.calls.stored.storage import stored_answer
 from bridge.jsontext import write
@@ -19,7 +20,7 @@ class Capture:
     Args:
         bytes_max: the largest answer that is stored.
         resumed: the reader of the MCP stream that this one continues.
-        is_of_job: see ``AnswerReader``.
+        meter: see ``AnswerReader``.
 
     Attributes:
         reader: follows the decoded content.
@@ -29,7 +30,7 @@ class Capture:
 
     def __init__(
         self, call: Call, request: Request, response: Response, bytes_max: int, resumed: AnswerReader | None,
-        *, is_of_job: bool = False,
+        meter: UsageReader | None = None,
     ) -> None:  # fmt: skip
         self._call, self._request, self._response, self._is_resumed = call, request, response, resumed is not None
         headers = dict(response.headers)
@@ -39,7 +40,7 @@ class Capture:
         is_empty = request.method == "HEAD" or response.status in (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
         length = headers.get("content-length", "")
         self._length = 0 if is_empty else int(length) if length.isdecimal() else -1
-        self.reader = resumed or AnswerReader(call.api, call.body, self.content_type, is_of_job=is_of_job)
+        self.reader = resumed or AnswerReader(call.api, call.body, self.content_type, meter)
         self.ended, self.omitted = False, headers.get(OMITTED_HEADER, "")
         if self._length == 0:
             self.finish()

@@ -7,18 +7,20 @@ has died is finished for the re-run.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from functools import partial
 from http import HTTPStatus
+from urllib.parse import urlsplit
 
 from bridge.calls.content.answers import AnswerReader
 from bridge.calls.content.usage import Usage, UsageReader
 from bridge.calls.identity.headers import SESSION_HEADER, own_key
-from bridge.calls.identity.keys import Effect
+from bridge.calls.identity.keys import Call, Effect
 from bridge.calls.services.apis import MODELS, Api
-from bridge.calls.spend import is_paid_for, meter_of
+from bridge.calls.spend import is_paid_for, job_of, meter_of, usage_reader
 from bridge.steps import inputs as on
 from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.model import Ending, Outcome
@@ -45,6 +47,9 @@ from sidecar.resources import memory
 from sidecar.runtime.agent_state.runs import CALL_WAIT_S, POLL_S
 from sidecar.util.background import spawn, wait_for_event
 
+log = logging.getLogger(__name__)
+
+UNMETERED_MAX = 1000
 LOOK_AHEAD_S = 0.05
 """How long bytes that may complete an answer wait for its end, so that one commit covers both."""
 RESUME_PAUSE_S = 1.0
@@ -61,6 +66,8 @@ class SharedHttpState:
     """The parts that all live calls share.
 
     Attributes:
+        cap: see ``RecordOptions.cap``.
+        unmetered: the hosts that ``note_unmetered`` has named.
         resumable: the MCP calls whose streams have closed before their results, by target, session and event id.
         in_session: the open calls in each MCP session, by target and session.
         questions: likewise, the ``question_id`` of each unanswered request on the session's own stream.
@@ -68,10 +75,20 @@ class SharedHttpState:
 
     link: AgentLink
     children: Children
+    cap: str
+    unmetered: set[str] = field(default_factory=set)
     resumable: dict[tuple[str, str, str], Exchange] = field(default_factory=dict)
     in_session: dict[Exchange, tuple[str, str]] = field(default_factory=dict)
     questions: dict[tuple[str, str], set[str]] = field(default_factory=dict)
     background: set[asyncio.Task[None]] = field(default_factory=set)
+
+    def note_unmetered(self, call: Call, why: str) -> None:
+        """Names a host once whose calls a cap does not count. Pages that are only fetched would be too many."""
+        if self.cap and not call.exemption and (call.effect or call.body) and len(self.unmetered) < UNMETERED_MAX:
+            host = urlsplit(call.context.url).netloc
+            if host not in self.unmetered:
+                self.unmetered.add(host)
+                log.warning("%s does not count a call to %s, because %s", self.cap, host, why)
 
 
 def listening(request: Request) -> Request:
@@ -97,7 +114,9 @@ class Exchange:
         self._capture: Capture | None = None
         self._status = 0
         self._reader: AnswerReader | None = None
-        self._counted, self._is_paid, self._is_of_job = Usage(0, 0), is_paid_for(self._call), is_of_job
+        self._counted, self._is_paid = Usage(0, 0), is_paid_for(self._call)
+        self._meter = usage_reader(self._call, is_of_job=is_of_job, has_cap=bool(shared.cap))
+        self._may_cost = self._is_paid or is_of_job or live.step.identity.is_capped
         self._stored_size = -1
         self._head_sent = self._delivered = self._closed = self._is_resumable = self._is_omitted = False
 
@@ -113,7 +132,7 @@ class Exchange:
             request = replace(with_header(request, name, recording.idempotency_key), effect=True)
         if self._call.session:
             self._shared.in_session[self] = self._call.target, self._call.session
-        if self._is_paid or self._is_of_job:
+        if self._may_cost:
             metering[recording.call] = request.hung_up, ended
         try:
             await self.relay(request, send, reply)
@@ -188,9 +207,7 @@ class Exchange:
                 await self._pass_error_on(request, response, reply, outcome)
             return
         resumed = self._reader if self._is_resumable else None
-        capture = Capture(
-            call, request, response, self._env.config.record.answer_bytes_max, resumed, is_of_job=self._is_of_job
-        )
+        capture = Capture(call, request, response, self._env.config.record.answer_bytes_max, resumed, self._meter)
         self._capture, self._reader, self._status = capture, capture.reader, status
         if self._may_never_end(request):
             self._live.stop_waiting()
@@ -356,7 +373,7 @@ class Exchange:
     def _usage(self, outcome: Outcome, status: int) -> Json:
         """Counts the tokens reported so far, and returns the entry's members for them."""
         before = self._counted
-        used = self._counted = self._reader.usage if self._reader is not None else before
+        used = self._counted = self._reported() if self._reader is not None else before
         self._env.observer.count("calls.tokens", used.input - before.input, kind="input")
         self._env.observer.count("calls.tokens", used.output - before.output, kind="output")
         members: Json = {"usage": [*used]} if any(used) else {}
@@ -367,12 +384,23 @@ class Exchange:
         is_error |= not is_answer and bool(
             capture and capture.ended and not self._streams and b'"error"' in capture.content
         )
-        if (self._is_paid and not is_error) or (any(used) and (self._is_paid or self._is_of_job)):
+        if (self._is_paid and not is_error) or (any(used) and (self._is_paid or self._meter is not None)):
             is_cut = not (is_error or is_answer) or (self._streams and self._is_omitted)
             cut = "" if not is_cut else "run" if self._run.halting or not self._run.is_wanted else "call"
             read = self._reader.meter if self._reader is not None else UsageReader()
             members |= meter_of(self._call, read, is_open=is_answer and not self._closed, cut=cut)
+        elif not (is_error or self._call.api in MODELS or job_of(self._call)) and (self._closed or not is_answer):
+            self._shared.note_unmetered(self._call, "its answer reports no tokens")
         return members
+
+    def _reported(self) -> Usage:
+        """Returns the answer's usage, unless the call only reads a result that the run has paid for already."""
+        assert self._reader is not None
+        name, used, call = self._reader.meter.job, self._reader.usage, self._recording.call
+        if not (self._shared.cap and name and any(used)):
+            return used
+        is_first = self._run.calls.reporters.setdefault((name, *used), call) == call
+        return used if is_first or self._is_paid or self._call.effect or self._call.body else Usage(0, 0)
 
     # --- an agent that hangs up -------------------------------------------------------------------------------
 
@@ -411,7 +439,9 @@ class Exchange:
 
     @property
     def _awaits_usage(self) -> bool:
-        return self._is_paid and bool(self._recording.answer_at) and not self._closed
+        # An unknown provider's stream is whole only at its end, which a client that has the usage may not await.
+        has_usage = bool(self._shared.cap) and self._meter is not None and any(self._meter.usage)
+        return (has_usage or (self._is_paid and bool(self._recording.answer_at))) and not self._closed
 
     def _is_read(self, request: Request) -> bool:
         return request.method in ("GET", "HEAD") and not (self._is_resumable or self._call.effect)

@@ -9,7 +9,7 @@ from http import HTTPStatus
 
 from bridge.calls.identity.headers import own_key
 from bridge.calls.identity.keys import COMMANDS
-from bridge.calls.spend import is_paid_for, job_of, model_of
+from bridge.calls.spend import is_paid_for, job_of, model_of, resembles_model_call, route_of
 from bridge.calls.stored.storage import fits_request
 from bridge.jsontext import write
 from bridge.steps import actions as do
@@ -51,6 +51,7 @@ class HttpPerformer(Performer):
                 await on_status(response.status)
             await reply(response)
 
+        self._shared.note_unmetered(request.call, "it is no recorded step of a task")
         if key:
             sent = replace(with_header(sent, own_key(dict(sent.headers))[0], key), effect=True)
         await forward(sent, self._send_for(request), noting)
@@ -90,12 +91,20 @@ class HttpPerformer(Performer):
     async def begin(self, step: OpenStep) -> str:
         """See ``Performer.begin``."""
         await super().begin(step)
+        call, ledger = step.call, step.journal.ledger
+        is_known = ledger is not None and bool(ledger.metered_routes) and route_of(call) in ledger.metered_routes
+        if is_known or is_paid_for(call) or resembles_model_call(call):
+            step.identity = step.identity._replace(is_capped=True)
         return await self._check_spend(step)
+
+    def annotate(self, step: OpenStep, intent: Json) -> Json:
+        """See ``Performer.annotate``."""
+        return super().annotate(step, intent | ({"model": model_of(step.call)} if step.identity.is_capped else {}))
 
     async def _check_spend(self, step: OpenStep) -> str:
         """Returns why the cap forbids sending the call, or "". An answer that the agent has left may cost too."""
         cap, job, metering = step.env.config.record.max_usd, job_of(step.call), step.run.calls.metering
-        if step.run.journal is None or not (job or (cap and (step.identity.is_paid or is_paid_for(step.call)))):
+        if step.run.journal is None or not (job or (cap and (step.identity.is_paid or step.identity.is_capped))):
             return ""
         await step.driver.notice_hang_ups()
         for hung_up, ended in [*metering.values()]:
@@ -189,8 +198,10 @@ class ModelPerformer(HttpPerformer):
         if step.is_agents:
             await step.driver.commands.before_step(step.call.body if _may_order(step) else None)
         overspent = await self._check_spend(step)
-        await local_output.match(step.journal, step.driver, step.call)
-        await deploys.match(step.journal, step.driver, step.call)
+        for call in filter(None, (step.call, step.call.former)):
+            if call is step.call or step.driver.history.find(step.identity) is None:
+                await local_output.match(step.journal, step.driver, call)
+                await deploys.match(step.journal, step.driver, call)
         return overspent
 
     async def load(self, step: OpenStep, recording: Recording) -> Json | None:

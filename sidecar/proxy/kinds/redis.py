@@ -82,8 +82,15 @@ class RedisCall(FunctionCall):
         table, context = self._server.table, self._recorder.parser.context()
         if (question := table.question(asked["commands"])) and (replies := await self._ask([question])):
             table.learn(question, replies[0])
-        call, data = redis.identify(asked, table, context, is_repeatable=self._server.is_repeatable)
+        call, data = redis.identify(asked, table, context, is_repeatable=self._is_repeatable)
         await self._recorder.answer(self.request(call, self._token, data, self._hung_up))
+
+    @property
+    def _is_repeatable(self) -> bool:
+        """Whether an operator has declared that of the server, or of this database in it."""
+        servers, database = (self._asked["server"], self._asked["peer"]), f"/{self._asked['db']}"
+        is_named = any(is_declared(each, database, self._rules.repeatable) for each in servers if each)
+        return self._server.is_repeatable or is_named
 
     async def _find_server(self) -> Server:
         target, recorder, patterns = self._asked["server"], self._recorder, self._rules.repeatable
@@ -134,7 +141,7 @@ class RedisCall(FunctionCall):
             step.call = replace(step.call, private=("commands",))
         if self._asked.get("queue"):
             step.held_members["because"] = redis.OWN_QUEUE
-        if not (server.is_repeatable or step.env.config.offline or history.is_allowed(step.call.target)):
+        if not (self._is_repeatable or step.env.config.offline or history.is_allowed(step.call.target)):
             if (writes := server.writes.get(self._asked["db"])) is None:
                 if await self._has_lost(writes := await self._earlier_writes(step), step.env.clock.wall_ms()):
                     await self._hold(step, redis.LOST_WRITE)

@@ -314,6 +314,7 @@ class OpenCalls:
         held_failures: how many failed calls wait for ``meets_shutdown``. The agent may give them up meanwhile.
         has_met_outage: the agent has given a call up while the store was down.
         metering: by paid call, the events of the agent's hang-up and of the call's end.
+        reporters: the first call that has reported a usage, by its answer's id and that usage.
         spend: the cost of the task's ended calls, as far as a cap has needed it.
         child_waits: the requests in which the run waits for a child that is at work.
         waited_at: the monotonic time at which the last such request ended, or another call showed progress.
@@ -325,6 +326,7 @@ class OpenCalls:
     held_failures: int = 0
     has_met_outage: bool = False
     metering: dict[int, tuple[asyncio.Event, asyncio.Event]] = field(default_factory=dict)
+    reporters: dict[tuple[str, int, int], int] = field(default_factory=dict)
     spend: Spend | None = None
     child_waits: set[object] = field(default_factory=set)
     waited_at: float = float("-inf")
@@ -344,7 +346,7 @@ class RunUses:
     """The gate's notes about the files, programs and connections that a run uses outside its steps.
 
     Attributes:
-        note: see ``UnrecordedWatch.note_use``.
+        note, note_call: see ``note_use`` and ``note_call`` of ``UnrecordedWatch``.
         unrecorded: the addresses of the connections that are journalled as not recorded.
         functions: each of those addresses with an agent's function that has used it.
         browsing: the agent's functions that have opened a page in a browser.
@@ -358,6 +360,7 @@ class RunUses:
     """
 
     note: Callable[[str, str, str], bool] = lambda _task, _verb, _name: False
+    note_call: Callable[[Call], None] = lambda _: None
     unrecorded: set[str] = field(default_factory=set)
     functions: set[tuple[str, str]] = field(default_factory=set)
     browsing: dict[str, None] = field(default_factory=dict)

@@ -11,12 +11,16 @@ import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import cached_property
+from glob import glob
 from typing import NamedTuple
 
 from bridge.a2a.turns.repeats import is_declared
+from bridge.calls.identity.keys import Call, is_listed
 from bridge.lifecycle import answered
 from bridge.lifecycle.states import State
 from bridge.protection import UNOBSERVED_REMEDY, remedy
+from bridge.step_kinds import COMMANDS, StepKind
+from bridge.steps.kinds import transaction
 from sidecar.agent_side.client import KeeperLost
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.journals.journal import OwnedJournal
@@ -41,7 +45,7 @@ class Sample(NamedTuple):
 
 
 class UnrecordedWatch:
-    """Knows which runs are at work without the hook's word."""
+    """Knows which runs are at work without the hook's word, and warns of the declarations that do nothing."""
 
     def __init__(self, env: Environment) -> None:
         self._env = env
@@ -49,6 +53,12 @@ class UnrecordedWatch:
         self._journals: dict[OwnedJournal, None] = {}
         self._has_work = asyncio.Event()
         self._has_explained = False
+        config = env.config
+        items = [*config.record.declared_items(every_host=config.has_keeper)] if config.recording else []
+        for flag, item in items:
+            if item.problem:
+                log.warning("%s %r has no effect: %s", flag, item.shown, item.problem)
+        self._unused = [(flag, item) for flag, item in items if not item.problem]
 
     @cached_property
     def _repeatable(self) -> Sequence[str]:
@@ -57,6 +67,7 @@ class UnrecordedWatch:
     def note_use(self, task: str, verb: str, name: str) -> bool:
         """Logs the first use of an address or a driver. Returns whether it is declared repeatable."""
         is_harmless = is_declared(name, self._repeatable)
+        self._note_used(lambda patterns: is_declared(name, patterns))
         if verb == "used" and not is_harmless and self._is_new(name):
             then = "waits for a review" if self._env.config.reviews_unrecorded else "uses it again"
             text = f"{name} is not recorded, so a re-run {then}. To protect it, {remedy((verb, name))}"
@@ -66,6 +77,28 @@ class UnrecordedWatch:
                 text = "--record-repeatable %r is read as a host, and does not cover %s; give its absolute path"
                 log.warning(text, item, visible(name, _LINE_MAX))
         return is_harmless
+
+    def note_call(self, call: Call) -> None:
+        """Notes which declarations a step uses."""
+        if call.names:
+            self._note_used(lambda patterns: is_listed(call.names, patterns))
+        elif call.kind is StepKind.SQL:
+            self._note_used(lambda patterns: transaction.is_declared(call.target, patterns))
+        else:  # a command's label may be cut, and a Redis database's number is not known here
+            name = f"{COMMANDS}#{call.label.partition(' ')[2]}" if call.target == COMMANDS else call.target
+            self._note_used(lambda patterns: is_declared(name, [_start(each) for each in patterns]))
+
+    def _note_used(self, covers: Callable[[Sequence[str]], bool]) -> None:
+        self._unused = [(flag, item) for flag, item in self._unused if not covers(item.patterns)]
+
+    def _warn_of_unused(self) -> None:
+        """Under ``run --`` any host may be meant, so only a task can show that a declaration names nothing."""
+        for flag, item in self._unused:
+            paths = [each for each in item.patterns if each.startswith("/")]
+            if not (paths and (self._env.config.attaches or any(map(glob, paths)))):  # its use may be unreported
+                text = "%s %r has matched nothing in the first task; if it should have, compare it with %s"
+                log.warning(text, flag, item.shown, "what dhp-sidecar calls and show print")
+        self._unused = []
 
     def note_sent(self, journal: OwnedJournal) -> None:
         """Notes that the agent has a run, or is about to."""
@@ -77,6 +110,8 @@ class UnrecordedWatch:
         """Notes that a run is no longer followed."""
         self._journals.pop(journal, None)
         config = self._env.config
+        if journal.handoff.accepted and journal.handoff.state is not State.RUNNING:
+            self._warn_of_unused()
         is_unhooked = journal.handoff.accepted and not journal.handoff.coverage.is_hooked
         if is_unhooked and config.recording and not self._has_explained:
             self._has_explained = True
@@ -128,6 +163,7 @@ class UnrecordedWatch:
         return [each for each in self._journals if not (_is_watched(each) or each.lost.is_set())]
 
     def _log_seen(self, task: str, address: str) -> None:
+        self._note_used(lambda patterns: is_declared(address, patterns))
         if not is_declared(address, self._repeatable) and self._is_new(address):
             text = (
                 f"the agent has a connection to {address}, which is not recorded, so a re-run may repeat what it "
@@ -145,6 +181,11 @@ def _is_watched(journal: OwnedJournal) -> bool:
     """Whether the hook watches a task's newest run."""
     handoff = journal.handoff
     return "hooked" in (handoff.bound or ()) or not (_is_named(journal) or handoff.coverage.is_unconfirmed)
+
+
+def _start(pattern: str) -> str:
+    """Returns the pattern for a declaration's server, or for the first word of its command."""
+    return f"{pattern.split(maxsplit=1)[0]}*" if pattern.startswith(COMMANDS) else pattern.partition("/")[0]
 
 
 def _is_named(journal: OwnedJournal) -> bool:

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cache
+from pathlib import Path
 
+from bridge.advice import quoted
+from bridge.calls.stored.ledger import CallPhase, step_of
 from bridge.errors import BridgeError
 from bridge.forks.secrets import StandIns
-from bridge.journal import Entry, to_line
+from bridge.journal import Entry, Kind, to_line
+from bridge.jsontext import parse_stored
 from bridge.lifecycle.erasure import is_erased
 from sidecar.config import Config
 from sidecar.config.keys import KeyRing
@@ -23,7 +27,7 @@ from sidecar.store.backends import postgres_backend
 from sidecar.tools.export.redaction import Redaction
 from sidecar.util.command_line import visible
 
-_PLACES_MAX, _WIDEST = 20, 300
+_PLACES_MAX, _STEPS_MAX, _WIDEST = 20, 5, 300
 _DAMAGED = (BridgeError, AttributeError, TypeError, LookupError, ValueError, RecursionError)
 
 
@@ -52,6 +56,7 @@ def run(screen: CommandOutput, config: Config, prefix: str, *, redact: bool) -> 
             _warn(f"warning: {text}")
             return OK
     screen.records(to_line(task, each, redacted=True) for each in (redacted if redact else ()))
+    _warn_of_key(config, redacted if redact else entries, is_redacted=redact)
     for place, kinds in [*redaction.found.items()][:_PLACES_MAX]:
         _warn(f"{'replaced' if redact else 'warning: the export has'} {' and '.join(kinds)} in {place}")
     if len(redaction.found) > _PLACES_MAX:
@@ -75,6 +80,23 @@ def _redacted(
     redaction = Redaction(task, entries, secrets, unseal)
     redaction.learn()
     return redaction, redaction.entries() if secrets.kinds or unseal else []
+
+
+def _warn_of_key(config: Config, entries: Iterable[Entry], *, is_redacted: bool) -> None:
+    """Says if a test of these entries needs the sidecar's key, and how to give it."""
+    bodies = (parse_stored(each.body) for each in entries if each.kind is Kind.CALL and each.body)
+    answers = (each for each in bodies if each.get("phase") == CallPhase.ANSWER and "sealed" in each)
+    if not (steps := {step_of(each["call"]): None for each in answers if {"text", "base64"}.isdisjoint(each)}):
+        return
+    named = ", ".join([*steps][:_STEPS_MAX]) + f" and {len(steps) - _STEPS_MAX} more" * (len(steps) > _STEPS_MAX)
+    _warn(f"warning: the answer of {named} may have a secret and is encrypted, so test needs the sidecar's key")
+    own = "" if config.store.remote or config.cluster_secret else f"{config.store_path}-key"
+    if file := config.secret_key_file or (own if Path(own).is_file() else ""):
+        _warn(f"give test --secret-key-file {quoted(file)}, and keep that file out of the repository")
+    else:
+        _warn("give test the sidecar's --secret-key-file, or else a file with its cluster secret as that")
+    if not is_redacted:
+        _warn("or use export --redact, which decrypts an answer if it can replace the secret in it")
 
 
 def _unsealer(config: Config) -> Callable[[str], Json]:

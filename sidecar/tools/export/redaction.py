@@ -269,8 +269,6 @@ class Redaction:
                 body.pop(name, None)
             body |= content_members(new)
             body["headers"] = [each for each in body["headers"] if each[0] != "content-encoding"]
-        elif is_sealed and "status" in body:  # it has a secret, which was not found
-            self.caveats[f"the answer of {step} stays encrypted, so a test needs --secret-key-file"] = None
 
     def _suspect(self, content: bytes) -> None:
         """An encrypted answer may echo a credential of any form, but not one that is in clear elsewhere."""

@@ -131,15 +131,16 @@ def test_a_version_is_not_doubled(path, url):
         ("B.example", ["b.example", "b"], []),
         ("b.example#get_*", ["b.example#get_*", "b#get_*"], []),
         ("x.tools.example:8443/pay", ["x.tools.example:8443/pay"], []),
-        ("a.example/v", ["a.example/v"], ["a.example"]),
-        ("aa/pay", ["aa/pay"], ["aa"]),
+        ("a.example/v", ["a.example/v"], ["a.example/v"]),
+        ("aa/pay", ["aa/pay"], ["aa/pay"]),
     ],
 )
 def test_a_declaration_names_a_route_or_a_host(item, declared, unmatched):
     record = RecordOptions(
         routes="a=http://a.example/v1,b=https://b.example", hosts="*.tools.example", idempotent=item
     )
-    assert (record.rules().idempotent, record.unmatched_declarations()) == (declared, unmatched)
+    void = [each.place for _, each in record.declared_items(every_host=False) if each.problem]
+    assert (record.rules().idempotent, void) == (declared, unmatched)
 
 
 def test_a_client_that_a_variable_switches_to_vertex_is_not_sent_to_the_gemini_route():

@@ -19,6 +19,7 @@ from bridge.calls.spend import (
     leads_to_model,
     meter_of,
     unmetered,
+    usage_reader,
 )
 from bridge.calls.stored.requests import RequestWriter, StoredRequest
 from bridge.journal import NO_FENCE, Entry, Kind
@@ -143,7 +144,7 @@ def test_a_meter_is_small_and_holds_no_text():
 def test_a_background_answer_costs_what_its_poll_reports_once():
     begun = outcome(f"{OPENAI}/responses", {"model": "m", "background": True}, {"id": "r/1", "usage": None})
     poll = call_to(f"{OPENAI}/responses/r%2F1", None)
-    reader = AnswerReader(poll.api, None, "application/json", is_of_job=True)
+    reader = AnswerReader(poll.api, None, "application/json", usage_reader(poll, is_of_job=True, has_cap=False))
     reader.feed(b'{"id":"r/1","model":"m","usage":{"input_tokens":7,"output_tokens":3}}')
     reader.finish()
     fetched = {"usage": reader.usage, **meter_of(poll, reader.meter)}
