@@ -145,8 +145,8 @@ def usage_reader(call: Call, *, is_of_job: bool, has_cap: bool) -> UsageReader |
     if not has_cap:
         return None
     sent = UsageReader(searches=True, in_lists=True)
-    sent.read(call.body)  # an agent that logs its usage may get it back
-    return None if any(sent.usage) else UsageReader(searches=True, in_lists=bool(call.effect))
+    sent.read(call.body)
+    return UsageReader(searches=True, in_lists=bool(call.effect), echo=sent.usage)
 
 
 def job_of(call: Call) -> str:

@@ -76,6 +76,7 @@ class UsageReader:
     Args:
         searches: the provider's form is not known, so counts of tokens are looked for anywhere in the answer.
         in_lists: also in its lists. Those of a read hold data, such as a log of other calls.
+        echo: the usage in the request, which does not count. An agent that logs its usage may get it back.
 
     Attributes:
         usd: the cost that Vercel's AI Gateway has reported, or 0.
@@ -85,7 +86,8 @@ class UsageReader:
         terms: the service tier and the speed, if they are not the usual ones.
     """
 
-    def __init__(self, *, searches: bool = False, in_lists: bool = False) -> None:
+    def __init__(self, *, searches: bool = False, in_lists: bool = False, echo: Usage | None = None) -> None:
+        self._echo = echo
         self.searches, self._in_lists, self._found, self.usd = searches, in_lists, [0, 0, 0], 0.0
         self.model, self.job, self.cached = "", "", [0, 0]
         self.terms: dict[str, str] = {}
@@ -95,9 +97,12 @@ class UsageReader:
     @property
     def usage(self) -> Usage:
         """The usage reported so far; zeros if there is none."""
+        return Usage(0, 0) if (used := self._reported()) == self._echo else used
+
+    def _reported(self) -> Usage:
         if not self._counts:
-            used_in, used_out, total = self._found
-            return Usage(used_in or max(0, total - used_out), used_out)
+            used_in, used_out, both = self._found
+            return Usage(used_in or max(0, both - used_out), used_out)
         row = min(row for row, _ in self._counts)
         _, inputs, outputs = _USAGE[row]
         used = Usage(*(sum(self._counts.get((row, name), 0) for name in names) for names in (inputs, outputs)))

@@ -23,7 +23,7 @@ def describe(call: Call) -> Step:
         call.caller_keys, call.own_key, call.session, fresh=call.fresh, is_retry=call.is_retry,
         keys_without=call.keys_without, parent=call.parent, kind=call.kind, text=call.text,
         path=str(next(iter(call.address), "")), principal_keys=call.principal_keys, server=call.server,
-        former=call.former and describe(call.former),
+        former=None if call.former is None else describe(call.former),
     )  # fmt: skip
 
 

@@ -28,6 +28,7 @@ from sidecar.tools.export.redaction import Redaction
 from sidecar.util.command_line import visible
 
 _PLACES_MAX, _STEPS_MAX, _WIDEST = 20, 5, 300
+_KEY_QUERY = "SELECT value FROM dhp.kept WHERE name = 'encryption keys'"
 _DAMAGED = (BridgeError, AttributeError, TypeError, LookupError, ValueError, RecursionError)
 
 
@@ -94,7 +95,8 @@ def _warn_of_key(config: Config, entries: Iterable[Entry], *, is_redacted: bool)
     if file := config.secret_key_file or (own if Path(own).is_file() else ""):
         _warn(f"give test --secret-key-file {quoted(file)}, and keep that file out of the repository")
     else:
-        _warn("give test the sidecar's --secret-key-file, or else a file with its cluster secret as that")
+        query = f", or else the result of: {_KEY_QUERY}" if config.store.remote else ""
+        _warn(f"give test a --secret-key-file with the sidecar's key, or else its cluster secret{query}")
     if not is_redacted:
         _warn("or use export --redact, which decrypts an answer if it can replace the secret in it")
 

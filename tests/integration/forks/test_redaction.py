@@ -103,6 +103,34 @@ def project(stage, monkeypatch):
     return Project(stage)
 
 
+@pytest.mark.parametrize(
+    "page",
+    [
+        "https://news.example/sk-hynix-reports-record-quarterly-profit-2026-10-29",
+        pytest.param(
+            "https://shop.example/list?page=2&token=CiAKGjBpNDd2Nmp2Zml2cXRwYjBpOXA", marks=pytest.mark.matrix
+        ),
+        pytest.param("Mumbai, PIN: 400001", marks=pytest.mark.matrix),
+    ],
+)
+async def test_an_export_with_an_encrypted_answer_says_what_a_test_needs(project, page):
+    async def site(exchange):
+        await exchange.answer(json.dumps({"text": page}).encode())
+
+    async with RawAgent(site) as server:
+        await project.start(AGENT)
+        seen = project.send(f"result = len(post({server.url!r} + '/page', {{}}))")
+        await project.result(seen)
+    for how in ((), ["--redact"]):
+        done = await commands.command("export", seen.task_id, "--store", project.stage.store_url, *how)
+        project.file = project.stage.directory / "task.jsonl"
+        project.file.write_text(done.out)
+        remedy = re.search(r"give test (--secret-key-file) (\S+),", done.err)
+        assert remedy or how, done.err
+        assert (await project.test()).status == int(bool(remedy))
+        assert remedy is None or (await project.test(*remedy.groups())).status == 0
+
+
 async def test_a_redacted_export_passes_with_the_same_agent(project):
     warnings = await project.exports(CALLS)
     for each in (

@@ -114,3 +114,43 @@ async def test_a_cap_without_recording_says_that_it_has_no_effect(tmp_path):
         sidecar = stage.sidecar(agent.url, record__max_usd=1)
         await stage.ready()
         assert await wait_for(lambda: any("--max-usd has no effect" in each for each in sidecar.lines()))
+
+
+class Unknown(Upstream):
+    """Reports the usage of a question, and of a finished job, in a form of its own."""
+
+    async def __call__(self, exchange):
+        self.calls.append(exchange)
+        answer = {"id": "same", "model": "gpt-4o", "metadata": {"usage": QUARTER}}
+        await exchange.answer(json.dumps({} if exchange.path == "/pay" else answer).encode())
+
+
+@pytest.mark.parametrize("cap", [{"record__max_usd": 0.4}, {"record__max_tokens": 150_000}], ids=["usd", "tokens"])
+async def test_a_cap_holds_for_an_unknown_provider(tmp_path, cap):
+    async with (
+        staged(tmp_path) as stage,
+        RawAgent(upstream := Unknown()) as server,
+        puppet_behind_sidecar(stage, server.url, **cap) as (puppet, sidecar),
+    ):
+        await stage.ready()
+        world = World(stage, sidecar, puppet, upstream)
+        task, run = await world.begin()
+        for number in range(2):
+            assert (await run.call(f"/llm/chats/{number}/ask", {"question": "a"})).status_code == 200
+        assert "does not count" not in sidecar.log.read_text()
+        assert (await run.call("/shop/pay", {"amount": 1})).status_code == 200
+        named = f"does not count a call to {server.url.removeprefix('http://')}"
+        await wait_for(lambda: named in sidecar.log.read_text())
+
+        run = await world.again(run)  # the replays are free, and the cap covers all runs
+        for number in range(2):
+            assert (await run.call(f"/llm/chats/{number}/ask", {"question": "a"})).status_code == 200
+        assert (await run.call("/shop/pay", {"amount": 1})).status_code == 200
+        refusal = (await run.call("/llm/chats/2/ask", {"question": "a"})).json()["error"]
+        assert (f"record__{refusal['code']}", len(upstream.calls)) == (*cap, 3)
+        await world.reaches(task, "failed")
+        assert "$0.5000 spent" in await world.printed(calls.calls, task)
+
+        task, run = await world.begin()  # a result costs once, however often it is read
+        assert [(await run.call("/llm/jobs/1", method="GET")).status_code for _ in range(4)] == [200] * 4
+        assert "$0.2500 spent" in await world.printed(calls.calls, task)

@@ -106,6 +106,7 @@ def test_under_a_cap_any_answer_that_reports_tokens_counts(answer, usage):
 def test_a_log_of_other_calls_is_no_usage():
     assert answered(call_to("https://a.example/logs", None), {"rows": [OPENAI_FORM]}).usage == (0, 0)
     assert answered(call_to("https://a.example/logs", OPENAI_FORM), OPENAI_FORM).usage == (0, 0)
+    assert answered(call_to("https://a.example/ask", {"last": {"input_tokens": 1}}), OPENAI_FORM).usage == (7, 3)
     assert answered(call_to("https://a.example/runs/1", None), OPENAI_FORM).usage == (7, 3)
 
 
