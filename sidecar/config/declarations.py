@@ -13,7 +13,6 @@ from string import punctuation
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote
 
-from bridge.a2a.turns.repeats import DRIVER
 from bridge.calls.identity.credentials import shown_path
 from bridge.step_kinds import COMMANDS, STDIO_SERVERS, kind_of_target
 from bridge.steps.kinds.transaction import declared_form
@@ -32,6 +31,7 @@ _CREDENTIALS = re.compile(r"(?i)\A(https?://)[^/?#]*@|\A(?!http)([\w+]+://).*@")
 _QUOTES = re.compile(r"""\A\[?["'`<\u201c\u2018]+|["'`>\u201d\u2019]+\]?\Z""")
 _METHOD = re.compile(r"(?:GET|HEAD|POST|PUT|PATCH|DELETE) +")
 _CLEAR_PLACE = re.compile(r"(?:\w+://|\.{0,2}/|~/|[\w.-]+:\d+\Z)")
+_NAME = re.compile(r"(?:an?|the) |\*/.* ")  # of a use, such as "the driver asyncpg"; or a pattern with a space
 _FILE_URL = re.compile(r"(?i)(?:file|unix|\w+\+unix|\w+\+socket)://(/[^?]*).*")
 
 
@@ -93,7 +93,7 @@ def is_path(item: str) -> bool:
 def _words(item: str, routes: Collection[str]) -> Iterator[str]:
     """Splits an item only where each piece is clearly a place, since a piece may cover more than the whole."""
     start, mark, command = re.sub(r"\A- +", "", item).partition(f"{COMMANDS}#")
-    head = re.sub(r"(?:\A|\s)#.*", "", start)
+    head = re.sub(r"\s#\s.*" if is_path(start) else r"(?:\A|\s)#.*", "", start)
     words = [word for each in re.split(r"[\s;]+", head) if (word := _QUOTES.sub("", each))]
     after_path = (at for at in range(1, len(words)) if "/" in words[at - 1] and "://" not in words[at - 1])
     is_split = all(re.search(r"[.:/#]", each) or each.lower() in (*routes, "localhost") for each in words)
@@ -114,7 +114,7 @@ def _parse(word: str, routes: Collection[str], *, has_relative: bool) -> Declara
     if is_path(word) or declared_form(word) != word.rstrip("/"):
         problem = "" if word.strip("/") else "it would cover every file; name a directory"
         return Declaration(declared_form(word) or word, _literal(word), (), problem, is_file=True, is_http=False)
-    if word.startswith(DRIVER) or kind_of_target(word.lower()):
+    if _NAME.match(word) or kind_of_target(word.lower()):
         return Declaration(word, _literal(word), is_http=word.lower().startswith(STDIO_SERVERS))
     if method := _METHOD.match(word):
         rest = _parse(word[method.end() :], routes, has_relative=False)
@@ -122,6 +122,8 @@ def _parse(word: str, routes: Collection[str], *, has_relative: bool) -> Declara
         return Declaration(rest.place, (), [*rest.patterns, *rest.wider], problem)
     bare = _CREDENTIALS.sub(r"\1\2", word)
     if (url := _URL.fullmatch(bare)) is None:
+        if not re.search(r" |://", bare):  # a pattern, such as 127.0.0.1:[3-6]????
+            return Declaration(bare, _literal(bare))
         wider = [each for piece in bare.split() for each in _literal(piece)] if " " in bare else []
         problem = "it is no address; put commas between items, ./ before a path, and @commands# before a command"
         return Declaration(bare, (), wider, problem)

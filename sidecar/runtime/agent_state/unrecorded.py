@@ -58,7 +58,8 @@ class UnrecordedWatch:
         for flag, item in items:
             if item.problem:
                 log.warning("%s %r has no effect: %s", flag, item.shown, item.problem)
-        self._unused = [(flag, item) for flag, item in items if not item.problem]
+        has_steps = not (config.offline or config.observes)
+        self._unused = [(flag, item) for flag, item in items if has_steps and not item.problem]
 
     @cached_property
     def _repeatable(self) -> Sequence[str]:

@@ -6,7 +6,6 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cache
-from pathlib import Path
 
 from bridge.advice import quoted
 from bridge.calls.stored.ledger import CallPhase, step_of
@@ -17,6 +16,7 @@ from bridge.jsontext import parse_stored
 from bridge.lifecycle.erasure import is_erased
 from sidecar.config import Config
 from sidecar.config.keys import KeyRing
+from sidecar.config.secret_files import KeyFile
 from sidecar.errors import ConfigError, SecretUnreadable
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, Unreadable, export, read_journal, resolve
 from sidecar.ops.readonly import open_journals
@@ -87,18 +87,28 @@ def _warn_of_key(config: Config, entries: Iterable[Entry], *, is_redacted: bool)
     """Says if a test of these entries needs the sidecar's key, and how to give it."""
     bodies = (parse_stored(each.body) for each in entries if each.kind is Kind.CALL and each.body)
     answers = (each for each in bodies if each.get("phase") == CallPhase.ANSWER and "sealed" in each)
-    if not (steps := {step_of(each["call"]): None for each in answers if {"text", "base64"}.isdisjoint(each)}):
+    hidden = (each for each in answers if {"text", "base64"}.isdisjoint(each))
+    if not (steps := {step_of(each.get("call", 0)): each["sealed"] for each in hidden}):
         return
     named = ", ".join([*steps][:_STEPS_MAX]) + f" and {len(steps) - _STEPS_MAX} more" * (len(steps) > _STEPS_MAX)
     _warn(f"warning: the answer of {named} may have a secret and is encrypted, so test needs the sidecar's key")
-    own = "" if config.store.remote or config.cluster_secret else f"{config.store_path}-key"
-    if file := config.secret_key_file or (own if Path(own).is_file() else ""):
+    if file := _file_with_key(config, [*steps.values()]):
         _warn(f"give test --secret-key-file {quoted(file)}, and keep that file out of the repository")
     else:
         query = f", or else the result of: {_KEY_QUERY}" if config.store.remote else ""
         _warn(f"give test a --secret-key-file with the sidecar's key, or else its cluster secret{query}")
     if not is_redacted:
         _warn("or use export --redact, which decrypts an answer if it can replace the secret in it")
+
+
+def _file_with_key(config: Config, sealed: Sequence[str]) -> str:
+    """Returns a key file that decrypts all these values, or ""."""
+    for file in filter(None, (config.secret_key_file, "" if config.store.remote else f"{config.store_path}-key")):
+        with suppress(SecretUnreadable, ConfigError):
+            lines = KeyFile.read(file, "the key file", 1)
+            if all(map(Vault(KeyRing(lines.keys + lines.comments)).unseal, sealed)):
+                return file
+    return ""
 
 
 def _unsealer(config: Config) -> Callable[[str], Json]:

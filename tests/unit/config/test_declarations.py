@@ -110,6 +110,8 @@ def test_a_redis_url_covers_its_database(text, databases):
         ("/var/my notes.txt", "/var/my notes.txt", True), ("the driver asyncpg", "the driver asyncpg", True),
         ("/var/my notes.txt", "/var/my/a", False), ("npm install", "npm", False), ("grpc://db", "db:22", False),
         ("mongodb://db:27017/cache", "db:27017", False), ("mongodb://db:27017,b:27017/cache", "db:27017", False),
+        ("127.0.0.1:[3-6][0-9]*", "127.0.0.1:40000", True), ("*/my notes/*", "/a/my notes/b", True),
+        ("[[]::1]:27017", "[::1]:27017", True), ("/var/report #1", "/var/report/a", False),
         ("wss://chat.example/feed", "chat.example:443", False), ("/", "/a", False),
     ],
 )  # fmt: skip
