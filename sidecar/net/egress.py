@@ -38,7 +38,7 @@ class AllowList:
             ConfigError: an item is malformed.
         """
         hosts, networks = set(), []
-        for each in filter(None, (part.strip() for part in text.split(","))):
+        for each in text.replace(",", " ").split():
             try:
                 networks.append(ip_network(each.strip("[]")))
             except ValueError as error:

@@ -91,7 +91,7 @@ def _warn_of_key(config: Config, entries: Iterable[Entry], *, is_redacted: bool)
     if not (steps := {step_of(each.get("call", 0)): each["sealed"] for each in hidden}):
         return
     named = ", ".join([*steps][:_STEPS_MAX]) + f" and {len(steps) - _STEPS_MAX} more" * (len(steps) > _STEPS_MAX)
-    _warn(f"warning: the answer of {named} may have a secret and is encrypted, so test needs the sidecar's key")
+    _warn(f"warning: test needs the sidecar's key for the encrypted answer of {named}, which may have a secret")
     if file := _file_with_key(config, [*steps.values()]):
         _warn(f"give test --secret-key-file {quoted(file)}, and keep that file out of the repository")
     else:

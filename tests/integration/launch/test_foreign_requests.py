@@ -199,7 +199,8 @@ async def test_a_chat_is_foreign_under_exec_too_and_a_cap_does_not_count_it(tmp_
     async def shop(exchange):
         requests.append(exchange.path)
         await exchange.head(200, "application/json")
-        await exchange.chunk(b'{"model": "gpt-4o", "usage": {"prompt_tokens": 9000000, "completion_tokens": 1}}')
+        paid = b'{"model": "gpt-4o", "usage": {"prompt_tokens": 9000000, "completion_tokens": 1}}'
+        await exchange.chunk(paid if exchange.path.endswith("/completions") else b"{}")
         await exchange.end()
 
     async with staged(tmp_path) as stage, RawAgent(shop) as target, httpx.AsyncClient(trust_env=False) as web:

@@ -131,7 +131,8 @@ class Upstream:
         elif body.get("jsonrpc"):
             await exchange.answer(exchange.frame({"content": [{"type": "text", "text": text}]}))
         else:
-            usage = {"prompt_tokens": 7, "completion_tokens": 3}
+            is_of_model = not body.keys().isdisjoint(("model", "messages", "contents"))
+            usage = {"prompt_tokens": 7, "completion_tokens": 3} if is_of_model else None
             answer = {"text": text, "usage": usage, "echo": exchange.headers.get("authorization")}
             await exchange.head(200, "application/json", Set_Cookie="session=cookie-from-the-shop")
             await exchange.chunk(json.dumps(answer | body.get("reply", {})).encode())

@@ -12,6 +12,7 @@ from bridge.steps.kinds import command, transaction
 from sidecar.config import load
 from sidecar.config.declarations import declarations
 from sidecar.errors import ConfigError
+from sidecar.net.egress import AllowList
 
 
 def options(*, attach=False, **given):
@@ -198,3 +199,9 @@ def test_no_text_is_refused(pieces):
     record = options(repeatable="a," + "".join(pieces), effects="a," + "".join(pieces))
     assert ("a" in record.rules().repeatable, all(problems(record))) == (True, True)
     assert all(isinstance(each, str) for each in record.relative_paths())
+
+
+def test_other_lists_of_hosts_may_have_spaces():
+    config = load({"allowed_hosts": "a.example b.example", "push.allow": "a.example 10.0.0.0/8"}, {})
+    assert config.host_names[-2:] == ("a.example", "b.example")
+    assert AllowList.parse(config.push.allow) == AllowList.parse("a.example,10.0.0.0/8")
