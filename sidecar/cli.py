@@ -360,7 +360,7 @@ def inspect_or_order(args: argparse.Namespace, config: Config) -> int:
     if args.command == "export":
         from sidecar.tools.export.command import run as export  # noqa: PLC0415
 
-        return export(screen, config, args.task, redact=args.redact)
+        return export(screen, config, args.task, redact=args.redact, for_test=args.for_test)
     if args.command == "purge":
         return tasks.purge(screen, config, args.older_than)
     if args.command == "cluster":
@@ -570,10 +570,10 @@ With --kill, the agent is killed during each step and between turns, and a table
 says what each kill would cost. Your own files stay as they are.
 
   dhp-sidecar test --kill 0f3a -- python agent.py
-  dhp-sidecar export 0f3a > task.jsonl
+  dhp-sidecar export --for-test 0f3a > task.jsonl
   {_TEST_EXAMPLE}"""
     epilog = (
-        "exit codes: 0 the same calls and result, or no kill cost anything; 1 otherwise; 2 usage error or refusal"
+        "exit codes: 0 the same calls and result, or no kill cost anything; 1 otherwise; 2 it cannot be tested"
     )
     parser = add_command(commands, "test", text, epilog, about)
     parser.usage = "%(prog)s [--kill] [options] TASK|FILE... -- COMMAND"

@@ -76,7 +76,7 @@ class Rules(NamedTuple):
             if lines not in usual:
                 diff = [f"- {each}" for each in usual[0] - lines][:_SHOWN_MAX]
                 diff += [f"+ {each}" for each in lines - usual[0]][:_SHOWN_MAX]
-                varies = "varies without a kill too" if _varies_alike(lines, usual[0], usual[-1]) else ""
+                varies = "varies without a kill too" if varies_alike(lines, usual[0], usual[-1]) else ""
                 found.append(Difference(place, diff, excuse or varies))
         return found
 
@@ -112,7 +112,7 @@ class Rules(NamedTuple):
         return "taken for a cache" if "/.cache/" in place.path else ""
 
 
-def _varies_alike(killed: Counter[str], first: Counter[str], second: Counter[str]) -> bool:
+def varies_alike(killed: Counter[str], first: Counter[str], second: Counter[str]) -> bool:
     """Whether the killed run has the size of an unkilled one, and the words on which those two agree."""
     after, one, other = (
         Counter(re.findall(r"[\w.+/=…-]+", "\n".join(each.elements()))) for each in (killed, first, second)

@@ -141,6 +141,7 @@ class Copy:
         step: the first call that is not replayed, or 0.
         only: if given, no other call is copied.
         calls_only: neither files, messages nor receipts are copied.
+        with_waits: the fork is a test, which makes no step of its own and so need not wait again.
 
     Attributes:
         positions: the fork's position of each copied entry, by the original's; complete after ``drafts``.
@@ -148,9 +149,10 @@ class Copy:
     """
 
     def __init__(
-        self, original: Original, step: int = 0, only: Collection[int] | None = None, *, calls_only: bool = False
-    ) -> None:
-        self._calls_only, self._has_failures = calls_only, False
+        self, original: Original, step: int = 0, only: Collection[int] | None = None, *, calls_only: bool = False,
+        with_waits: bool = False,
+    ) -> None:  # fmt: skip
+        self._calls_only, self._with_waits, self._has_failures = calls_only, with_waits, False
         self._original, self._step = original, step or len(original.entries) + 1
         self._values_end = self._step
         self.positions: dict[int, int] = {0: 0}
@@ -193,7 +195,7 @@ class Copy:
             elif body is not None and body["phase"] == CallPhase.FOLLOWED:
                 drafts += self._followed(body)
             elif body is not None and (entry.seq in values or self._is_read(entry.seq, body)):
-                drafts.append(Draft(Kind.CALL, write(body | {"run": body["run"] - self._runs, "copied": {}})))
+                drafts.append(Draft(Kind.CALL, write(self._values(body))))
             elif body is not None and body["phase"] == CallPhase.DECIDED:
                 drafts += self._decisions(body)
             elif entry.kind is Kind.CALL and entry.seq <= files_end:
@@ -206,6 +208,10 @@ class Copy:
         if (receipts := original.shown.receipts) and not self._calls_only:
             drafts.append(Draft(Kind.STEP, write({"receipts": receipts})))
         return drafts
+
+    def _values(self, body: Json) -> Json:
+        waits = [[f"-{name}", *event] for name, *event in body.get("waits", ()) if self._with_waits]
+        return body | {"run": body["run"] - self._runs} | ({"waits": waits} if waits else {"copied": {}})
 
     def _mark(self, body: Json) -> Json:
         return body | {"run": 0, "forked": True}

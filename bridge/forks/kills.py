@@ -1,11 +1,13 @@
 """The policy of ``dhp-sidecar test --kill``: what one kill costs, while the recordings play the outside world.
 
-The recordings answer a call although it differs, as a real server would. Only the difference between the
-killed run and its re-run costs something, because that is what a real journal would see.
+The recordings answer a call although it differs, as a real server would. The run that first makes a call *adopts*
+its recording, which then has that call's identity. So a re-run and a restored turn find their recordings by the
+rules of a real journal, and only a miss under those rules costs something.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -16,6 +18,7 @@ from bridge.advice import avoided, declared, repeatable_option
 from bridge.calls import drift
 from bridge.calls.content.prompts import prompt_of
 from bridge.calls.identity.keys import Call, Effect, differences, outline
+from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.requests import StoredRequest
 from bridge.forks.regression import Comparison, Expected, Match
 from bridge.step_kinds import StepKind, database_of
@@ -23,16 +26,28 @@ from bridge.steps.history import History
 from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.kinds.command import is_declared
 from bridge.steps.model import Step
-from bridge.steps.records import Recording
+from bridge.steps.records import Recording, varying_words
 
 KEEP_TURNS: Final = (
     "record or declare what the earlier turns use, so that they can be replayed; or store the conversation"
 )
-_STEADY: Final = "get that value from a function that has the decorator @recorded, and record the task again"
 _OWN_HISTORY: Final = (
-    "keep a separate history for each contextId, since a shared one is rebuilt only for one caller's first tasks. "
-    "If you test an export, export the earlier tasks too"
+    "keep a separate history for each contextId, since a shared one is rebuilt only for one caller's first tasks; "
+    "and erase no task of a conversation that goes on"
 )
+PYTHON, NODE = "Python", "Node"
+_RECORDED: Final = "a Python function that --record-function names, or that has the decorator @recorded"
+_STEADY: Final = {
+    PYTHON: f"get that value from {_RECORDED}, and record the task again",
+    NODE: "get that value from a recorded call, or from Date or crypto during the task, and record the task again",
+}
+_PROTECT: Final = {
+    PYTHON: f"do that in {_RECORDED}",
+    NODE: "do that behind an HTTP endpoint or in the tool of an MCP server",
+}
+COMPOSE, CHART = "compose", "chart"
+_FLAG: Final = re.compile(r"--(record|workspace)(?:-(\w+))?(?![\w-])( (?![a-z]+[.,;]?(?: |$)))?")
+"""A flag of the sidecar's, and the space before its value if it has one."""
 
 
 class Moment(IntEnum):
@@ -101,7 +116,6 @@ class _Made(NamedTuple):
     step: Step
     call: Call
     sent: StoredRequest
-    is_exact: bool
 
 
 @dataclass
@@ -112,22 +126,27 @@ class Kill(Comparison):
         victim: that step's number in the fork, or 0 for a run without a kill.
         kill: kills the agent, and returns when it is dead.
         repeatable: the items of ``record.repeatable``.
+        language: the agent's, for advice.
         killed_run: the number of the run that has been killed, or 0.
         has_rerun: a later run has made a call.
         asked: the model calls and the effects, by name.
+        made: the steps that a run has adopted, by number.
+        lost_turns: a prompt that lacks earlier turns of its recording, in words, or "".
         on_model_call: called with the number of each model call in the fork.
     """
 
     victim: int = 0
     kill: Callable[[], None] = lambda: None
     repeatable: Sequence[str] = ()
+    language: str = PYTHON
     cost: Cost = field(default_factory=Cost)
     killed_run: int = 0
     has_rerun: bool = False
     asked: dict[str, Asked] = field(default_factory=dict)
     on_model_call: Callable[[int], None] = lambda _: None
+    lost_turns: str = ""
     _drift: str = ""
-    _made: dict[int, _Made] = field(default_factory=dict)
+    made: dict[int, _Made] = field(default_factory=dict)
     _all: dict[int, Expected] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -140,17 +159,17 @@ class Kill(Comparison):
         self.has_rerun |= self.killed_run not in (0, history.run)
         if (found := super().match(history, call, path, sent)) is None:
             return None
-        number, now = found.recording.call, _Made(step, call, sent, is_exact)
+        number, now = found.recording.call, _Made(step, call, sent)
         if number in self._all:
             self._note_asked(found, now)
         if self.killed_run in (0, history.run):
-            self._made.setdefault(number, now)
-            self.ids |= call.fresh.ids
+            found = found._replace(is_adopted=self.made.setdefault(number, now) is now)
             self.expected = expected if self.killed_run else self.expected  # it was sent just before the kill
-        elif number in self._made and not self.cost.reviews and _differs(self._made[number], now):
-            self._note_miss(found, self._made[number], now)
-        elif number in self._made and number in self._all and step.is_paid:
-            self._note_lost_turns(found, self._all[number].request, now)
+        elif number in self.made and not (self.cost.reviews or is_exact):
+            self._note_miss(found, self.made[number], now)
+        elif number in self.made and step.is_paid and self.lost_turns:
+            self.cost.paid += 1  # both of the test's processes are new, but the recorded one remembered more
+            self.cost.faults.append(Fault(self.lost_turns, _OWN_HISTORY))
         if number == self.victim and not self.killed_run:
             self.kill_run(history.run, found.name)
         return found
@@ -169,6 +188,8 @@ class Kill(Comparison):
             self.asked[found.name] = Asked(self._drift, messages, is_paid and not needs_review, needs_review)
         if is_paid:
             self.on_model_call(found.recording.call)
+            words = drift.in_words(self._all[found.recording.call].request, now.sent, now.call.api, ())
+            self.lost_turns = self.lost_turns or f"{found.name} differs: {words}" * (drift.LOST_TURNS in words)
 
     def is_killed(self, run: int) -> bool:
         """See ``Comparison.is_killed``."""
@@ -178,8 +199,10 @@ class Kill(Comparison):
         """If no recording is close enough, returns the next one of the same operation."""
         before, step = self.difference, rules_of(call).describe(call)
         found = super()._nearest(history, call, path, sent)
-        alike = (number for number, each in self.expected.items() if each.intent["label"] == call.label)
-        if found is None and (number := next((each for each in alike if each in history.unused), 0)):
+        left = [history.unused[each] for each in self.expected if each in history.unused]
+        alike = [each for each in left if each.label == call.label] or [e for e in left if varying_words(e, step)]
+        if found is None and alike:
+            number = alike[0].call
             self.difference, found = before, history.unused[number]
             recorded = self.expected[number]
             paths = differences(recorded.intent["outline"], call)
@@ -189,23 +212,17 @@ class Kill(Comparison):
         return found
 
     def _note_miss(self, found: Match, first: _Made, now: _Made) -> None:
-        call = now.call
+        call, steady = now.call, _STEADY[self.language]
         paths = differences(outline(first.call), call) or ["(credentials)"]
         cause = f"{found.name} differs in the re-run: {drift.in_words(first.sent, now.sent, call.api, paths)}"
         if now.step.is_paid and not call.effect.guarded:
             self.cost.paid += 1
-            mask = f"if that text does not matter, list it in --record-masks; else {_STEADY}"
+            mask = f"if that text does not matter, list it in --record-masks; else {steady}"
             self.cost.faults.append(Fault(cause, KEEP_TURNS if drift.LOST_TURNS in cause else mask))
         elif call.effect.guarded or self._is_guarded_command(found.recording):
             declaration = avoided(call.label, database_of(call.target), call.kind)
-            self.cost.note_review(Fault(cause, f"{_STEADY}. Or, if a repeat does no harm, {declaration}"))
+            self.cost.note_review(Fault(cause, f"{steady}. Or, if a repeat does no harm, {declaration}"))
             self.note_difference(cause)
-
-    def _note_lost_turns(self, found: Match, recorded: StoredRequest | None, now: _Made) -> None:
-        """Both of the test's processes are new, so only the recording shows what an older process remembers."""
-        if drift.LOST_TURNS in (words := drift.in_words(recorded, now.sent, now.call.api, ())):
-            self.cost.paid += 1
-            self.cost.faults.append(Fault(f"{found.name} differs in the re-run: {words}", _OWN_HISTORY))
 
     def _is_guarded_command(self, recording: Recording) -> bool:
         text = recording.label.partition(" ")[2]
@@ -216,40 +233,50 @@ class Kill(Comparison):
         )
 
     def forget_skipped(self, *, has_checkpoint: bool) -> Expected | None:
-        """Leaves out of ``expected`` what only the killed run has made. Returns the first effect among that."""
-        skipped = [self.expected.pop(each) for each in self._made if self.killed_run and each in self.expected]
-        effects = (each for each in skipped if each.intent.get("effect") in ("once", "idempotent"))
+        """Leaves out of ``expected`` what the last run need not make. Returns a killed run's effect among that.
+
+        A run may skip any read or repeatable step, such as those with which a new process fills a cache.
+        """
+        skipped = [self.expected.pop(each) for each in self.made if self.killed_run and each in self.expected]
+        self.expected = {
+            number: each
+            for number, each in self.expected.items()
+            if each.intent.get("api") in MODELS or Effect(each.intent.get("effect", "")).guarded
+        }
+        effects = (each for each in skipped if Effect(each.intent.get("effect", "")).guarded)
         return None if has_checkpoint else next(effects, None)
 
 
-def _differs(first: _Made, now: _Made) -> bool:
-    """Whether a re-run's call would miss the recording that the killed run has left."""
-    before, step = first.step, now.step
-    if {*before.caller_keys[:2]}.isdisjoint(step.caller_keys):  # an export's recordings accept any caller
-        return True
-    is_alike = before.key == step.key or before.masked_key in (step.masked_key, *step.other_keys)
-    has_headers = not {*before.header_keys}.isdisjoint(step.header_keys)
-    return not ((first.is_exact and now.is_exact) or (is_alike and has_headers))
-
-
-def faults_of(uses: Iterable[tuple[str, str]], *, is_hooked: bool = True) -> list[Fault]:
-    """Returns the faults for uses that are not recorded, each a verb and an object."""
+def faults_of(uses: Iterable[tuple[str, str]], language: str = PYTHON) -> list[Fault]:
+    """Returns the faults for unrecorded uses, each a verb and an object. Without a hook, ``language`` is ""."""
     faults = []
     for verb, name in uses:
         is_file = verb not in ("used", "started")
-        protect = "give --workspace a directory that holds it" if is_file else (
-            "do that in a Python function that has the decorator @recorded" if is_hooked else
-            f"if that is HTTP, give the sidecar --record NAME=http://{name}, call it at $DHP_RECORD_NAME_URL"
-        )  # fmt: skip
+        route = f"if that is HTTP, give the sidecar --record NAME=http://{name}, call it at $DHP_RECORD_NAME_URL"
+        protect = "give --workspace a directory that holds it" if is_file else _PROTECT.get(language, route)
         allow = f" --allow {declared([name])}" * (verb == "used")
         faults.append(
             Fault(
                 f"the agent {verb} {name}, which is not recorded, so a re-run does that again",
                 f"{protect}, and record the task again. Or, if a repeat does no harm, give the sidecar "
-                f"{repeatable_option([name])}" + f", and run this test with that option and{allow}" * bool(allow),
+                f"{repeatable_option([name])}"
+                + f", and run this test with that declaration and{allow}"
+                * bool(allow),
             )
         )
     return faults
+
+
+def as_set_in(place: str, fix: str) -> str:
+    """Returns a fix with compose's variables or the chart's values in place of the sidecar's flags."""
+
+    def setting(flag: re.Match[str]) -> str:
+        option = flag[2] or {"record": "routes", "workspace": "directory"}[flag[1]]
+        name = f"{flag[1]}.{ {'function': 'functions', 'except': 'except_hosts'}.get(option, option) }"
+        written = f"options.{name}" if place == CHART else f"DHP_SIDECAR_{name.replace('.', '__').upper()}"
+        return written + "=" * bool(flag[3])
+
+    return _FLAG.sub(setting, fix) if place else fix
 
 
 def first_other_request(killed: Mapping[str, Asked], unkilled: Mapping[str, Asked]) -> str:

@@ -38,11 +38,13 @@ class Match(NamedTuple):
     Attributes:
         name: for people.
         status: if the export has no answer, the error with which the call failed. Release 0.3.0 stored no body.
+        is_adopted: from now on, the recording stands for this call, as if the run had sent it.
     """
 
     recording: Recording
     name: str
     status: int = 0
+    is_adopted: bool = False
 
 
 @dataclass
@@ -52,7 +54,6 @@ class Comparison:
     Attributes:
         expected: the calls that it has not made yet, by their numbers in the fork.
         statuses: the statuses with which calls have failed, by the same numbers.
-        ids: the random ids that it has sent, by the hook's keys. An intent would keep them for a re-run.
         call_count: how many it has made.
         difference: a heading and the lines of a diff for the first difference; empty while there is none.
         client_port: the local port of the process that makes the call which is being matched, or 0.
@@ -65,7 +66,6 @@ class Comparison:
     tolerance: Tolerance
     call_count: int = 0
     difference: list[str] = field(default_factory=list)
-    ids: dict[str, str] = field(default_factory=dict)
     client_port: int = 0
     hide: Hide = field(default=hide_nothing, kw_only=True)
 

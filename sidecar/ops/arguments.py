@@ -262,3 +262,5 @@ def add_exports(commands: Actions) -> None:
         parser.add_argument("task", metavar="TASK", help=TASK_HELP)
     text = "replace the secrets that are found; the file is then only for dhp-sidecar test"
     parsers["export"].add_argument("--redact", action="store_true", help=text)
+    text = "add what test --kill needs: the earlier tasks, the values that they drew, and the declarations"
+    parsers["export"].add_argument("--for-test", action="store_true", help=text)

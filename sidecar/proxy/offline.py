@@ -7,10 +7,13 @@ from contextlib import ExitStack
 from functools import cached_property
 from typing import NoReturn
 
-from bridge.calls.identity.keys import Call
+from bridge.calls.identity.keys import Call, outline
 from bridge.calls.services.apis import MODELS
-from bridge.forks.regression import Comparison
+from bridge.calls.stored.ledger import CallPhase
+from bridge.forks.regression import Comparison, Match
 from bridge.step_kinds import StepKind
+from bridge.steps import warm_up
+from bridge.steps.history import History
 from bridge.steps.kinds.value import Report
 from sidecar.proxy.http.performers import HttpPerformer, http_of
 from sidecar.proxy.messages import UpstreamFailed
@@ -18,8 +21,14 @@ from sidecar.proxy.recorder import Recorder
 from sidecar.proxy.replay import local_output
 from sidecar.proxy.steps import OpenStep, StepRequest, run_step
 from sidecar.recording.journal import CallRefused
+from sidecar.records import Json
 
 _FAILURE_HEADERS = (("content-type", "application/json"), ("x-should-retry", "false"))
+_IDENTITY = (
+    "label", "key", "masked_key", "header_keys", "caller_keys", "ids", "server_ids", "varying", "outline",
+    "started", "steady_key", "local_values", "frame_key", "results", "result_values", "copied",
+)  # fmt: skip
+"""The members of an intent by which a later run finds its recording."""
 
 
 class OfflineRecorder(Recorder):
@@ -40,6 +49,11 @@ class OfflineRecorder(Recorder):
     def _choosing(self) -> asyncio.Lock:
         """Two calls that differ only in fresh values must not pick one recording."""
         return asyncio.Lock()
+
+    @cached_property
+    def downloads(self) -> dict[str, Json]:
+        """The answers to the reads of all tasks under ``--kill``, by key. A new process may ask for any again."""
+        return {}
 
     @cached_property
     def refused(self) -> dict[str, None]:
@@ -79,13 +93,15 @@ class OfflineRecorder(Recorder):
             sent = run.requests.redacted(call, request.path, headers, request.content, comparison.hide)
             is_http = isinstance(request.performer, HttpPerformer)
             comparison.client_port = http_of(request).request.client_port if is_http else 0
+            step = OpenStep(self._env, journal, driver, request)
+            if self._env.config.has_kills and warm_up.is_new_read(step.identity, driver.history.unused.values()):
+                choosing.close()
+                await self._warm_up(step)
+                return
             if (found := comparison.match(driver.history, call, request.path, sent)) is None:
                 _fail(comparison)
-            if (report := Report.parse(call.fresh.drawn)) is not None and self._env.config.has_kills:
-                await self._values(journal).record_call(report, call)
-            if comparison.is_killed(run.number):
-                raise ConnectionResetError("the agent has been killed")
-            step = OpenStep(self._env, journal, driver, request)
+            if self._env.config.has_kills:
+                await self._journal_as_sent(step, found, is_killed=comparison.is_killed(run.number))
             if found.status:
                 step.stored = {"status": found.status, "headers": _FAILURE_HEADERS, "text": "{}"}
                 await step.performer.replay(step)
@@ -99,11 +115,31 @@ class OfflineRecorder(Recorder):
                     raise
                 _fail(comparison, f"the answer of {found.name} cannot be replayed")
 
-    async def recorded_ids(self, token: str) -> dict[str, str]:
-        """Like ``Recorder.recorded_ids``, with those that a killed run has sent."""
-        found, comparison = await super().recorded_ids(token), self.comparison
-        is_tested = comparison is not None and comparison.task in self.attribution.tasks_of(token)
-        return found | comparison.ids if comparison is not None and is_tested else found
+    async def _journal_as_sent(self, step: OpenStep, found: Match, *, is_killed: bool) -> None:
+        """Leaves what a re-run would find if this run had sent the step: its identity, and its drawn values.
+
+        Raises:
+            ConnectionError: the agent has been killed.
+        """
+        run, call = step.run, step.call
+        if found.is_adopted:
+            step.is_own = False  # the request is not stored again
+            intent = History(run.number).intent(run.task, found.recording.call, step.identity, "", None)
+            intent = step.performer.annotate(step, intent) if step.identity.is_paid else intent
+            step.is_own, intent["outline"] = True, outline(call)
+            self.steps.adopted[run.task, intent["call"]] = {name: intent.get(name) for name in _IDENTITY}
+        if (report := Report.parse(call.fresh.drawn)) is not None:
+            await self._values(step.journal).record_call(report, call)
+        if is_killed:  # a re-run gets only the values that a step has followed
+            step.journal.append({"phase": CallPhase.REPLAYED, "call": 0, "run": run.number, "label": call.label})
+            raise ConnectionResetError("the agent has been killed")
+
+    async def _warm_up(self, step: OpenStep) -> None:
+        """Answers a read that the task has not made, and that a real re-run would send."""
+        if (stored := self.downloads.get(step.identity.key)) is None:
+            self._turn_away(step.call, "it has no recording")
+        step.stored = stored
+        await step.performer.replay(step)
 
     async def replay_connection_failure(self, token: str, target: str) -> UpstreamFailed | None:
         """Like that of ``Recorder``, and counts the step as made."""

@@ -25,6 +25,7 @@ from sidecar.errors import StoreError
 from sidecar.ports import EntryReader, Sealer
 from sidecar.recording.commands import RunCommands
 from sidecar.recording.journal import CallJournal, CallRefused
+from sidecar.records import Json
 from sidecar.runtime.agent_state.runs import Run
 from sidecar.runtime.environment import Environment
 from sidecar.util.caches import BoundedDict
@@ -182,6 +183,7 @@ class StepDrivers:
     Attributes:
         secrets: the drawn secrets that have been replayed to runs.
         change_counters: the change counters of SQLite files, by their identities.
+        adopted: in a test, the members that replace those of a copied intent, by task and call. None removes one.
     """
 
     def __init__(
@@ -190,6 +192,7 @@ class StepDrivers:
         self._env, self._store, self._sealer, self._version = env, store, sealer, version
         self.secrets, self.agent_side = ProcessSecrets(), env.agent_side
         self.change_counters = BoundedDict[str, ChangeCounter](RUNS_KEPT)
+        self.adopted: dict[tuple[str, int], Json] = {}
         self._commands = BoundedDict[str, RunCommands](RUNS_KEPT)
         self._replaced_ids = BoundedDict[str, set[str]](RUNS_KEPT)
 
@@ -202,7 +205,7 @@ class StepDrivers:
 
     def journal(self, run: Run, hung_up: asyncio.Event | None = None) -> CallJournal:
         """Returns a run's journal, for a call whose agent may hang up."""
-        return CallJournal(run, self._store, self._sealer, self._env.clock, hung_up)
+        return CallJournal(run, self._store, self._sealer, self._env.clock, hung_up, self.adopted)
 
     async def of(self, journal: CallJournal) -> StepDriver:
         """Returns the driver of a journal's run.

@@ -90,12 +90,14 @@ class CallJournal:
     Args:
         sealer: encrypts the members that may hold a secret.
         hung_up: set when the agent no longer waits for the call on whose behalf this object works.
+        adopted: see ``StepDrivers``.
     """
 
     def __init__(
-        self, run: Run, store: EntryReader, sealer: Sealer, clock: Clock, hung_up: asyncio.Event | None = None
-    ) -> None:
-        self.run, self.store, self.clock = run, store, clock
+        self, run: Run, store: EntryReader, sealer: Sealer, clock: Clock, hung_up: asyncio.Event | None = None,
+        adopted: Mapping[tuple[str, int], Json] | None = None,
+    ) -> None:  # fmt: skip
+        self.run, self.store, self.clock, self._adopted = run, store, clock, adopted
         self._sealer, self._hung_up = sealer, hung_up or asyncio.Event()
 
     @property
@@ -372,6 +374,12 @@ class CallJournal:
 
     def opened(self, body: Json) -> Json:
         """Returns an entry's body with its encrypted members, or still with ``sealed`` if the key is missing."""
+        body = self._unsealed(body)
+        if self._adopted and "key" in body and (members := self._adopted.get((self.run.task, body["call"]))):
+            return {name: value for name, value in (body | members).items() if value is not None}
+        return body
+
+    def _unsealed(self, body: Json) -> Json:
         if "sealed" in body:
             with suppress(SecretUnreadable):
                 secret = self._sealer.unseal(body["sealed"])

@@ -65,6 +65,7 @@ class Redaction:
     Attributes:
         found: the kinds of secrets by their places, in words.
         caveats: what may make a test of the result fail.
+        has_own: the agent has had one of the secrets before it was given it.
     """
 
     def __init__(
@@ -73,6 +74,7 @@ class Redaction:
         self._task, self._entries, self._secrets, self._unseal = task, entries, secrets, unseal
         self.found: dict[str, dict[str, None]] = {}
         self.caveats: dict[str, None] = {}
+        self.has_own = False
         self._is_learning, self._place, self._is_input = True, "", False
         self._is_own: dict[bytes, bool] = {}  # by each secret so far, whether the agent had it before it was given
         self._digests: dict[bytes, bytes] = {}  # the digest of each new text, by the old text's digest
@@ -124,6 +126,7 @@ class Redaction:
         self.found.setdefault(self._place, {})[self._secrets.kinds[secret]] = None
         if secret not in self._is_own:
             self._is_own[secret] = not self._is_input
+            self.has_own |= not self._is_input
             self._note_digests(secret, self._secrets.of(secret))
 
     def _note_digests(self, old: bytes, new: bytes) -> None:

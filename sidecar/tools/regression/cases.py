@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from bridge.a2a.protocol.dialect import ENDS_STREAM
 from bridge.a2a.turns.shared_history import PREFIX, Served
@@ -24,7 +25,12 @@ from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import export_lines, read_export, verify
 from sidecar.runtime.agent_state.lookups import has_ended
 
-_EXPORT_HINT = "write it with dhp-sidecar export TASK > FILE"
+_ENDED = (*FINAL, State.SUSPENDED)
+_EXPORT_HINT = "write it with dhp-sidecar export --for-test TASK > FILE"
+FOR_TEST: Final = "for_test"
+"""The member of such an export's ``dispatched`` entries: ``background``, ``declared`` and ``in_kubernetes``."""
+DECLARATIONS: Final = ("masks", "except_hosts", "repeatable", "effects", "idempotent", "commands", "functions")
+"""The options under ``record`` that a test shares with the task's sidecar."""
 
 
 @dataclass
@@ -35,6 +41,7 @@ class Case:
         difference: a heading and the lines of a diff; empty if the test has passed, and None until it has run.
         calls: the number of calls that matched.
         is_background: it is of another conversation, and runs only because the agent remembers it.
+        is_alone: it is from a plain export, which may lack its earlier tasks.
     """
 
     entries: Sequence[Entry]
@@ -43,6 +50,7 @@ class Case:
     difference: list[str] | None = None
     calls: int = 0
     is_background: bool = False
+    is_alone: bool = False
 
 
 def cases_of(source: str, config: Config) -> list[Case]:
@@ -54,13 +62,27 @@ def cases_of(source: str, config: Config) -> list[Case]:
     if os.path.lexists(source) or not re.fullmatch(r"[0-9a-fA-F-]+…?", source):
         return _cases(source, _read(Path(source)))
     with open_journals(config.store.url) as reader:
-        task = resolve(reader, source)
-        own, names = read_journal(reader, task), {task, *reader.earlier_in_context(task)}
-        journals = {each: read_journal(reader, each) for each in {*names, *_served_before(reader, task)}}
-    earlier = {name: each for name, each in journals.items() if each[0].at < own[0].at}
-    is_forked = {name for name, each in earlier.items() if Handoff.fold(name, each).fork}
-    cases = _cases(source, {name: earlier[name] for name in earlier.keys() - is_forked} | {task: own})
-    return [replace(each, is_background=each.handoff.task_id not in names) for each in cases]
+        journals, background = with_earlier(reader, resolve(reader, source))
+    cases = _cases(source, journals)
+    for each in cases:
+        each.is_background, each.is_alone = each.handoff.task_id in background, False
+    return cases
+
+
+def with_earlier(reader: JournalReader, task: str) -> tuple[dict[str, Sequence[Entry]], set[str]]:
+    """Returns a task's journal after those of its caller's tasks that the agent remembered, unless erased.
+
+    It also returns which of them are of other conversations.
+    """
+    own, names = read_journal(reader, task), reader.earlier_in_context(task)
+    others = {*_served_before(reader, task)} - {*names}
+    earlier = {
+        name: entries
+        for name in (*names, *others - {task})
+        if (entries := read_journal(reader, name))[0].at < own[0].at and not is_erased(entries)
+        if not (handoff := Handoff.fold(name, entries)).fork and handoff.state in _ENDED
+    }
+    return dict(sorted(earlier.items(), key=lambda each: each[1][0].at)) | {task: own}, others - {task}
 
 
 def _served_before(reader: JournalReader, task: str) -> list[str]:
@@ -97,7 +119,9 @@ def _cases(file: str, journals: Mapping[str, Sequence[Entry]]) -> list[Case]:
         handoff = Handoff.fold(task, entries)
         if is_worker_journal(entries) or not beginning_known(handoff.dispatched):
             raise ConfigError(f"{file}: task {task} has no client's message to send again")
-        if handoff.state not in (*FINAL, State.SUSPENDED):
+        if handoff.state not in _ENDED:
             raise ConfigError(f"{file}: task {task} had not ended (state: {handoff.state})", "export it again")
-        cases.append(Case(entries, handoff, Original(entries)))
+        mark = handoff.dispatched.get(FOR_TEST, {})
+        is_background = bool(mark.get("background"))
+        cases.append(Case(entries, handoff, Original(entries), is_background=is_background, is_alone=not mark))
     return sorted(cases, key=lambda each: each.entries[0].at)

@@ -43,7 +43,7 @@ from sidecar.runtime.journals.journal import entries_of
 from sidecar.runtime.journals.views import task_identity
 from sidecar.telemetry.logs import configure
 from sidecar.tools.regression import namespace
-from sidecar.tools.regression.cases import Case, cases_of
+from sidecar.tools.regression.cases import DECLARATIONS, FOR_TEST, Case, cases_of
 from sidecar.tools.regression.containment import Containment, temporary_directories
 from sidecar.tools.regression.refusals import Refusals
 from sidecar.tools.regression.sandbox import Sandbox, stand_in_keys
@@ -128,7 +128,7 @@ class Trial:
             _drop_secrets(body, sidecar.push_sender)
         # An operator may have answered a held call with the recording that it missed.
         lenders = [each.nearest for each in map(original.recordings.__getitem__, calls) if each.matches_by_label]
-        copy = Copy(original, only={*calls, *lenders})
+        copy = Copy(original, only={*calls, *lenders}, with_waits=self.IS_STRICT)
         _, context, _ = task_identity(case.handoff, case.entries)
         link = {"began": int(time.time() * 1000), "test": True}  # it follows the file's earlier tasks
         task = await sidecar.forks.begin(case.entries[0], case.handoff, [copy], link, context=context)
@@ -197,8 +197,16 @@ def run(
     return OK if passed == len(outcomes) else PROBLEMS_FOUND
 
 
+def with_declarations(config: Config, cases: Sequence[Case]) -> Config:
+    """Returns the options with an export's declarations wherever the user has given none."""
+    exported, own = cases[-1].handoff.dispatched.get(FOR_TEST, {}).get("declared", {}), config.record
+    unset = (name for name in DECLARATIONS if getattr(own, name) == getattr(type(own), name))
+    return replace(config, record=replace(own, **{name: exported[name] for name in unset if name in exported}))
+
+
 def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]:
     """Runs a file's tasks, and returns the last lines that the agent and the sidecar have logged."""
+    base = with_declarations(base, trial.cases)
     bodies = [each for case in trial.cases for each in case.original.calls.values()]
     intents = [each for each in bodies if "target" in each]
     snapshots = [each for each in bodies if "begins" in each]
@@ -267,11 +275,8 @@ def _config(base: Config, root: Path, sandbox: Sandbox, intents: Sequence[Json])
     config = load(flags, {"XDG_STATE_HOME": str(root / "state")}, sandbox.command)
     routes = {each["target"]: _stand_in_route(each) for each in intents if re.fullmatch(r"[\w-]+", each["target"])}
     routes |= base.record.upstreams()
-    record = replace(
-        config.record, routes=",".join(f"{name}={url}" for name, url in routes.items()), masks=base.record.masks,
-        except_hosts=base.record.except_hosts, repeatable=base.record.repeatable, effects=base.record.effects,
-        idempotent=base.record.idempotent, commands=base.record.commands, functions=base.record.functions,
-    )  # fmt: skip
+    declared = {name: getattr(base.record, name) for name in DECLARATIONS}
+    record = replace(config.record, routes=",".join(f"{name}={url}" for name, url in routes.items()), **declared)
     agent = replace(
         base.agent, authorization_file=_absolute(base.agent.authorization_file),
         ca_file=_absolute(base.agent.ca_file),
@@ -333,7 +338,8 @@ def report(screen: CommandOutput, file: str, trial: Trial, log: Sequence[str], c
             screen.line(f"{screen.paint('ok', GREEN)}    {name}: {counted(case.calls, 'call')}, the same result")
         else:
             heading, *lines = case.difference
-            screen.line(f"{screen.paint('FAIL', RED)}  {name}: {visible(heading, LINE_MAX)}")
+            verdict = screen.paint("differs" if trial.IS_STRICT else "FAIL", RED)
+            screen.line(f"{verdict}  {name}: {visible(heading, LINE_MAX)}")
             for line in lines[:DIFF_LINES_MAX]:
                 screen.quote(line, is_diff=True, longest=LINE_MAX)
             if len(lines) > DIFF_LINES_MAX:

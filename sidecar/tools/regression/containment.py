@@ -13,7 +13,8 @@ from bridge.a2a.turns.repeats import DRIVER, is_declared, unrecorded_uses
 from bridge.advice import quoted
 from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.journal import Kind
-from bridge.step_kinds import database_of, kind_of_target
+from bridge.protection import PROTECTED, Protection
+from bridge.step_kinds import StepKind, database_of, kind_of_entry, kind_of_target
 from sidecar.config import Config
 from sidecar.config.options import authority
 from sidecar.errors import ConfigError
@@ -24,6 +25,10 @@ from sidecar.util.host import home
 
 Use = tuple[str, str]
 """A verb, and the address, path or program that it was done to."""
+UNGUARDED = (
+    "this system has neither overlay mounts nor Landlock, so the test's agent could change your files through an "
+    "absolute path or a link"
+)
 
 
 @dataclass(frozen=True)
@@ -52,6 +57,11 @@ class Containment:
     def has_overlays(self) -> bool:
         """Whether the agent then gets a copy of any file that it writes."""
         return self.guards_files and self.has_namespace and namespace.has_overlays()
+
+    @property
+    def is_unguarded(self) -> bool:
+        """Whether the user's files must stay as they are, and this system cannot see to that."""
+        return self.guards_files and not (self.has_overlays or barrier.has_landlock())
 
     @property
     def addresses(self) -> list[Address]:
@@ -91,12 +101,6 @@ class Containment:
         """Raises ConfigError if a task has done something that the test can neither replay nor contain."""
         if self.is_waived:
             return
-        if self.guards_files and not (self.has_overlays or barrier.has_landlock()):
-            raise ConfigError(
-                "this system has neither overlay mounts nor Landlock, so the test's agent could change your files "
-                "through an absolute path or a link",
-                "if it keeps its files under relative paths, or this machine is disposable, give --allow /",
-            )
         for case in cases:
             if not self.has_namespace and "hooked" not in (case.handoff.bound or {}):
                 text = f"task {case.handoff.task_id} was not observed, and this system allows no network namespace"
@@ -111,6 +115,9 @@ class Containment:
                     is_named = name.startswith(("/", DRIVER)) or _address(name)
                     flag = f"--allow {quoted(name)}" if is_named else "--uncontained"
                     raise ConfigError(text, f"if the test may really do that, again and again, give {flag}")
+        if self.is_unguarded and any(Protection.of(each.handoff, home()).verdict != PROTECTED for each in cases):
+            hint = "if it keeps its files under relative paths, or this machine is disposable, give --allow /"
+            raise ConfigError(f"the task is not fully protected, and {UNGUARDED}", hint)
 
     def check_paths(self, cases: Sequence[Case], exposed: Sequence[str]) -> None:
         """Raises ConfigError if a message or a model has told the agent a real directory."""
@@ -132,7 +139,7 @@ class Containment:
 
     def barrier(self, root: Path, cases: Sequence[Case]) -> Barrier | None:
         """Returns what keeps the agent from the user's files. ``root`` is the test's temporary directory."""
-        if not self.guards_files:
+        if not self.guards_files or self.is_unguarded:
             return None
         real = [Path(each).resolve() for each in self.allowed if each.startswith("/") and Path(each).exists()]
         if not self.has_overlays:
@@ -154,7 +161,7 @@ class Containment:
         if self._is_outside(verb, name, case, config):
             is_temporary = Path(name).parent in (Path(tempfile.gettempdir()), Path("/tmp"))  # noqa: S108
             is_scratch = is_temporary and is_declared(name, config.record.rules().repeatable)
-            return is_scratch or _is_foreign(verb, name) or self.has_overlays
+            return is_scratch or self.has_overlays or (_is_foreign(verb, name) and not self.is_unguarded)
         if name.startswith("/"):
             return verb != "used" or is_declared(name, self.allowed)  # a socket's path leads out of the namespace
         if address := _address(name):
@@ -203,9 +210,12 @@ def _uses(case: Case) -> Iterator[Use]:
     for verb, name in {**unrecorded_uses(case.handoff.calls, (), is_hooked=True), **case.handoff.coverage.further}:
         if verb != "used its own server at" and not (verb == "created" and Path(name).is_dir()):
             yield _of_database(name) if database_of(name) else (verb, name)
-    for target in {each.get("target", "") for each in case.original.calls.values()}:
+    intents = (each for each in case.original.calls.values() if "target" in each)
+    for target, kind in {each["target"]: kind_of_entry(each) for each in intents}.items():
         if database_of(target):
             yield _of_database(target)
+        elif kind is StepKind.REDIS:
+            yield "used", target
 
 
 def _of_database(target: str) -> Use:

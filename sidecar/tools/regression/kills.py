@@ -8,31 +8,39 @@ import re
 import shutil
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass, field, replace
+from functools import cached_property
+from pathlib import Path
 
 from bridge.a2a.turns.shared_history import TASKS_MAX
 from bridge.advice import advice, quoted
 from bridge.calls.services.apis import MODELS
-from bridge.forks.changes import Changes, Rules
+from bridge.forks.changes import Rules, varies_alike
 from bridge.forks.comparison import result_of, with_numbered_ids
 from bridge.forks.kills import (
+    CHART,
+    COMPOSE,
     KEEP_TURNS,
+    NODE,
+    PYTHON,
     Asked,
     Cost,
     Fault,
     Kill,
     Moment,
     Point,
+    as_set_in,
     faults_of,
     first_other_request,
     sample,
 )
 from bridge.forks.regression import Comparison
 from bridge.journal import Entry
-from bridge.jsontext import Json
+from bridge.jsontext import Json, write
 from bridge.lifecycle.handoff import Handoff
 from bridge.protection import NOT_OBSERVED, Protection, remedy, repeated_uses
 from bridge.step_kinds import database_of
@@ -47,10 +55,17 @@ from sidecar.runtime.journals.views import task_identity
 from sidecar.system.processes import Process, ProcessError
 from sidecar.system.sockets import TcpState, with_socket
 from sidecar.tools.regression import command
-from sidecar.tools.regression.cases import Case, cases_of
+from sidecar.tools.regression.cases import FOR_TEST, Case, cases_of
 from sidecar.tools.regression.command import Trial
-from sidecar.tools.regression.containment import Containment, Use, files_of, servers_of, temporary_directories
-from sidecar.util.command_line import EXIT_INTERRUPTED, GREEN, RED, counted, visible
+from sidecar.tools.regression.containment import (
+    UNGUARDED,
+    Containment,
+    Use,
+    files_of,
+    servers_of,
+    temporary_directories,
+)
+from sidecar.util.command_line import EXIT_INTERRUPTED, EXIT_USAGE, GREEN, RED, counted, visible
 from sidecar.util.host import home
 
 BAR_WIDTH = 24
@@ -75,6 +90,10 @@ _DENIED = re.compile(r"read-?only|permission denied|unable to open database", re
 _UNLIKE = (
     "make the agent's result depend only on its message and its calls, or list what may vary in --record-masks"
 )
+_EXPORT = "write the file with dhp-sidecar export --for-test, or give the sidecar's --secret-key-file"
+_EARLIER = "write the file with dhp-sidecar export --for-test, which adds the earlier tasks"
+_OF_NODE = re.compile(r"\b(?:node|npm|npx|yarn|pnpm|tsx)\b|\.[cm]?[jt]s\b")
+_OF_PYTHON = re.compile(r"\b(?:python|uv|gunicorn)|\.py\b")
 
 
 @dataclass
@@ -87,7 +106,11 @@ class KillTrial(Trial):
         asked: for each task, see ``Kill``.
         forgotten: why the sidecar has not restored a conversation, or "".
         uses: what the agent has used that is not recorded: until the kill, or in all without one.
-        results: by task, the result without a kill, if a replay's pace has changed it.
+        results: by task, its result if that is not the recorded one.
+        usual: the ``results`` of the runs without a kill. Empty in such a run.
+        lost_turns: see ``Kill``.
+        lacks_values: some values that the tasks have drawn are encrypted, so the agent draws others.
+        language: the agent's, for advice.
         is_shared: the agent's conversations share one history.
     """
 
@@ -98,10 +121,18 @@ class KillTrial(Trial):
     forgotten: str = ""
     uses: list[Use] = field(default_factory=list)
     results: dict[str, Json] = field(default_factory=dict)
+    usual: Sequence[dict[str, Json]] = ()
+    lost_turns: str = ""
+    lacks_values: bool = False
+    language: str = PYTHON
     is_shared: bool = False
+    _steps: Sequence[int] = ()
     _id_numbers: dict[str, int] = field(default_factory=dict)
 
-    RESULTS = (*Trial.RESULTS, "cost", "points", "asked", "forgotten", "uses", "results", "is_shared")
+    RESULTS = (
+        *Trial.RESULTS, "cost", "points", "asked", "forgotten", "uses", "results", "lost_turns", "lacks_values",
+        "is_shared",
+    )  # fmt: skip
     IS_STRICT = True
 
     def configured(self, config: Config) -> Config:
@@ -112,6 +143,7 @@ class KillTrial(Trial):
         link = sidecar.link
         assert isinstance(link, LaunchedLink)
         link.before_message = lambda: None
+        recorder.downloads.update(_downloads(case))
         if self.point == (len(self.asked), Moment.BETWEEN_TURNS, 0):
             self.cost.step = f"the pause before task {case.handoff.task_id[:8]}"
             await _restart(link)
@@ -120,17 +152,21 @@ class KillTrial(Trial):
         finally:  # also after a timeout
             self.is_shared |= bool(sidecar.agent.process.history.name)
             is_child, last = self.point and self.point.moment is Moment.CHILD, recorder.comparison
+            self.lost_turns = self.lost_turns or (last.lost_turns if isinstance(last, Kill) else "")
             if is_child and isinstance(last, Kill) and last.killed_run and not last.has_rerun:
                 cause = "the task does not run again if only the child process that calls the model is killed"
                 self.cost.faults.append(Fault(cause, _CHILD))
 
     async def _begin(self, case: Case, sidecar: Sidecar) -> Comparison:
+        values = [each for each in case.original.calls.values() if "process" in each and "secret" not in each]
+        sealed = [each for each in values if "sealed" in each]
         plain, repeatable = await super()._begin(case, sidecar), sidecar.config.record.rules().repeatable
+        self.lacks_values |= any("sealed" not in each for each in sealed)  # it was dropped for lack of the key
         task, steps, link, turns = len(self.asked), [*plain.expected], sidecar.link, itertools.count()
         assert isinstance(link, LaunchedLink)
         point = self.point if self.point and self.point.task == task else None
         victim = steps[point.number] if point and point.moment is not Moment.BETWEEN_TURNS else 0
-        self.points += (Point(task, Moment.STEP, number) for number in range(len(steps)))
+        self._steps = steps
         *earlier, context = (task_identity(each.handoff, each.entries)[1] for each in self.cases[: task + 1])
 
         def kill() -> None:
@@ -157,7 +193,7 @@ class KillTrial(Trial):
 
         comparison = Kill(
             **vars(plain), victim=victim, kill=kill, repeatable=repeatable, cost=self.cost,
-            on_model_call=on_model_call,
+            on_model_call=on_model_call, language=self.language,
         )  # fmt: skip
         link.before_message = before_message
         self.asked.append(comparison.asked)
@@ -169,6 +205,8 @@ class KillTrial(Trial):
         is_same_run = fork.attempts == comparison.killed_run
         if self.point is None:
             self.uses += uses_of(fork, comparison.repeatable)
+            made = (at for at, each in enumerate(self._steps) if each in comparison.made)
+            self.points += (Point(len(self.asked) - 1, Moment.STEP, at) for at in made)
         if notice := (fork.bound or {}).get("forgotten"):
             self.forgotten = re.sub(r"^task [\w-]+", "an earlier task", notice.get("obstacle") or notice["reason"])
         if fork.review is not None:
@@ -186,9 +224,20 @@ class KillTrial(Trial):
         )
         if difference[:1] != [command.OTHER_RESULT] or result["state"] != result_of(case.entries)["state"]:
             return difference
-        wanted = self.results.get(task) if self.point else self.results.setdefault(task, result)
-        is_same = wanted is not None and wanted == comparison.tolerance.aligned(wanted, result, masked=True)
-        return [] if is_same or not self.point else difference
+        self.results[task], usual = result, [each[task] for each in self.usual if task in each]
+        if not self.usual or any(
+            each == comparison.tolerance.aligned(each, result, masked=True) for each in usual
+        ):
+            return []
+        texts = [Counter([write(each).decode()]) for each in (result, *usual)]
+        return [] if usual[1:] and varies_alike(*texts) else difference
+
+
+def _downloads(case: Case) -> Iterator[tuple[str, Json]]:
+    """Yields the key and the answer of each read whose answer is in clear."""
+    for each in case.original.recordings.values():
+        if not each.effect and {"text", "base64"} & (answer := case.original.calls.get(each.answer_at, {})).keys():
+            yield each.key, answer
 
 
 def _avoidance(fork: Handoff) -> str:
@@ -254,8 +303,9 @@ def run(  # noqa: PLR0913
         if len(files) > 1:
             screen.line(visible(source, command.LINE_MAX))
         try:
-            if not _KillTest(screen, config, containment, cases, timeout_s).passes(source, count, seed):
-                status = PROBLEMS_FOUND
+            test = _KillTest(screen, command.with_declarations(config, cases), containment, cases, timeout_s)
+            found = test.run(source, count, seed)
+            status = status if status == PROBLEMS_FOUND or found == OK else found
         except KeyboardInterrupt:
             return EXIT_INTERRUPTED
     return status
@@ -266,8 +316,9 @@ class _KillTest:
     """All trials of one file.
 
     Attributes:
-        unkilled: the changes of the runs without a kill.
+        unkilled: the runs without a kill.
         notes: the findings that do not fail the test.
+        obstacles: why the agent cannot be tested, or why a kill shows nothing.
     """
 
     screen: CommandOutput
@@ -275,80 +326,140 @@ class _KillTest:
     containment: Containment
     cases: list[Case]
     timeout_s: float
-    unkilled: list[Changes] = field(default_factory=list)
+    unkilled: list[KillTrial] = field(default_factory=list)
     notes: set[str] = field(default_factory=set)
+    obstacles: list[Fault] = field(default_factory=list)
 
-    def passes(self, source: str, count: int, seed: int) -> bool:
-        """Runs the trials, and prints their outcome."""
+    @cached_property
+    def _language(self) -> str:
+        """The agent's language, as far as its command and its directory tell, or "" if it has no hook."""
+        words = " ".join(self.config.command)
+        is_node = not _OF_PYTHON.search(words) and (_OF_NODE.search(words) or Path("package.json").exists())
+        return (NODE if is_node else PYTHON) if any(each.handoff.coverage.is_hooked for each in self.cases) else ""
+
+    def run(self, source: str, count: int, seed: int) -> int:
+        """Runs the trials, prints their outcome, and returns the exit code."""
         screen, cases, repeatable = self.screen, self.cases, self.config.record.rules().repeatable
-        faults = _faults_of(
-            dict.fromkeys(use for each in cases for use in uses_of(each.handoff, repeatable)), cases
-        )
+        uses = dict.fromkeys(use for each in cases for use in uses_of(each.handoff, repeatable))
+        faults = faults_of(uses, self._language)
         try:
             self.containment.check(cases, self.config)
         except ConfigError:
-            _print_faults(screen, faults)
+            self._print_faults(faults)
             raise
+        if self.containment.is_unguarded:
+            screen.line(f"warning: {UNGUARDED}. The task itself has changed none, so the test runs anyway.")
         with _progress(0, 1, "without a kill"):
-            control, log = self._trial(None, {})
-        faults += _faults_of(control.uses, cases)
+            control, log = self._trial(None)
+        self.unkilled.append(control)
         points = [each for each in control.points if not cases[each.task].is_background]
-        if difference := _first_difference(control):
+        if control.lost_turns and cases[0].is_alone:
+            self.obstacles.append(Fault(f"the file lacks earlier tasks: {control.lost_turns}", _EARLIER))
+        elif difference := _first_difference(control):
             command.report(screen, source, control, log, self.containment)
-            faults.append(Fault(f"without a kill, {difference[0]}", self._fix(control, log)))
-            _print_no_kill(screen, faults, f"even without one, {difference[0]}")
-            return False
-        if not any(each.moment is Moment.STEP for each in points):
-            _print_no_kill(screen, faults, "the task has no recorded step, so a re-run repeats all that it does")
-            return False
-        self.unkilled.append(control.changes)
+            self.obstacles.append(Fault(f"without a kill, {difference[0]}", self._fix(control, log)))
+        elif not any(each.moment is Moment.STEP for each in points):
+            self.obstacles.append(
+                Fault("the task has no recorded step", "test a task that calls a model or a tool")
+            )
+        if self.obstacles:
+            return self._conclude(faults, "no kill was tried, but a re-run repeats what is not recorded")
+        faults += faults_of(control.uses, self._language)
         costs, chosen = list[Cost](), sample(points, count, seed)
-        for point in chosen:
-            with _progress(len(costs), len(chosen), f"kill {len(costs) + 1} of {len(chosen)}"):
-                costs.append(self._cost(self._trial(point, control.results)[0], control))
+        for at, point in enumerate(chosen):
+            with _progress(at, len(chosen), f"kill {at + 1} of {len(chosen)}"):
+                costs += filter(None, [self._cost(point, control)])
         faults += (fault for each in costs for fault in each.faults)
         kills = counted(len(costs), "kill")
         if len(chosen) < len(points):
             kills = f"a sample of {kills} out of {len(points)}, with --seed {seed}"
-        _print_costs(screen, costs, [*self._limits(control), *sorted(self.notes)], faults, kills)
-        return not faults
+        if faults or not self.obstacles:
+            _print_costs(screen, costs, [*self._limits(control), *sorted(self.notes)])
+        costly = sum(bool(each.faults) for each in costs)
+        later = ", but one after the last step would" * bool(faults)
+        return self._conclude(
+            faults, f"{kills}: {f'{costly} cost something' if costly else 'none cost anything' + later}"
+        )
 
-    def _trial(self, point: Point | None, results: dict[str, Json]) -> tuple[KillTrial, list[str]]:
-        trial = KillTrial([*map(copy, self.cases)], self.timeout_s, point=point, results=results)
+    def _conclude(self, faults: Sequence[Fault], summary: str) -> int:
+        """Prints the causes and the last line, and returns the exit code."""
+        screen = self.screen
+        self._print_faults([*faults, *self.obstacles])
+        screen.line()
+        if self.obstacles and not faults:
+            screen.line(f"cannot be tested: {visible(self.obstacles[0].cause.splitlines()[0], command.LINE_MAX)}")
+            return EXIT_USAGE
+        screen.line(
+            f"{screen.paint('FAIL', RED)}  {summary}" if faults else f"{screen.paint('ok', GREEN)}    {summary}"
+        )
+        return PROBLEMS_FOUND if faults else OK
+
+    def _print_faults(self, faults: Sequence[Fault]) -> None:
+        """Prints each fault once. Those of one step differ only in their values."""
+        screen, task = self.screen, self.cases[-1].handoff
+        is_chart = task.dispatched.get(FOR_TEST, {}).get("in_kubernetes")
+        place = (CHART if is_chart else COMPOSE) if task.coverage.home else ""  # only an attached agent tells that
+        for fault in {re.split(" differs in the re-run|\n", each.cause)[0]: each for each in faults}.values():
+            heading, _, rest = fault.cause.partition("\n")
+            screen.line()
+            screen.line(f"cause: {visible(heading, command.LINE_MAX)}")
+            if rest:
+                screen.quote(rest, is_diff=True, longest=command.LINE_MAX)
+            screen.line(f"fix:   {visible(as_set_in(place, fault.fix), command.LINE_MAX)}")
+
+    def _trial(self, point: Point | None, usual: Sequence[KillTrial] = ()) -> tuple[KillTrial, list[str]]:
+        trial = KillTrial([*map(copy, self.cases)], self.timeout_s, point=point, language=self._language or PYTHON)
+        trial.usual = [each.results for each in usual]
         self.screen.out.flush()
         log = command.carry_out(trial, self.config, self.containment)
         if not trial.has_ended:
             raise KeyboardInterrupt
         return trial, log
 
-    def _cost(self, trial: KillTrial, control: KillTrial) -> Cost:
+    def _run_again_unkilled(self) -> None:
+        """Adds a second run without a kill, which shows what varies anyway."""
+        if len(self.unkilled) == 1:
+            second, _ = self._trial(_AT_START)
+            self.unkilled.append(self.unkilled[0] if _first_difference(second) else second)
+
+    def _cost(self, point: Point, control: KillTrial) -> Cost | None:
+        """Tries one kill. Returns None if that shows nothing, because the test has not held all else equal."""
+        if control.results:
+            self._run_again_unkilled()
+        trial, _ = self._trial(point, self.unkilled)
         cost, difference = trial.cost, _first_difference(trial)
-        left = [] if difference or cost.reviews else self._compare(trial, control)
+        left = [] if difference or cost.reviews or not cost.step else self._compare(trial)
         if not (difference or cost.faults):
             difference = [*filter(None, map(first_other_request, trial.asked, control.asked))][:1]
+        lines, is_explained = "\n".join(difference[: command.LOG_LINES]), cost.faults or trial.forgotten
+        if not cost.step:
+            fix = _EXPORT if control.lacks_values else _UNLIKE
+            self.obstacles.append(Fault(f"the agent does not make the same steps in each run\n{lines}", fix))
+            return None
+        if (difference or left) and control.lacks_values and not (is_explained or trial.uses):
+            self.obstacles.append(Fault(f"the file has the task's random values only encrypted\n{lines}", _EXPORT))
+            return None
+        if difference and not is_explained and (refused := sorted({*trial.refused} - {*control.refused})):
+            cause = f"after a kill, the agent makes a call that the test cannot answer: {refused[0]}"
+            self.obstacles.append(Fault(cause, "test a task that has made that call, such as a process's first"))
+            return None
         if trial.forgotten:
             self.notes.add(f"After a kill, the sidecar does not restore the conversation: {trial.forgotten}.")
             cost.is_same = cost.is_same and not cost.paid  # the recorded answer was to the whole conversation
         if difference and not cost.reviews:
-            cost.is_same, lines = False, "\n".join(difference[: command.LOG_LINES])
+            cost.is_same = False
             cost.faults.append(Fault(f"after a kill, {lines}", KEEP_TURNS if trial.forgotten else _UNLIKE))
-        if not cost.step:  # never say that a kill cost nothing if there was none
-            cost.step, cost.is_same = "(the step was not reached)", False
-            cost.faults.append(Fault("the agent did not make the same steps in each run", _UNLIKE))
         cost.repeated = max(len(trial.uses), len(left))  # both may have found the same file
-        cost.faults = [*_faults_of(trial.uses, trial.cases), *left, *cost.faults]
+        cost.faults = [*faults_of(trial.uses, self._language), *left, *cost.faults]
         return cost
 
-    def _compare(self, trial: KillTrial, control: KillTrial) -> list[Fault]:
+    def _compare(self, trial: KillTrial) -> list[Fault]:
         """Returns a fault for each file or table that a kill has left otherwise."""
         declared, faults = self.config.record.rules(), []
         rules = Rules(declared.masks, declared.repeatable, temporary_directories())
-        if len(self.unkilled) == 1 and not all(
-            each.excuse for each in rules.differences(trial.changes, self.unkilled)
-        ):
-            second, _ = self._trial(_AT_START, control.results)
-            self.unkilled.append(control.changes if _first_difference(second) else second.changes)
-        for place, lines, excuse in rules.differences(trial.changes, self.unkilled):
+        if not all(each.excuse for each in rules.differences(trial.changes, [self.unkilled[0].changes])):
+            self._run_again_unkilled()
+        for place, lines, excuse in rules.differences(trial.changes, [each.changes for each in self.unkilled]):
             if excuse:
                 self.notes.add(f"Differs after a kill, and is not counted: {place} ({excuse}).")
             else:
@@ -399,6 +510,8 @@ class _KillTest:
             fixes.append(f"start a spare server, and give --allow {quoted(','.join(servers))}")
         if control.refused:
             fixes.append(f"make the agent work without the refused call {control.refused[0].partition(': ')[0]}")
+        if control.lacks_values and "encrypted" not in difference[0]:
+            fixes.append(_EXPORT)
         if not control.asked:
             fixes.append("give the test the command, the directory and the variables with which the agent starts")
         elif "--" in difference[0].rpartition(" ")[2]:
@@ -417,10 +530,6 @@ def _first_difference(trial: KillTrial) -> list[str]:
     return next((each.difference for each in trial.cases if each.difference), [])
 
 
-def _faults_of(uses: Iterable[Use], cases: Sequence[Case]) -> list[Fault]:
-    return faults_of(uses, is_hooked=any(each.handoff.coverage.is_hooked for each in cases))
-
-
 @contextmanager
 def _progress(done: int, total: int, text: str) -> Iterator[None]:
     """Shows a bar while a trial runs. Without a terminal, it prints a line."""
@@ -436,9 +545,7 @@ def _progress(done: int, total: int, text: str) -> Iterator[None]:
         sys.stderr.flush()
 
 
-def _print_costs(
-    screen: CommandOutput, costs: Sequence[Cost], notes: Sequence[str], faults: Sequence[Fault], kills: str
-) -> None:
+def _print_costs(screen: CommandOutput, costs: Sequence[Cost], notes: Sequence[str]) -> None:
     rows: list[tuple[Sequence[str], str]] = [(_HEADINGS, "")]
     for each in costs:
         result = {True: "same", False: "differs", None: "waits for a review"}[each.is_same]
@@ -447,29 +554,3 @@ def _print_costs(
     screen.table(rows)
     for line in ("", *notes):
         screen.line(visible(line, command.LINE_MAX))
-    _print_faults(screen, faults)
-    costly = sum(bool(each.faults) for each in costs)
-    screen.line()
-    if not faults:
-        screen.line(f"{screen.paint('ok', GREEN)}    {kills}: none cost anything")
-    elif costly:
-        screen.line(f"{screen.paint('FAIL', RED)}  {kills}: {costly} cost something")
-    else:
-        screen.line(f"{screen.paint('FAIL', RED)}  {kills}: none cost anything, but one after the last step would")
-
-
-def _print_no_kill(screen: CommandOutput, faults: Sequence[Fault], why: str) -> None:
-    _print_faults(screen, faults)
-    screen.line()
-    screen.line(f"{screen.paint('FAIL', RED)}  no kill was tried: {visible(why, command.LINE_MAX)}")
-
-
-def _print_faults(screen: CommandOutput, faults: Sequence[Fault]) -> None:
-    """Prints each fault once. Those of one step differ only in their values."""
-    for fault in {re.split(" differs in the re-run|\n", each.cause)[0]: each for each in faults}.values():
-        heading, _, rest = fault.cause.partition("\n")
-        screen.line()
-        screen.line(f"cause: {visible(heading, command.LINE_MAX)}")
-        if rest:
-            screen.quote(rest, is_diff=True, longest=command.LINE_MAX)
-        screen.line(f"fix:   {visible(fault.fix, command.LINE_MAX)}")
