@@ -6,7 +6,6 @@ import os
 import re
 from collections.abc import Callable, Sequence
 
-from bridge.calls.identity.keys import MASKS
 from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind, chain, tip_of
 from bridge.jsontext import parse_stored, write
 from sidecar.config import Config
@@ -15,7 +14,7 @@ from sidecar.tools.regression.cases import DECLARATIONS, FOR_TEST
 
 _DRAWN = ("drawn", "left", "ids", "varying", "message_ids")
 """The encrypted members that hold what a run has drawn or read. Answers, rows and sessions stay encrypted."""
-_UNSAFE = re.compile(rf"\Aredis:|{MASKS['uuid']}")
+_UNSAFE = re.compile(r"\Aredis:|\w{8}(?:-\w{4}){3}-\w{12}")
 
 
 def marked(task: str, entries: Sequence[Entry], config: Config, *, is_background: bool) -> list[Entry]:
