@@ -22,6 +22,7 @@ from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.requests import StoredRequest
 from bridge.forks.regression import Comparison, Expected, Match
 from bridge.step_kinds import StepKind, database_of
+from bridge.steps import warm_up
 from bridge.steps.history import History
 from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.kinds.command import is_declared
@@ -30,10 +31,6 @@ from bridge.steps.records import Recording, varying_words
 
 KEEP_TURNS: Final = (
     "record or declare what the earlier turns use, so that they can be replayed; or store the conversation"
-)
-_OWN_HISTORY: Final = (
-    "keep a separate history for each contextId, since a shared one is rebuilt only for one caller's first tasks; "
-    "and erase no task of a conversation that goes on"
 )
 PYTHON, NODE = "Python", "Node"
 _RECORDED: Final = "a Python function that --record-function names, or that has the decorator @recorded"
@@ -167,9 +164,6 @@ class Kill(Comparison):
             self.expected = expected if self.killed_run else self.expected  # it was sent just before the kill
         elif number in self.made and not (self.cost.reviews or is_exact):
             self._note_miss(found, self.made[number], now)
-        elif number in self.made and step.is_paid and self.lost_turns:
-            self.cost.paid += 1  # both of the test's processes are new, but the recorded one remembered more
-            self.cost.faults.append(Fault(self.lost_turns, _OWN_HISTORY))
         if number == self.victim and not self.killed_run:
             self.kill_run(history.run, found.name)
         return found
@@ -188,15 +182,15 @@ class Kill(Comparison):
             self.asked[found.name] = Asked(self._drift, messages, is_paid and not needs_review, needs_review)
         if is_paid:
             self.on_model_call(found.recording.call)
-            words = drift.in_words(self._all[found.recording.call].request, now.sent, now.call.api, ())
-            self.lost_turns = self.lost_turns or f"{found.name} differs: {words}" * (drift.LOST_TURNS in words)
+        if drift.LOST_TURNS in self._drift:
+            self.lost_turns = self.lost_turns or f"{found.name} differs: {self._drift}"
 
     def is_killed(self, run: int) -> bool:
         """See ``Comparison.is_killed``."""
         return run == self.killed_run
 
     def _nearest(self, history: History, call: Call, path: str, sent: StoredRequest) -> Recording | None:
-        """If no recording is close enough, returns the next one of the same operation."""
+        """If no recording is close enough, returns the next one of the same operation. A read needs none."""
         before, step = self.difference, rules_of(call).describe(call)
         found = super()._nearest(history, call, path, sent)
         left = [history.unused[each] for each in self.expected if each in history.unused]
@@ -209,6 +203,14 @@ class Kill(Comparison):
             self._drift = drift.in_words(recorded.request, sent, call.api, paths)
             found.accept(step)
             found.header_keys = None
+        elif found is None and warm_up.is_read(step):
+            self.difference, unused = (
+                before,
+                (each for each in history.unused_effects() if each.run != history.run),
+            )
+            if warm_up.is_new_read(step, left) and warm_up.sees_effects(step, {each.target for each in unused}):
+                self.cost.note_review(Fault(f"{call.label}: {warm_up.TOO_EARLY}", "make that read in every task"))
+                self.note_difference(warm_up.TOO_EARLY)
         return found
 
     def _note_miss(self, found: Match, first: _Made, now: _Made) -> None:

@@ -57,6 +57,7 @@ class Comparison:
         call_count: how many it has made.
         difference: a heading and the lines of a diff for the first difference; empty while there is none.
         client_port: the local port of the process that makes the call which is being matched, or 0.
+        downloads: by key, the answers to the reads that may be made again although this task has not.
         hide: leaves out of an exported request what is left out of a new one.
     """
 
@@ -67,6 +68,7 @@ class Comparison:
     call_count: int = 0
     difference: list[str] = field(default_factory=list)
     client_port: int = 0
+    downloads: Mapping[str, Json] = field(default_factory=dict)
     hide: Hide = field(default=hide_nothing, kw_only=True)
 
     def note_difference(self, *lines: str) -> None:

@@ -12,7 +12,6 @@ from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.ledger import CallPhase
 from bridge.forks.regression import Comparison, Match
 from bridge.step_kinds import StepKind
-from bridge.steps import warm_up
 from bridge.steps.history import History
 from bridge.steps.kinds.value import Report
 from sidecar.proxy.http.performers import HttpPerformer, http_of
@@ -21,7 +20,6 @@ from sidecar.proxy.recorder import Recorder
 from sidecar.proxy.replay import local_output
 from sidecar.proxy.steps import OpenStep, StepRequest, run_step
 from sidecar.recording.journal import CallRefused
-from sidecar.records import Json
 
 _FAILURE_HEADERS = (("content-type", "application/json"), ("x-should-retry", "false"))
 _IDENTITY = (
@@ -49,11 +47,6 @@ class OfflineRecorder(Recorder):
     def _choosing(self) -> asyncio.Lock:
         """Two calls that differ only in fresh values must not pick one recording."""
         return asyncio.Lock()
-
-    @cached_property
-    def downloads(self) -> dict[str, Json]:
-        """The answers to the reads of all tasks under ``--kill``, by key. A new process may ask for any again."""
-        return {}
 
     @cached_property
     def refused(self) -> dict[str, None]:
@@ -94,12 +87,10 @@ class OfflineRecorder(Recorder):
             is_http = isinstance(request.performer, HttpPerformer)
             comparison.client_port = http_of(request).request.client_port if is_http else 0
             step = OpenStep(self._env, journal, driver, request)
-            if self._env.config.has_kills and warm_up.is_new_read(step.identity, driver.history.unused.values()):
-                choosing.close()
-                await self._warm_up(step)
-                return
             if (found := comparison.match(driver.history, call, request.path, sent)) is None:
-                _fail(comparison)
+                choosing.close()
+                await self._answer_unmatched(step, comparison)
+                return
             if self._env.config.has_kills:
                 await self._journal_as_sent(step, found, is_killed=comparison.is_killed(run.number))
             if found.status:
@@ -134,9 +125,11 @@ class OfflineRecorder(Recorder):
             step.journal.append({"phase": CallPhase.REPLAYED, "call": 0, "run": run.number, "label": call.label})
             raise ConnectionResetError("the agent has been killed")
 
-    async def _warm_up(self, step: OpenStep) -> None:
-        """Answers a read that the task has not made, and that a real re-run would send."""
-        if (stored := self.downloads.get(step.identity.key)) is None:
+    async def _answer_unmatched(self, step: OpenStep, comparison: Comparison) -> None:
+        """Fails a call without a recording, unless it is a read that a real re-run would send."""
+        if comparison.difference:
+            _fail(comparison)
+        if (stored := comparison.downloads.get(step.identity.key)) is None:
             self._turn_away(step.call, "it has no recording")
         step.stored = stored
         await step.performer.replay(step)

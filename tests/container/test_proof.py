@@ -39,7 +39,7 @@ async def test_an_exported_task_survives_each_kill_in_its_image(engine, agents, 
     with closing(ContainerPair(engine, agents(language), world, logs)) as pair:
         await pair.start()
         await (talk := Conversation(world, pair.url)).take_turn()
-        export = ["dhp-sidecar", "export", talk.seen.task_id]
+        export = ["dhp-sidecar", "export", "--for-test", talk.seen.task_id]
         (tmp_path / "task.jsonl").write_text(run_command(engine.cli, "exec", pair.parts[0].name, *export))
 
     fill, test = recipe({

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -41,7 +41,6 @@ class Case:
         difference: a heading and the lines of a diff; empty if the test has passed, and None until it has run.
         calls: the number of calls that matched.
         is_background: it is of another conversation, and runs only because the agent remembers it.
-        is_alone: it is from a plain export, which may lack its earlier tasks.
     """
 
     entries: Sequence[Entry]
@@ -50,7 +49,6 @@ class Case:
     difference: list[str] | None = None
     calls: int = 0
     is_background: bool = False
-    is_alone: bool = False
 
 
 def cases_of(source: str, config: Config) -> list[Case]:
@@ -63,10 +61,7 @@ def cases_of(source: str, config: Config) -> list[Case]:
         return _cases(source, _read(Path(source)))
     with open_journals(config.store.url) as reader:
         journals, background = with_earlier(reader, resolve(reader, source))
-    cases = _cases(source, journals)
-    for each in cases:
-        each.is_background, each.is_alone = each.handoff.task_id in background, False
-    return cases
+    return [replace(each, is_background=each.handoff.task_id in background) for each in _cases(source, journals)]
 
 
 def with_earlier(reader: JournalReader, task: str) -> tuple[dict[str, Sequence[Entry]], set[str]]:
@@ -121,7 +116,6 @@ def _cases(file: str, journals: Mapping[str, Sequence[Entry]]) -> list[Case]:
             raise ConfigError(f"{file}: task {task} has no client's message to send again")
         if handoff.state not in _ENDED:
             raise ConfigError(f"{file}: task {task} had not ended (state: {handoff.state})", "export it again")
-        mark = handoff.dispatched.get(FOR_TEST, {})
-        is_background = bool(mark.get("background"))
-        cases.append(Case(entries, handoff, Original(entries), is_background=is_background, is_alone=not mark))
+        is_background = bool(handoff.dispatched.get(FOR_TEST, {}).get("background"))
+        cases.append(Case(entries, handoff, Original(entries), is_background=is_background))
     return sorted(cases, key=lambda each: each.entries[0].at)

@@ -91,7 +91,10 @@ _UNLIKE = (
     "make the agent's result depend only on its message and its calls, or list what may vary in --record-masks"
 )
 _EXPORT = "write the file with dhp-sidecar export --for-test, or give the sidecar's --secret-key-file"
-_EARLIER = "write the file with dhp-sidecar export --for-test, which adds the earlier tasks"
+_EARLIER = (
+    "write the file with dhp-sidecar export --for-test. If the earlier tasks are erased or another caller's, a "
+    "kill loses them too: keep a separate history for each contextId, and test a new conversation"
+)
 _OF_NODE = re.compile(r"\b(?:node|npm|npx|yarn|pnpm|tsx)\b|\.[cm]?[jt]s\b")
 _OF_PYTHON = re.compile(r"\b(?:python|uv|gunicorn)|\.py\b")
 
@@ -143,7 +146,6 @@ class KillTrial(Trial):
         link = sidecar.link
         assert isinstance(link, LaunchedLink)
         link.before_message = lambda: None
-        recorder.downloads.update(_downloads(case))
         if self.point == (len(self.asked), Moment.BETWEEN_TURNS, 0):
             self.cost.step = f"the pause before task {case.handoff.task_id[:8]}"
             await _restart(link)
@@ -162,6 +164,7 @@ class KillTrial(Trial):
         sealed = [each for each in values if "sealed" in each]
         plain, repeatable = await super()._begin(case, sidecar), sidecar.config.record.rules().repeatable
         self.lacks_values |= any("sealed" not in each for each in sealed)  # it was dropped for lack of the key
+        plain.downloads = dict(_downloads(self.cases))
         task, steps, link, turns = len(self.asked), [*plain.expected], sidecar.link, itertools.count()
         assert isinstance(link, LaunchedLink)
         point = self.point if self.point and self.point.task == task else None
@@ -233,11 +236,12 @@ class KillTrial(Trial):
         return [] if usual[1:] and varies_alike(*texts) else difference
 
 
-def _downloads(case: Case) -> Iterator[tuple[str, Json]]:
+def _downloads(cases: Sequence[Case]) -> Iterator[tuple[str, Json]]:
     """Yields the key and the answer of each read whose answer is in clear."""
-    for each in case.original.recordings.values():
-        if not each.effect and {"text", "base64"} & (answer := case.original.calls.get(each.answer_at, {})).keys():
-            yield each.key, answer
+    for original in (each.original for each in cases):
+        for each in original.recordings.values():
+            if not each.effect and {"text", "base64"} & (answer := original.calls.get(each.answer_at, {})).keys():
+                yield each.key, answer
 
 
 def _avoidance(fork: Handoff) -> str:
@@ -353,8 +357,8 @@ class _KillTest:
             control, log = self._trial(None)
         self.unkilled.append(control)
         points = [each for each in control.points if not cases[each.task].is_background]
-        if control.lost_turns and cases[0].is_alone:
-            self.obstacles.append(Fault(f"the file lacks earlier tasks: {control.lost_turns}", _EARLIER))
+        if control.lost_turns:
+            self.obstacles.append(Fault(f"the test lacks earlier tasks: {control.lost_turns}", _EARLIER))
         elif difference := _first_difference(control):
             command.report(screen, source, control, log, self.containment)
             self.obstacles.append(Fault(f"without a kill, {difference[0]}", self._fix(control, log)))

@@ -1,7 +1,6 @@
 """An agent with one history for all conversations gets it back after a kill, or its task waits for a review."""
 
 import os
-import re
 from subprocess import Popen
 
 import pytest
@@ -97,7 +96,7 @@ async def test_a_history_that_may_be_in_a_file_needs_a_review_if_the_prompt_lack
 
 
 @matrix
-async def test_kills_are_tested_with_the_history_and_fail_without_it(talk, tmp_path):
+async def test_kills_are_tested_with_the_history_and_cannot_be_without_it(talk, tmp_path):
     await talk.begin()
     await talk.say(turn(talk, "one"), context="a")
     task = (await talk.say(turn(talk, "two"), context="b"))["id"]
@@ -111,5 +110,7 @@ async def test_kills_are_tested_with_the_history_and_fail_without_it(talk, tmp_p
     assert (done.status, "one history for all conversations" in done.out) == (0, True), done
     (export := tmp_path / "task.jsonl").write_text(await talk.command("export", task))
     done = await command("test", "--kill", str(export), "--kills", "1", *agent)
-    assert done.status == 1
-    assert re.search("lost earlier turns\nfix: +keep a separate history", done.out), done
+    assert (done.status, "cannot be tested: the test lacks earlier tasks" in done.out) == (2, True), done
+    export.write_text(await talk.command("export", "--for-test", task))
+    done = await command("test", "--kill", str(export), "--kills", "1", *agent)
+    assert (done.status, "1 kill out of 2" in done.out) == (0, True), done

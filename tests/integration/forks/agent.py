@@ -5,11 +5,14 @@ import datetime as dt
 import json
 import multiprocessing
 import os
+import random
+import secrets
 import shutil
 import socket
 import sqlite3
 import subprocess
 import sys
+import time
 import urllib.request
 import uuid
 from contextlib import closing, suppress
@@ -20,7 +23,7 @@ from sidecar.worker import recorded
 
 UPSTREAM, KEY = os.environ["UPSTREAM"], os.environ["OPENAI_API_KEY"]
 REPO = Path(os.environ.get("REPO", "repo"))
-TASKS, MEMORY = {}, []
+TASKS, MEMORY, START = {}, [], dt.datetime.now(dt.UTC).isoformat()
 
 
 def post(path, body, opener=urllib.request.urlopen, **headers):
@@ -92,6 +95,20 @@ def process_id():
     return os.getpid()
 
 
+def play(messages):
+    """Makes a random number of calls, and returns a secret that it has sent."""
+    for _ in range(random.randint(1, 3)):
+        ask(messages, f"Up since {START}. Rolled {random.randint(1, 1000)}.")
+    time.sleep(0.5)
+    post("/pay", {"voucher": (voucher := secrets.token_hex(16)), "reply": {"echo": None}})
+    return voucher
+
+
+def count_in_redis(messages):
+    with __import__("redis").from_url(os.environ["REDIS_URL"]) as client:
+        ask(messages, f"From {client.get('tasks')} to {client.incr('tasks')}, so {client.get('tasks')}.")
+
+
 def brief_work(text, behaviour):
     """Two model calls round a payment, with the faults that ``behaviour`` names."""
     steady, messages = (
@@ -99,6 +116,9 @@ def brief_work(text, behaviour):
         MEMORY * behaviour.get("remembers", 0),
     )
     ask(messages, f"{text} {os.getpid() if behaviour.get('tells_pid') else ''}")
+    voucher = play(messages) if behaviour.get("dice") else ""
+    if behaviour.get("redis"):
+        count_in_redis(messages)
     if port := behaviour.get("counter"):
         steady(count)(port)
     for file in behaviour.get("databases", ()):
@@ -112,7 +132,7 @@ def brief_work(text, behaviour):
     post("/pay", {"worker": steady(process_id)() if behaviour.get("posts_pid") else 0, "reply": {"echo": None}})
     last = ask(messages, "Sum up.")
     MEMORY[:] = messages
-    return last
+    return last + voucher
 
 
 def work(text):

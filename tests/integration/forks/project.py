@@ -19,15 +19,17 @@ AGENT = [sys.executable, "agent.py"]
 class Project:
     """A user's directory, with a sidecar that runs the agent in it."""
 
-    def __init__(self, stage, upstream, url):
+    def __init__(self, stage, upstream, url, command=AGENT, variables=()):
         self.stage, self.upstream, self.directory = stage, upstream, stage.directory / "project"
         self.notes, self.mailbox = self.directory / "repo" / "notes.txt", stage.directory / "mailbox"
         self.notes.parent.mkdir(parents=True)
-        shutil.copy(Path(__file__).with_name("agent.py"), self.directory)
+        self.command = command
+        shutil.copy(Path(__file__).with_name(command[1]), self.directory)
         self.env = {
             "UPSTREAM": url,
             "MAILBOX": str(self.mailbox),
             "XDG_STATE_HOME": str(stage.directory / "state"),
+            **dict(variables),
         }
         self.control_port = str(free_port())
         options = {"port": str(free_port()), "control_port": self.control_port, "store": stage.store_url}
@@ -35,7 +37,7 @@ class Project:
         self.forks = ForkServer(forking.PRELOADED["sidecar.cli"], cwd=self.directory)
         launched = type("Launched", (SidecarProcess,), {"popen": self.forks.popen})
         env = self.env | {"OPENAI_API_KEY": "the-real-key"}
-        self.sidecar = launched("run", options, stage.directory, env=env, command=AGENT)
+        self.sidecar = launched("run", options, stage.directory, env=env, command=command)
         stage.processes.append(self.sidecar)
 
     def edit(self, **behaviour):
@@ -67,9 +69,9 @@ class Project:
         env = {name: value for name, value in os.environ.items() if not name.startswith(("DHP_", "OPENAI_"))}
         return await commands.run(self.forks.popen, arguments, env | self.env)
 
-    async def export(self, task):
+    async def export(self, task, *options):
         (file := self.stage.directory / f"{task}.jsonl").write_text(
-            (await self.run("export", task, "--store", self.stage.store_url)).out
+            (await self.run("export", task, *options, "--store", self.stage.store_url)).out
         )
         return file
 

@@ -333,5 +333,5 @@ async def test_a_task_that_is_not_reproduced_gets_its_first_difference_and_a_fix
     task = await project.task("Pay.")
     project.edit(forgets=1)
     status, _, out = await killed(project, task)
-    assert status == 1
+    assert (status, "cannot be tested: without a kill" in out, "FAIL" in out) == (2, True, False), out
     assert re.search(r"cause: without a kill, the agent did not make call-\d+ .*/pay\)\nfix: .*put back", out), out

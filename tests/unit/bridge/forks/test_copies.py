@@ -13,6 +13,7 @@ from bridge.forks.retries import RetryCopy
 from bridge.journal import NO_FENCE, Entry, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
+from bridge.steps.kinds.value import DrawnValues
 from bridge.steps.playback import Playback
 from bridge.workspace.history import History, content_body
 from tests.unit.bridge.support.journals import journal
@@ -282,6 +283,15 @@ def test_a_fork_replays_the_failures_before_its_step_that_the_original_went_on_f
     assert [history.may_replay(history.find(call(name=name))) for name in "ab"] == [True, True]
     assert history.find(call(name="c")) is None
     assert [each["format"] for each in fork.bodies() if each["phase"] == "format"] == [6]
+
+
+@pytest.mark.parametrize(("with_waits", "longest_ms"), [(False, 0), (True, 5000)])
+def test_only_a_test_is_given_its_originals_waits(with_waits, longest_ms):
+    (task := Task()).add(phase="values", run=1, process="p.1", waits=[["1.1", "site", 5000, 0], ["1.1", True]])
+    values = DrawnValues(1)
+    for at, body in enumerate(task.fork(with_waits=with_waits).bodies()):
+        values.apply(at, Kind.CALL, body)
+    assert values.waits_of(values.take("p", ())[0]).longest_ms == longest_ms
 
 
 def test_a_fork_needs_a_reader_that_knows_its_originals_mail():

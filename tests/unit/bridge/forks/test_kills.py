@@ -7,7 +7,18 @@ import pytest
 from bridge.calls.identity.keys import CallRules, describe, outline
 from bridge.calls.stored.requests import RequestWriter
 from bridge.forks.comparison import Tolerance
-from bridge.forks.kills import Kill, Moment, Point, faults_of, first_other_request, sample
+from bridge.forks.kills import (
+    CHART,
+    COMPOSE,
+    NODE,
+    Kill,
+    Moment,
+    Point,
+    as_set_in,
+    faults_of,
+    first_other_request,
+    sample,
+)
 from bridge.forks.regression import Comparison, Expected
 from bridge.journal import Kind
 from bridge.step_kinds import StepKind
@@ -18,7 +29,7 @@ from bridge.steps.kinds.catalog import rules_of
 def call_of(path, value, rules=CallRules(), headers=()):  # noqa: B008
     messages = [{"role": "user", "content": each} for each in str(value).split("|")]
     data = json.dumps({"model": "m", "messages": messages}).encode()
-    call = describe("h", "GET" if path == "/read" else "POST", path, dict(headers), data, rules=rules)
+    call = describe("h", "GET" if path.startswith("/read") else "POST", path, dict(headers), data, rules=rules)
     return call, path, RequestWriter().redacted(call, path, {}, data)
 
 
@@ -30,7 +41,7 @@ class Task:
         for number, path in zip(range(10, 99, 10), paths, strict=False):
             call, _, request = call_of(path, exported)
             intent = History(-1).intent("t", number, rules_of(call).describe(call), "", None)
-            intent |= {"outline": outline(call)}
+            intent |= {"outline": outline(call), "api": call.api, "copied": {}}
             self.entries += [(number, intent), (number + 1, {"phase": "answer", "call": number, "status": 200})]
             expected[number] = Expected(f"call-{number}", intent, request)
         self.kill = Kill(
@@ -42,7 +53,15 @@ class Task:
         for position, body in self.entries:
             history.apply(position, Kind.CALL, body)
         change(history)
-        return [self.kill.match(history, *call_of(each, value, rules, headers)) for each in paths]
+        return [self.match(history, *call_of(each, value, rules, headers)) for each in paths]
+
+    def match(self, history, call, path, sent):
+        """Adopts the recording as the recorder does."""
+        if (found := self.kill.match(history, call, path, sent)) and found.is_adopted:
+            at = found.recording.call
+            intent = History(-1).intent("t", at, rules_of(call).describe(call), "", None)
+            self.entries = [(position, intent if position == at else body) for position, body in self.entries]
+        return found
 
 
 @pytest.mark.parametrize(
@@ -111,11 +130,29 @@ def test_a_rerun_must_make_the_effects_of_the_killed_run_unless_it_has_a_checkpo
     assert (skipped and skipped.step, task.kill.expected) == (step, {})
 
 
-def test_a_prompt_that_had_other_conversations_turns_is_paid_again():
-    task = Task("/chat/completions", exported="another caller's|mine")
+def test_a_run_may_skip_a_read_but_no_model_call_or_effect():
+    task = Task("/read", "/chat/completions", "/pay")
+    assert (task.kill.forget_skipped(has_checkpoint=False), [*task.kill.expected]) == (None, [20, 30])
+
+
+def test_a_prompt_that_lacks_earlier_turns_is_noted_and_is_no_cost():
+    task = Task("/chat/completions", exported="an earlier turn|mine")
     assert all(task.run(1, "mine", "/chat/completions") + task.run(2, "mine", "/chat/completions"))
-    [fault] = task.kill.cost.faults
-    assert (task.kill.cost.paid, "contextId" in fault.fix) == (1, True)
+    assert (task.kill.cost.faults, task.kill.lost_turns.startswith("call-10")) == ([], True)
+
+
+def test_the_world_answers_a_call_whose_path_has_another_number():
+    task = Task("/pay/1")
+    assert all(task.run(1, 1, "/pay/2") + task.run(2, 1, "/pay/2"))
+    assert task.kill.cost.faults == []
+
+
+@pytest.mark.parametrize(("path", "reviews"), [("/read", 1), ("/read/version", 0)])
+def test_a_new_read_needs_a_review_only_if_it_could_see_an_effect_of_the_killed_run(path, reviews):
+    task = Task("/pay")
+    assert (task.run(1, 1, path), task.kill.difference) == ([None], [])
+    task.run(1, 1, "/pay"), task.run(2, 1, path)
+    assert (task.kill.cost.reviews, len(task.kill.difference)) == (reviews, reviews)
 
 
 def test_a_request_that_only_a_killed_agent_makes_otherwise_is_named():
@@ -140,7 +177,9 @@ def test_the_sidecars_death_costs_a_model_call_or_a_review_but_no_read_or_option
 
 def test_each_unrecorded_use_has_its_own_fix():
     used, wrote, started = faults_of([("used", "db:6379"), ("wrote", "/a b"), ("started", "git")])
-    assert used.fix.endswith("--record-repeatable db:6379, and run this test with that option and --allow db:6379")
+    assert used.fix.endswith(
+        "--record-repeatable db:6379, and run this test with that declaration and --allow db:6379"
+    )
     assert ("--workspace" in wrote.fix, wrote.fix.endswith("'/a b'"), "@recorded" in started.fix) == (True,) * 3
 
 
@@ -152,6 +191,31 @@ def test_a_sample_follows_from_its_seed_and_has_the_last_step():
     assert (sample(points, 1, 1), sample(points, 99, 1)) == (points[-1:], points)
 
 
+def test_a_node_agent_is_advised_no_python():
+    (task := Task("/pay", language=NODE)).run(1, 7, "/pay"), task.run(2, 8, "/pay")
+    faults = [*task.kill.cost.faults, *faults_of([("used", "db:1")], NODE)]
+    assert ["Python" in each.fix or "@recorded" in each.fix for each in faults] == [False, False]
+
+
+@pytest.mark.parametrize(
+    ("place", "repeatable", "functions", "workspace"),
+    [
+        ("", "--record-repeatable ", "--record-function", "--workspace"),
+        (
+            COMPOSE,
+            "DHP_SIDECAR_RECORD__REPEATABLE=",
+            "DHP_SIDECAR_RECORD__FUNCTIONS",
+            "DHP_SIDECAR_WORKSPACE__DIRECTORY",
+        ),
+        (CHART, "options.record.repeatable=", "options.record.functions", "options.workspace.directory"),
+    ],
+)
+def test_advice_names_the_setting_as_it_is_written_where_the_sidecar_runs(place, repeatable, functions, workspace):
+    fix = "{} names; give {} a directory, or {}db:1 and --allow db:1"
+    flags = fix.format("--record-function", "--workspace", "--record-repeatable ")
+    assert as_set_in(place, flags) == fix.format(functions, workspace, repeatable)
+
+
 def test_an_agent_without_the_hook_is_advised_a_route():
-    (fault,) = faults_of([("used", "127.0.0.1:8080")], is_hooked=False)
+    (fault,) = faults_of([("used", "127.0.0.1:8080")], language="")
     assert ("--record NAME=http://127.0.0.1:8080" in fault.fix, "@recorded" in fault.fix) == (True, False)

@@ -1,0 +1,156 @@
+"""``export --for-test`` writes all that ``test --kill`` needs without the store, and nothing of other callers."""
+
+import asyncio
+import json
+import re
+import shutil
+import subprocess
+import sys
+from contextlib import AsyncExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from sidecar.ops.verify import read_export
+from tests.integration.forks.project import AGENT, Project
+from tests.integration.redis.conftest import Server
+from tests.integration.support.puppet import Upstream
+from tests.integration.support.raw_agent import RawAgent
+from tests.integration.support.stage import message
+from tests.overlay import python_path
+
+matrix = pytest.mark.matrix
+NODE_AGENT = ["node", "agent.mjs"]
+TALK = {"contextId": "talk"}
+UNGUARDED = """if True:
+    import sys
+    from sidecar import cli
+    from sidecar.tools.regression import barrier, namespace
+    namespace.is_available = barrier.has_landlock = lambda: False
+    sys.exit(cli.main())
+"""
+
+
+@pytest.fixture
+async def start(stage):
+    async with AsyncExitStack() as stack:
+        server = await stack.enter_async_context(RawAgent(upstream := Upstream()))
+
+        async def started(command=AGENT, **env):
+            project = Project(stage, upstream, server.url, command, env)
+            stack.enter_context(closing(project.forks))
+            await stage.ready()
+            return project
+
+        yield started
+
+
+async def killed(project, export, *options):
+    done = await project.run("test", "--kill", export, *options, "--", *project.command)
+    assert project.sent() == []
+    return done.status, done.out
+
+
+def tasks_in(export):
+    return [*read_export(export.read_bytes().splitlines()).journals]
+
+
+async def test_a_second_task_is_replayed_with_its_dice_and_its_wait_but_draws_its_own_secret(start):
+    project = await start()
+    tasks = [await project.task(each, TALK, brief=1, remembers=1, dice=1) for each in ("One.", "Two.")]
+    secret = (await project.stage.task(project.sidecar, tasks[1]))["artifacts"][0]["parts"][0]["text"][-32:]
+    export = await project.export(tasks[1], "--for-test")
+    drawn = [json.loads(line)["body"].get("drawn") for line in export.read_text().splitlines()]
+    assert (tasks_in(export), any(drawn), secret in str(drawn)) == (tasks, True, False)
+    status, out = await killed(project, export, "--kills", "3")
+    assert (status, "the pause before task" in out) == (0, True), out
+
+
+@matrix
+async def test_a_plain_export_of_a_second_task_cannot_be_tested_and_shows_no_cost(start):
+    project = await start()
+    tasks = [await project.task(each, TALK, brief=1, remembers=1) for each in ("One.", "Two.")]
+    status, out = await killed(project, await project.export(tasks[1]))
+    assert (status, "paid again" in out, "FAIL" in out) == (2, False, False), out
+    assert re.search("fix: .*export --for-test.*\n\ncannot be tested: the test lacks earlier tasks", out), out
+
+
+@pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
+@pytest.mark.parametrize("options", [[], pytest.param(["--redact"], marks=matrix)])
+async def test_the_time_in_a_node_agents_prompts_costs_nothing(start, options):
+    project = await start(NODE_AGENT)
+    tasks = [await project.task(each, TALK) for each in ("One.", "Two.")]
+    status, out = await killed(project, await project.export(tasks[1], "--for-test", *options), "--kills", "2")
+    assert (status, "none cost anything" in out) == (0, True), out
+
+
+@matrix
+@pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
+async def test_a_node_agents_process_id_fails_until_the_export_has_the_declaration(start):
+    project = await start(NODE_AGENT)
+    task = await project.task("Pay.", posts_pid=1)
+    status, out = await killed(project, await project.export(task, "--for-test"), "--kills", "1")
+    assert (status, "waits for a review" in out, "Python" in out) == (1, True, False), out
+    project.env["DHP_SIDECAR_RECORD__REPEATABLE"] = re.search(r"--record-repeatable (\S+)", out)[1]
+    export = await project.export(task, "--for-test")
+    del project.env["DHP_SIDECAR_RECORD__REPEATABLE"]
+    assert (await killed(project, export, "--kills", "1"))[0] == 0
+
+
+@matrix
+async def test_redis_replies_are_replayed_beside_an_empty_server(start, tmp_path):
+    server = Server("redis", tmp_path)
+    try:
+        packages = python_path(Path(__file__).parents[2] / "generator" / "redis_py.txt")
+        project = await start(REDIS_URL=server.url, PYTHONPATH=packages)
+        tasks = [await project.task(each, TALK, brief=1, remembers=1, redis=1) for each in ("One.", "Two.")]
+        export, address = await project.export(tasks[1], "--for-test"), f"127.0.0.1:{server.port}"
+        server("FLUSHALL")
+        status, out = await killed(project, export, "--kills", "3", "--allow", address)
+        assert (status, server("DBSIZE")) == (0, "0"), out
+    finally:
+        server.stop()
+
+
+async def test_earlier_tasks_are_redacted_and_none_is_erased_or_another_callers(start, tmp_path):
+    keys = {name: name * 12 for name in ("ann", "bob")}
+    (tokens := tmp_path / "tokens").write_text("".join(f"{key} {name}\n" for name, key in keys.items()))
+    project = await start(DHP_SIDECAR_AUTH__MODE="token", DHP_SIDECAR_AUTH__TOKEN_FILE=str(tokens))
+    project.edit(brief=1)
+
+    async def say(caller, text):
+        rpc = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": message(text, **TALK)}
+        headers = {"authorization": f"Bearer {keys[caller]}", "a2a-version": "1.0"}
+        url = project.sidecar.url + project.sidecar.rpc_path
+        return (await project.stage.web.post(url, json=rpc, headers=headers, timeout=60)).json()["result"]["task"][
+            "id"
+        ]
+
+    erased, first = await say("ann", "Forget me."), await say("ann", "Remember hunter2222.")
+    await say("bob", "I am Bob.")
+    last = await say("ann", "It is my password=hunter2222")
+    done = await project.run("erase", erased, "--yes", "--control-port", project.control_port)
+    assert done.status == 0, done
+    assert tasks_in(await project.export(last)) == [last]
+    assert "hunter2222" in (await project.export(last, "--for-test")).read_text()
+    export = await project.export(last, "--for-test", "--redact")
+    assert (tasks_in(export), re.findall("hunter2222|Bob|Forget", export.read_text())) == ([first, last], [])
+
+
+async def test_without_landlock_and_namespaces_only_a_protected_task_runs(start, tmp_path):
+    project = await start()
+
+    async def tested(**behaviour):
+        export = await project.export(await project.task("Note.", brief=1, **behaviour))
+        command = [sys.executable, "-c", UNGUARDED, "test", "--kill", "--kills=1", export, "--", *AGENT]
+        done = await asyncio.to_thread(
+            subprocess.run, command, cwd=project.directory, env=project.env, capture_output=True, text=True
+        )
+        return done.returncode, done.stdout + done.stderr
+
+    status, out = await tested()
+    assert (status, "warning: this system has neither overlay mounts nor Landlock" in out) == (0, True), out
+    status, out = await tested(writes="state")
+    assert (status, "give --allow /" in out) == (2, True), out
+    status, out = await tested(writes=str(far := tmp_path / "far"))
+    assert (status, f"give --allow {far}" in out) == (2, True), out
