@@ -115,12 +115,13 @@ class Trial:
             await asyncio.sleep(POLL_S)
         case.calls = comparison.call_count
         entries = [each async for each in entries_of(sidecar.store, task)]
-        if (calls := Handoff.fold(task, entries).calls) is not None:  # an address without a route causes no packet
-            self.unreached = sorted(calls.unrecorded)
-        return comparison.difference or self._at_end(case, comparison, entries)
+        fork = Handoff.fold(task, entries)
+        if fork.calls is not None:  # an address without a route causes no packet
+            self.unreached = sorted(fork.calls.unrecorded)
+        return self._at_end(case, comparison, fork, entries)
 
-    def _at_end(self, case: Case, comparison: Comparison, entries: Sequence[Entry]) -> list[str]:
-        return _difference_at_end(case, comparison, Handoff.fold(comparison.task, entries), entries)
+    def _at_end(self, case: Case, comparison: Comparison, fork: Handoff, entries: Sequence[Entry]) -> list[str]:
+        return comparison.difference or _difference_at_end(case, comparison, fork, entries)
 
     async def _begin(self, case: Case, sidecar: Sidecar) -> Comparison:
         original, calls = case.original, case.original.last_run()
@@ -200,7 +201,7 @@ def run(
 def with_declarations(config: Config, cases: Sequence[Case]) -> Config:
     """Returns the options with an export's declarations wherever the user has given none."""
     exported, own = cases[-1].handoff.dispatched.get(FOR_TEST, {}).get("declared", {}), config.record
-    unset = (name for name in DECLARATIONS if getattr(own, name) == getattr(type(own), name))
+    unset = (name for name in DECLARATIONS if getattr(own, name) == getattr(type(own)(), name))
     return replace(config, record=replace(own, **{name: exported[name] for name in unset if name in exported}))
 
 

@@ -202,9 +202,8 @@ class KillTrial(Trial):
         self.asked.append(comparison.asked)
         return comparison
 
-    def _at_end(self, case: Case, comparison: Comparison, entries: Sequence[Entry]) -> list[str]:
+    def _at_end(self, case: Case, comparison: Comparison, fork: Handoff, entries: Sequence[Entry]) -> list[str]:
         assert isinstance(comparison, Kill)
-        fork = Handoff.fold(comparison.task, entries)
         is_same_run = fork.attempts == comparison.killed_run
         if self.point is None:
             self.uses += uses_of(fork, comparison.repeatable)
@@ -212,6 +211,8 @@ class KillTrial(Trial):
             self.points += (Point(len(self.asked) - 1, Moment.STEP, at) for at in made)
         if notice := (fork.bound or {}).get("forgotten"):
             self.forgotten = re.sub(r"^task [\w-]+", "an earlier task", notice.get("obstacle") or notice["reason"])
+        if comparison.difference:
+            return comparison.difference
         if fork.review is not None:
             self.cost.note_review(Fault(fork.review.get("detail") or fork.review["reason"], _avoidance(fork)))
         elif skipped := comparison.forget_skipped(has_checkpoint=bool(fork.cut) or is_same_run):
@@ -220,11 +221,8 @@ class KillTrial(Trial):
                 Fault(cause, "keep what decides on that effect in a recorded call or in --workspace")
             )
             return [cause]
-        difference, task, result = (
-            super()._at_end(case, comparison, entries),
-            case.handoff.task_id,
-            with_numbered_ids(result_of(entries), case.entries, self._id_numbers),
-        )
+        difference, task = super()._at_end(case, comparison, fork, entries), case.handoff.task_id
+        result = with_numbered_ids(result_of(entries), case.entries, self._id_numbers)
         if difference[:1] != [command.OTHER_RESULT] or result["state"] != result_of(case.entries)["state"]:
             return difference
         self.results[task], usual = result, [each[task] for each in self.usual if task in each]
@@ -435,17 +433,11 @@ class _KillTest:
         left = [] if difference or cost.reviews or not cost.step else self._compare(trial)
         if not (difference or cost.faults):
             difference = [*filter(None, map(first_other_request, trial.asked, control.asked))][:1]
-        lines, is_explained = "\n".join(difference[: command.LOG_LINES]), cost.faults or trial.forgotten
-        if not cost.step:
-            fix = _EXPORT if control.lacks_values else _UNLIKE
-            self.obstacles.append(Fault(f"the agent does not make the same steps in each run\n{lines}", fix))
-            return None
-        if (difference or left) and control.lacks_values and not (is_explained or trial.uses):
-            self.obstacles.append(Fault(f"the file has the task's random values only encrypted\n{lines}", _EXPORT))
-            return None
-        if difference and not is_explained and (refused := sorted({*trial.refused} - {*control.refused})):
-            cause = f"after a kill, the agent makes a call that the test cannot answer: {refused[0]}"
-            self.obstacles.append(Fault(cause, "test a task that has made that call, such as a process's first"))
+        lines = "\n".join(difference[: command.LOG_LINES])
+        is_explained = cost.faults or trial.forgotten or trial.uses
+        is_doubtful = not cost.step or (difference and not is_explained)
+        if is_doubtful and (obstacle := _obstacle(trial, control, lines)) is not None:
+            self.obstacles.append(obstacle)
             return None
         if trial.forgotten:
             self.notes.add(f"After a kill, the sidecar does not restore the conversation: {trial.forgotten}.")
@@ -528,6 +520,20 @@ class _KillTest:
                 "variables the same"
             )
         return "; or else ".join(fixes)
+
+
+def _obstacle(trial: KillTrial, control: KillTrial, lines: str) -> Fault | None:
+    """Returns the reason if the test, and not the kill, may have made a trial differ by these lines."""
+    if lines.endswith("(--timeout)"):
+        return Fault(lines, "give a longer --timeout")
+    if control.lacks_values:
+        return Fault(f"the agent differs from run to run, and its drawn values are encrypted\n{lines}", _EXPORT)
+    if not trial.cost.step:
+        return Fault(f"the agent does not make the same steps in each run\n{lines}", _UNLIKE)
+    if lines and (refused := sorted({*trial.refused} - {*control.refused})):
+        cause = f"after a kill, the agent makes a call that the test cannot answer: {refused[0]}"
+        return Fault(cause, "test a task that has made that call, such as the first of a process")
+    return None
 
 
 def _first_difference(trial: KillTrial) -> list[str]:

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import AsyncExitStack, closing
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -114,7 +115,9 @@ async def test_redis_replies_are_replayed_beside_an_empty_server(start, tmp_path
 
 async def test_earlier_tasks_are_redacted_and_none_is_erased_or_another_callers(start, tmp_path):
     keys = {name: name * 12 for name in ("ann", "bob")}
-    (tokens := tmp_path / "tokens").write_text("".join(f"{key} {name}\n" for name, key in keys.items()))
+    (tokens := tmp_path / "tokens").write_text(
+        "".join(f"{name} sha256:{sha256(key.encode()).hexdigest()}\n" for name, key in keys.items())
+    )
     project = await start(DHP_SIDECAR_AUTH__MODE="token", DHP_SIDECAR_AUTH__TOKEN_FILE=str(tokens))
     project.edit(brief=1)
 
