@@ -118,7 +118,8 @@ class OfflineRecorder(Recorder):
             intent = History(run.number).intent(run.task, found.recording.call, step.identity, "", None)
             intent = step.performer.annotate(step, intent) if step.identity.is_paid else intent
             step.is_own, intent["outline"] = True, outline(call)
-            self.steps.adopted[run.task, intent["call"]] = {name: intent.get(name) for name in _IDENTITY}
+            members = self.steps.adopted.setdefault((run.task, intent["call"]), {})
+            members |= {name: intent.get(name) for name in _IDENTITY}
         if (report := Report.parse(call.fresh.drawn)) is not None:
             await self._values(step.journal).record_call(report, call)
         if is_killed:  # a re-run gets only the values that a step has followed

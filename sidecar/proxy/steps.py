@@ -284,7 +284,7 @@ class OpenStep:
         self.is_held = True
         if refusal.stops:
             await self.run.stop(refusal.text)
-        if refusal.code == "not_recorded" and not self.env.config.offline:
+        if refusal.code == "not_recorded" and (self.run.journal is None or not self.env.config.offline):
             self.run.rehearsal.note_miss(refusal.text)
             return CallRefused(refusal.code, f"an earlier turn is being replayed, and {self.run.rehearsal.miss}")
         return CallRefused(refusal.code, refusal.text) if refusal.text else fenced()

@@ -508,6 +508,25 @@ class Transactions:
                 return each
         return None
 
+    def adopt(self, statement: Statement, held: Transaction | None, summary: str) -> Transaction | None:
+        """Lets the next write of a test's copies stand for a statement with other values. Returns its transaction.
+
+        The database lacks the replayed rows, so the statement could fail there. See ``bridge.forks.kills``.
+        """
+        starts = {each: at for each, _, at in self._alike(statement, held, skips=False)}
+        for each, recording in self._unused_writes(statement.target):
+            is_alike = (
+                any(name in summary.lower() for name in each.tables)
+                if held
+                else recording.label == label_of(summary)
+            )
+            rows, at = each.rows or [], starts.get(each) if held else None if each.is_held else 0
+            if recording.is_copied and is_alike and at is not None and rows[at:] and not _is_query(rows[at]):
+                rows[at] = statement.keys[0], rows[at][1]
+                self._by_first.setdefault((each.target, rows[0][0]), {})[each] = None
+                return each
+        return None
+
     def end(self, held: Transaction, *, commits: bool) -> Transaction | None:
         """Returns the transaction that ends as the agent's does, and uses it up. An open one fits any end."""
         endings = (

@@ -224,7 +224,12 @@ class RunTransactions:
         recorded, target, database, words = self.recorded, request["target"], request["database"], request["words"]
         held, keys = self.held.get(request["held"]), [request["key"], request.get("older_key", "")]
         statement = Statement(target, database, keys, words, request.get("is_inside", False))
-        found = None if request["is_live"] or (request["held"] and not held) else recorded.next(statement, held)
+        is_live = request["is_live"] or (request["held"] and not held)
+        found = None if is_live else recorded.next(statement, held)
+        may_adopt = self._config.has_kills and self._run.journal is not None and not (found or is_live or words)
+        if may_adopt and (adopted := recorded.adopt(statement, held, request["summary"])) is not None:
+            self._steps.adopted[self._run.task, adopted.call] = {"rows": adopted.rows, "secret_rows": None}
+            found = recorded.next(statement, held)
         if found is None and held is not None:
             if request.get("is_query") and not (held.is_caught_up or recorded.conflict(target, database, words)):
                 return {"aside": True}
@@ -302,7 +307,7 @@ class RunTransactions:
         if history.is_allowed(target) and not request.get("cannot_go_on"):
             return
         if not self._driver.facts.policy.sends:
-            if not self._config.offline:
+            if run.journal is None or not self._config.offline:
                 run.rehearsal.note_miss(f"{label}: {reason}")
             raise CallRefused("not_recorded", reason)
         journal.require_format(STORES_FORMAT)

@@ -6,15 +6,20 @@ import os
 import re
 from collections.abc import Callable, Sequence
 
+from bridge.forks.secrets import StandIns
 from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind, chain, tip_of
 from bridge.jsontext import parse_stored, write
+from bridge.secret_names import COLUMN_WORDS
 from sidecar.config import Config
 from sidecar.records import Json
 from sidecar.tools.regression.cases import DECLARATIONS, FOR_TEST
 
 _DRAWN = ("drawn", "left", "ids", "varying", "message_ids")
-"""The encrypted members that hold what a run has drawn or read. Answers, rows and sessions stay encrypted."""
+"""The encrypted members that hold what a run has drawn or read. Answers and sessions stay encrypted."""
 _UNSAFE = re.compile(r"\Aredis:|\w{8}(?:-\w{4}){3}-\w{12}")
+_TOKEN_COUNT = re.compile(
+    rb"(?i)(?:input|output|total|prompt|completion|reasoning|cached?|read|write|audio|max)_?tokens|first_token\b|token_?(?:count|usage)"
+)
 
 
 def marked(task: str, entries: Sequence[Entry], config: Config, *, is_background: bool) -> list[Entry]:
@@ -29,7 +34,7 @@ def with_values(
 ) -> list[Entry]:
     """Returns a journal whose drawn values are in clear, except those from a source of secrets.
 
-    With ``redact``, ids and the replies to Redis reads stay encrypted too: either may be a password.
+    With ``redact``, ids, rows and the replies to Redis reads stay encrypted too: any may hold a password.
     """
 
     def opened(body: Json) -> Json:
@@ -39,11 +44,20 @@ def with_values(
             clear["drawn"] = {
                 key: each for key, each in found["drawn"].items() if not _UNSAFE.search(f"{key} {each}")
             }
+        if not redact and _has_only_counts(write(found.get("secret_rows"))):
+            clear["rows"] = found["rows"] = found.pop("secret_rows")
         if found and clear == found:
             del body["sealed"]
         return body | clear
 
     return _edited(task, entries, Kind.CALL, opened)
+
+
+def _has_only_counts(rows: bytes) -> bool:
+    """Whether rows were encrypted for a model's count of tokens, which most stored sessions have."""
+    rest, counts = _TOKEN_COUNT.subn(b"", rows)
+    (secrets := StandIns()).learn(rest)
+    return bool(counts) and not secrets.kinds and not any(each in rest.lower() for each in COLUMN_WORDS)
 
 
 def _edited(task: str, entries: Sequence[Entry], kind: Kind, edit: Callable[[Json], Json]) -> list[Entry]:

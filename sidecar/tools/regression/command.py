@@ -277,6 +277,9 @@ def _config(base: Config, root: Path, sandbox: Sandbox, intents: Sequence[Json])
     routes = {each["target"]: _stand_in_route(each) for each in intents if re.fullmatch(r"[\w-]+", each["target"])}
     routes |= base.record.upstreams()
     declared = {name: getattr(base.record, name) for name in DECLARATIONS}
+    for copy, real in sandbox.renamed.items():  # a declared path stands for its copy too
+        if copy != real and real in base.record.repeatable:
+            declared["repeatable"] += "," + base.record.repeatable.replace(real, copy)
     record = replace(config.record, routes=",".join(f"{name}={url}" for name, url in routes.items()), **declared)
     agent = replace(
         base.agent, authorization_file=_absolute(base.agent.authorization_file),

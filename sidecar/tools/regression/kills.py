@@ -19,6 +19,7 @@ from pathlib import Path
 from bridge.a2a.turns.shared_history import TASKS_MAX
 from bridge.advice import advice, quoted
 from bridge.calls.services.apis import MODELS
+from bridge.calls.stored.ledger import CallPhase
 from bridge.forks.changes import Rules, varies_alike
 from bridge.forks.comparison import result_of, with_numbered_ids
 from bridge.forks.kills import (
@@ -90,7 +91,7 @@ _DENIED = re.compile(r"read-?only|permission denied|unable to open database", re
 _UNLIKE = (
     "make the agent's result depend only on its message and its calls, or list what may vary in --record-masks"
 )
-_EXPORT = "write the file with dhp-sidecar export --for-test, or give the sidecar's --secret-key-file"
+_EXPORT = "write the file with dhp-sidecar export --for-test, or else give the sidecar's --secret-key-file"
 _EARLIER = (
     "write the file with dhp-sidecar export --for-test. If the earlier tasks are erased or another caller's, a "
     "kill loses them too: keep a separate history for each contextId, and test a new conversation"
@@ -112,7 +113,7 @@ class KillTrial(Trial):
         results: by task, its result if that is not the recorded one.
         usual: the ``results`` of the runs without a kill. Empty in such a run.
         lost_turns: see ``Kill``.
-        lacks_values: some values that the tasks have drawn are encrypted, so the agent draws others.
+        lacks_values: some of the tasks' drawn values or rows are encrypted, so the agent gets others.
         language: the agent's, for advice.
         is_shared: the agent's conversations share one history.
     """
@@ -160,8 +161,7 @@ class KillTrial(Trial):
                 self.cost.faults.append(Fault(cause, _CHILD))
 
     async def _begin(self, case: Case, sidecar: Sidecar) -> Comparison:
-        values = [each for each in case.original.calls.values() if "process" in each and "secret" not in each]
-        sealed = [each for each in values if "sealed" in each]
+        sealed = [each for each in case.original.calls.values() if "sealed" in each and _is_replayed(each)]
         plain, repeatable = await super()._begin(case, sidecar), sidecar.config.record.rules().repeatable
         self.lacks_values |= any("sealed" not in each for each in sealed)  # it was dropped for lack of the key
         plain.downloads = dict(_downloads(self.cases))
@@ -232,6 +232,12 @@ class KillTrial(Trial):
             return []
         texts = [Counter([write(each).decode()]) for each in (result, *usual)]
         return [] if usual[1:] and varies_alike(*texts) else difference
+
+
+def _is_replayed(entry: Json) -> bool:
+    """Whether an entry's encrypted members are drawn values or rows that a test would be given."""
+    has_values = entry["phase"] == CallPhase.VALUES and "secret" not in entry
+    return has_values or ((entry["phase"] == CallPhase.READS or "transaction" in entry) and "rows" not in entry)
 
 
 def _downloads(cases: Sequence[Case]) -> Iterator[tuple[str, Json]]:
@@ -356,7 +362,8 @@ class _KillTest:
         self.unkilled.append(control)
         points = [each for each in control.points if not cases[each.task].is_background]
         if control.lost_turns:
-            self.obstacles.append(Fault(f"the test lacks earlier tasks: {control.lost_turns}", _EARLIER))
+            fix = _EXPORT if control.lacks_values else _EARLIER
+            self.obstacles.append(Fault(f"the test lacks earlier tasks: {control.lost_turns}", fix))
         elif difference := _first_difference(control):
             command.report(screen, source, control, log, self.containment)
             self.obstacles.append(Fault(f"without a kill, {difference[0]}", self._fix(control, log)))
@@ -416,6 +423,8 @@ class _KillTest:
         log = command.carry_out(trial, self.config, self.containment)
         if not trial.has_ended:
             raise KeyboardInterrupt
+        for copied, real in trial.renamed.items():
+            trial.uses = [(verb, name.replace(copied, real)) for verb, name in trial.uses]
         return trial, log
 
     def _run_again_unkilled(self) -> None:
@@ -527,7 +536,7 @@ def _obstacle(trial: KillTrial, control: KillTrial, lines: str) -> Fault | None:
     if lines.endswith("(--timeout)"):
         return Fault(lines, "give a longer --timeout")
     if control.lacks_values:
-        return Fault(f"the agent differs from run to run, and its drawn values are encrypted\n{lines}", _EXPORT)
+        return Fault(f"the agent differs from run to run, and its values or rows are encrypted\n{lines}", _EXPORT)
     if not trial.cost.step:
         return Fault(f"the agent does not make the same steps in each run\n{lines}", _UNLIKE)
     if lines and (refused := sorted({*trial.refused} - {*control.refused})):

@@ -72,6 +72,24 @@ def results(recorded, key, database="A"):
     return found
 
 
+def test_a_tests_copy_of_a_write_stands_for_the_same_statements_with_other_values():
+    groups = [write(call, "insert", "q", "update") for call in (1, 3)]
+    for group in groups:
+        group[0][1]["label"] = "SQL INSERT INTO orders"
+    groups[1][0][1]["copied"] = {}
+    recorded, _ = loaded(*groups, sends=False)
+
+    def adopted(key, summary, held=None):
+        found = recorded.adopt(Statement(TARGET, "A", [key], is_inside=True), held, summary)
+        return found and ask(recorded, key, held)
+
+    assert adopted("new", "INSERT INTO others") is None
+    assert (held := adopted("new", "INSERT INTO orders")).given == [("new", "insert of 3")]
+    assert (adopted("second", "INSERT INTO orders"), adopted("early", "UPDATE orders", held)) == (None, None)
+    assert adopted("newer", "UPDATE others", ask(recorded, "q", held)) is None
+    assert recorded.end(adopted("newer", "UPDATE orders", held), commits=True).call == 3
+
+
 def test_equal_reads_are_given_once_and_in_order():
     recorded, _ = loaded(reads(1, "a", "b", "a"))
     assert (results(recorded, "a"), results(recorded, "a", "B"), recorded.has_any(TARGET)) == (
