@@ -211,7 +211,8 @@ class Copy:
 
     def _values(self, body: Json) -> Json:
         waits = [[f"-{name}", *event] for name, *event in body.get("waits", ()) if self._with_waits]
-        return body | {"run": body["run"] - self._runs} | ({"waits": waits} if waits else {"copied": {}})
+        mark: Json = {"waits": waits} if waits else {"copied": {}}  # the waits of a ``copied`` entry are not given
+        return body | {"run": body["run"] - self._runs} | mark
 
     def _mark(self, body: Json) -> Json:
         return body | {"run": 0, "forked": True}

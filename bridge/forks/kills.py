@@ -190,11 +190,12 @@ class Kill(Comparison):
         return run == self.killed_run
 
     def _nearest(self, history: History, call: Call, path: str, sent: StoredRequest) -> Recording | None:
-        """If no recording is close enough, returns the next one of the same operation. A read needs none."""
+        """If no recording is close enough, returns the next one of the same operation. A harmless call needs none."""
         before, step = self.difference, rules_of(call).describe(call)
         found = super()._nearest(history, call, path, sent)
         left = [history.unused[each] for each in self.expected if each in history.unused]
-        alike = [each for each in left if each.label == call.label] or [e for e in left if varying_words(e, step)]
+        alike = [each for each in left if each.label == call.label]
+        alike = alike or [each for each in left if varying_words(each, step)]
         if found is None and alike:
             number = alike[0].call
             self.difference, found = before, history.unused[number]
@@ -203,7 +204,7 @@ class Kill(Comparison):
             self._drift = drift.in_words(recorded.request, sent, call.api, paths)
             found.accept(step)
             found.header_keys = None
-        elif found is None and warm_up.is_read(step):
+        elif found is None and not (step.is_paid or step.effect.guarded or step.kind is StepKind.COMMAND):
             self.difference, unused = (
                 before,
                 (each for each in history.unused_effects() if each.run != history.run),

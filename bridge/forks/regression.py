@@ -57,7 +57,7 @@ class Comparison:
         call_count: how many it has made.
         difference: a heading and the lines of a diff for the first difference; empty while there is none.
         client_port: the local port of the process that makes the call which is being matched, or 0.
-        downloads: by key, the answers to the reads that may be made again although this task has not.
+        downloads: by key, the answers to the harmless calls that a new process may make in any task.
         hide: leaves out of an exported request what is left out of a new one.
     """
 

@@ -127,7 +127,7 @@ class OfflineRecorder(Recorder):
             raise ConnectionResetError("the agent has been killed")
 
     async def _answer_unmatched(self, step: OpenStep, comparison: Comparison) -> None:
-        """Fails a call without a recording, unless it is a read that a real re-run would send."""
+        """Fails a call without a recording, unless it is a harmless one that a real re-run would send."""
         if comparison.difference:
             _fail(comparison)
         if (stored := comparison.downloads.get(step.identity.key)) is None:

@@ -39,7 +39,7 @@ def with_values(
 
     def opened(body: Json) -> Json:
         found = unseal(body["sealed"]) if "sealed" in body and "secret" not in body else {}
-        clear = {name: found[name] for name in (("varying", "drawn") if redact else _DRAWN) if name in found}
+        clear: Json = {name: found[name] for name in (("varying", "drawn") if redact else _DRAWN) if name in found}
         if redact and "drawn" in clear:
             clear["drawn"] = {
                 key: each for key, each in found["drawn"].items() if not _UNSAFE.search(f"{key} {each}")

@@ -25,10 +25,6 @@ from sidecar.util.host import home
 
 Use = tuple[str, str]
 """A verb, and the address, path or program that it was done to."""
-UNGUARDED = (
-    "this system has neither overlay mounts nor Landlock, so the test's agent could change your files through an "
-    "absolute path or a link"
-)
 
 
 @dataclass(frozen=True)
@@ -59,9 +55,12 @@ class Containment:
         return self.guards_files and self.has_namespace and namespace.has_overlays()
 
     @property
-    def is_unguarded(self) -> bool:
-        """Whether the user's files must stay as they are, and this system cannot see to that."""
-        return self.guards_files and not (self.has_overlays or barrier.has_landlock())
+    def warning(self) -> str:
+        """Says that the user's files must stay as they are and that this system cannot see to that, or is ""."""
+        return (
+            "this system has neither overlay mounts nor Landlock, so the test's agent could change your files "
+            "through an absolute path or a link"
+        ) * (self.guards_files and not (self.has_overlays or barrier.has_landlock()))
 
     @property
     def addresses(self) -> list[Address]:
@@ -115,9 +114,9 @@ class Containment:
                     is_named = name.startswith(("/", DRIVER)) or _address(name)
                     flag = f"--allow {quoted(name)}" if is_named else "--uncontained"
                     raise ConfigError(text, f"if the test may really do that, again and again, give {flag}")
-        if self.is_unguarded and any(Protection.of(each.handoff, home()).verdict != PROTECTED for each in cases):
+        if self.warning and any(Protection.of(each.handoff, home()).verdict != PROTECTED for each in cases):
             hint = "if it keeps its files under relative paths, or this machine is disposable, give --allow /"
-            raise ConfigError(f"the task is not fully protected, and {UNGUARDED}", hint)
+            raise ConfigError(f"the task is not fully protected, and {self.warning}", hint)
 
     def check_paths(self, cases: Sequence[Case], exposed: Sequence[str]) -> None:
         """Raises ConfigError if a message or a model has told the agent a real directory."""
@@ -139,7 +138,7 @@ class Containment:
 
     def barrier(self, root: Path, cases: Sequence[Case]) -> Barrier | None:
         """Returns what keeps the agent from the user's files. ``root`` is the test's temporary directory."""
-        if not self.guards_files or self.is_unguarded:
+        if not self.guards_files or self.warning:
             return None
         real = [Path(each).resolve() for each in self.allowed if each.startswith("/") and Path(each).exists()]
         if not self.has_overlays:
@@ -161,7 +160,7 @@ class Containment:
         if self._is_outside(verb, name, case, config):
             is_temporary = Path(name).parent in (Path(tempfile.gettempdir()), Path("/tmp"))  # noqa: S108
             is_scratch = is_temporary and is_declared(name, config.record.rules().repeatable)
-            return is_scratch or self.has_overlays or (_is_foreign(verb, name) and not self.is_unguarded)
+            return is_scratch or self.has_overlays or (_is_foreign(verb, name) and not self.warning)
         if name.startswith("/"):
             return verb != "used" or is_declared(name, self.allowed)  # a socket's path leads out of the namespace
         if address := _address(name):

@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from operator import eq
 from pathlib import Path
 
 from bridge.a2a.turns.shared_history import TASKS_MAX
@@ -44,7 +45,7 @@ from bridge.journal import Entry
 from bridge.jsontext import Json, write
 from bridge.lifecycle.handoff import Handoff
 from bridge.protection import NOT_OBSERVED, Protection, remedy, repeated_uses
-from bridge.step_kinds import database_of
+from bridge.step_kinds import StepKind, database_of
 from sidecar.config import Config
 from sidecar.errors import ConfigError
 from sidecar.hook.commands.processes import are_alive
@@ -58,14 +59,7 @@ from sidecar.system.sockets import TcpState, with_socket
 from sidecar.tools.regression import command
 from sidecar.tools.regression.cases import FOR_TEST, Case, cases_of
 from sidecar.tools.regression.command import Trial
-from sidecar.tools.regression.containment import (
-    UNGUARDED,
-    Containment,
-    Use,
-    files_of,
-    servers_of,
-    temporary_directories,
-)
+from sidecar.tools.regression.containment import Containment, Use, files_of, servers_of, temporary_directories
 from sidecar.util.command_line import EXIT_INTERRUPTED, EXIT_USAGE, GREEN, RED, counted, visible
 from sidecar.util.host import home
 
@@ -226,9 +220,8 @@ class KillTrial(Trial):
         if difference[:1] != [command.OTHER_RESULT] or result["state"] != result_of(case.entries)["state"]:
             return difference
         self.results[task], usual = result, [each[task] for each in self.usual if task in each]
-        if not self.usual or any(
-            each == comparison.tolerance.aligned(each, result, masked=True) for each in usual
-        ):
+        aligned = (comparison.tolerance.aligned(each, result, masked=True) for each in usual)
+        if not self.usual or any(map(eq, usual, aligned)):
             return []
         texts = [Counter([write(each).decode()]) for each in (result, *usual)]
         return [] if usual[1:] and varies_alike(*texts) else difference
@@ -241,10 +234,11 @@ def _is_replayed(entry: Json) -> bool:
 
 
 def _downloads(cases: Sequence[Case]) -> Iterator[tuple[str, Json]]:
-    """Yields the key and the answer of each read whose answer is in clear."""
+    """Yields the key and the answer of each harmless HTTP call whose answer is in clear."""
     for original in (each.original for each in cases):
         for each in original.recordings.values():
-            if not each.effect and {"text", "base64"} & (answer := original.calls.get(each.answer_at, {})).keys():
+            answer = original.calls.get(each.answer_at, {})
+            if each.kind is StepKind.HTTP and not each.effect.guarded and {"text", "base64"} & answer.keys():
                 yield each.key, answer
 
 
@@ -355,8 +349,8 @@ class _KillTest:
         except ConfigError:
             self._print_faults(faults)
             raise
-        if self.containment.is_unguarded:
-            screen.line(f"warning: {UNGUARDED}. The task itself has changed none, so the test runs anyway.")
+        if warning := self.containment.warning:
+            screen.line(f"warning: {warning}. The task is protected, so the test runs anyway.")
         with _progress(0, 1, "without a kill"):
             control, log = self._trial(None)
         self.unkilled.append(control)
@@ -368,9 +362,7 @@ class _KillTest:
             command.report(screen, source, control, log, self.containment)
             self.obstacles.append(Fault(f"without a kill, {difference[0]}", self._fix(control, log)))
         elif not any(each.moment is Moment.STEP for each in points):
-            self.obstacles.append(
-                Fault("the task has no recorded step", "test a task that calls a model or a tool")
-            )
+            self.obstacles.append(Fault("the task has no recorded step", "test one that calls a model or a tool"))
         if self.obstacles:
             return self._conclude(faults, "no kill was tried, but a re-run repeats what is not recorded")
         faults += faults_of(control.uses, self._language)
@@ -385,10 +377,8 @@ class _KillTest:
         if faults or not self.obstacles:
             _print_costs(screen, costs, [*self._limits(control), *sorted(self.notes)])
         costly = sum(bool(each.faults) for each in costs)
-        later = ", but one after the last step would" * bool(faults)
-        return self._conclude(
-            faults, f"{kills}: {f'{costly} cost something' if costly else 'none cost anything' + later}"
-        )
+        free = "none cost anything" + ", but one after the last step would" * bool(faults)
+        return self._conclude(faults, f"{kills}: {costly} cost something" if costly else f"{kills}: {free}")
 
     def _conclude(self, faults: Sequence[Fault], summary: str) -> int:
         """Prints the causes and the last line, and returns the exit code."""
@@ -398,9 +388,7 @@ class _KillTest:
         if self.obstacles and not faults:
             screen.line(f"cannot be tested: {visible(self.obstacles[0].cause.splitlines()[0], command.LINE_MAX)}")
             return EXIT_USAGE
-        screen.line(
-            f"{screen.paint('FAIL', RED)}  {summary}" if faults else f"{screen.paint('ok', GREEN)}    {summary}"
-        )
+        screen.line(f"{screen.paint('FAIL', RED) if faults else screen.paint('ok', GREEN) + '  '}  {summary}")
         return PROBLEMS_FOUND if faults else OK
 
     def _print_faults(self, faults: Sequence[Fault]) -> None:

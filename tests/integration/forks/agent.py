@@ -16,6 +16,7 @@ import time
 import urllib.request
 import uuid
 from contextlib import closing, suppress
+from functools import cache
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -109,6 +110,16 @@ def count_in_redis(messages):
         ask(messages, f"From {client.get('tasks')} to {client.incr('tasks')}, so {client.get('tasks')}.")
 
 
+@cache
+def download(path):
+    """Is made once in each process, which works without its answer only if it is ``/optional``."""
+    with (
+        suppress(*[OSError] * (path == "/optional")),
+        urllib.request.urlopen(f"{UPSTREAM}{path}/version") as answer,
+    ):
+        answer.read()
+
+
 def brief_work(text, behaviour):
     """Two model calls round a payment, with the faults that ``behaviour`` names."""
     steady, messages = (
@@ -116,6 +127,8 @@ def brief_work(text, behaviour):
         MEMORY * behaviour.get("remembers", 0),
     )
     ask(messages, f"{text} {os.getpid() if behaviour.get('tells_pid') else ''}")
+    if path := behaviour.get("downloads"):
+        download(path)
     voucher = play(messages) if behaviour.get("dice") else ""
     if behaviour.get("redis"):
         count_in_redis(messages)

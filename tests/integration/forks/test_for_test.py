@@ -12,7 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from bridge.journal import NO_FENCE, Entry, Kind
 from sidecar.ops.verify import read_export
+from sidecar.tools.export.for_test import with_values
 from tests.integration.forks.project import AGENT, Project
 from tests.integration.redis.conftest import Server
 from tests.integration.support.puppet import Upstream
@@ -23,6 +25,10 @@ from tests.overlay import python_path
 matrix = pytest.mark.matrix
 NODE_AGENT = ["node", "agent.mjs"]
 TALK = {"contextId": "talk"}
+UUID, COUNTS = (
+    "2b26fb76-b918-4f6a-8544-00b8ec0c52c5",
+    '{"input_tokens": 7, "time_to_first_token": 0.0321270370004}',
+)
 UNGUARDED = """if True:
     import sys
     from sidecar import cli
@@ -74,6 +80,18 @@ async def test_a_plain_export_of_a_second_task_cannot_be_tested_and_shows_no_cos
     status, out = await killed(project, await project.export(tasks[1]))
     assert (status, "paid again" in out, "FAIL" in out) == (2, False, False), out
     assert re.search("fix: .*export --for-test.*\n\ncannot be tested: the test lacks earlier tasks", out), out
+
+
+@matrix
+@pytest.mark.parametrize(
+    ("path", "context", "status"), [("/optional", "other", 0), ("/needed", "talk", 0), ("/needed", "other", 2)]
+)
+async def test_a_download_of_the_processs_first_task_is_no_cost(start, path, context, status):
+    project = await start()
+    await project.task("One.", {"contextId": context}, brief=1, downloads=path)
+    task = await project.task("Two.", TALK, brief=1, downloads=path)
+    found, out = await killed(project, await project.export(task, "--for-test"), "--kills", "1")
+    assert (found, "/version: it has no recording" in out) == (status, bool(status)), out
 
 
 @pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
@@ -132,12 +150,39 @@ async def test_earlier_tasks_are_redacted_and_none_is_erased_or_another_callers(
     erased, first = await say("ann", "Forget me."), await say("ann", "Remember hunter2222.")
     await say("bob", "I am Bob.")
     last = await say("ann", "It is my password=hunter2222")
-    done = await project.run("erase", erased, "--yes", "--control-port", project.control_port)
+    done = await project.run(
+        "erase", erased, "--yes", "--control-port", project.control_port, "--store", project.stage.store_url
+    )
     assert done.status == 0, done
     assert tasks_in(await project.export(last)) == [last]
     assert "hunter2222" in (await project.export(last, "--for-test")).read_text()
     export = await project.export(last, "--for-test", "--redact")
     assert (tasks_in(export), re.findall("hunter2222|Bob|Forget", export.read_text())) == ([first, last], [])
+
+
+@pytest.mark.parametrize(
+    ("private", "more", "redact", "opened"),
+    [
+        (
+            {"drawn": {"a": UUID, "b": 0.5, "redis:c": {}}},
+            {},
+            False,
+            {"drawn": {"a": UUID, "b": 0.5, "redis:c": {}}},
+        ),
+        ({"drawn": {"a": UUID, "b": 0.5, "redis:c": {}}}, {}, True, {"drawn": {"b": 0.5}, "sealed": "x"}),
+        ({"drawn": {"a": "00ff"}}, {"secret": True}, False, {"sealed": "x"}),
+        ({"ids": {"a": UUID}, "session": "s", "text": "t"}, {}, False, {"ids": {"a": UUID}, "sealed": "x"}),
+        ({"secret_rows": [COUNTS]}, {}, False, {"rows": [COUNTS]}),
+        ({"secret_rows": [COUNTS]}, {}, True, {"sealed": "x"}),
+        ({"secret_rows": [COUNTS, "access_token"]}, {}, False, {"sealed": "x"}),
+        ({"secret_rows": [COUNTS, "ghp_" + "A1b2" * 9]}, {}, False, {"sealed": "x"}),
+        ({"secret_rows": ["the detector has known this value"]}, {}, False, {"sealed": "x"}),
+    ],
+)
+def test_only_what_is_no_secret_is_decrypted(private, more, redact, opened):
+    entry = Entry(1, NO_FENCE, Kind.CALL, 0, "", "", "", json.dumps({"sealed": "x", **more}).encode())
+    [found] = with_values("task", [entry], lambda _: {**private}, redact=redact)
+    assert json.loads(found.body) == opened | more
 
 
 async def test_without_landlock_and_namespaces_only_a_protected_task_runs(start, tmp_path):

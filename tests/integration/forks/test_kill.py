@@ -94,7 +94,7 @@ async def test_an_unrecorded_counter_fails_is_not_reached_and_passes_as_advised(
     task = await project.task("Count.", brief=1, counter=port)
     status, _, out = await killed(project, task)
     assert (status, len(got), f"cause: the agent used 127.0.0.1:{port}, which is not" in out) == (1, 1, True), out
-    flags = re.search(r"--record-repeatable [^\s,]+", out)[0], re.search(r"option and (--allow \S+)", out)[1]
+    flags = re.search(r"--record-repeatable [^\s,]+", out)[0], re.search(r"declaration and (--allow \S+)", out)[1]
     assert (await killed(project, task, "--kills", "1", *" ".join(flags).split()))[:2] == (0, ["0 0 0 same"])
     assert len(got) == 4
 
