@@ -156,6 +156,7 @@ def test_the_environment_is_read_in_one_place() -> None:
         "sidecar/telemetry/tracing.py",  # OpenTelemetry's standard variables
         "sidecar/tools/demo/accountant.py",  # a program of its own
         "sidecar/tools/demo/command.py",  # sets variables for its processes
+        "sidecar/tools/export/for_test.py",  # whether it runs in Kubernetes
         "sidecar/tools/regression/command.py",  # sets variables for the agent
         "sidecar/transport/settings.py",  # dhp-protocol's variables
         "sidecar/util/host.py",  # DHP_PORTABLE also applies to libraries, which have no configuration
