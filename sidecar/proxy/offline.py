@@ -7,10 +7,12 @@ from contextlib import ExitStack
 from functools import cached_property
 from typing import NoReturn
 
-from bridge.calls.identity.keys import Call
+from bridge.calls.identity.keys import Call, outline
 from bridge.calls.services.apis import MODELS
-from bridge.forks.regression import Comparison
+from bridge.calls.stored.ledger import CallPhase
+from bridge.forks.regression import Comparison, Match
 from bridge.step_kinds import StepKind
+from bridge.steps.history import History
 from bridge.steps.kinds.value import Report
 from sidecar.proxy.http.performers import HttpPerformer, http_of
 from sidecar.proxy.messages import UpstreamFailed
@@ -20,6 +22,11 @@ from sidecar.proxy.steps import OpenStep, StepRequest, run_step
 from sidecar.recording.journal import CallRefused
 
 _FAILURE_HEADERS = (("content-type", "application/json"), ("x-should-retry", "false"))
+_IDENTITY = (
+    "label", "key", "masked_key", "header_keys", "caller_keys", "ids", "server_ids", "varying", "outline",
+    "started", "steady_key", "local_values", "frame_key", "results", "result_values", "copied",
+)  # fmt: skip
+"""The members of an intent by which a later run finds its recording."""
 
 
 class OfflineRecorder(Recorder):
@@ -79,13 +86,13 @@ class OfflineRecorder(Recorder):
             sent = run.requests.redacted(call, request.path, headers, request.content, comparison.hide)
             is_http = isinstance(request.performer, HttpPerformer)
             comparison.client_port = http_of(request).request.client_port if is_http else 0
-            if (found := comparison.match(driver.history, call, request.path, sent)) is None:
-                _fail(comparison)
-            if (report := Report.parse(call.fresh.drawn)) is not None and self._env.config.has_kills:
-                await self._values(journal).record_call(report, call)
-            if comparison.is_killed(run.number):
-                raise ConnectionResetError("the agent has been killed")
             step = OpenStep(self._env, journal, driver, request)
+            if (found := comparison.match(driver.history, call, request.path, sent)) is None:
+                choosing.close()
+                await self._answer_unmatched(step, comparison)
+                return
+            if self._env.config.has_kills:
+                await self._journal_as_sent(step, found, is_killed=comparison.is_killed(run.number))
             if found.status:
                 step.stored = {"status": found.status, "headers": _FAILURE_HEADERS, "text": "{}"}
                 await step.performer.replay(step)
@@ -99,11 +106,34 @@ class OfflineRecorder(Recorder):
                     raise
                 _fail(comparison, f"the answer of {found.name} cannot be replayed")
 
-    async def recorded_ids(self, token: str) -> dict[str, str]:
-        """Like ``Recorder.recorded_ids``, with those that a killed run has sent."""
-        found, comparison = await super().recorded_ids(token), self.comparison
-        is_tested = comparison is not None and comparison.task in self.attribution.tasks_of(token)
-        return found | comparison.ids if comparison is not None and is_tested else found
+    async def _journal_as_sent(self, step: OpenStep, found: Match, *, is_killed: bool) -> None:
+        """Leaves what a re-run would find if this run had sent the step: its identity, and its drawn values.
+
+        Raises:
+            ConnectionError: the agent has been killed.
+        """
+        run, call = step.run, step.call
+        if found.is_adopted:
+            step.is_own = False  # the request is not stored again
+            intent = History(run.number).intent(run.task, found.recording.call, step.identity, "", None)
+            intent = step.performer.annotate(step, intent) if step.identity.is_paid else intent
+            step.is_own, intent["outline"] = True, outline(call)
+            members = self.steps.adopted.setdefault((run.task, intent["call"]), {})
+            members |= {name: intent.get(name) for name in _IDENTITY}
+        if (report := Report.parse(call.fresh.drawn)) is not None:
+            await self._values(step.journal).record_call(report, call)
+        if is_killed:  # a re-run gets only the values that a step has followed
+            step.journal.append({"phase": CallPhase.REPLAYED, "call": 0, "run": run.number, "label": call.label})
+            raise ConnectionResetError("the agent has been killed")
+
+    async def _answer_unmatched(self, step: OpenStep, comparison: Comparison) -> None:
+        """Fails a call without a recording, unless it is a harmless one that a real re-run would send."""
+        if comparison.difference:
+            _fail(comparison)
+        if (stored := comparison.downloads.get(step.identity.key)) is None:
+            self._turn_away(step.call, "it has no recording")
+        step.stored = stored
+        await step.performer.replay(step)
 
     async def replay_connection_failure(self, token: str, target: str) -> UpstreamFailed | None:
         """Like that of ``Recorder``, and counts the step as made."""

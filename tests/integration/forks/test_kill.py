@@ -94,7 +94,7 @@ async def test_an_unrecorded_counter_fails_is_not_reached_and_passes_as_advised(
     task = await project.task("Count.", brief=1, counter=port)
     status, _, out = await killed(project, task)
     assert (status, len(got), f"cause: the agent used 127.0.0.1:{port}, which is not" in out) == (1, 1, True), out
-    flags = re.search(r"--record-repeatable [^\s,]+", out)[0], re.search(r"option and (--allow \S+)", out)[1]
+    flags = re.search(r"--record-repeatable [^\s,]+", out)[0], re.search(r"declaration and (--allow \S+)", out)[1]
     assert (await killed(project, task, "--kills", "1", *" ".join(flags).split()))[:2] == (0, ["0 0 0 same"])
     assert len(got) == 4
 
@@ -333,5 +333,5 @@ async def test_a_task_that_is_not_reproduced_gets_its_first_difference_and_a_fix
     task = await project.task("Pay.")
     project.edit(forgets=1)
     status, _, out = await killed(project, task)
-    assert status == 1
+    assert (status, "cannot be tested: without a kill" in out, "FAIL" in out) == (2, True, False), out
     assert re.search(r"cause: without a kill, the agent did not make call-\d+ .*/pay\)\nfix: .*put back", out), out
