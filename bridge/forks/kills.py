@@ -160,7 +160,8 @@ class Kill(Comparison):
         if number in self._all:
             self._note_asked(found, now)
         if self.killed_run in (0, history.run):
-            found = found._replace(is_adopted=self.made.setdefault(number, now) is now)
+            intent = self._all[number].intent if number in self._all else {}
+            found = found._replace(adopted=intent if self.made.setdefault(number, now) is now else None)
             self.expected = expected if self.killed_run else self.expected  # it was sent just before the kill
         elif number in self.made and not (self.cost.reviews or is_exact):
             self._note_miss(found, self.made[number], now)

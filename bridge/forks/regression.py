@@ -38,13 +38,13 @@ class Match(NamedTuple):
     Attributes:
         name: for people.
         status: if the export has no answer, the error with which the call failed. Release 0.3.0 stored no body.
-        is_adopted: from now on, the recording stands for this call, as if the run had sent it.
+        adopted: the recording's exported intent, if from now on it stands for this call as if the run had sent it.
     """
 
     recording: Recording
     name: str
     status: int = 0
-    is_adopted: bool = False
+    adopted: Json | None = None
 
 
 @dataclass

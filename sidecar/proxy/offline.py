@@ -113,11 +113,14 @@ class OfflineRecorder(Recorder):
             ConnectionError: the agent has been killed.
         """
         run, call = step.run, step.call
-        if found.is_adopted:
+        if found.adopted is not None:
             step.is_own = False  # the request is not stored again
             intent = History(run.number).intent(run.task, found.recording.call, step.identity, "", None)
             intent = step.performer.annotate(step, intent) if step.identity.is_paid else intent
             step.is_own, intent["outline"] = True, outline(call)
+            # A run lists these only once, so the later recordings need the exported ones too.
+            intent["varying"] = sorted({*step.driver.history.varying, *call.fresh.varying})
+            intent["result_values"] = found.adopted.get("result_values", {}) | intent.get("result_values", {})
             members = self.steps.adopted.setdefault((run.task, intent["call"]), {})
             members |= {name: intent.get(name) for name in _IDENTITY}
         if (report := Report.parse(call.fresh.drawn)) is not None:

@@ -95,11 +95,11 @@ async def test_a_download_of_the_processs_first_task_is_no_cost(start, path, con
 
 
 @pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
-@pytest.mark.parametrize("options", [[], pytest.param(["--redact"], marks=matrix)])
-async def test_the_time_in_a_node_agents_prompts_costs_nothing(start, options):
+@pytest.mark.parametrize(("options", "kills"), [([], 2), pytest.param(["--redact"], 7, marks=matrix)])
+async def test_the_time_in_a_node_agents_prompts_costs_nothing(start, options, kills):
     project = await start(NODE_AGENT)
     tasks = [await project.task(each, TALK) for each in ("One.", "Two.")]
-    status, out = await killed(project, await project.export(tasks[1], "--for-test", *options), "--kills", "2")
+    status, out = await killed(project, await project.export(tasks[1], "--for-test", *options), "--kills", kills)
     assert (status, "none cost anything" in out) == (0, True), out
 
 

@@ -57,7 +57,7 @@ class Task:
 
     def match(self, history, call, path, sent):
         """Adopts the recording as the recorder does."""
-        if (found := self.kill.match(history, call, path, sent)) and found.is_adopted:
+        if (found := self.kill.match(history, call, path, sent)) and found.adopted is not None:
             at = found.recording.call
             intent = History(-1).intent("t", at, rules_of(call).describe(call), "", None)
             self.entries = [(position, intent if position == at else body) for position, body in self.entries]
