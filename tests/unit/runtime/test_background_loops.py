@@ -46,6 +46,7 @@ class World:
             name="n",
             group="",
             observes=False,
+            recording=False,
             dead_after_s=1.0,
             takeover=Config().takeover,
             explicit=frozenset(),

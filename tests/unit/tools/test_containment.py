@@ -27,10 +27,9 @@ def test_a_native_driver_can_be_allowed_without_giving_up_the_namespace(monkeypa
     assert (flag, Containment([name]).addresses) == ("--allow", [])
 
 
-def test_a_system_that_cannot_guard_the_users_files_needs_their_permission(monkeypatch):
+def test_a_system_that_cannot_guard_the_users_files_warns_unless_they_have_allowed_that(monkeypatch):
     monkeypatch.setattr(namespace, "has_overlays", lambda: False)
     monkeypatch.setattr(barrier, "has_landlock", lambda: False)
-    config = load({}, {}, ["agent"])
-    with pytest.raises(ConfigError, match="could change your files") as refusal:
-        Containment().check([], config)
-    Containment(refusal.value.hint.split()[-1:]).check([], config)
+    Containment().check([], load({}, {}, ["agent"]))
+    assert "could change your files" in Containment().warning
+    assert not Containment(["/"]).warning
