@@ -47,6 +47,7 @@ class World:
             group="",
             observes=False,
             recording=False,
+            offline=False,
             dead_after_s=1.0,
             takeover=Config().takeover,
             explicit=frozenset(),
