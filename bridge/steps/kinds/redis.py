@@ -15,7 +15,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from hashlib import sha1
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity import keys
@@ -47,6 +47,7 @@ _TURNED_AWAY: Final = ("NOSCRIPT", "MOVED", "ASK", "TRYAGAIN", "LOADING")
 _OF_MANY_KEYS: Final = re.compile(r"KEYS|SCAN|RANDOMKEY|DBSIZE|FT\..*")
 _TOKEN_LENGTH_MIN: Final = 16
 _NAMES_SHOWN, _NAME_LENGTH_MAX = 4, 200
+_FIELDS_MAX: Final = 32
 _UNDESCRIBED: Final = "?"
 _FAR_FUTURE_MS: Final = 2**53
 _BY_ONE: Final = ["INCRBY", "1"]
@@ -168,11 +169,13 @@ def _digest(argument: object) -> str:
 def named_values(commands: Sequence[Command], replies: object = ()) -> list[Json]:
     """Returns the texts of commands or of their replies, each under the names that may mark it as a secret.
 
-    Those are the last part of the first key, and the text before it, which may be its field.
+    Those are the last part of the first key, and the text before it or the fields that a read asks for.
     """
     keys = [each[1] for each in commands if each[1:] and isinstance(each[1], str)]
     texts = [*keys[-1:], *_texts_in(replies or [each[1:] for each in commands])]
-    named = dict.fromkeys((name, text) for before, text in pairwise(texts) for name in (before, *keys[:1]))
+    reads = (each for each in commands if name_of(each) in ("HGET", "HMGET"))
+    names = [*keys[:1], *islice((each for read in reads for each in _texts_in([*read[2:]])), _FIELDS_MAX)]
+    named = dict.fromkeys((name, text) for before, text in pairwise(texts) for name in (before, *names))
     return [{name.rpartition(":")[2]: text} for name, text in named if len(name) <= _NAME_LENGTH_MAX]
 
 

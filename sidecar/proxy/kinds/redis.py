@@ -16,6 +16,7 @@ WATCH and EXEC it has ``watched``: the commands and the replies of each step tha
 
 ``g`` is true if commands of these names are always reads. The hook then sends the run's further ones by itself,
 and reports their replies as drawn values; see ``bridge.steps.kinds.value``. So those wait for no commit.
+Each has its commands' first words as ``of``, since the name of a key or a field may mark a secret.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from sidecar.ops.verify import verify
 from sidecar.push.vault import Vault
 from sidecar.records import Json
 from sidecar.store.backends import postgres_backend
-from sidecar.tools.export.for_test import marked, with_values
+from sidecar.tools.export.for_test import HIDES_REPLY, marked, with_values
 from sidecar.tools.export.redaction import Redaction
 from sidecar.tools.regression.cases import with_earlier
 from sidecar.util.command_line import visible
@@ -119,9 +119,10 @@ def _redacted(
 def _warn_of_key(config: Config, entries: Iterable[Entry], *, is_redacted: bool) -> None:
     """Says if a test of these entries needs the sidecar's key, and how to give it."""
     bodies = (parse_stored(each.body) for each in entries if each.kind is Kind.CALL and each.body)
-    answers = (each for each in bodies if each.get("phase") == CallPhase.ANSWER and "sealed" in each)
-    hidden = (each for each in answers if {"text", "base64"}.isdisjoint(each))
-    if not (steps := {step_of(each.get("call", 0)): each["sealed"] for each in hidden}):
+    answers = (each for each in bodies if each.get("phase") == CallPhase.ANSWER or HIDES_REPLY in each)
+    hidden = (each for each in answers if "sealed" in each and {"text", "base64"}.isdisjoint(each))
+    steps = {step_of(each["call"]) if each.get("call") else "a Redis read": each["sealed"] for each in hidden}
+    if not steps:
         return
     named = ", ".join([*steps][:_STEPS_MAX]) + f" and {len(steps) - _STEPS_MAX} more" * (len(steps) > _STEPS_MAX)
     _warn(f"warning: test needs the sidecar's key for the encrypted answer of {named}, which may have a secret")

@@ -5,15 +5,20 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from bridge.forks.secrets import StandIns
 from bridge.journal import CONTENT_BEGINS, Draft, Entry, Kind, chain, tip_of
 from bridge.jsontext import parse_stored, write
 from bridge.secret_names import COLUMN_WORDS
+from bridge.steps.kinds.redis import named_values
 from sidecar.config import Config
 from sidecar.records import Json
 from sidecar.tools.regression.cases import DECLARATIONS, FOR_TEST
+from sidecar.util.secret_search import SecretSearch
 
+HIDES_REPLY = "hides_reply"
+"""Marks an exported entry that has the reply to a Redis read only in encrypted form."""
 _DRAWN = ("drawn", "left", "ids", "varying", "message_ids")
 """The encrypted members that hold what a run has drawn or read. Answers and sessions stay encrypted."""
 _UNSAFE = re.compile(r"\Aredis:|\w{8}(?:-\w{4}){3}-\w{12}")
@@ -44,6 +49,9 @@ def with_values(
             clear["drawn"] = {
                 key: each for key, each in found["drawn"].items() if not _UNSAFE.search(f"{key} {each}")
             }
+        elif hidden := [key for key, each in clear.get("drawn", {}).items() if _is_secret_reply(key, each)]:
+            clear["drawn"] = {key: each for key, each in clear["drawn"].items() if key not in hidden}
+            clear[HIDES_REPLY] = True
         if not redact and _has_only_counts(write(found.get("secret_rows"))):
             clear["rows"] = found["rows"] = found.pop("secret_rows")
         if found and clear == found:
@@ -51,6 +59,12 @@ def with_values(
         return body | clear
 
     return _edited(task, entries, Kind.CALL, opened)
+
+
+def _is_secret_reply(key: str, value: Any) -> bool:
+    """Whether a drawn value is the reply to a Redis read that would be encrypted as a step."""
+    is_reply = key.startswith("redis:") and "replies" in value
+    return is_reply and SecretSearch().finds_in(named_values(value.get("of", ()), value["replies"]))
 
 
 def _has_only_counts(rows: bytes) -> bool:

@@ -170,6 +170,17 @@ async def test_earlier_tasks_are_redacted_and_none_is_erased_or_another_callers(
             {"drawn": {"a": UUID, "b": 0.5, "redis:c": {}}},
         ),
         ({"drawn": {"a": UUID, "b": 0.5, "redis:c": {}}}, {}, True, {"drawn": {"b": 0.5}, "sealed": "x"}),
+        (
+            {
+                "drawn": {
+                    "b": 0.5,
+                    "redis:c": {"of": [["HGET", "user:7", "password"]], "replies": ["hunter2-correct-horse"]},
+                }
+            },
+            {},
+            False,
+            {"drawn": {"b": 0.5}, "sealed": "x", "hides_reply": True},
+        ),
         ({"drawn": {"a": "00ff"}}, {"secret": True}, False, {"sealed": "x"}),
         ({"ids": {"a": UUID}, "session": "s", "text": "t"}, {}, False, {"ids": {"a": UUID}, "sealed": "x"}),
         ({"secret_rows": [COUNTS]}, {}, False, {"rows": [COUNTS]}),

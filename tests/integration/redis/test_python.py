@@ -88,6 +88,7 @@ TUTORIALS = {
     """,
     "secret": f"""
         r.set("key", {API_KEY!r}); r.hset("user", "password", {PASSWORD!r}[::-1]); r.hgetall("login")
+        r.hget("login", "password")
         result = r.get("key") == {API_KEY.encode()!r}; hold()
     """,
 }

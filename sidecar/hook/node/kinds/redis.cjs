@@ -47,6 +47,8 @@ const TAKING = /^(B?([LR]POP|RPOPLPUSH|LMOVE|[LZ]MPOP|ZPOPM(IN|AX))|XREAD(GROUP)
 const QUEUES_MAX = 4096;
 /** A read with a longer reply is made again as a step, and so are the run's further ones of its name. */
 const REPLY_BYTES_MAX = 16 << 10;
+/** How many words of a read are kept with its reply. */
+const NAMES_MAX = 10;
 const IS_PRIVATE = process.env.DHP_PROXY_HOSTS === '*';
 
 /** @type {Set<string>} The arguments with which this process's workers take jobs. */
@@ -269,7 +271,7 @@ class Connection {
     if (isPlain && earlier) return this.#repliesIn(earlier);
     if (isPlain && draws.readNames.get(names)) {
       const live = await runs.using(null, batch.send);
-      const outcome = this.#outcomeOf(live);
+      const outcome = { ...this.#outcomeOf(live), of: batch.commands.map((each) => each.slice(0, NAMES_MAX).map(String)) };
       const size = JSON.stringify(outcome).length;
       if (draws.readNames.set(names, size <= REPLY_BYTES_MAX).get(names)) {
         draws.noteReply(key, outcome, size);

@@ -18,6 +18,8 @@ from .work import background
 STEP, OF_CONNECTION, UNRECORDED = "step", "of the connection", "unrecorded"
 REPLY_BYTES_MAX = 16 << 10
 """A read with a longer reply is made again as a step, and so are the run's further ones of its name."""
+NAMES_MAX = 10
+"""How many words of a read are kept with its reply."""
 
 _OF_CONNECTION = frozenset(
     (
@@ -143,8 +145,9 @@ class Reads:
         """Notes that the run may have changed what earlier runs have read."""
         self._drawn.forget_replies()
 
-    def keep(self, outcome: dict[str, Any]) -> bool:
+    def keep(self, outcome: dict[str, Any], commands: list[list[bytes]]) -> bool:
         """Keeps the outcome of commands that have passed. Returns False if it is too long for that."""
+        outcome["of"] = [[*map(text_of, each[:NAMES_MAX])] for each in commands]
         if (size := len(repr(outcome))) > REPLY_BYTES_MAX:
             self._drawn.read_names[self._names] = False
             return False

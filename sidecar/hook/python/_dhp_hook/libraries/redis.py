@@ -160,7 +160,7 @@ class _Client:
         outcome = None if state.watched is not None else reads.earlier()
         if state.watched is None and reads.may_pass:
             live = await self._exchange(connection, data, len(commands), failures)
-            outcome = live if reads.keep(live) else None
+            outcome = live if reads.keep(live, commands) else None
         if (outcome := outcome or await self._step(connection, data, commands, reads, failures)) is None:
             return False
         if "failed" in outcome:
