@@ -3,6 +3,7 @@
 python -m tests.generator python --minutes 60 --seed 1
 python -m tests.generator node --minutes 30 --quarter-core --shrink 120
 python -m tests.generator python --replay build/generator/python-1-17/program.json --shrink 300
+python -m tests.generator node --in-image /srv/kills --count 25
 """
 
 from __future__ import annotations
@@ -19,11 +20,13 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from tests.generator import second_tasks
 from tests.generator.bench import Options, bench_in
 from tests.generator.deployment import LANGUAGES
 from tests.generator.keys import NO_REDIS
 from tests.generator.programs import REDIS, VOCABULARY, generate, text_of
 from tests.overlay import ROOT
+from tests.published import in_image
 
 BATCH = 50
 
@@ -44,6 +47,8 @@ def arguments():
     add("--patience", type=float, default=120, metavar="SECONDS", help="without progress, a program is stuck")
     add("--out", type=Path, default=ROOT / "build" / "generator", help="the directory for findings")
     add("--verbose", action="store_true", help="print what happens in each program")
+    add("--in-image", type=Path, metavar="DIR", help="compare real kills with test --kill in an image instead")
+    add("--count", type=int, default=25, help="the number of programs for --in-image (default: 25)")
     return parser.parse_args()
 
 
@@ -110,5 +115,9 @@ async def main(given, directory):
 
 
 if __name__ == "__main__":
+    chosen = arguments()
+    if chosen.in_image:
+        killing = second_tasks.kill_for_real(chosen.language, chosen.seed, chosen.count, chosen.in_image.resolve())
+        sys.exit(in_image.compare(asyncio.run(killing)))
     with tempfile.TemporaryDirectory(prefix="dhp-generator-") as made:
-        sys.exit(asyncio.run(main(arguments(), Path(made))))
+        sys.exit(asyncio.run(main(chosen, Path(made))))

@@ -132,9 +132,9 @@ class Bench:
 
 
 @asynccontextmanager
-async def bench_in(directory, options):
+async def bench_in(directory, options, *, has_redis=True):
     async with AsyncExitStack() as stack:
-        services = await stack.enter_async_context(serving(directory))
+        services = await stack.enter_async_context(serving(directory, has_redis=has_redis))
         # A server may close an idle connection just as it is used again.
         connector = aiohttp.TCPConnector(force_close=True, limit=0)
         session = aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(), read_bufsize=2**22)

@@ -20,6 +20,7 @@ from sidecar.testing.processes import CARD_PATH, Process, free_port, wait_for
 from tests.frameworks.environments import node_modules
 from tests.integration.launch.conftest import running
 from tests.overlay import overlay
+from tests.published.harness import Recording
 
 HERE = Path(__file__).parent
 PACKAGES = HERE / "node_packages"
@@ -72,9 +73,11 @@ class Deployment:
         variables = {"XDG_STATE_HOME": str(directory), **VARIABLES, **dict(variables)}
         if language == "python":
             variables["PYTHONPATH"] = str(overlay(HERE / "redis_py.txt"))
+        self._started = command, variables, str(directory / "agent"), ["--agent", self.agent_url]
         if sidecar:
             ports = ["--port", front, "--control-port", control, "--record-port", 0, "--grpc-port", 0]
             journals = ["--store", store.create_database() if store else directory / "journal.db"]
+            self._journals = str(journals[1])
             options, self._calls = [*ports, "--agent", self.agent_url, *journals], [*sidecar, "calls", *journals]
             command = [*sidecar, "run", *map(str, options), "--", *command]
             self.url, probe = f"http://127.0.0.1:{front}", f"{self.control}/readyz"
@@ -95,6 +98,10 @@ class Deployment:
         command = [*self._calls, "--json", task, step]
         done = await asyncio.to_thread(subprocess.run, command, capture_output=True, check=False)
         return None if done.returncode else json.dumps(json.loads(done.stdout)["request"])
+
+    def recording(self, task):
+        """Returns one of its tasks, with all that a test in an image needs to know about the agent."""
+        return Recording(task, self._journals, *self._started)
 
     def notes(self):
         """Returns the lines that the agent has printed since the last call."""

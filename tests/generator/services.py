@@ -111,13 +111,13 @@ class Services:
 
 
 @asynccontextmanager
-async def serving(directory):
+async def serving(directory, *, has_redis=True):
     async with AsyncExitStack() as stack:
         services = Services(directory, stack.enter_context(PostgresServer(POSTGRES)))
         tools = stack.enter_context(HttpServer(services.settings["services"]))
         stack.callback(tools.shutdown)
         services.settings["mcp"] = tools.url
-        if not NO_REDIS:
+        if has_redis and not NO_REDIS:
             stack.callback((server := Server("redis", directory)).stop)
             services.redis, port = Relay(server), free_port()
             stack.callback((await asyncio.start_server(services.redis.serve, "127.0.0.1", port)).close)

@@ -32,6 +32,25 @@ from tests.frameworks.catalog import NO_TELEMETRY
 TIMEOUT_S = 600
 
 
+class Recording(NamedTuple):
+    """A stored task, and how its agent was started.
+
+    Attributes:
+        options: those that its test needs.
+        key: the file with the store's key, if that is not the usual one.
+        root: the directory with all of the agent's files, if that is not the parent of ``cwd``.
+    """
+
+    task: str
+    store: str
+    command: list[str]
+    env: dict[str, str]
+    cwd: str
+    options: list[str]
+    key: str = ""
+    root: str = ""
+
+
 class Served:
     """An agent, alone or under a sidecar, with a directory of its own and only the variables that it is given.
 
@@ -88,6 +107,11 @@ class Served:
             [self._command[0], "test", "--kill", *own, task, *agent], env=self._env, cwd=self._cwd,
             stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False,
         )  # fmt: skip
+
+    def recording(self, task):
+        """Returns one of its tasks, with all that a test in an image needs to know about the agent."""
+        command = self._command[self._command.index("--") + 1 :]
+        return Recording(task, self._store, command, self._env, str(self._cwd), self._command[2:4])
 
     def start(self):
         """Starts the command, also again after it was killed."""

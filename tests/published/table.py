@@ -2,14 +2,16 @@
 
 python -m tests.published.table claude codex     measure these again
 python -m tests.published.table                  only write the table, from results.json
+python -m tests.published.table --in-image DIR   compare real kills with test --kill in an image; see in_image.py
 """
 
+import argparse
 import json
 import re
-import sys
+from pathlib import Path
 
 from tests.overlay import ROOT
-from tests.published import isolation
+from tests.published import in_image, isolation
 
 PAGE, RESULTS = ROOT / "docs" / "reference" / "tried.md", ROOT / "tests" / "published" / "results.json"
 PLACE = re.compile(r"(<!-- agents: [^\n]* -->\n).*?(<!-- /agents -->)", re.DOTALL)
@@ -82,6 +84,13 @@ def measure(name):
     }  # fmt: skip
 
 
+def kill_for_real(name, directory):
+    """Returns what ``in_image.compare`` needs."""
+    if name in CODING:
+        return isolation.output_of("tests.published.coding_agents.second_task", name, directory)
+    return isolation.output_of("tests.published.agents", name, "--json", "--test", 0, "--keep", directory)
+
+
 def is_too_hopeful(result):
     """Returns whether a real kill has cost something of which neither the verdict nor ``test --kill`` warns."""
     has_cost = any(result[each] for each in (*COUNTS[1:], "forgotten"))
@@ -104,8 +113,22 @@ def with_table(text):
     return PLACE.sub(lambda found: f"{found[1]}{table}{found[2]}", text)
 
 
-if __name__ == "__main__":
-    for agent in sys.argv[1:]:
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("agents", nargs="*", metavar="NAME")
+    parser.add_argument("--in-image", type=Path, metavar="DIR", help="keep the results there, and resume them")
+    given = parser.parse_args()
+    if given.in_image:
+        directories = [given.in_image.resolve() / name for name in given.agents or SETUPS]
+        for each in filter(in_image.is_new, directories):
+            in_image.save(each, kill_for_real(each.name, each))
+        return in_image.compare(directories)
+    for agent in given.agents:
         measured = {agent: measure(agent)}
         RESULTS.write_text(json.dumps(json.loads(RESULTS.read_text()) | measured, indent=2) + "\n")
     PAGE.write_text(with_table(PAGE.read_text(encoding="utf-8")), encoding="utf-8")
+    return 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

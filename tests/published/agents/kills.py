@@ -166,6 +166,7 @@ def examine(name, directory, say, options=(), *, asks_review=False, tested=20):
 
     With ``asks_review`` it runs under ``--unrecorded review``, and gets only one kill, in its last step: that
     needs both a replay of the first turn and a re-run. Otherwise ``test --kill`` tries up to ``tested`` kills.
+    If that is 0, the row has the ``recording`` of a second task instead.
     """
     row = {"name": name, "version": AGENTS[name].version(name), "language": AGENTS[name].language, "kills": 0}
     row |= {**dict.fromkeys(COSTS, 0), "forgotten": 0, "verdict": None, "test_kill": None, "faults": []}
@@ -198,6 +199,9 @@ def examine(name, directory, say, options=(), *, asks_review=False, tested=20):
                     return row
         if asks_review:
             return row
+        if not tested:
+            AGENTS[name].set_up(name, directory / "image" / "project")
+            return row | {"recording": rig.served.recording(clean.tasks[-1])._asdict()}
         model.reply = shop.pay = lambda *_: row["faults"].append("test --kill has reached the world")
         done = rig.served.test_kills(clean.tasks[-1], "--kills", tested, *options)
     say(done.stdout + done.stderr)

@@ -137,11 +137,14 @@ class Rig:
             rows[0]["test_kill"], faults = self._tested(jobs[0], tasks[0], tested)
             rows[0]["faults"] += faults
         for task in tasks:
-            if self._state(task) not in FINAL:
-                self._call("CancelTask", "tasks/cancel", {"id": task})
-                _until(lambda task=task: self._state(task) in FINAL)
+            self._end(task)
         (self._directory / f"requests-{jobs[0].name}.json").write_text(json.dumps(self._model.seen))
         return [{**each, "point": str(point or "clean"), "seconds": time.monotonic() - began} for each in rows]
+
+    def _end(self, task):
+        if self._state(task) not in FINAL:
+            self._call("CancelTask", "tasks/cancel", {"id": task})
+            _until(lambda: self._state(task) in FINAL)
 
     def watch(self):
         """Like ``trial`` without a kill. What only strace has seen is a fault."""
