@@ -118,6 +118,6 @@ if __name__ == "__main__":
     chosen = arguments()
     if chosen.in_image:
         killing = second_tasks.kill_for_real(chosen.language, chosen.seed, chosen.count, chosen.in_image.resolve())
-        sys.exit(in_image.compare(asyncio.run(killing)))
+        sys.exit({*in_image.compare(asyncio.run(killing)).values()} != {in_image.AGREES})
     with tempfile.TemporaryDirectory(prefix="dhp-generator-") as made:
         sys.exit(asyncio.run(main(chosen, Path(made))))

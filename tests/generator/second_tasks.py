@@ -1,4 +1,4 @@
-"""Records conversations of two tasks, and kills them at each step, for ``tests.published.in_image``."""
+"""Records conversations of two tasks, and kills the second, for ``tests.published.in_image``."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WITHOUT = (*EVENTS, *REDIS, "transaction", "later")
 WITHOUT_IN_NODE = ("insert", "select")
 """Its SQL goes to Postgres."""
 WITHOUT_SERVER = {"database": "sqlite", "transport": "stdio"}
-STEPS = [name for name, word in WORDS.items() if word.call or word.asks or name in ("command", "select")]
+STEPS = [name for name, word in WORDS.items() if word.call or name in ("command", "select")]
 KILL = [{"do": "kill", "whom": "agent"}]
 
 
@@ -35,13 +35,15 @@ def conversations(language, seed):
 
 
 def with_one_kill(program):
-    """Yields a name and a program for a kill during each step, and for one as the second task begins."""
-    for number, word in enumerate(walk(program)):
-        if word["do"] in STEPS:
-            [*walk(killed := copy.deepcopy(program))][number]["during"] = KILL
-            yield f"word {number} ({word['do']})", killed
-    (killed := copy.deepcopy(program))["conversations"][0]["tasks"][1][0]["before"] = KILL
-    yield "before the second task", killed
+    """Yields a name and a program for each kill that the test's sample has: the last step, and the last pause."""
+    for names in (STEPS, ["ask", "mcp_refund"]):
+        second = (killed := copy.deepcopy(program))["conversations"][0]["tasks"][1]
+        if words := [each for each in walk(second) if each["do"] in names]:
+            words[-1]["during"] = KILL
+            yield f"during {words[-1]['do']}", killed
+        else:
+            second[0]["before"] = KILL
+            yield "before the second task", killed
 
 
 def costs(verdict):
@@ -73,8 +75,8 @@ async def kill_for_real(language, seed, count, parent):
             recording = clean.trial.deployment.recording(clean.trial.conversations[0][1].id)
             _copy_agent(Path(recording.cwd).parent, directory / "image")
             (directory / "image" / "shop.db").write_bytes(empty_shop)
-            faults, kills = [], dict(with_one_kill(program))
-            for name, killed in kills.items():
+            faults, kills = [], [*with_one_kill(program)]
+            for name, killed in kills:
                 faults += [f"{name}: {each}" for each in costs(await bench.run(killed))]
             recorded = recording._replace(root=str(root))._asdict()
             in_image.save(

@@ -32,9 +32,10 @@ from tests.overlay import ROOT
 from tests.published.harness import Recording
 
 SHARED = ("/usr", sys.base_prefix, sys.prefix, ROOT / "tests" / "published" / "programs")
-SAMPLE = 2
-"""The kills of a test, if no real one has cost anything. Otherwise it gets its default, to meet that step."""
+KILLS = 2
+"""A test's sample begins with the second task's last step, and with a pause or a child process of that task."""
 TIMEOUT_S = 180
+AGREES = "agrees"
 OUTCOMES = {0: "passes", 1: "fails", 2: "refuses"}
 _ADVICE = re.compile(r"give --allow (/\S*)$", re.MULTILINE)
 
@@ -103,8 +104,7 @@ def tested(engine, volume, directory, real):
     """Returns the outcome of a test. Like a user, it allows a file that a refusal names."""
     recording = Recording(**real["recording"])
     export(recording, directory / "task.jsonl")
-    options = [*recording.options, "--timeout", str(TIMEOUT_S)]
-    options += [] if has_cost(real) else ["--kills", str(SAMPLE)]
+    options = [*recording.options, "--timeout", str(TIMEOUT_S), "--kills", str(KILLS)]
     while (done := run_test(engine, volume, directory, recording, options)).returncode == 2:
         if not (advice := _ADVICE.search(done.stdout)) or advice[1] in options:
             break
@@ -121,13 +121,13 @@ def agreement(real, test):
     if test["status"] not in (0, 1):
         return "not tested"
     if has_cost(real) == bool(test["status"]):
-        return "agree"
+        return AGREES
     return "false alarm" if test["status"] else "false pass"
 
 
 def compare(directories):
-    """Prints a row for each directory, and returns 1 unless all agree."""
-    totals, source, engine = Counter(), source_digest(), None
+    """Prints a row for each directory, and returns the agreements by its name."""
+    found, source, engine = {}, source_digest(), None
     volume = f"dhp-in-image-{source}"
     sys.stdout.write(f"| | real kills | their cost | tested kills | `test --kill` | |\n{'|---' * 6}|\n")
     with ExitStack() as stack:
@@ -137,11 +137,11 @@ def compare(directories):
                 engine = engine or stack.enter_context(sidecar_volume(volume))
                 result.write_text(json.dumps(tested(engine, volume, directory, real)))
             test = json.loads(result.read_text())
-            totals[verdict := agreement(real, test)] += 1
+            found[directory.name] = agreement(real, test)
             cost = "; ".join(real["faults"])[:200] or ("forgotten" if has_cost(real) else "none")
             outcome = OUTCOMES.get(test["status"], f"exits with {test['status']}")
-            cells = (directory.name, real["kills"], cost, test["kills"], outcome, verdict)
+            cells = (directory.name, real["kills"], cost, test["kills"], outcome, found[directory.name])
             sys.stdout.write(f"| {' | '.join(map(str, cells))} |\n")
             sys.stdout.flush()
-    sys.stdout.write(f"\n{dict(totals)}; the outputs are in {source}.json of each directory\n")
-    return int(totals.keys() != {"agree"})
+    sys.stdout.write(f"\n{dict(Counter(found.values()))}; the outputs are in {source}.json of each directory\n")
+    return found

@@ -15,7 +15,7 @@ from tests.published import in_image, isolation
 
 PAGE, RESULTS = ROOT / "docs" / "reference" / "tried.md", ROOT / "tests" / "published" / "results.json"
 PLACE = re.compile(r"(<!-- agents: [^\n]* -->\n).*?(<!-- /agents -->)", re.DOTALL)
-HEAD = f"| agent | A2A server | kills | cost | verdict | `test --kill` |\n{'|---' * 6}|\n"
+HEAD = f"| agent | A2A server | kills | cost | verdict | `test --kill` | in an image |\n{'|---' * 7}|\n"
 COUNTS = ("kills", "paid_again", "effects_repeated", "reviews", "wrong_results")
 KILLS, TESTED = 3, 2
 CODING = {
@@ -103,7 +103,8 @@ def line(name, server, result):
     verdict = result["verdict"].replace("_except", " in part").replace("_", " ")
     tested = {0: "passes", 1: "fails", 2: "refuses"}[result["test_kill"]]
     cost = "; ".join(costs + faults) or "none"
-    return f"| {name} {result['version']} | {server} | {result['kills']} | {cost} | {verdict} | {tested} |\n"
+    cells = (f"{name} {result['version']}", server, result["kills"], cost, verdict, tested)
+    return f"| {' | '.join(map(str, cells))} | {result.get('in_image', 'not measured')} |\n"
 
 
 def with_table(text):
@@ -111,6 +112,12 @@ def with_table(text):
     results = json.loads(RESULTS.read_text())
     table = HEAD + "".join(line(*SETUPS[key], results[key]) for key in sorted(results, key=[*SETUPS].index))
     return PLACE.sub(lambda found: f"{found[1]}{table}{found[2]}", text)
+
+
+def store(name, measured):
+    results = json.loads(RESULTS.read_text())
+    results[name] = results.get(name, {}) | measured
+    RESULTS.write_text(json.dumps(results, indent=2) + "\n")
 
 
 def main():
@@ -122,13 +129,13 @@ def main():
         directories = [given.in_image.resolve() / name for name in given.agents or SETUPS]
         for each in filter(in_image.is_new, directories):
             in_image.save(each, kill_for_real(each.name, each))
-        return in_image.compare(directories)
-    for agent in given.agents:
-        measured = {agent: measure(agent)}
-        RESULTS.write_text(json.dumps(json.loads(RESULTS.read_text()) | measured, indent=2) + "\n")
+        for agent, agreement in in_image.compare(directories).items():
+            store(agent, {"in_image": agreement})
+    else:
+        for agent in given.agents:
+            store(agent, measure(agent))
     PAGE.write_text(with_table(PAGE.read_text(encoding="utf-8")), encoding="utf-8")
-    return 0
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    main()

@@ -17,7 +17,7 @@ from tests.published.coding_agents.kills import Point, Rig
 from tests.published.coding_agents.models import Answer
 from tests.published.coding_agents.resumed import GREETING, REPLY
 
-POINTS = (Point("inside", "push"), Point("model", "status"))
+POINTS = (Point("inside", "push"), Point("model", "answer"))
 
 
 class GreetingRig(Rig):
