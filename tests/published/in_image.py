@@ -37,7 +37,7 @@ KILLS = 2
 TIMEOUT_S = 180
 AGREES = "agrees"
 OUTCOMES = {0: "passes", 1: "fails", 2: "refuses"}
-_ADVICE = re.compile(r"give --allow (/\S*)$", re.MULTILINE)
+_ADVICE = re.compile(r"again and again, give --allow '?(.+?)'?$", re.MULTILINE)
 
 
 def is_new(directory):
@@ -67,6 +67,9 @@ def sidecar_volume(name):
     fill, _ = recipe({"dhp-test": name, "python dhp-sidecar": f"python {name}"})
     try:
         engines.run_command(engine.cli, "run", "--network=none", *fill, timeout_s=engines.BUILD_S)
+        compiling = ["sh", "-c", "python -m compileall -q /dhp/runtime-*/lib"]  # this only saves time
+        mounted = ["--rm", "--network=none", f"--volume={name}:/dhp", engine.base()]
+        engines.run_command(engine.cli, "run", *mounted, *compiling, timeout_s=engines.BUILD_S)
         yield engine
     finally:
         engines.run_command(engine.cli, "volume", "rm", "--force", name)
@@ -101,7 +104,7 @@ def run_test(engine, volume, directory, recording, options):
 
 
 def tested(engine, volume, directory, real):
-    """Returns the outcome of a test. Like a user, it allows a file that a refusal names."""
+    """Returns the outcome of a test. Like a user, it allows a file or a driver that a refusal names."""
     recording = Recording(**real["recording"])
     export(recording, directory / "task.jsonl")
     options = [*recording.options, "--timeout", str(TIMEOUT_S), "--kills", str(KILLS)]
@@ -138,7 +141,7 @@ def compare(directories):
                 result.write_text(json.dumps(tested(engine, volume, directory, real)))
             test = json.loads(result.read_text())
             found[directory.name] = agreement(real, test)
-            cost = "; ".join(real["faults"])[:200] or ("forgotten" if has_cost(real) else "none")
+            cost = "; ".join(each[:60] for each in real["faults"]) or ("forgotten" if has_cost(real) else "none")
             outcome = OUTCOMES.get(test["status"], f"exits with {test['status']}")
             cells = (directory.name, real["kills"], cost, test["kills"], outcome, found[directory.name])
             sys.stdout.write(f"| {' | '.join(map(str, cells))} |\n")
