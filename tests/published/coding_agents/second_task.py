@@ -30,7 +30,8 @@ class GreetingRig(Rig):
         self._agent.prepare(image, self._model.url)
         (image / "work" / "repository").mkdir(parents=True)
         recording = self._served.recording(task)
-        options = [*recording.options, "--allow", "/"]  # it writes in its home directory
+        # It writes in its home directory, and the model names the workspace.
+        options = [*recording.options, "--allow", "/", "--allow", self._workspace]
         return recording._replace(options=options, key=str(self._directory / "key"))
 
     def _send(self, job):
