@@ -34,6 +34,9 @@ class GreetingRig(Rig):
         options = [*recording.options, "--allow", "/", "--allow", self._workspace]
         return recording._replace(options=options, key=str(self._directory / "key"))
 
+    def has_forgotten(self, task):
+        return "forgotten" in self._served.handoff(task).bound
+
     def _send(self, job):
         prompt, job.prompt, self._is_greeting = job.prompt, GREETING, True
         first = super()._send(job)
@@ -72,7 +75,10 @@ def main(name, parent):
         recording = rig.recording(clean["task"], directory / "image")
     for point in POINTS:
         with new_rig(point.step) as rig:
-            faults += [f"{point}: {each}" for each in rig.trial(point)[0]["faults"]]
+            [row] = rig.trial(point)
+            faults += [
+                f"{point}: {each}" for each in row["faults"] + ["forgotten"] * rig.has_forgotten(row["task"])
+            ]
     json.dump({"kills": len(POINTS), "faults": faults, "recording": recording._asdict()}, sys.stdout)
 
 
