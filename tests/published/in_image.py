@@ -1,8 +1,8 @@
 """Compares real kills with ``test --kill`` in an image, on an export of a conversation's second task.
 
-The commands are read from docs/testing.md. The image is the base image with this machine's ``/usr`` and the agent's
-packages mounted read-only, and with the files that the agent had before its first task. As under Docker's default
-profile, it may make no namespace.
+The commands are read from docs/testing.md. The image is the base image with this machine's ``/usr`` and the
+agent's packages mounted read-only, and with the files that the agent had before its first task. As under Docker's
+default profile, it may make no namespace.
 
 Each agent or program has a directory, best outside ``/tmp``, which the container replaces:
 
