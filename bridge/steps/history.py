@@ -18,6 +18,7 @@ from bridge.calls.identity.start_values import Starts
 from bridge.calls.stored.ledger import DIVERGED, SESSION_LOST, CallPhase, step_of
 from bridge.journal import Kind
 from bridge.jsontext import Json
+from bridge.lifecycle.queue import was_turned_away
 from bridge.review import DONE, decisions
 from bridge.steps.model import Delivery, Outcome, Step
 from bridge.steps.records import Recording, varying_words
@@ -28,7 +29,9 @@ NEAREST_OF: Final = 8
 """How many recordings a miss is compared with."""
 KEY_TRUSTED_MS: Final = 23 * 3_600_000
 """Stripe may forget an idempotency key after 24 hours. The last hour allows for hosts' clocks that differ."""
-READ_KINDS: Final = (Kind.CALL, Kind.RESOLVED, Kind.STEP, Kind.SUSPENDED, Kind.INPUT, Kind.EVENT, Kind.BOUND)
+READ_KINDS: Final = (
+    Kind.CALL, Kind.RESOLVED, Kind.STEP, Kind.SUSPENDED, Kind.INPUT, Kind.EVENT, Kind.BOUND, Kind.ORPHANED,
+)  # fmt: skip
 """The entries that ``History.apply`` needs."""
 
 _FAILURES_KEPT: Final = 10_000
@@ -102,6 +105,7 @@ class History:
         self._last_effect_at = 0  # the position of this run's newest effect that is no retry
         self._superseded_before = -inf  # a run has diverged from the runs before this one
         self._reached = 0.0  # the newest recording that this run has taken, optional ones apart; inf beyond them
+        self._bound_at = 0  # the position at which the newest run began
         self._resumes_at = 0  # the position of the last checkpoint
         self._due: deque[Recording] = deque()  # of earlier runs, in the order in which they were asked for
         self._effects: deque[Recording] = deque()  # the guarded effects among those
@@ -148,12 +152,14 @@ class History:
         elif kind is Kind.SUSPENDED:
             self.before_question = max(self.before_question, self._last_made)
             self._drop_last_answered()
+        elif kind is Kind.ORPHANED and was_turned_away(body):
+            self._open = OrderedDict((call, each) for call, each in self._open.items() if call < self._bound_at)
         elif kind is Kind.INPUT:
             self._inputs.append(position)
             self._turn_ms = None
         elif kind is Kind.BOUND and body.get("fresh"):
             self._last_input, self._turn_ms = max(self._inputs, default=0), None
-            self._last_made = 0
+            self._last_made, self._bound_at = 0, position
         elif kind is Kind.STEP and self.run:
             self._apply_receipts(body.get("receipts") or ())
             if "state" in body:
@@ -162,7 +168,7 @@ class History:
     def _note_act(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
         if kind is Kind.BOUND and body.get("fresh"):
             self.last_act = self._acted_at
-        elif body.get("phase") != CallPhase.READS or "bypassed" in body:
+        elif kind is not Kind.ORPHANED and (body.get("phase") != CallPhase.READS or "bypassed" in body):
             self._acted_at = position
 
     def _apply_receipts(self, marks: Sequence[Mapping[str, Any]]) -> None:
@@ -375,7 +381,8 @@ class History:
         if earlier is not None:
             earlier.effect = Effect.REPEATABLE  # the held call replaces it from now on
             earlier.replaced = is_same or earlier.key == recording.key
-            recording.answer_at, recording.stands_for = 0 if has_result else earlier.answer_at, earlier
+            recording.answer_at = 0 if has_result else earlier.answer_at
+            recording.take_place_of(earlier)
         given = {"result": effect.get("result"), "response": effect.get("response")}
         recording.result = None if recording.answer_at else given
         self._note_effect(recording)
@@ -419,7 +426,7 @@ class History:
             fails_again = self.replays_failure(each)
             answered, is_late = each.outcome is Outcome.ANSWERED or fails_again, each.is_late and not fails_again
             is_same = each.is_for(call, other_keys) and self._has_context_of(each, call)
-            if each.is_withheld or not (is_same or each.answers_by_label(call)):
+            if each.is_withheld or not (is_same or (each.answers_by_label(call) and not self._has_own(call))):
                 continue
             is_exact = own_key == each.idempotency_key if own_key else answered and each.key == call.key
             is_this_runs = each.key_run == self.run and not each.origin
@@ -434,6 +441,10 @@ class History:
             if rank > best_rank:
                 best, best_rank = each, rank
         return best
+
+    def _has_own(self, call: Step) -> bool:
+        """Whether a call has a recording, apart from those in whose place an operator has put another."""
+        return any(each.is_for(call) and not (each.is_overruled or each.replaced) for each in self._open.values())
 
     def _has_context_of(self, recording: Recording, call: Step) -> bool:
         """Whether a message is for a recording's conversation. Each fresh context id stands for one old one."""
@@ -669,6 +680,8 @@ class History:
 
         That is so if an earlier effect on its target is still unused, or if there was one and the run has missed.
         """
+        if call.effect.guarded and any(each.may_stand_for(call) for each in self._open.values()):
+            return True
         if not call.effect.guarded or self.is_allowed(call.target) or self.repeats_original(call):
             return self.repeats_original(call)
         affected = call.target in self._affected

@@ -29,7 +29,7 @@ without a new nonce, its hook posts ``encrypts``. An empty answer withholds it.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from bridge.calls.identity.keys import Call
@@ -37,6 +37,7 @@ from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.ledger import SECRET_REUSED, SECRET_SHARED, CallPhase
 from bridge.journal import TERMINAL, Kind
 from bridge.jsontext import Json, object_at
+from bridge.lifecycle.queue import was_turned_away
 from bridge.review import DONE
 from bridge.steps.kinds.secret import Name, ShownSecrets, marks_of
 from bridge.steps.kinds.wait import Waits
@@ -44,7 +45,7 @@ from bridge.steps.kinds.wait import Waits
 OUTPUT: Final = "output"
 """The ``content`` of a secret that has occurred in the agent's output."""
 READ_KINDS: Final = frozenset(
-    {Kind.CALL, Kind.BOUND, Kind.EVENT, Kind.STEP, Kind.SUSPENDED, Kind.RESOLVED, *TERMINAL}
+    {Kind.CALL, Kind.BOUND, Kind.EVENT, Kind.STEP, Kind.SUSPENDED, Kind.RESOLVED, Kind.ORPHANED, *TERMINAL}
 )
 """The entries that ``DrawnValues.apply`` needs."""
 
@@ -122,6 +123,7 @@ class DrawnValues:
         self._announced: set[Name] = set()  # those in its outputs, which may still be on their way
         self._misused: set[Name] = set()
         self._has_checkpoint = self._is_offset = False
+        self._bound_at = 0  # the position at which the newest run began
         self._waits: dict[str, Waits] = {}  # by process
 
     # --- loading ----------------------------------------------------------------------------------------------
@@ -137,19 +139,17 @@ class DrawnValues:
         self.shown.apply(body.get("event"))
         if kind is Kind.BOUND:
             if body.get("fresh"):
+                self._bound_at = position
                 self._unfollowed.clear()
                 self._is_offset = self._has_checkpoint and not self.run
+        elif kind is Kind.ORPHANED:
+            if was_turned_away(body):
+                self.entries = {at: each for at, each in self.entries.items() if at < self._bound_at}
+                self._taken.clear()
         elif kind is Kind.STEP:
             self._apply_step(body)
         elif kind is Kind.RESOLVED:
-            if any(each["phase"] != DONE for each in body.get("effects") or ()):  # the other call will be sent
-                self._withdraw_misused()
-            if any((each["step"], each["phase"]) == (SECRET_SHARED, DONE) for each in body.get("effects") or ()):
-                self.released.update(self._shared)
-            if any((each["step"], each["phase"]) == (SECRET_REUSED, DONE) for each in body.get("effects") or ()):
-                self._no_nonces |= self._misused
-                self._misused.clear()
-            self._shared = []
+            self._apply_decisions(body.get("effects") or ())
         elif kind is Kind.CALL and body["phase"] == CallPhase.VALUES:
             self._apply_values(position, dict(body))
         elif kind is not Kind.CALL or body["phase"] in _STEPS:
@@ -168,6 +168,16 @@ class DrawnValues:
         own = {(each["process"], key) for each in self.entries.values() for key in each.get("drawn", ())}
         guarded = (name for name, marks in self._inherited.items() if self.released.isdisjoint(marks))
         self.shown.keep(own | {*filter(self.shown.was_shown, guarded)})
+
+    def _apply_decisions(self, effects: Collection[Json]) -> None:
+        if any(each["phase"] != DONE for each in effects):  # the other call will be sent
+            self._withdraw_misused()
+        if any((each["step"], each["phase"]) == (SECRET_SHARED, DONE) for each in effects):
+            self.released.update(self._shared)
+        if any((each["step"], each["phase"]) == (SECRET_REUSED, DONE) for each in effects):
+            self._no_nonces |= self._misused
+            self._misused.clear()
+        self._shared = []
 
     def _apply_step(self, body: Mapping[str, Any]) -> None:
         # Keys count from a run's start. So a run that resumes from a checkpoint shares them only with its like.

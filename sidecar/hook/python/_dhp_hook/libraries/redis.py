@@ -34,6 +34,7 @@ class _State:
         replies: those that the client has yet to read.
         watched: between WATCH and EXEC, the commands and replies that have been replayed; otherwise None.
         is_in_multi: the client sends a transaction's commands one by one, so they are no steps.
+        users: the last runs that have sent a step and a message. Their uses of the socket have been reported.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -41,6 +42,11 @@ class _State:
         self.replies: deque[Any] = deque()
         self.watched: list[Any] | None = None
         self.is_in_multi = False
+        self.users: dict[str, object] = {}
+
+    def sending(self, way: str) -> Any:
+        """Returns the block in which the client sends. After a run's first, the other adapters can skip it."""
+        return runs.using(None) if self.users.get(way, self) is runs.current() else nullcontext()
 
     def note_sent(self, names: list[bytes]) -> None:
         for name in names:
@@ -52,9 +58,9 @@ class _State:
 
 
 def _state_of(connection: Any) -> _State:
-    state: _State = vars(connection).get("_dhp_state") or _State(connection)
-    connection._dhp_state = state
-    return state
+    if (state := vars(connection).get("_dhp_state")) is None:
+        state = connection._dhp_state = _State(connection)
+    return state  # type: ignore[no-any-return]
 
 
 def _server_of(connection: Any) -> str:
@@ -124,9 +130,9 @@ class _Client:
 
     async def _exchange(self, connection: Any, data: bytes, count: int, failures: list[Exception]) -> Any:
         """Sends commands, and returns their outcome. The error of a broken connection is added to ``failures``."""
-        replies = []
+        replies, state = [], _state_of(connection)
         try:
-            with runs.inside_store():
+            with runs.inside_store(), state.sending("step"):
                 await self.result(self._send(connection, [data]))
                 for _ in range(count):
                     try:
@@ -137,7 +143,15 @@ class _Client:
             failures.append(error)
             is_loading = count == 1 and isinstance(error, self.errors.BusyLoadingError)
             return {"failed": [type(error).__name__, str(error)], "refused": is_loading}
+        state.users["step"] = runs.current()
         return {"replies": _written(replies)}
+
+    async def publish(self, send: Function, connection: Any, *args: Any, **kwargs: Any) -> None:
+        """Sends a message, unrecorded."""
+        with (state := _state_of(connection)).sending("message"):
+            await self.result(send(connection, *args, **kwargs))
+        if runs.current() is not None:
+            state.users["message"] = runs.current()
 
     async def record(self, connection: Any, data: bytes, commands: list[list[bytes]]) -> bool:
         """Records commands, and keeps their replies. Returns False if they are to be sent unrecorded."""
@@ -181,12 +195,16 @@ class _Client:
 
 
 def _commands_of(connection: Any, packed: Any) -> tuple[bytes, list[list[bytes]]]:
-    """Returns the bytes that a client is about to send, and their commands; none if they cannot be a step."""
+    """Returns the bytes that a client is about to send, and their commands; none if they cannot be a step.
+
+    Only for a single message are there bytes without commands.
+    """
     if isinstance(packed, (list, tuple, bytes)) and _state_of(connection).server:
         with suppress(ValueError, TypeError):
             data = packed if isinstance(packed, bytes) else b"".join(packed)
-            is_one_message = data.startswith(_PUBLISH) and data.count(b"\r\n") == _PUBLISH_LINES
-            if not is_one_message and all(commands := redis.commands_in(data)):
+            if data.startswith(_PUBLISH) and data.count(b"\r\n") == _PUBLISH_LINES:
+                return data, []
+            if all(commands := redis.commands_in(data)):
                 return data, commands
     return b"", []
 
@@ -220,6 +238,8 @@ def patch(module: Any) -> None:
     @wrap(kind, "send_packed_command")
     def send_packed_command(original: Function, connection: Any, command: Any, *args: Any, **kwargs: Any) -> Any:
         data, commands = _commands_of(connection, command)
+        if data and not commands:
+            return run(client.publish(original, connection, command, *args, **kwargs))
         if not commands:
             return original(connection, command, *args, **kwargs)
         return run(send(original, connection, data, commands, *args, **kwargs))
