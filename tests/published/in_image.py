@@ -37,7 +37,7 @@ KILLS = 2
 TIMEOUT_S = 180
 AGREES = "agrees"
 OUTCOMES = {0: "passes", 1: "fails", 2: "refuses"}
-_ADVICE = re.compile(r"again and again, give --allow '?(.+?)'?$", re.MULTILINE)
+_ADVICE = re.compile(r"again and again, give (--.*)")
 
 
 def is_new(directory):
@@ -104,14 +104,15 @@ def run_test(engine, volume, directory, recording, options):
 
 
 def tested(engine, volume, directory, real):
-    """Returns the outcome of a test. Like a user, it allows a file or a driver that a refusal names."""
+    """Returns the outcome of a test. Like a user, it adds the option that a refusal names."""
     recording = Recording(**real["recording"])
     export(recording, directory / "task.jsonl")
     options = [*recording.options, "--timeout", str(TIMEOUT_S), "--kills", str(KILLS)]
     while (done := run_test(engine, volume, directory, recording, options)).returncode == 2:
-        if not (advice := _ADVICE.search(done.stdout)) or advice[1] in options:
+        advice = shlex.split(found[1]) if (found := _ADVICE.search(done.stdout)) else []
+        if {*advice} <= {*options}:
             break
-        options += ["--allow", advice[1]]
+        options += advice
     kills = len(re.findall(r"^kill \d+ of", done.stdout, re.MULTILINE))
     return {"status": done.returncode, "kills": kills, "options": options, "output": done.stdout}
 
