@@ -110,6 +110,7 @@ def tested(engine, volume, directory, real):
     options = [*recording.options, "--timeout", str(TIMEOUT_S), "--kills", str(KILLS)]
     while (done := run_test(engine, volume, directory, recording, options)).returncode == 2:
         advice = shlex.split(found[1]) if (found := _ADVICE.search(done.stdout)) else []
+        advice += ["--allow", "/"] * ("the test has denied a write" in done.stdout)  # as the manual says
         if {*advice} <= {*options}:
             break
         options += advice
