@@ -2,18 +2,20 @@
 
 python -m tests.published.table claude codex     measure these again
 python -m tests.published.table                  only write the table, from results.json
+python -m tests.published.table --in-image DIR   compare real kills with test --kill in an image; see in_image.py
 """
 
+import argparse
 import json
 import re
-import sys
+from pathlib import Path
 
 from tests.overlay import ROOT
-from tests.published import isolation
+from tests.published import in_image, isolation
 
 PAGE, RESULTS = ROOT / "docs" / "reference" / "tried.md", ROOT / "tests" / "published" / "results.json"
 PLACE = re.compile(r"(<!-- agents: [^\n]* -->\n).*?(<!-- /agents -->)", re.DOTALL)
-HEAD = f"| agent | A2A server | kills | cost | verdict | `test --kill` |\n{'|---' * 6}|\n"
+HEAD = f"| agent | A2A server | kills | cost | verdict | `test --kill` | in an image |\n{'|---' * 7}|\n"
 COUNTS = ("kills", "paid_again", "effects_repeated", "reviews", "wrong_results")
 KILLS, TESTED = 3, 2
 CODING = {
@@ -82,6 +84,13 @@ def measure(name):
     }  # fmt: skip
 
 
+def kill_for_real(name, directory):
+    """Returns what ``in_image.compare`` needs."""
+    if name in CODING:
+        return isolation.output_of("tests.published.coding_agents.second_task", name, directory)
+    return isolation.output_of("tests.published.agents", name, "--json", "--test", 0, "--keep", directory)
+
+
 def is_too_hopeful(result):
     """Returns whether a real kill has cost something of which neither the verdict nor ``test --kill`` warns."""
     has_cost = any(result[each] for each in (*COUNTS[1:], "forgotten"))
@@ -94,7 +103,8 @@ def line(name, server, result):
     verdict = result["verdict"].replace("_except", " in part").replace("_", " ")
     tested = {0: "passes", 1: "fails", 2: "refuses"}[result["test_kill"]]
     cost = "; ".join(costs + faults) or "none"
-    return f"| {name} {result['version']} | {server} | {result['kills']} | {cost} | {verdict} | {tested} |\n"
+    cells = (f"{name} {result['version']}", server, result["kills"], cost, verdict, tested)
+    return f"| {' | '.join(map(str, cells))} | {result.get('in_image', 'not measured')} |\n"
 
 
 def with_table(text):
@@ -104,8 +114,28 @@ def with_table(text):
     return PLACE.sub(lambda found: f"{found[1]}{table}{found[2]}", text)
 
 
-if __name__ == "__main__":
-    for agent in sys.argv[1:]:
-        measured = {agent: measure(agent)}
-        RESULTS.write_text(json.dumps(json.loads(RESULTS.read_text()) | measured, indent=2) + "\n")
+def store(name, measured):
+    results = json.loads(RESULTS.read_text())
+    results[name] = results.get(name, {}) | measured
+    RESULTS.write_text(json.dumps(results, indent=2) + "\n")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("agents", nargs="*", metavar="NAME")
+    parser.add_argument("--in-image", type=Path, metavar="DIR", help="keep the results there, and resume them")
+    given = parser.parse_args()
+    if given.in_image:
+        directories = [given.in_image.resolve() / name for name in given.agents or SETUPS]
+        for each in filter(in_image.is_new, directories):
+            in_image.save(each, kill_for_real(each.name, each))
+        for agent, agreement in in_image.compare(directories).items():
+            store(agent, {"in_image": agreement})
+    else:
+        for agent in given.agents:
+            store(agent, measure(agent))
     PAGE.write_text(with_table(PAGE.read_text(encoding="utf-8")), encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main()
