@@ -68,3 +68,8 @@ def kind_of_entry(body: Mapping[str, Any]) -> StepKind:
 def database_of(target: str) -> str:
     """Returns the path or the address in a database's target, or "" for any other target."""
     return target.removeprefix(DATABASES) if target.startswith(DATABASES) else ""
+
+
+def split_at_command(declared: str) -> tuple[str, str, str]:
+    """Partitions a list of declarations at the first command, whose text may have spaces."""
+    return declared.partition(f"{COMMANDS}#")

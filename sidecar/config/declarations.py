@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, unquote
 
 from bridge.calls.identity.credentials import shown_path
-from bridge.step_kinds import COMMANDS, STDIO_SERVERS, kind_of_target
+from bridge.step_kinds import StepKind, kind_of_target, split_at_command
 from bridge.steps.kinds.transaction import declared_form
 
 _PORTS: Final = {
@@ -92,7 +92,7 @@ def is_path(item: str) -> bool:
 
 def _words(item: str, routes: Collection[str]) -> Iterator[str]:
     """Splits an item only where each piece is clearly a place, since a piece may cover more than the whole."""
-    start, mark, command = re.sub(r"\A- +", "", item).partition(f"{COMMANDS}#")
+    start, mark, command = split_at_command(re.sub(r"\A- +", "", item))
     head = re.sub(r"\s#\s.*" if is_path(start) else r"(?:\A|\s)#.*", "", start)
     words = [word for each in re.split(r"[\s;]+", head) if (word := _QUOTES.sub("", each))]
     after_path = (at for at in range(1, len(words)) if "/" in words[at - 1] and "://" not in words[at - 1])
@@ -115,7 +115,7 @@ def _parse(word: str, routes: Collection[str], *, has_relative: bool) -> Declara
         problem = "" if word.strip("/") else "it would cover every file; name a directory"
         return Declaration(declared_form(word) or word, _literal(word), (), problem, is_file=True, is_http=False)
     if _NAME.match(word) or kind_of_target(word.lower()):
-        return Declaration(word, _literal(word), is_http=word.lower().startswith(STDIO_SERVERS))
+        return Declaration(word, _literal(word), is_http=kind_of_target(word.lower()) is StepKind.STDIO)
     if method := _METHOD.match(word):
         rest = _parse(word[method.end() :], routes, has_relative=False)
         problem = "a declaration covers every method; leave the method out if that is right"

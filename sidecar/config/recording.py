@@ -11,7 +11,7 @@ from typing import Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from bridge.calls.identity.keys import MASKS, CallRules
-from bridge.step_kinds import FUNCTIONS, STDIO_SERVERS, StepKind, kind_of_target
+from bridge.step_kinds import StepKind, kind_of_target
 from bridge.steps.kinds.transaction import is_declared
 from sidecar.config.declarations import Declaration, declarations, is_path
 from sidecar.config.options import authority, is_loopback, option, plain_url
@@ -220,7 +220,7 @@ class RecordOptions:
             [*dict.fromkeys(pattern for each in self.declared(name) for pattern in each.patterns)]
             for name in DECLARING
         )
-        if any(each.lower().startswith(STDIO_SERVERS) for each in self.idempotent.split(",")):
+        if any(kind_of_target(each.lower()) is StepKind.STDIO for each in self.idempotent.split(",")):
             raise ConfigError(
                 "record.idempotent names an MCP server over stdio, which gets no Idempotency-Key",
                 "list its tools in record.repeatable if they are safe to repeat",
@@ -266,7 +266,7 @@ class RecordOptions:
         return found
 
     def _hazard(self, option_name: str, item: Declaration) -> str:
-        if option_name == "idempotent" and item.place.lower().startswith(STDIO_SERVERS):
+        if option_name == "idempotent" and kind_of_target(item.place.lower()) is StepKind.STDIO:
             return "an MCP server over stdio gets no Idempotency-Key"
         return "with --attach, a path must be absolute" if self.is_attached and item.is_relative else ""
 
@@ -278,7 +278,7 @@ class RecordOptions:
                 yield f"--record-{name}", item._replace(problem=problem)
 
     def _obstacle(self, option_name: str, item: Declaration, *, every_host: bool) -> str:
-        if item.place.startswith(FUNCTIONS):
+        if kind_of_target(item.place) is StepKind.FUNCTION:
             return "only :repeatable in --record-function, or its decorator, declares anything of a function"
         if not item.is_http:
             return "" if option_name == "repeatable" else "the option covers only HTTP calls and MCP tools"

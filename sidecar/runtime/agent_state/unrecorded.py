@@ -19,7 +19,7 @@ from bridge.calls.identity.keys import Call, is_listed
 from bridge.lifecycle import answered
 from bridge.lifecycle.states import State
 from bridge.protection import UNOBSERVED_REMEDY, remedy
-from bridge.step_kinds import COMMANDS, StepKind
+from bridge.step_kinds import COMMANDS, StepKind, kind_of_target
 from bridge.steps.kinds import transaction
 from sidecar.agent_side.client import KeeperLost
 from sidecar.runtime.environment import Environment
@@ -86,7 +86,7 @@ class UnrecordedWatch:
         elif call.kind is StepKind.SQL:
             self._note_used(lambda patterns: transaction.is_declared(call.target, patterns))
         else:  # a command's label may be cut, and a Redis database's number is not known here
-            name = f"{COMMANDS}#{call.label.partition(' ')[2]}" if call.target == COMMANDS else call.target
+            name = f"{COMMANDS}#{call.label.partition(' ')[2]}" if call.kind is StepKind.COMMAND else call.target
             self._note_used(lambda patterns: is_declared(name, [_start(each) for each in patterns]))
 
     def _note_used(self, covers: Callable[[Sequence[str]], bool]) -> None:
@@ -186,7 +186,8 @@ def _is_watched(journal: OwnedJournal) -> bool:
 
 def _start(pattern: str) -> str:
     """Returns the pattern for a declaration's server, or for the first word of its command."""
-    return f"{pattern.split(maxsplit=1)[0]}*" if pattern.startswith(COMMANDS) else pattern.partition("/")[0]
+    is_command = kind_of_target(pattern) is StepKind.COMMAND
+    return f"{pattern.split(maxsplit=1)[0]}*" if is_command else pattern.partition("/")[0]
 
 
 def _is_named(journal: OwnedJournal) -> bool:

@@ -10,7 +10,7 @@ from bridge.calls.log import CallLog
 from bridge.calls.stored.commands import Result, ending, result_in
 from bridge.calls.stored.ledger import content_members
 from bridge.forks.retries import RetryCopy
-from bridge.step_kinds import StepKind
+from bridge.step_kinds import StepKind, split_at_command
 from bridge.steps import inputs as on
 from bridge.steps.kinds import command
 from bridge.steps.kinds.catalog import rules_of
@@ -209,3 +209,7 @@ def test_an_interrupted_background_command_starts_again_before_the_model_call_th
     task.rerun()
     task.feed(on.Requested(request := on.Request(step("serve"))))
     assert request in task.verdicts
+
+
+def test_a_list_of_declarations_is_split_at_its_first_command():
+    assert split_at_command("shop:443 @commands#git push") == ("shop:443 ", "@commands#", "git push")
