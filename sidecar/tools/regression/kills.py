@@ -447,6 +447,9 @@ class _KillTest:
             cost.faults.append(Fault(f"after a kill, {lines}", KEEP_TURNS if trial.forgotten else _UNLIKE))
         cost.repeated = max(len(trial.uses), len(left))  # both may have found the same file
         cost.faults = [*faults_of(trial.uses, self._language), *left, *cost.faults]
+        if trial.forgotten and not cost.faults:
+            cause = "after a kill, the client is told that the conversation is forgotten"
+            cost.faults.append(Fault(cause, KEEP_TURNS))
         return cost
 
     def _compare(self, trial: KillTrial) -> list[Fault]:
