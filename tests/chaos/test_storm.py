@@ -41,6 +41,14 @@ async def test_a_short_storm_breaks_no_promise(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.matrix
+async def test_a_starved_host_breaks_no_promise(tmp_path: Path) -> None:
+    result = await storm(Plan(SEED, 20.0, clients=8, steps=(3, 10), recorded=True, starved=True), tmp_path)
+    assert rounds.clean(result), report.text(result)
+    assert result["tasks"] >= 4
+
+
+@pytest.mark.slow
+@pytest.mark.matrix
 async def test_an_attached_agent_works_on_after_each_kind_of_kill(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,6 +1,6 @@
 """The chaos test's agent, built on the A2A SDK's server. It executes the task scripts defined in ``script``.
 
-    python -m sidecar.tools.chaos.agent --port P --bank DIRECTORY [--undeclared] [--proxy URL] [--slots N]
+    python -m sidecar.tools.chaos.agent --name NAME --port P --bank DIRECTORY [--undeclared] [--proxy URL]
 
 Chunk boundaries and artifact ids vary between runs; the text does not.
 """
@@ -59,15 +59,17 @@ class ScriptedExecutor(AgentExecutor):
     """An agent executor that runs the task script given in the message's text.
 
     Args:
+        name: tells the model which agent calls.
         bank: the directory in which payments are recorded.
         proxy: the URL of the sidecar's recording proxy, or "".
         counter: counts the turns that need a slot.
     """
 
-    def __init__(self, bank: Path, proxy: str, counter: TurnCounter) -> None:
+    def __init__(self, name: str, bank: Path, proxy: str, counter: TurnCounter) -> None:
         self._bank, self._counter = bank, counter
+        headers = {"user-agent": name}
         # No timeout: a stopped sidecar answers when it continues.
-        self._proxy = httpx.AsyncClient(base_url=proxy, timeout=None, trust_env=False)  # noqa: S113
+        self._proxy = httpx.AsyncClient(base_url=proxy, headers=headers, timeout=None, trust_env=False)  # noqa: S113
 
     async def cancel(self, context: RequestContext, event_queue: EventQueue) -> None:
         """Cancels the task at once."""
@@ -208,6 +210,7 @@ def card_of(url: str) -> AgentCard:
 async def main() -> None:
     """Serves the agent until the process is killed."""
     parser = argparse.ArgumentParser()
+    parser.add_argument("--name", default="agent")
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--bank", type=Path, required=True)
@@ -218,7 +221,7 @@ async def main() -> None:
     counter = TurnCounter(args.slots)
     # An attached agent's routes have a secret in their address.
     proxy = os.environ.get("DHP_RECORD_BANK_URL", args.proxy).removesuffix("/bank")
-    executor = ScriptedExecutor(args.bank, proxy, counter)
+    executor = ScriptedExecutor(args.name, args.bank, proxy, counter)
     card = card_of(f"http://127.0.0.1:{args.port}")
     if not args.undeclared:
         card = declare_durable(card)

@@ -83,6 +83,7 @@ def add(commands: argparse._SubParsersAction[Any]) -> None:
         "--max-running", type=whole, default=4, metavar="N",
         help="turns that each agent may run at once, so that further tasks queue; 0 for no limit (default: 4)",
     )  # fmt: skip
+    parser.add_argument("--starved", action="store_true", help="let one host run only a quarter of the time")
     parser.add_argument("--undeclared", action="store_true", help="use agents that do not declare durability")
     parser.add_argument(
         "--unrecorded",

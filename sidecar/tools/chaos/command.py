@@ -73,7 +73,7 @@ def plan_of(args: argparse.Namespace, topology: Topology, seed: int, *, networke
     return Plan(
         seed, seconds, args.clients, topology, declared=not args.undeclared, networked=networked,
         host_kills=args.host_kills, clocks=clocks.library(), recorded=not args.records_nothing,
-        max_running=args.max_running,
+        max_running=args.max_running, starved=args.starved,
     )  # fmt: skip
 
 

@@ -140,7 +140,8 @@ class Record:
         gets: the successful GetTask operations, by task.
         scripts: the agent's script, by task.
         first_sent: the time of each message's first send, by message id.
-        paid: the payment keys, by script nonce and step.
+        asked: the time and the agent of each model call, by script nonce and step.
+        paid, paid_at: the payment keys and the time of the first one, likewise.
         answers: the client's follow-up messages in order, by task.
         held: the owner and the reason of each turn that the journals show as held, by task.
         recovered_at: the time at which all processes had recovered from the last fault.
@@ -153,6 +154,8 @@ class Record:
         self._struck: dict[str, list[list[float]]] = {}
         self.recovered_at = FOREVER
         self.topology = Topology()
+        self.asked: dict[tuple[str, int], list[tuple[float, str]]] = {}
+        self.paid_at: dict[tuple[str, int], float] = {}
         self.paid: dict[tuple[str, int], list[str]] = {}
         self.held: dict[str, list[tuple[str, str]]] = {}
         for line in lines:
@@ -174,8 +177,8 @@ class Record:
                     self._fault_intervals[line["target"]][-1][1] = line["t"]
                 case "calm":
                     self.recovered_at = line["t"]
-                case "paid":
-                    self.paid.setdefault((line["nonce"], line["step"]), []).append(line["key"])
+                case "asked" | "paid":
+                    self._add_call(line)
                 case "held":
                     self.held.setdefault(line["task"], []).append((line["owner"], line["reason"]))
                 case "topology":
@@ -217,6 +220,14 @@ class Record:
     def struck(self, action: str, begin: float, end: float) -> bool:
         """Returns whether a fault with this action was active during the interval."""
         return any(a <= end and begin <= b for a, b in self._struck.get(action, []))
+
+    def _add_call(self, line: Json) -> None:
+        step = line["nonce"], line["step"]
+        if line["what"] == "asked":
+            self.asked.setdefault(step, []).append((line["t"], line["agent"]))
+        else:
+            self.paid_at.setdefault(step, line["t"])
+            self.paid.setdefault(step, []).append(line["key"])
 
     def _sort(self) -> None:
         # The agent never works silently, so an answer that it has not confirmed must be absent from its result.

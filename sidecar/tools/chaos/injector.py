@@ -10,6 +10,7 @@ import asyncio
 import resource
 import signal
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
 
 import httpx
@@ -33,6 +34,7 @@ KILLED = 128 + signal.SIGKILL
 """A keeper's exit status if its agent is killed while it has no sidecar, and none has served that agent yet."""
 SAMPLE_S = 1.0
 FREE_S = 30.0
+STARVED_STOP_S, STARVED_RUN_S = 0.15, 0.05
 FULL_BYTES = 4096
 """The file size limit (RLIMIT_FSIZE) that simulates a full disk: writes beyond this offset fail."""
 
@@ -59,6 +61,7 @@ class World:
         self.attached_kills: Counter[str] = Counter()
         self.problems: list[str] = []
         self._recovering: set[str] = set()
+        self._signalled: set[str] = set()
         self._database_turn = asyncio.Lock()
         self._web = httpx.AsyncClient(timeout=5)
         self.processes, self.stores = group.processes, group.stores
@@ -87,6 +90,22 @@ class World:
     async def inject_faults(self, faults: list[Fault]) -> None:
         """Injects the scheduled faults, and returns once all their targets have recovered."""
         await asyncio.gather(*(self._carry_out(fault) for fault in faults))
+
+    async def starve(self, names: Sequence[str]) -> None:
+        """Stops and continues processes, as a CPU quota does, until cancelled.
+
+        This is no fault, so it excuses no error. It pauses while a fault stops or drains the process.
+        """
+        while True:
+            stopped = [name for name in names if name not in self._signalled]
+            for name in stopped:
+                self.processes[name].signal(signal.SIGSTOP)
+            try:
+                await asyncio.sleep(STARVED_STOP_S)
+            finally:
+                for name in set(stopped) - self._signalled:
+                    self.processes[name].signal(signal.SIGCONT)
+            await asyncio.sleep(STARVED_RUN_S)
 
     async def sample(self) -> None:
         """Measures every process periodically, until cancelled."""
@@ -182,10 +201,13 @@ class World:
                     below[0].kill()
                 await self._is_back(process)
                 return
+        self._signalled.add(name)
+        process.signal(signal.SIGCONT)  # it may be starved
         process.signal(SIGNALS[fault.action])
         if fault.action == "stop":
             await asyncio.sleep(fault.hold)
             process.signal(signal.SIGCONT)
+            self._signalled.remove(name)
             self.history.note("continued", target=name)
             await self._is_back(process)
             return
@@ -193,6 +215,7 @@ class World:
             await self._exits(name, process)
         else:
             process.kill()
+        self._signalled.remove(name)
         self.history.note("ended", target=name)
         await asyncio.sleep(fault.hold)
         self._restart(process)

@@ -34,6 +34,7 @@ class Plan:
         steps: the possible numbers of steps in a task.
         recorded: whether some tasks call a model and a bank through the recording proxy, or begin children.
         max_running: each sidecar's ``--max-running``, or 0 for no queue.
+        starved: whether the first agent and its sidecar run only a quarter of the time.
     """
 
     seed: int
@@ -49,6 +50,7 @@ class Plan:
     steps: tuple[int, ...] = STEPS
     recorded: bool = False
     max_running: int = 0
+    starved: bool = False
 
     @property
     def attached(self) -> dict[str, str]:

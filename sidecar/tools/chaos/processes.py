@@ -118,7 +118,7 @@ class ProcessGroup:
         port = AGENT_PORT if hosts else free_port()
         bank = self.directory / BANK
         bank.mkdir(exist_ok=True)
-        command = [sys.executable, "-m", ACTOR, "--port", str(port), "--bank", str(bank)]
+        command = [sys.executable, "-m", ACTOR, "--name", name, "--port", str(port), "--bank", str(bank)]
         command += ["--proxy", f"http://127.0.0.1:{record_port}", "--slots", str(plan.max_running)]
         command += [] if plan.declared else ["--undeclared"]
         command += ["--host", "0.0.0.0"] if hosts else []  # noqa: S104

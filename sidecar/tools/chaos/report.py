@@ -47,15 +47,15 @@ def figures(lines: Sequence[Json], directory: Path) -> Json:
         if found
     )
     dequeued = claims.pop("dequeued", 0)
-    prompts = Counter(line["prompt"] for line in lines if line["what"] == "asked")
+    model_calls = sum(map(len, record.asked.values()))
     listed = checker.listed_states(record)
     nonces = {child.nonce for script in record.scripts.values() for child in script.descendants()}
     return {
         "tasks": len(record.scripts),
         "children": dict(Counter(state for nonce in sorted(nonces) for state in listed.get(nonce, ()))),
         "payments": len(record.paid),
-        "model_calls": sum(prompts.values()),
-        "model_calls_repeated": sum(prompts.values()) - len(prompts),
+        "model_calls": model_calls,
+        "model_calls_repeated": model_calls - len(record.asked),
         "echoes": sum(op.first and "kind=echo" in op.note["text"] and not op.error for op in record.ops),
         "states": dict(sorted(states.items())),
         "operations": dict(Counter(op.method for op in record.ops)),
@@ -80,6 +80,7 @@ def text(report: Json, *, colour: bool = False) -> str:
     }  # fmt: skip
     place = where[plan["topology"]["kind"]].format(plan["topology"]["size"], plan["topology"]["gateways"])
     place += ", in network namespaces" if plan["networked"] else ""
+    place += ", the first host starved" if plan["starved"] else ""
     kinds = _format_counts(_by_action(faults))
     silences = _longest(report["longest_silences_s"])
     lost, repeated, forked = (len(report["harms"][each]) for each in ("lost", "repeated", "forked"))

@@ -75,6 +75,7 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         history.restart()
         history.note("topology", **asdict(plan.topology))
         background += map(asyncio.create_task, (world.sample(), accept_reviews(sidecars, stores)))
+        background += [asyncio.create_task(world.starve(plan.topology.pairs[0]))] if plan.starved else []
         if verbose:
             background.append(asyncio.create_task(_print_progress(board, world)))
         clients = [StormClient(number, board) for number in range(plan.clients)]

@@ -58,7 +58,8 @@ class Upstreams:
 
     async def _model(self, request: web.Request) -> web.StreamResponse:
         prompt = (await request.json())["messages"][0]["content"]
-        self._history.note("asked", prompt=prompt)
+        nonce, step = prompt.split()
+        self._history.note("asked", nonce=nonce, step=int(step), agent=request.headers["user-agent"])
         text = {"choices": [{"delta": {"content": f"{prompt} {uuid.uuid4().hex}"}}]}
         response = web.StreamResponse(headers={"content-type": "text/event-stream"})
         try:

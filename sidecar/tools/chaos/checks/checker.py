@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
+from sidecar.tools.chaos.checks.costs import long_gaps_are_explained, repeats_follow_a_sidecars_fault
 from sidecar.tools.chaos.checks.observations import (
     TERMINAL,
     ClientView,
@@ -407,7 +408,8 @@ def errors_are_foreseen(record: Record) -> list[str]:
 PROMISES: list[Callable[[Record], list[str]]] = [
     every_task_ends, ids_grow, streams_agree, one_terminal, reads_agree, reads_never_go_back, texts_are_the_agents,
     echoes_are_right, effects_count_once, cancels_hold, messages_count_once, errors_are_foreseen,
-    children_run_once, cancels_reach_children, reviews_follow_an_agents_fault,
+    children_run_once, cancels_reach_children, reviews_follow_an_agents_fault, repeats_follow_a_sidecars_fault,
+    long_gaps_are_explained,
 ]  # fmt: skip
 
 
