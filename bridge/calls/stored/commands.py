@@ -59,6 +59,12 @@ class Result(NamedTuple):
         return b"%b\n%b" % (json.dumps(members, separators=(",", ":")).encode(), content)
 
     @property
+    def has_left_nothing(self) -> bool:
+        """Whether the command is known to have changed no file, apart from those that the agent has added to it."""
+        has_files = self.saved or self.left or any(isinstance(each[0], str) for each in self.files)
+        return not (has_files or self.has_more or self.is_running or self.is_outside)
+
+    @property
     def may_be_interrupted(self) -> bool:
         """Whether the command may have been killed together with its agent, so that this is no result."""
         return bool(self.signalled) or self.status in _KILLED_FROM_OUTSIDE

@@ -11,7 +11,7 @@ may hold a secret are encrypted together in ``sealed``.
   ``identity.start_values`` describes ``started``, which needs no newer format.
 - ``held``: the call was not sent, and waits for an operator.
 - ``answer``: the complete answer, or with ``omitted`` the reason why it is not stored. A stream that goes on after
-  its content is complete is stored ``again`` at its end.
+  its content is complete is stored ``again`` at its end. A command that ``left_nothing`` has changed no file.
 - ``failed``: the try has failed. With ``unknown``, an effect may still have happened. With ``ends``, the entry
   holds what the agent was given.
   With ``hides_try``, it was turned away, but an earlier try that its run knows nothing of may have happened.
@@ -64,7 +64,7 @@ from bridge.advice import described
 from bridge.calls.services.children import Progress
 from bridge.errors import FormatNewer
 from bridge.jsontext import Json
-from bridge.step_kinds import OVER_HTTP, database_of
+from bridge.step_kinds import OVER_HTTP, StepKind, database_of, kind_of_entry
 
 UNKNOWN_EFFECT: Final = "unknown_effect"
 DIVERGED: Final = "diverged"
@@ -263,6 +263,8 @@ class CallLedger:
     grants: set[str] = field(default_factory=set, kw_only=True)
     coding_agents: set[str] = field(default_factory=set, kw_only=True)
     _is_fork: bool = False
+    _has_command: bool = False
+    _may_have_left: set[str] = field(default_factory=set)  # the commands and functions that may have changed files
     _drift: tuple[int, str] = (0, "")  # the newest run, and its first miss in words
     _failed: set[str] = field(default_factory=set)  # the steps whose run has been given their failure
 
@@ -270,6 +272,12 @@ class CallLedger:
     def tokens(self) -> int:
         """The task's spend."""
         return self.input_tokens + self.output_tokens
+
+    @property
+    def may_have_changed_files(self) -> bool:
+        """Whether a re-run without a workspace may find other files than the first run did."""
+        is_harmless = self._has_command and not (self.has_written or self._may_have_left or self.unrecorded)
+        return bool(self.local_change) and not is_harmless
 
     def apply(self, body: Mapping[str, Any]) -> None:  # noqa: C901, PLR0915
         """Applies the body of a ``call`` entry. An erased one has no phase and changes nothing.
@@ -371,6 +379,7 @@ class CallLedger:
     def _end(self, step: str, body: Mapping[str, Any]) -> None:
         phase, (used_in, used_out) = body["phase"], body.get("usage") or (0, 0)
         self.recorded += phase == CallPhase.ANSWER and "omitted" not in body and "again" not in body
+        self._may_have_left.discard(step if "left_nothing" in body else "")
         earlier_in, earlier_out = body.get("again", (0, 0))
         self.input_tokens += used_in - earlier_in
         self.output_tokens += used_out - earlier_out
@@ -386,6 +395,9 @@ class CallLedger:
     def _begin(self, step: str, body: Mapping[str, Any]) -> None:
         self.has_calls = True
         self._failed.discard(step)
+        if (kind := kind_of_entry(body)) in (StepKind.COMMAND, StepKind.FUNCTION):
+            self._has_command |= kind is StepKind.COMMAND
+            self._may_have_left.add(step)
         self.sent += body["phase"] == CallPhase.INTENT
         self.missed += "miss" in body
         if "miss" in body and len(self.misses) < MISSES_KEPT:

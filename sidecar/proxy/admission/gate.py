@@ -224,6 +224,8 @@ class Gate:
         answer = admit(use, self._policy(run))
         if run is not None and (not isinstance(answer, Exempt) or answer.keeps_state):
             await self._warn_of_files(run, "wrote" if is_file else "started", use.target)
+            if is_file or answer is not Admitted.STEP:  # a command's result tells whether it has changed files
+                self.suggest_workspace(run, "writes files" if is_file else "starts programs")
         if answer is Admitted.STEP:
             return _ENOUGH if is_file else {"any": True}
         if is_file and answer is Admitted.UNRECORDED and run is not None and not self._has_room(run, use, ""):
@@ -266,17 +268,19 @@ class Gate:
         return {"refused": "the task waits for an operator's review"}
 
     async def _warn_of_files(self, run: Run, action: str, name: str) -> None:
-        """Notes that a re-run would find files changed."""
+        """Notes that a re-run may find files changed."""
         if self._config.saves_files or run.journal is None:
             return
         with suppress(CallRefused):
             await self._steps.journal(run).note_local_change({action: name[-200:]})
-        if not self._has_suggested_workspace:
+
+    def suggest_workspace(self, run: Run, because: str) -> None:
+        """Logs once that a workspace would restore the files that tasks change."""
+        if not (self._has_suggested_workspace or self._config.saves_files or run.journal is None):
             self._has_suggested_workspace = True
             log.warning(
                 "task %s %s, and a re-run after a crash would find its files half changed; start the sidecar with "
-                "--workspace DIR to have them restored", run.task,
-                "writes files" if action == "wrote" else "starts programs", extra={"task": run.task, "fence": 0},
+                "--workspace DIR to have them restored", run.task, because, extra={"task": run.task, "fence": 0},
             )  # fmt: skip
 
     # --- Judging and journalling. --------------------------------------------------------------------------------

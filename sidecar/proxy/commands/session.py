@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from bridge.admission import Admitted, Fact, Policy, Use, Verb, admit
+from bridge.calls.identity.keys import Call
 from bridge.calls.stored.commands import Result, result_in
 from bridge.calls.stored.ledger import CallPhase, content_of, step_of
 from bridge.steps.kinds import command
@@ -191,7 +192,7 @@ class CommandSession(LocalPerformer):
         self._is_live = self._is_muted = self._is_outside = self._is_observed = False
         self._progress, self._playing = Progress(frames), list[asyncio.Task[None]]()
         self._prompt_step = 0
-        self._awaits_kill = self._is_gone = False
+        self._awaits_kill = self._is_gone = self._has_left_nothing = False
         self._asking = asyncio.Lock()
         self._asks_again = False  # the answer to the last use holds only for its path
         self._busy: tuple[float, float] | None = None  # its CPU time when it was last seen at work, and when
@@ -491,12 +492,20 @@ class CommandSession(LocalPerformer):
             raise UpstreamFailed("the command was interrupted", sent=True) from None
         self._note_result(result)
         await self._note_costs(result)
+        self._has_left_nothing = result.has_left_nothing
+        if self._journal is not None and not self._has_left_nothing:
+            self._recorder.gate.suggest_workspace(self._journal.run, "runs commands that may change files")
         await memory.reserve(memory.ANSWER_COPIES * len(self._output))
         body, self._output = result.body(bytes(self._output) + content), bytearray()
         if self._journal is not None and result.saved:
             self._recorder.steps.commands(self._journal.run).track(self.call, self._root, result.left)
         is_large = len(body) > self._config.record.answer_bytes_max
         return Answer(body, command.CONTENT_TYPE, omitted=_TOO_LARGE if is_large else "")
+
+    def members_of(self, call: Call, answer: Answer, *, has_secret: bool) -> tuple[Json, Json]:
+        """See ``LocalPerformer.members_of``."""
+        public, private = super().members_of(call, answer, has_secret=has_secret)
+        return public | ({"left_nothing": True} if self._has_left_nothing else {}), private
 
     async def confirm(self) -> None:
         """See ``LocalPerformer.confirm``."""

@@ -183,9 +183,10 @@ class Relay:
             self.note_forgotten(OTHER_AGENT, obstacle)
 
     def note_local_changes(self) -> None:
-        """Warns, as a new run begins, if an earlier one wrote files or started programs without a workspace."""
+        """Warns, as a new run begins, if an earlier one may have changed files without a workspace."""
         handoff = self.journal.handoff
-        if handoff.calls is not None and (change := handoff.calls.local_change):
+        if handoff.calls is not None and handoff.calls.may_have_changed_files:
+            change = handoff.calls.local_change
             self._notices.warn_of_files(handoff.attempts)
             self._notice_unrecorded = True
             text = "task %s: files not protected (an earlier run %r). %s"

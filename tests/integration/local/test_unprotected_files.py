@@ -18,9 +18,9 @@ PYTHON = {
     "os.close(os.open(DIRECTORY / 'b', os.O_RDWR | os.O_CREAT))": "wrote {}/b",
     "import tempfile; os.replace(tempfile.mkstemp(dir=DIRECTORY)[1], DIRECTORY / 'c')": "wrote {}/c",
     "await asyncio.to_thread((DIRECTORY / 'd').unlink, True)": "wrote {}/d",
-    "import subprocess; subprocess.run(['true', 'secret'])": "started true",
-    "os.system('true secret')": "started sh",
-    "await (await asyncio.create_subprocess_exec('true')).wait()": "started true",
+    "import subprocess; subprocess.run(['touch', 'secret'], cwd=DIRECTORY)": "started touch",
+    "import subprocess; subprocess.run('touch f', shell=True, cwd=DIRECTORY)": "started sh",
+    "await (await asyncio.create_subprocess_exec('mkdir', '-p', 'g', cwd=DIRECTORY)).wait()": "started mkdir",
     "(DIRECTORY / 'uv.lock').write_text('x')": "wrote {}/uv.lock",
     "(lock := DIRECTORY / 'taken.lock').exists() or lock.touch(exist_ok=False)": "wrote {}/taken.lock",
     "(DIRECTORY / 'index.lock').unlink(True)": "wrote {}/index.lock",
@@ -52,8 +52,8 @@ NODE = {
     "await new Promise((done) => fs.createWriteStream(`${DIRECTORY}/c`).end('x', done))": "wrote {}/c",
     "fs.openSync(`${DIRECTORY}/yarn.lock`, 'w')": "wrote {}/yarn.lock",
     "try { fs.openSync(`${DIRECTORY}/taken.lock`, 'ax') } catch {}": "wrote {}/taken.lock",
-    "await require('node:util').promisify(require('node:child_process').exec)('true secret')": "started sh",
-    "(await import('node:child_process')).execFileSync('true', ['secret'])": "started true",
+    "await new Promise((done) => require('node:child_process').exec(':>d', {cwd: DIRECTORY}, done))": "started sh",
+    "(await import('node:child_process')).execFileSync('touch', ['secret'], {cwd: DIRECTORY})": "started touch",
     f"""
     fs.writeFileSync('/dev/null', fs.readFileSync(process.argv[1]));
     fs.mkdirSync(DIRECTORY, {{ recursive: true }});
@@ -114,6 +114,17 @@ async def test_a_rerun_on_changed_files_is_flagged_and_no_other(local, tmp_path,
         shown = await local.command("show", flagged[0].task_id)
         assert f"the agent wrote {tmp_path}/a" in shown
         assert "use --workspace" in shown
+
+
+async def test_a_command_that_has_changed_no_file_gets_no_warning(local):
+    await local.start(AGENT)
+    reads, scratch = "os.system('ls /')", "os.system('f=$(mktemp); echo x > $f; rm $f')"
+    tasks = [local.send(reads, "hold()"), local.send(scratch, reads, "hold()")]
+    await local.kill_agent(*tasks)
+    for each in tasks:
+        await local.result(each)
+        assert UNPROTECTED_FILES not in (await local.stage.task(local.sidecar, each.task_id)).get("metadata", {})
+    assert not local.sidecar.logged("--workspace DIR")
 
 
 @pytest.mark.matrix

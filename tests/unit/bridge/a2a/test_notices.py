@@ -1,5 +1,7 @@
 """Notices reach clients on events that they merge into the task, and name only questions that were answered."""
 
+import pytest
+
 from bridge.a2a.protocol.extension import (
     ASKED_AGAIN,
     DISPLACED_FILES,
@@ -12,6 +14,7 @@ from bridge.a2a.protocol.extension import (
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, Notices
 from bridge.a2a.reconciliation.outcomes import Finish, Reply, Rewind, Show
 from bridge.a2a.task.journal_fold import refold
+from bridge.calls.stored.commands import Result
 from bridge.calls.stored.ledger import CallLedger
 from bridge.journal import Draft, Fence, Kind, chain, tip_of
 from bridge.jsontext import write
@@ -103,6 +106,36 @@ def test_a_third_run_is_flagged_once_for_a_question_that_two_runs_asked():
     assert story.flags("which size?")
     story.again()
     assert [story.flags("what size?"), story.flags("when?")] == [True, False]
+
+
+COMMAND = {"phase": "intent", "call": 2, "label": "RUN ls", "target": "@commands"}
+LEFT_NOTHING = {"phase": "answer", "call": 2, "left_nothing": True}
+
+
+@pytest.mark.parametrize(
+    ("entries", "is_warned"),
+    [
+        ([COMMAND, LEFT_NOTHING], False),
+        ([], True),
+        ([COMMAND], True),
+        ([COMMAND, {"phase": "answer", "call": 2}], True),
+        ([COMMAND, LEFT_NOTHING, COMMAND | {"call": 4}], True),
+        ([COMMAND, LEFT_NOTHING, COMMAND | {"call": 4, "kind": "function"}], True),
+        ([COMMAND, LEFT_NOTHING, {"phase": "local", "change": "wrote a"}], True),
+        ([COMMAND, LEFT_NOTHING, {"phase": "unrecorded", "address": "the program 'x'"}], True),
+    ],
+)
+def test_only_commands_that_have_left_nothing_spare_the_warning(entries, is_warned):
+    ledger = CallLedger()
+    for each in ({"phase": "local", "change": "started ls"}, *entries):
+        ledger.apply(each)
+    assert ledger.may_have_changed_files is is_warned
+
+
+def test_a_result_has_left_nothing_if_it_names_only_the_agents_own_files():
+    assert Result(1, files=[[0, 0o600, 1]]).has_left_nothing
+    others = Result(left=[["a", 1]]), Result(files=[["/tmp/a", 0o600, 1]]), Result(has_more=True)
+    assert not any(each.has_left_nothing for each in others)
 
 
 def test_a_rerun_on_changed_files_names_the_option():
