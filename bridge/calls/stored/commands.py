@@ -60,7 +60,7 @@ class Result(NamedTuple):
 
     @property
     def has_left_nothing(self) -> bool:
-        """Whether the command is known to have changed no file, apart from those that the agent has added to it."""
+        """Whether the command is known to have changed no file, apart from those that the agent adds to it."""
         has_files = self.saved or self.left or any(isinstance(each[0], str) for each in self.files)
         return not (has_files or self.has_more or self.is_running or self.is_outside)
 
