@@ -32,7 +32,9 @@ async def calls(run):
 
 
 @pytest.mark.parametrize("old", ["a", "b"])
-@pytest.mark.parametrize("release", matrix(["release_0_2", "release_0_3", "release_0_4"], ci=["release_0_3"]))
+@pytest.mark.parametrize(
+    "release", matrix(["release_0_2", "release_0_3", "release_0_4", "release_0_5"], ci=["release_0_5"])
+)
 async def test_ordinary_recordings_replay_across_releases(stage, upstream, request, monkeypatch, old, release):
     run_from(request.getfixturevalue(release), old, monkeypatch)
     async with (

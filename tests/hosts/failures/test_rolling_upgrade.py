@@ -119,7 +119,8 @@ ON_DEMAND = [three_hosts_with_gateways] if "DHP_UPGRADE_CLIENTS" in os.environ e
     "deployment", matrix([one_store_with_gateways, three_hosts, *ON_DEMAND], ci=[one_store_with_gateways])
 )
 @pytest.mark.parametrize(
-    "release_fixture", matrix(["release_0_1", "release_0_2", "release_0_3", "release_0_4"], ci=["release_0_3"])
+    "release_fixture",
+    matrix(["release_0_1", "release_0_2", "release_0_3", "release_0_4", "release_0_5"], ci=["release_0_5"]),
 )
 async def test_sidecars_are_replaced_one_by_one_without_a_client_error(
     stage, request, monkeypatch, deployment, release_fixture
@@ -128,9 +129,10 @@ async def test_sidecars_are_replaced_one_by_one_without_a_client_error(
 
 
 @pytest.mark.matrix
-async def test_sidecars_of_release_0_4_are_replaced_on_postgres(stage, monkeypatch, postgres_url, release_0_4):
+@pytest.mark.parametrize("release_fixture", ["release_0_4", "release_0_5"])
+async def test_sidecars_are_replaced_on_postgres(stage, request, monkeypatch, postgres_url, release_fixture):
     stage.store_url = postgres_url
-    await replace_one_by_one(stage, monkeypatch, one_store_with_gateways, release_0_4)
+    await replace_one_by_one(stage, monkeypatch, one_store_with_gateways, request.getfixturevalue(release_fixture))
 
 
 async def replace_one_by_one(stage, monkeypatch, deployment, release):

@@ -1,4 +1,4 @@
-"""A single ``run --`` of 0.4.0 is replaced as in docs/reference/upgrades.md, with tasks in flight."""
+"""A single ``run --`` of 0.4.0 or 0.5.0 is replaced as in docs/reference/upgrades.md, with tasks in flight."""
 
 import json
 import signal
@@ -8,17 +8,23 @@ import pytest
 
 from sidecar import __version__
 from sidecar.testing.processes import free_port, wait_for
-from tests.hosts.support.release import release_0_4  # noqa: F401 - a fixture
+from tests.hosts.support.release import checked_out
 from tests.integration.databases.conftest import HERE
 from tests.integration.launch.conftest import Launched, running
 from tests.integration.local.conftest import SLOW_S
 from tests.integration.support.puppet import Upstream
 from tests.integration.support.raw_agent import RawAgent
 
-pytestmark = pytest.mark.matrix
+pytestmark = [pytest.mark.matrix, pytest.mark.usefixtures("release")]
 
 CONVERSATIONS = [("first", "second"), ("ask", "answer"), ("wait", "rest")]
 """The items that are ordered before and after the upgrade: in two tasks, in two turns, and in one turn."""
+
+
+@pytest.fixture(scope="module", params=["0.4.0", "0.5.0"])
+def release(request, tmp_path_factory):
+    """A version, and a directory with its packages."""
+    return request.param, checked_out(request.param, tmp_path_factory)
 
 
 @pytest.fixture
@@ -38,14 +44,15 @@ async def upgraded(request, database, ending):
         request.getfixturevalue, ("stage", "tasks", "upstream", "monkeypatch")
     )
     stage.ready_s = SLOW_S
-    (installed := stage.directory / "installed").symlink_to(request.getfixturevalue("release_0_4"))
+    version, packages = request.getfixturevalue("release")
+    (installed := stage.directory / "installed").symlink_to(packages)
     (home := stage.directory / "agent").mkdir()
     monkeypatch.setattr(Launched, "cwd", home)
     agent = [HERE / "programs" / "ordering_agent.py", free_port(), upstream.url, database.address, home / "go"]
     options, before = ["--store", stage.store_url], ["env", f"PYTHONPATH={installed}"]
     stage.processes.append(sidecar := Launched(stage.directory, "run", [sys.executable, *agent], options, before))
     await stage.ready()
-    assert await version_of(stage, sidecar) == "0.4.0"
+    assert await version_of(stage, sidecar) == version
     await tasks.result(stage.send(sidecar, "first", contextId="chat"))
     await (asking := stage.send(sidecar, "ask")).reaches("TASK_STATE_INPUT_REQUIRED")
     await (waiting := stage.send(sidecar, "wait")).at_least(1)
@@ -62,7 +69,7 @@ async def upgraded(request, database, ending):
 
 @pytest.mark.parametrize("kind", ["file", "server"])
 @pytest.mark.parametrize("ending", ["SIGKILL", "SIGTERM"])
-async def test_tasks_of_release_0_4_go_on_and_nothing_is_done_twice(stage, tasks, upstream, request, ending, kind):
+async def test_a_releases_tasks_go_on_and_nothing_is_done_twice(stage, tasks, upstream, request, ending, kind):
     sidecar, asking, waiting = await upgraded(request, database := request.getfixturevalue(kind), ending)
 
     await tasks.result(second := stage.send(sidecar, "second", contextId="chat"))

@@ -53,9 +53,9 @@ async def claude(prompt, directory):
     return last.result
 
 
-async def output_of_cli(arguments, prompt, directory):
+async def output_of_cli(arguments, prompt, directory, env=None):
     command = [sys.argv[3], *arguments]
-    process = await asyncio.create_subprocess_exec(*command, cwd=directory, stdin=PIPE, stdout=PIPE)
+    process = await asyncio.create_subprocess_exec(*command, cwd=directory, env=env, stdin=PIPE, stdout=PIPE)
     output, _ = await process.communicate(prompt.encode())
     if process.returncode:
         raise RuntimeError(f"{sys.argv[1]} ended with status {process.returncode}: {output[-1000:]}")
@@ -103,7 +103,10 @@ async def mini(prompt, directory):
 async def opencode(prompt, directory):
     arguments = ["run", "--format", "json", "--title", "Task", "--dir", directory]
     arguments += ["--session", session()] if session() else []
-    events = [*map(json.loads, (await output_of_cli(arguments, prompt, directory)).splitlines())]
+    # Two processes that start together can fail on a shared database, so each workspace gets its own.
+    own = os.environ | {"OPENCODE_DB": f"{Path(directory).name}.db"}
+    env = own if "{context}" in os.environ["WORKSPACE"] else None
+    events = [*map(json.loads, (await output_of_cli(arguments, prompt, directory, env)).splitlines())]
     session(events[0]["sessionID"])
     return [each["part"]["text"] for each in events if each["type"] == "text"][-1]
 
