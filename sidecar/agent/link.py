@@ -17,16 +17,17 @@ from functools import partial
 from importlib import import_module
 from typing import Any
 
+from bridge.a2a.cards.labels import JSONRPC
 from bridge.a2a.protocol.dialect import V03
 from bridge.a2a.protocol.faults import refusal_object
 from bridge.a2a.protocol.push_config import of_agent
 from bridge.a2a.reconciliation.shown import history_contains
-from bridge.calls.identity.attribution import POLL_HEADER, RUN_HEADER
+from bridge.calls.identity.attribution import AFTER_HEADER, POLL_HEADER, RERUN_HEADER, RUN_HEADER
 from sidecar.agent.address import AgentAddress, CardView, loopback_port
 from sidecar.agent.binding import Binding
 from sidecar.agent.client import AgentHttpClient, AgentSettings, gauges
 from sidecar.agent.dialects import CARD, LIST, RECEIVERS, wire_format_for
-from sidecar.agent.endpoint import TASK_NOT_FOUND
+from sidecar.agent.endpoint import TASK_NOT_FOUND, ProbeGrade, code_of, grade_probe
 from sidecar.agent.fallback import FallbackBinding
 from sidecar.agent.health import AgentMonitor
 from sidecar.agent.http_binding import HttpBinding
@@ -87,12 +88,14 @@ class StreamingSupport:
         works: True once a stream has carried an event, False once the fallback was needed, otherwise None.
         suspect: a streaming request got a bare HTTP 500 before any stream had worked.
         keeps_tasks: False once GetTask has turned out not to be implemented.
+        conforms: the result of the probe for an unknown task; None before it.
     """
 
     def __init__(self) -> None:
         self.works: bool | None = None
         self.suspect = False
         self.keeps_tasks = True
+        self.conforms: bool | None = None
 
     def serves_blocking_calls(self, *, durable: bool) -> bool:
         """Whether a stream may stand in for a blocking call. A durable agent needs one for its checkpoints."""
@@ -191,6 +194,7 @@ _INVALID_REQUEST = {-32700, -32600, -32602, -32005, -32008, -32009}
 _NOT_IMPLEMENTED = re.compile(r"(?i)not ?implemented")
 _NO_RECEIVERS = {TASK_NOT_FOUND, -32003, *_UNSUPPORTED_CODES}
 _MAY_FOLLOW_CRASH = {TASK_NOT_FOUND, -32603}
+_OF_A_RUN = {RUN_HEADER, RERUN_HEADER, AFTER_HEADER, "traceparent", "tracestate"}
 _CARDS_MAX = 8
 _PAGES_MAX = 20
 
@@ -226,7 +230,12 @@ class HttpAgentLink(AgentMonitor):
         return AgentAddress.parse(url, "" if settings.binding == "GRPC" else settings.endpoint)
 
     async def start(
-        self, params: Json, headers: Mapping[str, str] | None = None, unary: Json | None = None
+        self,
+        params: Json,
+        headers: Mapping[str, str] | None = None,
+        unary: Json | None = None,
+        *,
+        probes: bool = False,
     ) -> AgentRun:
         """Sends a message. The request is under way when this returns, and the run yields its answer.
 
@@ -234,6 +243,7 @@ class HttpAgentLink(AgentMonitor):
             params: SendMessageRequest (message, configuration, metadata) with the agent's own ids.
             headers: the client's end-to-end headers, including ``A2A-Extensions``.
             unary: the parameters of the client's SendMessage call; None if the client asked for a stream.
+            probes: first find out whether the agent is fit for a stream in place of that call.
         """
         view, task_headers = await self._present(), TaskHeaders.wrap(headers)
         if view is None:
@@ -245,9 +255,10 @@ class HttpAgentLink(AgentMonitor):
             request = view.with_tenant(unary or _not_waiting(view, params))
             return self._poll(view, binding.call("SendMessage", request, task_headers), task_headers, tenant)
 
-        if not view.streaming or (
-            unary is not None and not self._streams.serves_blocking_calls(durable=view.durable)
-        ):
+        is_doubted = unary is not None and not self._streams.serves_blocking_calls(durable=view.durable)
+        if probes and unary is not None and view.streaming and not (view.durable or is_doubted):
+            is_doubted = not await self._conforms(view, tenant, task_headers)
+        if is_doubted or not view.streaming:
             return send()
         run = binding.stream("SendStreamingMessage", params, task_headers, self.on_run_end)
         if self._streams.works:
@@ -255,6 +266,25 @@ class HttpAgentLink(AgentMonitor):
         return StreamOrSend(
             run, self._streams, partial(self._find, view, params, task_headers), send if unary else None
         )
+
+    async def _conforms(self, view: CardView, tenant: str, headers: Mapping[str, str]) -> bool:
+        """Returns whether the agent denies an unknown task as the SDKs do.
+
+        An SDK runs one executor for both kinds of call. Another server has its own code for each, and its stream
+        may skip the store, or not be A2A at all.
+        """
+        if self._streams.conforms is None and view.interface.binding == JSONRPC:
+            task = str(uuid.uuid4())
+            untagged = {name: value for name, value in headers.items() if name.lower() not in _OF_A_RUN}
+            try:
+                answer = await self._call_with_timeout(view, "GetTask", _task_params(task, tenant), untagged)
+            except AgentTimeout:
+                return False
+            if not isinstance(answer, RunEnd):
+                self._streams.conforms = answer.get("id") != task
+            elif (grade := grade_probe(JSONRPC, task, answer)) is not ProbeGrade.UNKNOWN and not answer.busy:
+                self._streams.conforms = grade < ProbeGrade.LIKELY or code_of(answer) == TASK_NOT_FOUND
+        return self._streams.conforms is not False
 
     async def _find(self, view: CardView, params: Json, headers: Mapping[str, str]) -> AgentRun | None:
         """Polls the task that the agent has started for this message, if the agent lists one."""

@@ -56,11 +56,16 @@ class LaunchedLink(HttpAgentLink):
         return loopback_port(self._served_at)
 
     async def start(
-        self, params: Json, headers: Mapping[str, str] | None = None, unary: Json | None = None
+        self,
+        params: Json,
+        headers: Mapping[str, str] | None = None,
+        unary: Json | None = None,
+        *,
+        probes: bool = False,
     ) -> AgentRun:
         """See ``HttpAgentLink.start``."""
         self.before_message()
-        return await super().start(params, headers, unary)
+        return await super().start(params, headers, unary, probes=probes)
 
     async def attach(self, url: str) -> bool:
         """Calls the agent at this URL from now on, and returns whether it is ready."""

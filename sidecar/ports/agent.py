@@ -141,8 +141,10 @@ class AgentLink(Protocol):
     reason: str
     refused_at: int
 
-    async def start(self, params: Json, headers: Mapping[str, str], unary: Json | None = None) -> AgentRun:
-        """Sends a message. ``unary`` holds the parameters of the client's own call, if that was not a stream."""
+    async def start(
+        self, params: Json, headers: Mapping[str, str], unary: Json | None = None, *, probes: bool = False
+    ) -> AgentRun:
+        """Sends a message; see ``HttpAgentLink.start``."""
         ...
 
     async def listeners(self, min_age_s: float = 0) -> frozenset[object]:

@@ -15,6 +15,7 @@ from bridge.a2a.protocol.dialect import AUTH_REQUIRED, COMPLETED, INPUT_REQUIRED
 from bridge.a2a.task.content import text_of
 from bridge.a2a.task.fold import TaskFold
 from bridge.a2a.task.journal_fold import FOLDED, advance
+from bridge.a2a.turns.resume import PROBED
 from bridge.journal import REVIEWS, Entry, Kind
 from bridge.jsontext import Json, parse_stored, write
 from bridge.lifecycle import answered
@@ -54,13 +55,14 @@ class TaskTurns:
         questions: the statuses in which the agent asked for input.
         recorded: the journal has recorded calls.
         has_chosen_id: the client chose the task's id.
+        is_probed: the client did not stream, and the agent may have got the same call; see ``PROBED``.
     """
 
     def __init__(self, task_id: str) -> None:
         self.task_id = task_id
         self.turns: list[Turn] = []
         self.questions: list[Json] = []
-        self.recorded = self.has_chosen_id = False
+        self.recorded = self.has_chosen_id = self.is_probed = False
         self._replies: list[str] = []
         self._has_replied = False
         self._fold = TaskFold()
@@ -95,7 +97,7 @@ class TaskTurns:
             self._replies.append(_text(reply))
         if kind is Kind.DISPATCHED:
             self.turns.append(Turn(body["intent"]["inputs"]))
-            self.has_chosen_id = bool(chosen_id(body))
+            self.has_chosen_id, self.is_probed = bool(chosen_id(body)), body.get("unary") == PROBED
         elif kind is Kind.INPUT and self.state != AUTH_REQUIRED:
             if self._awaits_input:
                 self.end_turn()

@@ -101,6 +101,13 @@ def followup_message(entry: Json, ids: IdMap, attempt: Attempt, progress: Progre
     return params
 
 
+PROBED = "probed"
+"""The ``unary`` member of a dispatch whose agent is probed before a stream stands in for the client's call.
+
+Older sidecars wrote True. Their runs were streamed without a probe, and so are the re-runs of those.
+"""
+
+
 def unary_message(params: Json, source: Json) -> Json:
     """Adds the client's own ``returnImmediately`` to the parameters, for a non-streaming SendMessage call.
 

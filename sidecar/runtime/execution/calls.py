@@ -19,6 +19,7 @@ from bridge.a2a.task.ids import IdMap
 from bridge.a2a.task.journal_fold import submitted_event
 from bridge.a2a.turns.repeats import unchecked_uses
 from bridge.a2a.turns.resume import (
+    PROBED,
     Attempt,
     Progress,
     delivered,
@@ -342,7 +343,7 @@ class TaskAgentClient(StoredHeaders):
         unary = unary_message(params, source) if dispatched.get("unary") else None
         if request.kind is not RequestKind.FOLLOW:
             await self._offer_server_ids()
-        run = await self._agent.link.start(params, headers, unary)
+        run = await self._agent.link.start(params, headers, unary, probes=dispatched.get("unary") == PROBED)
         if request.kind is not RequestKind.FOLLOW:
             if self._env.config.max_running:
                 run = self._opening = self._agent.openings.track(

@@ -24,7 +24,7 @@ from bridge.a2a.protocol.dialect import (
 from bridge.a2a.reconciliation.aliases import PartIds
 from bridge.a2a.task.ids import IdMap
 from bridge.a2a.turns.conversation import TaskTurns
-from bridge.a2a.turns.resume import Attempt, followup_message
+from bridge.a2a.turns.resume import Attempt, followup_message, unary_message
 from bridge.a2a.turns.turn_end import TurnEnd
 from bridge.calls.identity.attribution import tagged
 from bridge.lifecycle.chosen_ids import public_id
@@ -131,10 +131,10 @@ class Rehearsal:
             if first_id:
                 params["message"].setdefault("taskId", first_id)
             delivery, events = self._agent.workers.expect(run), list[Json]()
+            params, headers = part_ids.to_agent(params), tagged(self._headers, run.token, rerun=True)
+            unary = unary_message(params, turn.params) if task.is_probed and self._link.streaming else None
             try:
-                status = await self._send(
-                    part_ids.to_agent(params), ids, tagged(self._headers, run.token, rerun=True), events
-                )
+                status = await self._send(params, unary, ids, headers, events)
             except AgentError as error:
                 if delivery.is_refused:
                     raise AgentUnavailable("its message has reached another worker") from error
@@ -163,14 +163,16 @@ class Rehearsal:
                 found = [await self._link.get(each, self._headers, tenant=self._tenant) for each in ids.values()]
                 run.server_ids = {} if any(found) else ids
 
-    async def _send(self, params: Json, ids: IdMap, headers: Mapping[str, str], events: list[Json]) -> Json:
+    async def _send(
+        self, params: Json, unary: Json | None, ids: IdMap, headers: Mapping[str, str], events: list[Json]
+    ) -> Json:
         """Sends one message, collects its events, and returns the status in which its turn ends.
 
         Raises:
             AgentError: the agent refused the message, or lost its task.
         """
         link, turn, status, named = self._link, TurnEnd(has_task=bool(ids.agent_task)), Json(), False
-        agent_run, has_replied = await link.start(params, headers), False
+        agent_run, has_replied = await link.start(params, headers, unary, probes=True), False
         reader = TurnReader(agent_run, turn)
         try:
             while not reader.done:

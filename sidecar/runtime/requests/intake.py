@@ -17,6 +17,7 @@ from bridge.a2a.auth.access import may_repeat
 from bridge.a2a.protocol import extension
 from bridge.a2a.protocol.dialect import TERMINAL_STATES
 from bridge.a2a.protocol.faults import A2AFault
+from bridge.a2a.turns.resume import PROBED
 from bridge.calls.services.children import CHILD_HIDDEN, Parent, parse_child_alias
 from bridge.journal import Kind
 from bridge.jsontext import parse_stored
@@ -127,7 +128,9 @@ class Intake:
             body["protocol"] = call.protocol
             body["context"] = call.params["message"].get("contextId") or None
             body["extensions"] = list(call.extensions)
-            body |= self._credentials.credentials_to_store(call.headers) | ({"unary": True} if call.unary else {})
+            body |= self._credentials.credentials_to_store(call.headers) | (
+                {"unary": PROBED} if call.unary else {}
+            )
             body |= request_notes().new_task()
             if parent := Parent.of(call.headers):
                 body["parent"] = parent.stored()

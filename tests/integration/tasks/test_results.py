@@ -214,6 +214,29 @@ async def test_a_blocking_call_works_where_declared_streaming_does_not(stage, br
     await stage.verify()
 
 
+async def invents_the_task(exchange):
+    made_up = [{"artifactId": "m", "parts": [{"text": "made up"}]}]
+    await answer(task(COMPLETED, artifacts=made_up)["task"] | {"id": exchange.rpc["params"]["id"]})(exchange)
+
+
+@pytest.mark.parametrize(
+    "get_task",
+    [invents_the_task, answer(error={"code": -32603, "message": "Task not found"})],
+    ids=["invented task", "another code"],
+)
+async def test_a_server_without_an_sdk_gets_the_clients_blocking_call(stage, get_task):
+    own_format = stream({"taskId": "t", "message": {"role": "agent", "content": "Let me see."}}, end=False)
+    play = Play(
+        SendStreamingMessage=own_format, SendMessage=answer(task(COMPLETED, artifacts=RESULT)), GetTask=get_task
+    )
+    async with RawAgent(play) as agent:
+        sidecar = await started(stage, agent)
+        for _ in range(2):
+            assert (await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["artifacts"] == RESULT
+        assert play.asked == ["GetTask", "SendMessage", "SendMessage"]
+    await stage.verify()
+
+
 async def test_work_behind_an_empty_stream_is_found_and_not_sent_again(stage):
     params = message("go")
     done = task(COMPLETED, artifacts=RESULT, history=[params["message"]])["task"]
