@@ -21,9 +21,10 @@ from sidecar.agent.card import CardSearch
 from sidecar.agent.client import AgentHttpClient, AgentSettings
 from sidecar.agent.responses import FAULTS
 from sidecar.agent_side.client import AgentSideClient
-from sidecar.config.options import LOOPBACK_FOR_WILDCARD, authority
+from sidecar.config.options import authority
 from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable, ConfigError
 from sidecar.resources.limits import AdaptiveTimeouts
+from sidecar.system.sockets import host_to_call
 from sidecar.util.background import backoff, cancel_and_wait, fair_timeout
 
 USUAL_BASES = ("/a2a", "/agent", "/api", "/api/a2a", "/a2a/v1", "/v1")
@@ -169,7 +170,7 @@ class Discovery:
     def _origins(self, listeners: Iterable[tuple[str, int]]) -> list[str]:
         by_port: dict[int, str] = {}
         for address, port in sorted(listeners, key=lambda each: ":" in each[0]):
-            by_port.setdefault(port, LOOPBACK_FOR_WILDCARD.get(address, address).removeprefix("::ffff:"))
+            by_port.setdefault(port, host_to_call(address))
         scheme = "https" if self._settings.tls.ca else "http"
         return [f"{scheme}://{authority(host, port)}" for port, host in by_port.items()]
 

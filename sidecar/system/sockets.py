@@ -243,3 +243,15 @@ def _attributes(rest: bytes) -> dict[int, bytes]:
         size, kind = struct.unpack_from("=HH", rest)
         found[kind], rest = rest[4:size], rest[max(4, (size + 3) & ~3) :]
     return found
+
+
+def host_to_call(listening_at: str) -> str:
+    """Returns the address at which this host reaches a listener.
+
+    Node listens at ``::`` by default, also in a container that has no IPv6 address. That socket takes IPv4 too.
+    """
+    if listening_at == "::":
+        with suppress(OSError), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as probe:
+            probe.bind(("::1", 0))
+            return "::1"
+    return "127.0.0.1" if listening_at in _ANY else listening_at.removeprefix("::ffff:")

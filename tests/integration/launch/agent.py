@@ -245,6 +245,7 @@ if args.more_ports:
     threading.Thread(target=Server(("127.0.0.1", 0), Nothing).serve_forever, daemon=True).start()
 while beside("importing"):
     time.sleep(0.01)
+Server.address_family = socket.AF_INET6 if ":" in args.host else socket.AF_INET
 server = Server((args.host, args.port), Agent)
 note("serving", port=server.server_port)
 server.serve_forever()

@@ -166,6 +166,15 @@ async def test_a_signal_during_the_start_ends_everything(launch, agent, tmp_path
     assert not running(family)
 
 
+async def test_an_agent_at_the_ipv6_wildcard_is_found_in_a_container_without_ipv6(launch, agent):
+    script = 'ip link set lo up && echo 1 > /proc/sys/net/ipv6/conf/lo/disable_ipv6 && exec "$@"'
+    unshare = ["unshare", "--map-root-user", "--net", "sh", "-c", script, "sh"]
+    if not shutil.which("unshare") or subprocess.run([*unshare, "true"], check=False).returncode:
+        pytest.skip("cannot create a network namespace")
+    sidecar = launch([*agent, "--host", "::"], before=unshare)
+    await wait_for(lambda: sidecar.logged("the agent answers at http://127.0.0.1:"))
+
+
 async def test_as_process_1_it_reaps_orphans_and_stops_on_sigterm(stage, launch, agent):
     unshare = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "--kill-child"]
     if not shutil.which("unshare") or subprocess.run([*unshare, "true"], check=False).returncode:
