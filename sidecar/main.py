@@ -245,6 +245,7 @@ class Sidecar:
         settings = replace(
             settings, check_requirement=self.requirement.check, exposure=self.exposure, tracing=self.tracing,
             clients=self.client_limits,
+            look_for_card=self.link.look_for_card if isinstance(self.link, LaunchedLink) else None,
         )  # fmt: skip
         self.front = Front(self.tasks, AgentGate(self.link), settings, self.metrics)
         description = "transactions that this process has committed; each is one fsync"

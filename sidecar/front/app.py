@@ -7,6 +7,8 @@ spelling of an A2A path may bypass the journal.
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from sidecar.errors import Overloaded, RpcError
 from sidecar.front.admission import Admission
 from sidecar.front.asgi import Headers, Receive, Scope, Send, header, problem, respond
@@ -84,6 +86,10 @@ class Front:
                 await self._http(scope, receive, send)
 
     async def _http(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if self._cards.paths is None and self._settings.look_for_card is not None:
+            with suppress(RpcError, Overloaded):  # only an admitted caller may choose the agent
+                await self._admission.admit({**scope})
+                await self._settings.look_for_card(scope["path"])
         places = self._cards.paths
         if places is None:
             headers = [(b"retry-after", b"1")]

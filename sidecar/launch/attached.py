@@ -213,7 +213,7 @@ class AttachListener:
     async def _is_agent(self, attachment: Attachment) -> bool:
         """Returns whether a command that runs unprotected serves a card, and remembers that."""
         agent = self._config.agent
-        hints = hinted_bases(attachment.command, agent.endpoint)
+        hints = [*hinted_bases(attachment.command, agent.endpoint), *self._link.known_bases]
         discovery = Discovery(AgentSettings.from_config(self._config), agent.url, hints)
         if not await discovery.has_card(attachment.listeners):
             return False

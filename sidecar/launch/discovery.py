@@ -27,6 +27,8 @@ from sidecar.resources.limits import AdaptiveTimeouts
 from sidecar.util.background import backoff, cancel_and_wait, fair_timeout
 
 USUAL_BASES = ("/a2a", "/agent", "/api", "/api/a2a", "/a2a/v1", "/v1")
+SUGGESTED_MAX = 8
+"""How many segments of a client's path are searched for a card."""
 NO_ANSWER = "no answer"
 POLL_S, POLL_MAX_S = 0.01, 1.0
 LATE_SHARE = 0.05
@@ -103,6 +105,19 @@ class Discovery:
             return self._is_among(listeners) and await self.is_taken()
         found = await asyncio.gather(*map(self._below, self._origins(listeners)), return_exceptions=True)
         return any(isinstance(each, list) for each in found)
+
+    async def suggest(self, path: str) -> bool:
+        """Returns whether a port without a card at the known places has one near a path, which becomes a hint.
+
+        A platform serves each of its agents below an id, and only its clients know that.
+        """
+        bases = hinted_bases((), base_path(path))[-SUGGESTED_MAX:]
+        for origin in [*self.problems] if bases and not (self._url or self._last) else ():
+            with suppress(AgentError, TimeoutError):
+                found = await self._at(_Places(origin, "", origin, bases=bases))
+                self._hints = [*self._hints, urlsplit(found.url).path]
+                return True
+        return False
 
     def _is_among(self, listeners: Iterable[tuple[str, int]]) -> bool:
         parts = urlsplit(self._url)

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Mapping
 
+from bridge.a2a.cards.source import split
 from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.agent.address import loopback_port
+from sidecar.agent.address import base_path, loopback_port
 from sidecar.agent.card import CardSearch
 from sidecar.agent_side import workers
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
+from sidecar.launch.discovery import MISS_PAUSE_MAX_S, POLL_S, Discovery
 from sidecar.ports import AgentRun, Probe
 from sidecar.records import Json
 
@@ -32,6 +35,7 @@ class LaunchedLink(HttpAgentLink):
         code: the ``fingerprint`` of the agent that was started last.
         is_hung: the watchdog has given the agent up, and it has not answered since.
         before_message: called before each message is sent, so that a test can kill the agent between turns.
+        discovery: that of the present supervision.
     """
 
     def __init__(self, config: Config, side: AgentSideClient, changed: Callable[[], None]) -> None:
@@ -41,6 +45,7 @@ class LaunchedLink(HttpAgentLink):
         self.reason, self.is_hung, self.code = _STARTING, False, ""
         self._http.suspended = True
         self.before_message: Callable[[], None] = lambda: None
+        self.discovery: Discovery | None = None
         self._workers: set[int] = set()
         self._holders: set[int] = set()
         self.refused_at = time.time_ns() // 1_000_000  # unless a memo says otherwise, the process is new
@@ -49,6 +54,11 @@ class LaunchedLink(HttpAgentLink):
     def endpoint(self) -> str:
         """The agent's name in journals. It outlasts a restart, as the agent's own storage may."""
         return self._name
+
+    @property
+    def known_bases(self) -> list[str]:
+        """The base path of the last card, which an earlier sidecar may have stored."""
+        return [base_path(split(self.card)[1].path)] if self.card else []
 
     @property
     def port(self) -> int | None:
@@ -70,6 +80,13 @@ class LaunchedLink(HttpAgentLink):
                 self._search, self.chosen = CardSearch(self._http), None
             self._http.suspended = False
         return await self.refresh()
+
+    async def look_for_card(self, path: str) -> None:
+        """Looks for the first card near the path of a client's request. If it is there, waits until it is read."""
+        if self.discovery is not None and await self.discovery.suggest(path):
+            deadline = time.monotonic() + MISS_PAUSE_MAX_S + self._settings.card_timeout_s
+            while self.card is None and time.monotonic() < deadline:  # noqa: ASYNC110 - readiness has no event
+                await asyncio.sleep(POLL_S)
 
     def detach(self, reason: str = _STARTING) -> None:
         """Notes that the agent's process has ended."""

@@ -34,6 +34,22 @@ async def test_the_card_is_found_without_an_option(stage, launch, agent, argumen
     assert await answer(stage, launch([*agent, *arguments])) == "light: hello"
 
 
+async def test_a_client_shows_where_the_card_is_and_the_next_sidecar_remembers_it(stage, launch, agent):
+    command = [*agent, "--base=/tmp/flows/7"]  # a path of the file system is no hint
+    first = launch(command, "--name", "same")
+    await first.noted("serving")
+
+    async def has_card():
+        assert (await stage.web.get(f"{first.url}/tmp/flows/8/.well-known/agent-card.json")).status_code == 503
+        return (await stage.web.get(f"{first.url}/tmp/flows/7/.well-known/agent-card.json", timeout=30)).is_success
+
+    await wait_for(has_card)
+    assert await answer(stage, first) == "light: hello"
+    first.signal(signal.SIGTERM)
+    await first.exited()
+    assert await answer(stage, launch(command, "--name", "same")) == "light: hello"
+
+
 @pytest.mark.parametrize("wrapper", [pytest.param("sh", marks=full), "npm", pytest.param("uv", marks=full)])
 async def test_a_wrapped_agent_is_restarted_on_its_new_port(stage, launch, agent, tmp_path, wrapper):
     if not shutil.which(wrapper):
