@@ -110,6 +110,43 @@ def test_loops_in_a_runs_own_task_group_keep_their_run(python, proxy):
     assert proxy.runs() == {"asyncio": "a1", "anyio": "a1"}
 
 
+@pytest.mark.parametrize(
+    ("wait", "token"),
+    [
+        ("await task", "a1"),
+        ("await asyncio.wait({task}, timeout=60)", "a1"),
+        ("await asyncio.wait_for(task, 60)", "a1"),
+        ("await asyncio.gather(task, asyncio.sleep(0))", "a1"),
+        ("await asyncio.shield(task)", "a1?"),
+        ("await asyncio.wait({task, loop.create_future()}, return_when='FIRST_COMPLETED')", "a1?"),
+    ],
+)
+@both_loops()
+def test_a_loop_in_a_task_keeps_its_run_while_that_waits_for_its_end(python, proxy, wait, token):
+    code = """
+        async def steps():
+            for _ in range(2): await directly('own')
+        task = asyncio.create_task(steps())
+    """
+    python("a1", SETUP + dedent(code) + wait)
+
+    assert proxy.runs() == {"own": token}
+
+
+@both_loops()
+def test_a_worker_that_two_runs_await_stays_in_doubt(python, proxy):
+    code = """
+        async def watch(): await tasks[0]
+        tasks.append(asyncio.create_task(work_async(directly)))
+    """
+    python("a1", SETUP + dedent(code))
+    for run in ("a1", "b2"):
+        python(run, "tasks.append(asyncio.create_task(watch()))\nawait asyncio.sleep(0)")
+    python("b2", "jobs.append('job')\nawait asyncio.to_thread(done.acquire)")
+
+    assert proxy.runs() == {"job": "a1?"}
+
+
 @both_loops()
 def test_a_pool_of_connections_does_not_end_a_workers_doubt(python, proxy):
     python(None, SETUP + "import queue\nconnections, sent = queue.Queue(), send")

@@ -2,7 +2,8 @@
 
 Such a worker inherits its starter's run, and the hook does not see every queue: a ``deque``, Redis, a table.
 So the inherited run is in doubt while the code is inside a loop or on a timer. The doubt ends when two runs have
-each started that function with inputs of their own, since it then runs once per task.
+each started that function with inputs of their own, since it then runs once per task. There is none while the run
+awaits the asyncio task that it has started.
 """
 
 from __future__ import annotations
@@ -87,7 +88,7 @@ class Start:
 
     def may_serve_others(self) -> bool:
         """Whether it may have gone on to another run's work."""
-        if self.function in _per_task or len(self.producers) > 1:
+        if self.function in _per_task or len(self.producers) > 1 or _is_awaited_by_run(self.future()):
             return False
         frames = [each for each in self.frames() if not _is_plumbing(each)]
         # The loops of a library that it merely calls, such as an HTTP client's retries, do not count.
@@ -114,10 +115,30 @@ def _is_awaited(future: Any, request: object) -> bool:
         return bool(future._waiters or future._condition._waiters) or any(
             _is_awaited(each, request) for each in chained
         )
-    waiters = [
-        context.get(runs.work) for each, context in getattr(future, "_callbacks", None) or () if _wakes(each)
-    ]
+    waiters = [work for _, work in _waiters_of(future)]
     return bool(waiters) and all(each and each.run is None and each.request is request for each in waiters)
+
+
+def _is_awaited_by_run(task: Any) -> bool:
+    """Whether the calling code's run waits for an asyncio task's end, and no other code waits for that task."""
+    run, waiters = runs.current(), _waiters_of(task)
+    is_own = run is not None and all(work and work.run is run for _, work in waiters)
+    return is_own and any(_waits_for_end(each) for each, _ in waiters)
+
+
+def _waiters_of(future: Any) -> list[tuple[Any, runs.Work | None]]:
+    callbacks = getattr(future, "_callbacks", None) or ()
+    return [(each, context.get(runs.work)) for each, context in callbacks if _wakes(each)]
+
+
+def _waits_for_end(callback: Any) -> bool:
+    """A shield lets a shared worker outlive its waiter, and so does a race with the waiter's own result."""
+    if type(callback) is not FunctionType:
+        return True
+    cells = dict(zip(callback.__code__.co_freevars, callback.__closure__ or ()))
+    if "return_when" in cells and cells["counter"].cell_contents > 1:
+        return bool(cells["return_when"].cell_contents == "ALL_COMPLETED")
+    return not callback.__qualname__.startswith("shield.")
 
 
 def _wakes(callback: Any) -> bool:
