@@ -14,8 +14,9 @@ from bridge.forks.secrets import StandIns
 from bridge.journal import Entry, Kind, to_line
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.erasure import is_erased
+from sidecar import hook
 from sidecar.config import Config
-from sidecar.config.keys import KeyRing
+from sidecar.config.keys import KeyRing, names_ring
 from sidecar.config.secret_files import KeyFile
 from sidecar.errors import ConfigError, SecretUnreadable
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, Unreadable, export, read_journal, resolve
@@ -53,8 +54,9 @@ def run(screen: CommandOutput, config: Config, prefix: str, *, redact: bool, for
             journals, background = with_earlier(reader, task) if for_test else (journals, set())
             _check(journals if is_rewritten else {})  # new hashes would hide a damage
             redaction, journals = _rewritten(reader, task, journals, unseal, redact=redact, for_test=for_test)
+            seed = _hash_seed(config) if for_test and not redact else ""
             for name in journals if for_test else ():
-                journals[name] = marked(name, journals[name], config, is_background=name in background)
+                journals[name] = marked(name, journals[name], config, seed, is_background=name in background)
             _check(journals if is_rewritten else {})
         except _DAMAGED as error:
             text = f"task {task} cannot be searched for secrets ({type(error).__name__})"
@@ -145,14 +147,24 @@ def _file_with_key(config: Config, sealed: Sequence[str]) -> str:
     return ""
 
 
+def _key_ring(config: Config) -> KeyRing:
+    if config.store.remote:
+        return KeyRing.from_config(config, None, postgres_backend().stored_keys(config.store.url, create=False))
+    own = config.store_path.with_name(f"{config.store_path.name}-key")
+    return KeyRing.from_config(config, own if own.exists() else None)
+
+
+def _hash_seed(config: Config) -> str:
+    """Returns the agent's hash seed, or "" without the sidecar's key."""
+    try:
+        key = names_ring(config, _key_ring(config)).derive("hash seed")[0]
+    except (SecretUnreadable, ConfigError):
+        return ""
+    return hook.hash_seed({}, key)["PYTHONHASHSEED"]
+
+
 def _unsealer(config: Config) -> Callable[[str], Json]:
-    @cache
-    def vault() -> Vault:
-        if config.store.remote:
-            stored = postgres_backend().stored_keys(config.store.url, create=False)
-            return Vault(KeyRing.from_config(config, None, stored))
-        own = config.store_path.with_name(f"{config.store_path.name}-key")
-        return Vault(KeyRing.from_config(config, own if own.exists() else None))
+    vault = cache(lambda: Vault(_key_ring(config)))
 
     def unseal(sealed: str) -> Json:
         try:

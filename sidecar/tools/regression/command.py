@@ -224,6 +224,7 @@ def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]
         inherited = for_agent(replace(base, user="", operator_token_file=""), os.environ)
         env = {key: value for key, value in inherited.items() if not key.startswith("DHP_SIDECAR_")}
         env |= {key: value for key, value in stand_in_keys(intents).items() if not env.get(key)}
+        env |= {} if "PYTHONHASHSEED" in env else _hash_seed(trial.cases[-1], base)
         is_inside = containment.has_namespace
         sandbox = Sandbox(root, base.command, env, base.workspace.directory, place, may_mount=is_inside)
         if trial.IS_STRICT:
@@ -292,6 +293,14 @@ def _config(base: Config, root: Path, sandbox: Sandbox, intents: Sequence[Json])
         config, agent=agent, record=record, workspace=workspace, drain_s=0,
         secret_key_file=_absolute(base.secret_key_file or _key_of_store(base)), offline=True, user=base.user,
     )  # fmt: skip
+
+
+def _hash_seed(case: Case, base: Config) -> dict[str, str]:
+    """Returns the variables that give a set one order in all trials: the recorded one, if its seed is known."""
+    seed = case.handoff.dispatched.get(FOR_TEST, {}).get("seed")
+    if not seed and (base.secret_key_file or _key_of_store(base)):
+        return {}  # the trial's sidecar derives it
+    return {"PYTHONHASHSEED": str(seed or 1), "DHP_HOOK_SEED": "1"}
 
 
 def _key_of_store(base: Config) -> str:

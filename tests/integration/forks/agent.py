@@ -127,6 +127,8 @@ def brief_work(text, behaviour):
         MEMORY * behaviour.get("remembers", 0),
     )
     ask(messages, f"{text} {os.getpid() if behaviour.get('tells_pid') else ''}")
+    if count := behaviour.get("tools"):
+        ask(messages, "Choose " + next(iter({f"tool{each}" for each in range(count)})))
     if path := behaviour.get("downloads"):
         download(path)
     voucher = play(messages) if behaviour.get("dice") else ""

@@ -73,6 +73,17 @@ async def test_a_second_task_is_replayed_with_its_dice_and_its_wait_but_draws_it
     assert (status, "the pause before task" in out) == (0, True), out
 
 
+async def test_a_set_has_its_recorded_order_and_else_one_order_in_all_trials(start):
+    project = await start()
+    task = await project.task("One.", brief=1, tools=1000)
+    done = await project.run("test", await project.export(task, "--for-test"), "--", *project.command)
+    assert done.status == 0, done.out
+
+    export = await project.export(task, "--for-test", "--redact")
+    status, out = await killed(project, export, "--kills", "1")
+    assert (status, "none cost anything" in out, '"seed":""' in export.read_text()) == (0, True, True), out
+
+
 @matrix
 async def test_a_plain_export_of_a_second_task_cannot_be_tested_and_shows_no_cost(start):
     project = await start()
