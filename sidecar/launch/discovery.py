@@ -26,7 +26,7 @@ from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavaila
 from sidecar.resources.limits import AdaptiveTimeouts
 from sidecar.util.background import backoff, cancel_and_wait, fair_timeout
 
-USUAL_BASES = ("/a2a", "/agent", "/api", "/api/a2a", "/a2a/v1", "/v1")
+USUAL_BASES = ("/a2a", "/agent", "/agents", "/api", "/api/a2a", "/a2a/v1", "/v1")
 SUGGESTED_MAX = 8
 """How many segments of a client's path are searched for a card."""
 NO_ANSWER = "no answer"

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cache
 
+from bridge.a2a.cards.source import split
 from bridge.advice import quoted
 from bridge.calls.stored.ledger import CallPhase, step_of
 from bridge.errors import BridgeError
@@ -24,6 +25,7 @@ from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import verify
 from sidecar.push.vault import Vault
 from sidecar.records import Json
+from sidecar.runtime.agent_state.cards import group_card_key
 from sidecar.store.backends import postgres_backend
 from sidecar.tools.export.for_test import HIDES_REPLY, marked, with_values
 from sidecar.tools.export.redaction import Redaction
@@ -54,9 +56,11 @@ def run(screen: CommandOutput, config: Config, prefix: str, *, redact: bool, for
             journals, background = with_earlier(reader, task) if for_test else (journals, set())
             _check(journals if is_rewritten else {})  # new hashes would hide a damage
             redaction, journals = _rewritten(reader, task, journals, unseal, redact=redact, for_test=for_test)
-            seed = _hash_seed(config) if for_test and not redact else ""
+            facts = {"seed": "", "card": ""}
+            if for_test and not redact:  # a path may hold a key
+                facts = {"seed": _hash_seed(config), "card": _card_path(reader, journals[task][0])}
             for name in journals if for_test else ():
-                journals[name] = marked(name, journals[name], config, seed, is_background=name in background)
+                journals[name] = marked(name, journals[name], config, facts, is_background=name in background)
             _check(journals if is_rewritten else {})
         except _DAMAGED as error:
             text = f"task {task} cannot be searched for secrets ({type(error).__name__})"
@@ -161,6 +165,12 @@ def _hash_seed(config: Config) -> str:
     except (SecretUnreadable, ConfigError):
         return ""
     return hook.hash_seed({}, key)["PYTHONHASHSEED"]
+
+
+def _card_path(reader: JournalReader, dispatched: Entry) -> str:
+    """Returns the path of the card of a task's agent, or "" if none is stored."""
+    card = reader.value(group_card_key(parse_stored(dispatched.body or b"{}").get("group", "")))
+    return split(parse_stored(card.encode()))[1].path if card else ""
 
 
 def _unsealer(config: Config) -> Callable[[str], Json]:

@@ -27,11 +27,11 @@ _TOKEN_COUNT = re.compile(
 )
 
 
-def marked(task: str, entries: Sequence[Entry], config: Config, seed: str, *, is_background: bool) -> list[Entry]:
-    """Returns a journal with a hash seed and the sidecar's declarations, without their URLs' passwords."""
+def marked(task: str, entries: Sequence[Entry], config: Config, more: Json, *, is_background: bool) -> list[Entry]:
+    """Returns a journal with more facts and the sidecar's declarations, without their URLs' passwords."""
     declared = {name: re.sub(r"//[^/,]*@", "//", getattr(config.record, name)) for name in DECLARATIONS}
     mark = {"background": is_background, "declared": declared, "in_kubernetes": "KUBERNETES_PORT" in os.environ}
-    return _edited(task, entries, Kind.DISPATCHED, lambda body: body | {FOR_TEST: mark | {"seed": seed}})
+    return _edited(task, entries, Kind.DISPATCHED, lambda body: body | {FOR_TEST: mark | more})
 
 
 def with_values(

@@ -28,7 +28,7 @@ from sidecar.runtime.agent_state.lookups import has_ended
 _ENDED = (*FINAL, State.SUSPENDED)
 _EXPORT_HINT = "write it with dhp-sidecar export --for-test TASK > FILE"
 FOR_TEST: Final = "for_test"
-"""Such an export adds it to ``dispatched``, with ``background``, ``declared``, ``in_kubernetes`` and ``seed``."""
+"""Its member of ``dispatched``: ``background``, ``declared``, ``in_kubernetes``, ``seed``, ``card``."""
 DECLARATIONS: Final = ("masks", "except_hosts", "repeatable", "effects", "idempotent", "commands", "functions")
 """The options under ``record`` that a test shares with the task's sidecar."""
 

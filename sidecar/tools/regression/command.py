@@ -34,12 +34,16 @@ from bridge.lifecycle.states import FINAL, State
 from sidecar.config import Config, load, validate_for_run
 from sidecar.config.agent_variables import for_agent
 from sidecar.errors import AgentExited, ConfigError, SecretUnreadable
+from sidecar.launch.link import LaunchedLink
 from sidecar.main import Sidecar, serve
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.ports import Sealer
 from sidecar.proxy.offline import OfflineRecorder
 from sidecar.records import Json
+from sidecar.runtime.execution.calls import StoredHeaders
+from sidecar.runtime.journals.credentials import HEADERS
 from sidecar.runtime.journals.journal import entries_of
+from sidecar.runtime.journals.notices import CREDENTIALS
 from sidecar.runtime.journals.views import task_identity
 from sidecar.telemetry.logs import configure
 from sidecar.tools.regression import namespace
@@ -56,6 +60,7 @@ from sidecar.util.command_line import (
 )
 
 POLL_S = 0.02
+REFUSED = "the agent refused the test's message for its credentials"
 DIFF_LINES_MAX, LOG_LINES, LINE_MAX = 200, 20, 1000
 OTHER_RESULT = "the result differs"
 _AT_REST = (*FINAL, State.SUSPENDED, State.REVIEW)
@@ -103,7 +108,9 @@ class Trial:
                 return
 
     async def _run(self, case: Case, sidecar: Sidecar, recorder: OfflineRecorder) -> list[str]:
-        while not (sidecar.link.ready and sidecar.lease.group):  # noqa: ASYNC110 - readiness has no event
+        while not (sidecar.link.ready and sidecar.lease.group):
+            if isinstance(sidecar.link, LaunchedLink):
+                await sidecar.link.look_for_card(case.handoff.dispatched.get(FOR_TEST, {}).get("card", ""))
             await asyncio.sleep(POLL_S)
         async with recorder.comparing:
             comparison = recorder.comparison = await self._begin(case, sidecar)
@@ -132,7 +139,9 @@ class Trial:
         copy = Copy(original, only={*calls, *lenders}, with_waits=self.IS_STRICT)
         _, context, _ = task_identity(case.handoff, case.entries)
         link = {"began": int(time.time() * 1000), "test": True}  # it follows the file's earlier tasks
-        task = await sidecar.forks.begin(case.entries[0], case.handoff, [copy], link, context=context)
+        sealed = StoredHeaders(sidecar.credentials, case.handoff).sealed()
+        sealed = sealed if sidecar.credentials.stored_headers({HEADERS: sealed} if sealed else {}) else ""
+        task = await sidecar.forks.begin(case.entries[0], case.handoff, [copy], link, sealed, context=context)
         outcomes = {each["call"]: each for each in original.calls.values() if each["phase"] == CallPhase.FAILED}
         expected = {
             copy.positions[call]: Expected(step_of(call), original.calls[call], original.requests.get(call))
@@ -165,6 +174,8 @@ def _difference_at_end(case: Case, comparison: Comparison, fork: Handoff, entrie
     if new_name and old_name and len(new_name) > 8:
         comparison.tolerance.renamed[new_name] = old_name
     wanted = result_of(case.entries)
+    if CREDENTIALS in str(result_of(entries)) and CREDENTIALS not in str(wanted):
+        return [REFUSED]
     lines = [*diff_values(wanted, comparison.tolerance.aligned(wanted, result_of(entries), masked=True))]
     for missing in comparison.expected.values():
         request = [missing.request.line, *missing.request.text.splitlines()] if missing.request else []

@@ -86,6 +86,10 @@ _UNLIKE = (
     "make the agent's result depend only on its message and its calls, or list what may vary in --record-masks"
 )
 _EXPORT = "write the file with dhp-sidecar export --for-test, or else give the sidecar's --secret-key-file"
+_CREDENTIALS = (
+    "an export keeps the client's credentials encrypted, so give the sidecar's key with --secret-key-file (by "
+    "default journal.db-key, beside its store). If they have expired, record a new task"
+)
 _EARLIER = (
     "write the file with dhp-sidecar export --for-test. If the earlier tasks are erased or another caller's, a "
     "kill loses them too: keep a separate history for each contextId, and test a new conversation"
@@ -503,6 +507,8 @@ class _KillTest:
     def _fix(self, control: KillTrial, log: Sequence[str]) -> str:
         """Returns what to do about a task that the agent does not reproduce, the likeliest cause first."""
         difference, fixes = _first_difference(control), []
+        if difference[0] == command.REFUSED:
+            return _CREDENTIALS
         if denied := next(filter(_DENIED.search, (*difference, *log)), ""):
             fixes.append(f"the test has denied a write ({denied.strip()}): give it a spare directory with --allow")
         if servers := self.containment.unreachable(self.cases, control.unreached):

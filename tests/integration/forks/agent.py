@@ -169,13 +169,17 @@ def work(text):
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
+        if not self.path.startswith(os.environ.get("CARD_BELOW", "")):
+            return self.send_error(404)
         url = f"http://127.0.0.1:{self.server.server_port}/rpc"
         interface = {"url": url, "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}
         card = {"name": "clerk", "description": "Pays.", "version": "1", "capabilities": {}, "skills": []}
-        self.answer(card | {"supportedInterfaces": [interface]})
+        return self.answer(card | {"supportedInterfaces": [interface]})
 
     def do_POST(self):
         rpc = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        if self.headers["x-api-key"] != os.environ.get("CLIENT_KEY"):
+            return self.send_error(401)
         frame = {"jsonrpc": "2.0", "id": rpc["id"]}
         if "message" not in rpc["params"]:
             task = TASKS.get(rpc["params"].get("id"))

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import AsyncExitStack, closing
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
@@ -19,7 +20,7 @@ from tests.integration.forks.project import AGENT, Project
 from tests.integration.redis.conftest import Server
 from tests.integration.support.puppet import Upstream
 from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.stage import message
+from tests.integration.support.stage import message, wait_for
 from tests.overlay import python_path
 
 matrix = pytest.mark.matrix
@@ -46,10 +47,16 @@ async def start(stage):
         async def started(command=AGENT, **env):
             project = Project(stage, upstream, server.url, command, env)
             stack.enter_context(closing(project.forks))
+            if base := env.get("CARD_BELOW"):
+                await wait_for(partial(has_card, stage, project.sidecar.url + base))
             await stage.ready()
             return project
 
         yield started
+
+
+async def has_card(stage, url):
+    return (await stage.web.get(f"{url}/.well-known/agent-card.json", timeout=30)).is_success
 
 
 async def killed(project, export, *options):
@@ -71,6 +78,17 @@ async def test_a_second_task_is_replayed_with_its_dice_and_its_wait_but_draws_it
     assert (tasks_in(export), any(drawn), secret in str(drawn)) == (tasks, True, False)
     status, out = await killed(project, export, "--kills", "3")
     assert (status, "the pause before task" in out) == (0, True), out
+
+
+async def test_a_platforms_agent_is_found_and_its_refusal_names_the_key_that_it_needs(start):
+    project = await start(CARD_BELOW="/flows/7", CLIENT_KEY="of-the-client")
+    project.stage.web.headers["x-api-key"] = "of-the-client"
+    export = await project.export(await project.task("One.", brief=1), "--for-test")
+    status, out = await killed(project, export, "--kills", "1")
+    assert (status, "fix:   an export keeps the client's credentials encrypted" in out) == (2, True), out
+    key = project.stage.store_url.removeprefix("sqlite:///") + "-key"
+    status, out = await killed(project, export, "--kills", "1", "--secret-key-file", key)
+    assert (status, "none cost anything" in out) == (0, True), out
 
 
 async def test_a_set_has_its_recorded_order_and_else_one_order_in_all_trials(start):
