@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cache
 
+from bridge.a2a.cards.source import split
 from bridge.advice import quoted
 from bridge.calls.stored.ledger import CallPhase, step_of
 from bridge.errors import BridgeError
@@ -14,8 +15,9 @@ from bridge.forks.secrets import StandIns
 from bridge.journal import Entry, Kind, to_line
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.erasure import is_erased
+from sidecar import hook
 from sidecar.config import Config
-from sidecar.config.keys import KeyRing
+from sidecar.config.keys import KeyRing, names_ring
 from sidecar.config.secret_files import KeyFile
 from sidecar.errors import ConfigError, SecretUnreadable
 from sidecar.ops.inspect import OK, CommandOutput, JournalReader, Unreadable, export, read_journal, resolve
@@ -23,6 +25,7 @@ from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import verify
 from sidecar.push.vault import Vault
 from sidecar.records import Json
+from sidecar.runtime.agent_state.cards import group_card_key
 from sidecar.store.backends import postgres_backend
 from sidecar.tools.export.for_test import HIDES_REPLY, marked, with_values
 from sidecar.tools.export.redaction import Redaction
@@ -53,8 +56,11 @@ def run(screen: CommandOutput, config: Config, prefix: str, *, redact: bool, for
             journals, background = with_earlier(reader, task) if for_test else (journals, set())
             _check(journals if is_rewritten else {})  # new hashes would hide a damage
             redaction, journals = _rewritten(reader, task, journals, unseal, redact=redact, for_test=for_test)
+            facts = {"seed": "", "card": ""}
+            if for_test and not redact:  # a path may hold a key
+                facts = {"seed": _hash_seed(config), "card": _card_path(reader, journals[task][0])}
             for name in journals if for_test else ():
-                journals[name] = marked(name, journals[name], config, is_background=name in background)
+                journals[name] = marked(name, journals[name], config, facts, is_background=name in background)
             _check(journals if is_rewritten else {})
         except _DAMAGED as error:
             text = f"task {task} cannot be searched for secrets ({type(error).__name__})"
@@ -145,14 +151,30 @@ def _file_with_key(config: Config, sealed: Sequence[str]) -> str:
     return ""
 
 
+def _key_ring(config: Config) -> KeyRing:
+    if config.store.remote:
+        return KeyRing.from_config(config, None, postgres_backend().stored_keys(config.store.url, create=False))
+    own = config.store_path.with_name(f"{config.store_path.name}-key")
+    return KeyRing.from_config(config, own if own.exists() else None)
+
+
+def _hash_seed(config: Config) -> str:
+    """Returns the agent's hash seed, or "" without the sidecar's key."""
+    try:
+        key = names_ring(config, _key_ring(config)).derive("hash seed")[0]
+    except (SecretUnreadable, ConfigError):
+        return ""
+    return hook.hash_seed({}, key)["PYTHONHASHSEED"]
+
+
+def _card_path(reader: JournalReader, dispatched: Entry) -> str:
+    """Returns the path of the card of a task's agent, or "" if none is stored."""
+    card = reader.value(group_card_key(parse_stored(dispatched.body or b"{}").get("group", "")))
+    return split(parse_stored(card.encode()))[1].path if card else ""
+
+
 def _unsealer(config: Config) -> Callable[[str], Json]:
-    @cache
-    def vault() -> Vault:
-        if config.store.remote:
-            stored = postgres_backend().stored_keys(config.store.url, create=False)
-            return Vault(KeyRing.from_config(config, None, stored))
-        own = config.store_path.with_name(f"{config.store_path.name}-key")
-        return Vault(KeyRing.from_config(config, own if own.exists() else None))
+    vault = cache(lambda: Vault(_key_ring(config)))
 
     def unseal(sealed: str) -> Json:
         try:
