@@ -47,6 +47,24 @@ NODE = """
         for (const act of acts) note('late', await act().then(() => 'done', String));
     });
 """
+WITH_POLLER = """
+import runpy, sys, threading, time
+def poll():
+    while True:
+        time.sleep(0.01)
+        if sys.jobs: sys.done.append(sys.jobs.pop()())
+sys.jobs, sys.done, sys.argv = [], [], sys.argv[1:]
+threading.Thread(target=poll, daemon=True).start()
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+CLAIM = """
+    def claim():
+        with connect(autocommit=AUTOCOMMIT) as db:
+            return db.execute("UPDATE accounts SET balance = 0 WHERE name = %s RETURNING name", [NAME]).fetchall()
+    sys.jobs.append(claim)
+    while not sys.done: time.sleep(0.01)
+    note("claimed", value=sys.done.pop())
+"""
 
 
 @pytest.fixture
@@ -142,3 +160,16 @@ async def test_work_that_overlaps_the_end_of_its_task_is_done_once(tasks, file, 
         assert {*await late_outcomes(tasks, 12 * count)} == {"done"}
 
     assert len(file.items) + sum(ports[1]()) == (0 if act == "command" else 120)
+
+
+@pytest.mark.parametrize("autocommit", [True, False])
+async def test_a_pollers_write_counts_for_a_task_only_if_it_changes_a_row(tasks, server, autocommit):
+    await tasks.start(agent=[AGENT[0], "-c", WITH_POLLER, AGENT[-1]])
+    uses = []
+    for name in ("nobody", "ann"):
+        await tasks.result(seen := tasks.run(server, f"AUTOCOMMIT, NAME = {autocommit}, {name!r}", CLAIM))
+        calls = (await tasks.handoff(seen)).calls
+        uses.append(len(calls.unrecorded) if calls else 0)
+
+    assert (uses, tasks.noted("claimed")) == ([0, 1], [[], [["ann"]]])
+    assert server.rows[1] == [("ann", 0), ("bob", 100)]

@@ -49,6 +49,7 @@ opens_cache = ContextVar("dhp_opens_cache", default=False)
 """A library is setting its cache up, as it does once in each process. Any run may do that or leave it out."""
 
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_SELECTIVE = re.compile(r"(?i)\s*(?:update|delete|with)\b")
 _ALWAYS_SENT = frozenset((sql.BEGIN, sql.SAVEPOINT, sql.RELEASE, sql.SESSION))
 _LAST_IDS = frozenset(("last_insert_rowid", "changes", "total_changes", "lastval", "currval"))
 _OTHER_PATH = "a transaction began like a recorded one, and then went on differently"
@@ -156,6 +157,8 @@ class Link:
             self._note_setting(statement, operation)
         if statement.makes_temporary:
             self._temporary.update(statement.tables)
+        if run is None and self._may_be_idle_poll(statement):
+            return await self._poll(operation, is_alone=not (is_open or operation.begins))
         if run is None:
             self._note_without_run(statement)
         database = None if run is None or kind in _ALWAYS_SENT else await self._open(run, operation)
@@ -193,6 +196,28 @@ class Link:
         if is_setup := opens_cache.get() and not database.is_older:
             reports.report("address", self._target, ["cache_setup"])
         return is_setup
+
+    def _may_be_idle_poll(self, statement: sql.Statement) -> bool:
+        """Whether a write may be that of a background loop, which claims due jobs and mostly finds none."""
+        if not (self._is_postgres and self._identity and statement.kind == sql.WRITE) or runs.in_store.get():
+            return False
+        is_background = runs.current() is None and runs.current_request() is None
+        return is_background and reports.current() is not None and _SELECTIVE.match(statement.shown) is not None
+
+    async def _poll(self, operation: Operation, *, is_alone: bool) -> Any:
+        """Runs such a write. It counts for the tasks at work only if it changes a row, and before its commit."""
+        try:
+            if is_alone:
+                await own_query(operation, "BEGIN")
+            value = await self._run(operation)
+            if await postgres.transaction_id(operation, postgres.IF_CHANGED):
+                sockets.before_use(self._target)
+            if is_alone:
+                await own_query(operation, "COMMIT")
+            return value
+        finally:
+            if is_alone and (operation.in_transaction() or operation.is_cancelling()):
+                await operation.roll_back()
 
     def _note_without_run(self, statement: sql.Statement) -> None:
         if statement.kind in (sql.WRITE, sql.MAY_WRITE, sql.SCRIPT, sql.STREAM_IN):
