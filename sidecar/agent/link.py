@@ -292,6 +292,7 @@ class HttpAgentLink(AgentMonitor):
             AgentError: any other failure.
         """
         params = _task_params(agent_task, tenant) | ({} if history else {"historyLength": 0})
+        headers = headers if RUN_HEADER in (headers or {}) else {**(headers or {}), POLL_HEADER: "1"}
         return await self._call("GetTask", params, headers, {TASK_NOT_FOUND})
 
     async def cancel(

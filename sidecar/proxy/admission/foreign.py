@@ -26,6 +26,8 @@ from sidecar.runtime.environment import Environment
 from sidecar.util.caches import BoundedDict
 
 PREFIX, TOKENS_MAX = "fr", 20_000
+SIDECAR = "sidecar"
+"""The ``peer`` of the sidecar's own GetTask. What middleware does for that is no task's work either."""
 _ID_LENGTH_MIN = 8
 _A2A_PATH = re.compile(r"/message:(send|stream)|/tasks/[^/]+:(cancel|subscribe)|\.A2AService/")
 
@@ -72,6 +74,8 @@ class ForeignRequests:
         if "target" not in report:
             self._tokens.pop(report.get("ended", ""), None)
             return {}
+        if report.get("peer") == SIDECAR:  # no run repeats it, and it leaves nothing in the agent's memory
+            return {} if self._env.config.offline else self._new_token()
         runs, target = self._runs, unquote(report.get("target", ""))
         # If the hook has seen no token, something may remove the headers of the tasks' own messages.
         is_unmarked = (runs.active or runs.zombies) and not self._agent.gets_tokens
@@ -82,6 +86,9 @@ class ForeignRequests:
         ):
             return {}
         self._agent.process.note_irreplaceable("")
+        return self._new_token()
+
+    def _new_token(self) -> Json:
         self._tokens[token := PREFIX + secrets.token_hex(16)] = None
         return {"token": token}
 

@@ -38,7 +38,7 @@ from sidecar.worker.agents.decorator import recorded
 PORT, SHOP, MAIL_PORT = int(sys.argv[1]), sys.argv[2], int(sys.argv[3])
 OWN, POST = f"http://127.0.0.1:{PORT}", "import sys, urllib.request as r; r.urlopen(sys.argv[1], b'{}')"
 web, blocking, pool = httpx.AsyncClient(), httpx.Client(), ThreadPoolExecutor(2)
-jobs, kept, sessions = collections.deque(), [], []
+jobs, kept, sessions, checks = collections.deque(), [], [], []
 
 
 def pay(who, body=""):
@@ -120,6 +120,9 @@ class Actions:
     async def enqueue(who):
         jobs.append(who)
 
+    async def check(who):
+        checks[:] = [who] * (who != "nobody")
+
     async def leave(who):
         kept.append((who, f"{who} leave wait"))
 
@@ -161,6 +164,15 @@ class Executor(AgentExecutor):
 
     async def cancel(self, context, event_queue):
         await TaskUpdater(event_queue, context.task_id, context.context_id).cancel()
+
+
+class CheckedStore(InMemoryTaskStore):
+    """Like middleware that checks a caller, it acts during a GetTask."""
+
+    async def get(self, *arguments):
+        if checks and arguments[-1].state.get("method") == "GetTask":
+            await act(f"{checks[0]} pay sql")
+        return await super().get(*arguments)
 
 
 async def chat(request):
@@ -205,7 +217,7 @@ if __name__ == "__main__":
         name="chatting", version="1", capabilities=AgentCapabilities(streaming=True),
         supported_interfaces=[interface],
     )  # fmt: skip
-    handler = DefaultRequestHandler(agent_executor=Executor(), task_store=InMemoryTaskStore(), agent_card=card)
+    handler = DefaultRequestHandler(agent_executor=Executor(), task_store=CheckedStore(), agent_card=card)
     routes = [Route(f"/{each.__name__}", each, methods=["POST"]) for each in (chat, stream, sync, later)]
     routes += [*create_agent_card_routes(card), *create_jsonrpc_routes(handler, "/rpc")]
     uvicorn.run(Starlette(routes=routes, lifespan=lifespan), port=PORT, log_level="warning")

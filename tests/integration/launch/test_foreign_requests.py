@@ -129,6 +129,18 @@ async def test_what_a_task_asks_of_its_own_server_is_the_tasks(world, way):
     assert f"/pay/{way}" in await world.stored(task)
 
 
+async def test_what_the_agent_does_for_the_sidecars_look_at_a_task_is_no_tasks(world):
+    if world.language != "python":
+        pytest.skip("only the Python hook tells such a request")
+    await world.post(f"{world.url}/chat", "checker check")
+    held, ended = await world.begin("held wait"), await world.begin("ended wait")
+    await world.finish(ended, "ended")
+    await wait_for(lambda: world.paths("checker"))
+    await world.post(f"{world.url}/chat", "nobody check")
+    await world.finish(held, "held")
+    assert not re.search("checker|shop.db", await world.stored(held) + await world.stored(ended))
+
+
 async def test_a_loop_that_a_chat_has_started_still_works_for_a_task(world):
     await world.post(f"{world.url}/chat", "starter worker")
     task = await world.begin("queued enqueue wait")

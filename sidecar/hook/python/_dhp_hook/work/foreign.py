@@ -17,6 +17,7 @@ else:
     reports = Lazy("uses.reports")
 
 _PATHS_MAX = 256
+_SIDECAR = "sidecar"
 _a2a_paths: set[str] = set()
 """The paths at which the sidecar has sent messages. A client of A2A 0.3 names no version."""
 marks_probes: list[bool] = []
@@ -28,13 +29,14 @@ class Request:
 
     Attributes:
         peer: the client's ``HOST:PORT``, or "" while that is not known.
-        is_probe: it asks for the card, polls, or is one of A2A without a run. It is not foreign.
+        is_probe: it asks for the card, polls, or is one of A2A without a run. It is foreign only if it is
+            the sidecar's own look at a task, whose peer is ``_SIDECAR``.
     """
 
     def __init__(self, target: str, peer: str, sender: str, *, is_probe: bool = False) -> None:
         self.peer, self._target, self._sender = peer, target, sender
         self.is_open, self._is_lent, self.is_probe = True, False, is_probe
-        self._token: str | None = "" if is_probe else None
+        self._token: str | None = "" if is_probe and not peer else None
 
     def token(self) -> str:
         """Returns its token, or "" if it is not foreign. The first call blocks."""
@@ -78,6 +80,8 @@ def request_of(header: Function, target: str, peer: Any) -> Request | None:
     if token and header("a2a-version") and len(_a2a_paths) < _PATHS_MAX:
         _a2a_paths.add(path)
     is_a2a = header("a2a-version") or path in _a2a_paths
+    if header("dhp-poll") and not token and not runs.IS_COMMAND:  # middleware may check or log the caller
+        return Request(target, _SIDECAR, "", is_probe=True)
     if marks_probes and (header("dhp-poll") or (not token and (is_a2a or "/.well-known/agent" in path))):
         return Request(target, "", "", is_probe=True)
     if runs.IS_COMMAND or is_a2a or (token and not runs.is_foreign(token)):
