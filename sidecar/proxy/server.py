@@ -304,6 +304,8 @@ class _Session:
         dialer = proxy.dialer.trusting(trust if proxy.private or trust is None else trust.with_sidecars_cas())
         if settings.proxy or proxy.private:
             dialer = dialer.through(settings.proxy.parsed() if settings.proxy else None)
+        if settings.addresses:
+            dialer = dialer.resolving(origin.host, settings.addresses)
         if settings.http2:
             from sidecar.proxy.outbound.http2 import Http2Client  # noqa: PLC0415 - most sidecars never need it
 

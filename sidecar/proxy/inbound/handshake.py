@@ -82,6 +82,7 @@ class Handshake(msgspec.Struct, frozen=True):
         timeout: the seconds for which the client would wait for its connection.
         confirms: the hook reports whether the client fails after a 502. That of release 0.4.0 does not.
         http2: the client would have spoken HTTP/2 to the server.
+        addresses: those that the client's own resolver has given for the server.
     """
 
     tls: Tls | None = None
@@ -91,6 +92,7 @@ class Handshake(msgspec.Struct, frozen=True):
     timeout: Annotated[float, msgspec.Meta(ge=0)] | None = None
     confirms: bool = False
     http2: bool = False
+    addresses: tuple[str, ...] = ()
 
 
 class ChangedSettings(msgspec.Struct, frozen=True):

@@ -117,6 +117,7 @@ class Dialer:
             if (url := found.get(scheme) or found.get("all")) and not points_at(url, own_port)
         }
         self._own_port, self._proxies_loopback = own_port, False
+        self._addresses: Mapping[str, Sequence[str]] = {}
         self.permits: Callable[[Origin], Awaitable[bool]] | None = None
         self.trust = Trust.usual(ca_files)
         self._context = lru_cache(CONTEXTS_MAX)(partial(user.call, tls_context))
@@ -155,6 +156,12 @@ class Dialer:
         dialer = copy.copy(self)
         dialer.proxies = dict.fromkeys(("http", "https"), proxy) if proxy else {}
         dialer.no_proxy, dialer._proxies_loopback = no_proxy, loopback  # noqa: SLF001
+        return dialer
+
+    def resolving(self, host: str, addresses: Sequence[str]) -> Dialer:
+        """Returns a dialer that reaches a host only at these addresses, which a client may have checked."""
+        dialer = copy.copy(self.through(None))
+        dialer._addresses = {host: addresses}  # noqa: SLF001
         return dialer
 
     def proxy_for(self, origin: Origin) -> UserProxy | None:
@@ -212,7 +219,7 @@ class Dialer:
         if self.permits is not None and not await self.permits(origin):
             raise ConnectionRefusedError("no call leaves a test")
         if (proxy := self.proxy_for(origin)) is None:
-            return await _connect(origin.host, origin.port)
+            return await self._connect(origin.host, origin.port)
         reader, writer = await self._open_proxy(proxy)
         try:
             headers = [each for each in proxy.request_headers() if each[0].lower() != b"host"]
@@ -230,7 +237,22 @@ class Dialer:
         if url.scheme not in ("http", "https"):
             raise ConnectionRefusedError(f"the sidecar cannot use a {url.scheme} proxy")
         tls = self._context(await self.readable_trust()) if url.scheme == "https" else None
-        return await _connect(url.hostname or "", url.port or (443 if tls else 80), tls)
+        return await self._connect(url.hostname or "", url.port or (443 if tls else 80), tls)
+
+    async def _connect(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> Streams:
+        loop, reader = asyncio.get_running_loop(), Reader(READ_BYTES)
+        # A host's first address may hang, as IPv6 often does. Clients then go on to the next.
+        names = self._addresses.get(host, [host])
+        found = [each for name in names for each in await loop.getaddrinfo(name, port, type=socket.SOCK_STREAM)]
+        connected = await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_S, loop=loop)
+        transport, protocol = await loop.create_connection(
+            lambda: asyncio.StreamReaderProtocol(reader),
+            sock=connected,
+            ssl=tls,
+            server_hostname=host if tls else None,
+        )
+        _own_ends[reader] = transport.get_extra_info("sockname", ())[:2]
+        return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
 def tls_context(trust: Trust) -> ssl.SSLContext:
@@ -253,21 +275,6 @@ async def _accepted(reader: asyncio.StreamReader, proxy: SplitResult) -> None:
         status = "nothing"
     if not status.startswith("2"):
         raise ConnectionRefusedError(f"the proxy {proxy.hostname} answered {status}")
-
-
-async def _connect(host: str, port: int, tls: ssl.SSLContext | None = None) -> Streams:
-    loop, reader = asyncio.get_running_loop(), Reader(READ_BYTES)
-    # A host's first address may hang, as IPv6 often does. Clients then go on to the next.
-    addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    connected = await start_connection(addresses, happy_eyeballs_delay=NEXT_ADDRESS_S, loop=loop)
-    transport, protocol = await loop.create_connection(
-        lambda: asyncio.StreamReaderProtocol(reader),
-        sock=connected,
-        ssl=tls,
-        server_hostname=host if tls else None,
-    )
-    _own_ends[reader] = transport.get_extra_info("sockname", ())[:2]
-    return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
 def is_dialed_from(end: tuple[str, int]) -> bool:

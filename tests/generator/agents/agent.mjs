@@ -3,6 +3,7 @@
 import { execFile, execFileSync } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 import { existsSync, readFileSync, writeSync } from 'node:fs';
+import { lookup } from 'node:dns';
 import { request } from 'node:http';
 import { uptime } from 'node:os';
 import { text as textOf } from 'node:stream/consumers';
@@ -47,7 +48,7 @@ async function http(word, path, json) {
     const answer = await fetch(url, { ...options, ...(body && { body }) });
     [status, text] = [answer.status, await answer.text()];
   } else {
-    const answer = await new Promise((resolve, reject) => request(url, options, resolve).on('error', reject).end(body));
+    const answer = await new Promise((resolve, reject) => request(url, { ...options, lookup }, resolve).on('error', reject).end(body));
     [status, text] = [answer.statusCode, await textOf(answer)];
   }
   if (status !== 200) throw new Error(`${status} ${text}`);

@@ -150,9 +150,9 @@ function headOn(socket) {
  * connection that is opened.
  */
 async function open(server, trust, run, onSocket) {
-  const { via, a2a, http2 } = server;
+  const { via, a2a, http2, addresses } = server;
   run?.noteCall();
-  const settings = { tls: trust?.settings, proxy: via, run: run?.token, a2a, http2, confirms: true };
+  const settings = { tls: trust?.settings, proxy: via, run: run?.token, a2a, http2, addresses, confirms: true };
   const headers = {
     Host: authorityOf(server),
     'DHP-Connect': Buffer.from(JSON.stringify(settings)).toString('base64url'),

@@ -6,6 +6,7 @@
 'use strict';
 
 const { errorMonitor } = require('node:events');
+const net = require('node:net');
 const { isForAgent, listensAt, originOn } = require('./origins.cjs');
 const { guarded, replace } = require('../core/patching.cjs');
 const proxy = require('../core/proxy.cjs');
@@ -57,6 +58,19 @@ function routeOf(server, options, isSecure) {
   return { ...server, tls: isSecure ? options : undefined, obstacle: server.obstacle || ownWay || ownTls };
 }
 
+/** Returns the addresses that a client's own `lookup` gives for a host, when it is called as Node would call it. */
+function addressesOf(host, { lookup, family, hints = 0, autoSelectFamily = net.getDefaultAutoSelectFamily?.() }) {
+  if (net.isIP(host)) return [];
+  const all = autoSelectFamily && family !== 4 && family !== 6;
+  return new Promise((resolve, reject) => {
+    lookup(host, { family, hints, ...(all && { all }) }, (error, found) => {
+      const addresses = [found].flat().map((each) => each?.address ?? each).filter((each) => net.isIP(each));
+      if (error || !addresses.length) reject(error ?? new Error(`no address for ${host}`));
+      else resolve(addresses);
+    });
+  });
+}
+
 class Link {
   /** Where the socket's bytes go if the hook does nothing. */
   route;
@@ -71,6 +85,8 @@ class Link {
   #socket;
   #options;
   #transport;
+  /** Whether only the client's own resolver keeps the proxy from connecting as it would. */
+  #needsLookup;
   /** The client's own call of connect(), while it has not been made. */
   #connect;
   /** How often the proxy may still be asked. */
@@ -85,6 +101,7 @@ class Link {
   constructor(socket, server, options, isForClient) {
     [this.#socket, this.#options, this.#transport] = [socket, options, new Transport(socket)];
     this.route = routeOf(server, options, socket.encrypted);
+    this.#needsLookup = options.lookup && !routeOf(server, { ...options, lookup: undefined }, socket.encrypted).obstacle;
     this.route.a2a = Boolean(isForClient) && isForAgent(options);
     this.isForClient = isForClient;
   }
@@ -93,7 +110,7 @@ class Link {
   get canAskFirst() {
     const { route } = this;
     const checksFirst = route.tls && trust.hasLimits(route.tls) && !proxy.OFFLINE;
-    return proxy.records(route) && !route.obstacle && !checksFirst && !listensAt(route);
+    return proxy.records(route) && (!route.obstacle || this.#needsLookup) && !checksFirst && !listensAt(route);
   }
 
   /** Connects through the proxy, or else calls `connect`. */
@@ -106,13 +123,23 @@ class Link {
     // So does a mock that lets a request pass, on a socket that no agent manages.
     const mocks = Number('_agentKey' in this.#options && !socket.listenerCount('agentRemove'));
     if (socket.listenerCount('lookup') > mocks) this.route.obstacle = 'the client has its own way to connect';
-    else await this.#ask(runs.current());
+    else {
+      if (this.#needsLookup) await this.#lookUp();
+      if (!socket.destroyed) await this.#ask(runs.current());
+    }
     if (socket.destroyed) return;
     if (this.#transport.carrier) {
       this.#readRequests();
       outsidePromise(() => socket.destroyed || this.#transport.announce(this.#options));
     } else if (proxy.OFFLINE && !this.isReleased) throw refusal(this.route.host);
     else this.#connectOwn();
+  }
+
+  /** Has the proxy connect only where the client's resolver says, since that may be a filter. A test has no name server. */
+  async #lookUp() {
+    const { route } = this;
+    route.addresses = proxy.OFFLINE ? [] : await addressesOf(route.host, this.#options);
+    route.obstacle = undefined;
   }
 
   #connectOwn() {

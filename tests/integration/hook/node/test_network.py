@@ -230,3 +230,27 @@ def test_children_without_the_hook_are_recorded(compare, script, net):
     """
     results, calls = compare(script(code), net.http, net.hidden["https"], net.proxy, net.https)
     assert (results, len(calls)) == (["order"] * 5, 5)
+
+
+def test_a_client_with_its_own_lookup_is_recorded_and_reaches_only_its_addresses(compare, script, net):
+    code = """
+        import { readFileSync } from 'node:fs';
+        import { request } from 'node:https';
+        import { Agent, fetch } from 'undici';
+        const [port, results] = [new URL(process.argv[2]).port, []];
+        const giving = (address) => (_, { all }, done) => done(null, all ? [{ address, family: 4 }] : address, 4);
+        const refusing = (_, __, done) => done(new Error('private address'));
+        for (const [host, lookup] of [['shop.test', giving('127.0.0.1')], ['localhost', refusing]]) {
+          const [url, connect] = [`https://${host}:${port}/pay`, { lookup, ca: readFileSync('ca.pem') }];
+          const posted = fetch(url, { method: 'POST', body: 'order', dispatcher: new Agent({ connect }) });
+          results.push(await posted.then((answer) => answer.text(), (error) => error.cause.message));
+          results.push(await new Promise((resolve) => {
+            const read = async (answer) => resolve(`${await answer.toArray()}`);
+            const sent = request(url, { method: 'POST', ...connect }, read);
+            sent.on('error', (error) => resolve(error.message)).end('order');
+          }));
+        }
+        console.log(JSON.stringify(results));
+    """
+    results, calls = compare(script(code), net.https)
+    assert (results, len(calls)) == (["order", "order", "private address", "private address"], 2)
