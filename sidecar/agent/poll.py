@@ -10,6 +10,7 @@ would stay open, because credentials may arrive out of band (A2A §7.6.1).
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from hashlib import sha256
 from typing import Any
@@ -27,6 +28,9 @@ from sidecar.resources import memory
 PendingCall = Coroutine[Any, Any, Json | RunEnd]
 _UNUSABLE = "the answer is neither a Task with an id nor a Message"
 _GROWTH = 1.5
+_RATE_LIMIT = re.compile(r"(?i)rate.?limit|too many requests")
+_THROTTLED_MAX_S = 10.0
+"""Polls count towards the client's own rate limit at the agent, so each refusal doubles their interval."""
 _BACKOFF_MAX_S = 30.0
 """While other work waits for memory, polls pause for a second for each MiB of the Task, up to this long."""
 
@@ -82,7 +86,12 @@ class PollRun(Run):
             await self._next(asyncio.sleep(max(delay, backoff)))
             await self._next(reservation.grow(memory.REQUEST_COPIES * size))
             answer = await self._next(_ignore_timeout(self._call(task)))
-            if isinstance(answer, RunEnd) and answer.busy:
+            is_throttled = isinstance(answer, RunEnd) and (
+                answer.status == 429 or _RATE_LIMIT.search(answer.detail)
+            )
+            if is_throttled:
+                delay = self._longest = max(self._longest, min(2 * self._longest, _THROTTLED_MAX_S))
+            if isinstance(answer, RunEnd) and (answer.busy or is_throttled):
                 delay = min(delay * _GROWTH, self._longest)
                 await self._next(asyncio.sleep(answer.retry_after_s))
                 answer = _UNANSWERED

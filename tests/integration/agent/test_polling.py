@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from dataclasses import replace
 
 import pytest
 
@@ -188,3 +189,20 @@ async def test_a_hidden_agent_that_never_shows_a_task_gets_one_more_run(monkeypa
             await drain(run := await link.start(PARAMS, {}))
             assert run.end is not None
             assert run.end.kind is kind
+
+
+async def test_polls_slow_down_until_they_fit_the_agents_rate_limit() -> None:
+    times: list[float] = []
+
+    async def script(exchange: Exchange) -> None:
+        times.append(asyncio.get_running_loop().time())
+        if exchange.rpc["method"] == "SendMessage":
+            await exchange.answer(exchange.frame({"task": task("WORKING")}))
+        elif len(times) < 5:
+            await exchange.answer(exchange.frame(error={"code": -32000, "message": "Peer is rate limited"}))
+        else:
+            await exchange.answer(exchange.frame(task("COMPLETED")))
+
+    async with Linked(script, replace(FAST, call_timeout_s=30), streaming=False) as (link, _):
+        assert await drain(await link.start(PARAMS)) == [{"task": task("WORKING")}, {"task": task("COMPLETED")}]
+    assert times[-1] - times[-2] >= 7 * FAST.poll_max_s
