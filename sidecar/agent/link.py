@@ -274,11 +274,15 @@ class HttpAgentLink(AgentMonitor):
         may skip the store, or not be A2A at all.
         """
         if self._streams.conforms is None and view.interface.binding == JSONRPC:
-            task = str(uuid.uuid4())
+            task, view = str(uuid.uuid4()), self.chosen.current(view) if self.chosen else view
             untagged = {name: value for name, value in headers.items() if name.lower() not in _OF_A_RUN}
+            params = view.with_tenant(_task_params(task, tenant))
+            # Without fallbacks, since a missing GetTask must not change the interface for the message.
+            binding = HttpBinding(self._http, view, await wire_format_for(view.interface))
             try:
-                answer = await self._call_with_timeout(view, "GetTask", _task_params(task, tenant), untagged)
-            except AgentTimeout:
+                async with fair_timeout(self._settings.call_timeout_s):
+                    answer = await binding.call("GetTask", params, untagged | {POLL_HEADER: "1"})
+            except TimeoutError:
                 return False
             if not isinstance(answer, RunEnd):
                 self._streams.conforms = answer.get("id") != task

@@ -66,6 +66,7 @@ class Guarded:
         return [each for each in self.heard if each[1] != self.accepts and each != ("GetTask", "")]
 
 
+_begun: set[str] = set()
 _completed: set[str] = set()
 
 
@@ -74,13 +75,15 @@ async def _works(exchange: Exchange, named: str) -> None:
     method = exchange.rpc["method"]
     if method == "CancelTask":
         await answer(task(CANCELED, id=named)["task"])(exchange)
+    elif method == "GetTask" and named not in _begun:
+        await answer(error={"code": -32001, "message": "Task not found"})(exchange)
     elif method == "GetTask":
         await answer(task(COMPLETED if named in _completed else WORKING, id=named)["task"])(exchange)
     elif named:
         _completed.add(named)
         await stream(status(COMPLETED, taskId=named))(exchange)
     else:
-        mine = str(uuid.uuid4())
+        _begun.add(mine := str(uuid.uuid4()))
         asks = b'"ask"' in exchange.body
         more = [status(INPUT_REQUIRED, "which?", taskId=mine)] if asks else []
         await stream(task(WORKING, id=mine), *more, end=asks)(exchange)

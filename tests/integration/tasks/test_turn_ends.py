@@ -296,9 +296,8 @@ async def test_a_task_completes_only_when_its_stored_task_has_been_read(stage, s
 
 
 async def test_an_agent_that_has_shown_a_result_is_waited_for_when_it_denies_the_next(stage):
-    play = Play(
-        SendStreamingMessage=STREAMS_A, GetTask=in_turn(STORES_AB, *[answer(error=NOT_FOUND)] * 6, STORES_AB)
-    )
+    denies = answer(error=NOT_FOUND)  # the first request is the probe
+    play = Play(SendStreamingMessage=STREAMS_A, GetTask=in_turn(denies, STORES_AB, *[denies] * 6, STORES_AB))
     async with RawAgent(play) as agent:
         sidecar = await started(stage, agent)
         for _ in range(2):
