@@ -152,6 +152,8 @@ class Transport {
       Array.isArray(options.ALPNProtocols) && options.ALPNProtocols.includes('http/1.1') && 'http/1.1';
     const authorized = options.rejectUnauthorized !== false;
     Object.assign(socket, { secureConnecting: false, _secureEstablished: true, authorized, alpnProtocol });
+    // Tracers read this of every connected socket. The handshake is the proxy's, and a replay has none.
+    replace(socket, 'getCipher', () => ({ name: 'unknown', standardName: 'unknown', version: socket.getProtocol() }));
     socket.emit('secureConnect');
   }
 }

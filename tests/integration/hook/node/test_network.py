@@ -254,3 +254,17 @@ def test_a_client_with_its_own_lookup_is_recorded_and_reaches_only_its_addresses
     """
     results, calls = compare(script(code), net.https)
     assert (results, len(calls)) == (["order", "order", "private address", "private address"], 2)
+
+
+def test_a_tracer_can_read_the_handshake_of_a_recorded_connection(compare, script, net):
+    code = """
+        const sent = require('node:https').request(`${process.argv[2]}/pay`, { method: 'POST' }).end('order');
+        sent.on('response', (answer) => answer.resume());
+        sent.on('socket', (socket) => socket.once('secureConnect', () => {
+          const { fingerprint } = socket.getPeerCertificate(true);
+          const read = [socket.getCipher().name, socket.getProtocol(), fingerprint];
+          console.log(JSON.stringify(read.map((each) => typeof each)));
+        }));
+    """
+    results, calls = compare(script(code, ".cjs"), net.https, NODE_EXTRA_CA_CERTS="ca.pem")
+    assert (results, len(calls)) == (["string"] * 3, 1)
