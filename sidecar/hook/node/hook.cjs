@@ -56,7 +56,7 @@ function install() {
     'libraries/date',
   ]);
   // A tool works for one run, which has reported the tool's start. It needs these only if it is sent messages.
-  const forAgents = load(['libraries/array', 'libraries/bson', 'libraries/cuid2', 'libraries/fs', 'presence']);
+  const forAgents = load(['libraries/array', 'libraries/bson', 'libraries/cuid2', 'libraries/nanoid', 'libraries/fs', 'presence']);
   // A command is observed from outside, and is replayed whole.
   const steps = [
     'libraries/nodemailer',

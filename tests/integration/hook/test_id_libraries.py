@@ -49,3 +49,20 @@ def test_node(agent_of, tmp_path):
         return ids;
     """
     check(lambda: agent_of("node"), code, NODE)
+
+
+def test_a_librarys_nanoid_is_replayed_if_a_call_has_had_it(agent_of, tmp_path):
+    (tmp_path / "node_modules").symlink_to(node_modules(PINS))
+    (package := tmp_path / "app/node_modules/platform").mkdir(parents=True)
+    (package / "index.mjs").write_text("""
+        import { customAlphabet, nanoid } from 'nanoid';
+        const short = customAlphabet('abcdef123456', 21);
+        export const ids = () => [nanoid(), short(), short()];
+    """)
+    (tmp_path / "load.cjs").write_text("module.exports = import('./app/node_modules/platform/index.mjs')")
+    code = """
+        const ids = (await require('./load.cjs')).ids();
+        await post(`a?ids=${ids}`);
+        return ids;
+    """
+    check(lambda: agent_of("node"), code, ["nanoid", "short", "short"])

@@ -62,7 +62,7 @@ function askerOf(above, limit = 6) {
     if (ID_MAKERS.test(origin)) maker ??= { name: origin, function: frame.getFunctionName() };
     else if (!HELPERS.test(origin)) {
       const isOwn = origin === 'agent';
-      if (isOwn && index + 1 === frames.length && all.length === limit && limit < 24) break; // its caller is needed too
+      if ((isOwn || maker) && index + 1 === frames.length && all.length === limit && limit < 24) break; // its caller is needed too
       if (REDIS_USERS.test(origin)) maker ??= { name: origin, function: frame.getFunctionName() };
       const writesFiles = FILE_WRITERS.has(origin) || REDIS_USERS.test(origin);
       const shapesData = writesFiles || (maker ? DEFAULT_CALLERS.test(origin) : all.some((each) => SELECTING.test(each.getFunctionName())));
