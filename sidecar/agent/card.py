@@ -20,6 +20,7 @@ from bridge.a2a.cards.labels import normalise
 from bridge.a2a.cards.source import CardSource, digest_query
 from bridge.a2a.protocol.faults import REFUSALS
 from bridge.a2a.protocol.interfaces import interfaces
+from bridge.calls.identity.attribution import POLL_HEADER
 from bridge.errors import MalformedJson
 from bridge.jsontext import parse
 from sidecar.agent.address import HOPS_MAX, REDIRECTS, is_below, without_queries
@@ -162,7 +163,7 @@ class CardSearch:
     async def _get(
         self, path: str, query: str, authorization: str, known: FoundCard | None = None
     ) -> FoundCard | _Miss:
-        headers = {"Accept": "application/json", "Accept-Encoding": "identity"}
+        headers = {"Accept": "application/json", "Accept-Encoding": "identity", POLL_HEADER: "1"}
         if known is not None and known.etag:
             headers["If-None-Match"] = known.etag
         origin, target = self._address.card_origin, f"{path}?{query}" if query else path

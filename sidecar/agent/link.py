@@ -415,7 +415,7 @@ class HttpAgentLink(AgentMonitor):
         """Checks on a new connection whether the agent answers HTTP at all. Any status counts as alive."""
         path = self.chosen.found.source.path if self.chosen else self._http.address.card_paths()[0]
         limit, session = self._settings.probe_timeout_s, self._http.fresh_session()
-        session.headers.update(self._http.marks)
+        session.headers.update(self._http.marks | {POLL_HEADER: "1"})
         try:
             async with fair_timeout(limit), session.get(self._http.url(path), allow_redirects=False):
                 return Probe.ALIVE

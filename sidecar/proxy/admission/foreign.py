@@ -27,7 +27,7 @@ from sidecar.util.caches import BoundedDict
 
 PREFIX, TOKENS_MAX = "fr", 20_000
 SIDECAR = "sidecar"
-"""The ``peer`` of the sidecar's own GetTask. What middleware does for that is no task's work either."""
+"""The ``peer`` of the sidecar's own reads of a task or the card. Middleware's work for those is no task's."""
 _ID_LENGTH_MIN = 8
 _A2A_PATH = re.compile(r"/message:(send|stream)|/tasks/[^/]+:(cancel|subscribe)|\.A2AService/")
 

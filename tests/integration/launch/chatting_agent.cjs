@@ -20,6 +20,7 @@ const jobs = new Set();
 const kept = [];
 /** @type {string | undefined} */
 let key;
+let checker = 'nobody';
 
 /** @param {string} url @param {string} body */
 async function post(url, body) {
@@ -83,6 +84,7 @@ const actions = {
   key: (who) => post(`${SHOP}/keys/${who}`, (key ??= randomBytes(16).toString('hex'))),
   worker: () => void work(),
   enqueue: (who) => jobs.add(who),
+  check: (who) => (checker = who),
   leave: (who) => kept.push([who, `${who} leave wait`]),
   drain: () => pay(...(kept.pop() ?? ['', ''])),
   own_client: (who) => post(`${OWN}/chat`, `${who} pay`),
@@ -119,6 +121,7 @@ const server = http.createServer(async (request, response) => {
   }
   const { id, method, params } = JSON.parse(body);
   if (method !== 'SendStreamingMessage') {
+    if (checker !== 'nobody') await act(`${checker} pay file`); // like middleware that checks a caller
     const task = tasks.get(params?.id);
     if (task && method === 'CancelTask') task.status.state = 'TASK_STATE_CANCELED';
     const outcome = task ? { result: task } : { error: { code: -32001, message: 'no task' } };

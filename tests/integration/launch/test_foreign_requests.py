@@ -130,8 +130,6 @@ async def test_what_a_task_asks_of_its_own_server_is_the_tasks(world, way):
 
 
 async def test_what_the_agent_does_for_the_sidecars_look_at_a_task_is_no_tasks(world):
-    if world.language != "python":
-        pytest.skip("only the Python hook tells such a request")
     await world.post(f"{world.url}/chat", "checker check")
     held, ended = await world.begin("held wait"), await world.begin("ended wait")
     await world.finish(ended, "ended")

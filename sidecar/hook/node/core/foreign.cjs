@@ -67,6 +67,8 @@ class Request {
 function requestOf(headers, target, socket) {
   const [token, path] = [headers['dhp-run'], target.replace(/\/*(\?.*)?$/s, '')];
   if (token && headers['a2a-version'] && a2aPaths.size < PATHS_MAX) a2aPaths.add(path);
+  // Middleware may check or log the caller when the sidecar looks at a task or at the card.
+  if (headers['dhp-poll'] && !token && !proxy.COMMAND) return new Request({ peer: 'sidecar', target: path.slice(0, 1000) || '/' }, token);
   if (proxy.COMMAND || headers['a2a-version'] || a2aPaths.has(path) || (token && !TOKEN.test(token))) return undefined;
   return new Request({ peer: `${socket?.remoteAddress}:${socket?.remotePort}`, target: target.slice(0, 1000) }, token);
 }

@@ -38,8 +38,7 @@ function noteDrivers(run) {
 function onMessage(run) {
   if (proxy.COMMAND) return undefined;
   guarded('a driver', () => noteDrivers(run));
-  reports.onMessage();
-  if (isAnnounced) return undefined;
+  if (isAnnounced) return reports.onMessage();
   const answered = (text) => {
     proxy.reports.isStrict ||= text.includes('"strict"');
     isAnnounced = !text.includes('"again"');
@@ -61,6 +60,7 @@ async function introduce(run) {
     // this is not Linux, or the sidecar is down
   }
   await reports.sendClaims().catch(() => {});
+  reports.onMessage(); // not earlier, or a recorded database's connection would count as an unrecorded use
 }
 
 /** Reports a new driver for all runs that are at work, since any of them may use it. */

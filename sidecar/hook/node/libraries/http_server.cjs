@@ -34,7 +34,7 @@ function install() {
     // In http2, a request is emitted from within its stream's event.
     const [target, socket] = isRequest ? [args[0].url, args[0].socket] : [headers[':path'], args[0].session?.socket];
     const request = isRequest && args[0].stream ? runs.request() : guarded('a request', () => requestOf(headers, String(target), socket));
-    const isProbe = !(proxy.COMMAND || (headers['dhp-run'] && !isPoll)) && (!request || String(target).includes('/.well-known/agent'));
+    const isProbe = !(proxy.COMMAND || (headers['dhp-run'] && !isPoll)) && (!request || 'dhp-poll' in headers || String(target).includes('/.well-known/agent'));
     const owner = run ?? (isProbe ? Object.assign(request ?? {}, { isProbe }) : request) ?? false;
     if (isProbe) (isRequest ? args[1] : args[0])?.once?.('close', () => (owner.isProbe = false)); // it may have started a worker
     if (run?.previous) drawsOf(run); // its calls may have to report that run's draws
