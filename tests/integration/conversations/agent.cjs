@@ -1,4 +1,5 @@
 // Like agent.py, with the words that concern the hook, and the stores `memory`, `file`, `log` and `journal`.
+// With `unary` it is like a server without an SDK, whose streams do not work.
 const crypto = require('node:crypto');
 const fs = require('node:fs');
 const http = require('node:http');
@@ -82,14 +83,16 @@ const server = http.createServer(async (request, response) => {
       defaultInputModes: ['text/plain'], defaultOutputModes: ['text/plain'],
     }));
   }
-  const { id, params: { message, id: asked } } = await require('node:stream/consumers').json(request);
+  const { id, method, params: { message, id: asked } } = await require('node:stream/consumers').json(request);
   const named = message ? message.taskId : asked;
   if (!message || (named && !tasks[named])) {
-    const answer = tasks[named] ? { result: tasks[named] } : { error: { code: -32001, message: 'no such task' } };
+    const answer = tasks[named] ? { result: tasks[named] } : { error: { code: STORE === 'unary' ? -32603 : -32001, message: 'no such task' } };
     return response.end(JSON.stringify({ jsonrpc: '2.0', id, ...answer }));
   }
-  response.setHeader('Content-Type', 'text/event-stream');
-  const send = (result) => response.write(`data: ${JSON.stringify({ jsonrpc: '2.0', id, result })}\n\n`);
+  const isUnary = STORE === 'unary';
+  if (isUnary && method !== 'SendMessage') return response.writeHead(500).end();
+  if (!isUnary) response.setHeader('Content-Type', 'text/event-stream');
+  const send = (result) => isUnary || response.write(`data: ${JSON.stringify({ jsonrpc: '2.0', id, result })}\n\n`);
   const [words, { contextId }, taskId] = [message.parts[0].text.split('\n').at(-1).split(' '), message, named ?? `t${process.hrtime.bigint()}`];
   note('message', { text: words.join(' '), context: contextId });
   (histories[contextId] ??= []).push(words[0]);
@@ -113,7 +116,7 @@ const server = http.createServer(async (request, response) => {
   }
   const said = { messageId: `m${process.hrtime.bigint()}`, role: 'ROLE_AGENT', parts: [{ text }] };
   send({ statusUpdate: { taskId, contextId, status: (tasks[taskId].status = { state: `TASK_STATE_${state}`, message: said }) } });
-  return response.end();
+  return response.end(isUnary ? JSON.stringify({ jsonrpc: '2.0', id, result: { task: tasks[taskId] } }) : undefined);
 });
 note('start');
 server.listen(0, '127.0.0.1');

@@ -36,6 +36,13 @@ async def test_conversations_continue_and_no_call_is_repeated(talk):
     await talk.stage.verify()
 
 
+async def test_a_turn_is_replayed_with_the_kind_of_call_that_it_had(talk):
+    await talk.begin(agent="node", store="unary")
+    await talk.say(f"one {talk.url}/pay")
+    await talk.kill()
+    assert (said(await talk.say("two")), len(talk.calls)) == ("one two", 1)
+
+
 @pytest.mark.parametrize("mode", matrix(["auto", "replay"]))
 async def test_no_row_is_inserted_again_and_a_lasting_session_gets_no_turn_twice(talk, tmp_path, mode):
     with closing(sqlite3.connect(tmp_path / "orders.db", isolation_level=None)) as database:
