@@ -79,6 +79,9 @@ class Sandbox:
         self.copies = {self._copied: here}
         self._root, self._paths, self._bytes = root, 0, 0
         self._copy(here, self._copied, root)
+        hoisted = next(filter(_has_packages, (each / "node_modules" for each in here.parents)), None)
+        if hoisted and not self._may_mount:  # a monorepo keeps its members' packages above them
+            (root / "node_modules").symlink_to(hoisted)
         self.mounts += [Mount(self._copied, here)] if self._may_mount else []
         if place or workspace:
             self._move_workspace(root, here, workspace, place)
