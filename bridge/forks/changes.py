@@ -60,11 +60,12 @@ class Difference(NamedTuple):
 
 
 class Rules(NamedTuple):
-    """The user's declarations, and the directories for temporary files."""
+    """The user's declarations, the directories for temporary files, and the databases with stored sessions."""
 
     masks: Sequence[re.Pattern[str]] = ()
     repeatable: Sequence[str] = ()
     temporary: Collection[str] = ()
+    sessions: Collection[str] = ()
 
     def differences(self, killed: Changes, unkilled: Sequence[Changes]) -> list[Difference]:
         """Returns the places in which a killed run equals none of the unkilled ones."""
@@ -104,6 +105,8 @@ class Rules(NamedTuple):
     def _excuse(self, place: Place, change: Change) -> str:
         if is_declared(place.path, self.repeatable):
             return "declared repeatable"
+        if place.table and place.path in self.sessions:
+            return "a framework's session store, which keeps traces of a rewind"
         if _CODING_AGENT.search(place.path):
             return "a coding agent's own state"
         is_text = not (place.table or any(each.startswith(BINARY) for each in change.added))

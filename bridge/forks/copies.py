@@ -146,6 +146,7 @@ class Copy:
     Attributes:
         positions: the fork's position of each copied entry, by the original's; complete after ``drafts``.
         kept: the recordings that are copied, by call.
+        has_marks: the notes about stored sessions are copied, so that the fork cannot use those sessions.
     """
 
     def __init__(
@@ -153,6 +154,7 @@ class Copy:
         with_waits: bool = False,
     ) -> None:  # fmt: skip
         self._calls_only, self._with_waits, self._has_failures = calls_only, with_waits, False
+        self.has_marks = not calls_only
         self._original, self._step = original, step or len(original.entries) + 1
         self._values_end = self._step
         self.positions: dict[int, int] = {0: 0}
@@ -201,7 +203,7 @@ class Copy:
             elif entry.kind is Kind.CALL and entry.seq <= files_end:
                 drafts += self._files(entry, body)
         drafts += self._formats(has_values=bool(values))
-        marks = () if self._calls_only else valid_marks(original.entries)
+        marks = valid_marks(original.entries) if self.has_marks else ()
         drafts += (Draft(Kind.CALL, write(self._mark(each))) for each in marks)
         if messages:
             drafts.append(Draft(Kind.EVENT, write(_status_event({"state": WORKING}, ids))))

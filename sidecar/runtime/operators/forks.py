@@ -222,7 +222,7 @@ class Forks:
             named = {**old["key"], "task": key.task, "messageId": key.message_id, "generation": generation}
             body = self._claimer.dispatched_body(task, intent, intent_id, named)
             body |= {name: old[name] for name in _FROM_ORIGINAL if name in old} | credentials
-            body |= {"context": old.get("context"), FORK: link}
+            body |= {"context": old.get("context") and context, FORK: link}
             event = submitted_event(task, context, message_of(body))
             opening = [
                 *self._claimer.first_entries(body, None, ready=False, given_up=False),

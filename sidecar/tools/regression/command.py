@@ -18,12 +18,14 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import ClassVar
+from uuid import uuid4
 
 import uvloop
 
 from bridge.advice import quoted
 from bridge.calls.stored.ledger import CallPhase, step_of
 from bridge.calls.stored.requests import diff_values
+from bridge.calls.stored.sessions import valid_marks
 from bridge.forks.changes import BINARY, Change, Changes, Place
 from bridge.forks.comparison import Tolerance, result_of
 from bridge.forks.copies import Copy
@@ -79,6 +81,7 @@ class Trial:
     refused: Sequence[str] = ()
     unreached: Sequence[str] = ()
     changes: Changes = field(default_factory=dict)
+    _contexts: dict[str, str] = field(default_factory=dict, init=False)
 
     RESULTS: ClassVar[Sequence[str]] = ("refused", "unreached")
     """The attributes that a run changes, apart from the cases."""
@@ -138,6 +141,9 @@ class Trial:
         lenders = [each.nearest for each in map(original.recordings.__getitem__, calls) if each.matches_by_label]
         copy = Copy(original, only={*calls, *lenders}, with_waits=self.IS_STRICT)
         _, context, _ = task_identity(case.handoff, case.entries)
+        if self.IS_STRICT and any(valid_marks(each.entries) for each in self.cases):
+            # A framework's store may have the session of the original, or that of an earlier trial.
+            context, copy.has_marks = self._contexts.setdefault(context, str(uuid4())), False
         link = {"began": int(time.time() * 1000), "test": True}  # it follows the file's earlier tasks
         sealed = StoredHeaders(sidecar.credentials, case.handoff).sealed()
         sealed = sealed if sidecar.credentials.stored_headers({HEADERS: sealed} if sealed else {}) else ""
@@ -150,7 +156,7 @@ class Trial:
         }
         statuses = {copy.positions[call]: each.get("status", 0) for call, each in outcomes.items()}
         tolerance = Tolerance(sidecar.config.record.rules().masks)
-        tolerance.renamed |= self.renamed
+        tolerance.renamed |= {**self.renamed, **{new: old for old, new in self._contexts.items()}}
         tolerance.stand_ins += case.handoff.dispatched.get(REDACTION, {}).get("own", ())
         return Comparison(task, expected, statuses, tolerance)
 

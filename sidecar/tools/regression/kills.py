@@ -21,6 +21,7 @@ from bridge.a2a.turns.shared_history import TASKS_MAX
 from bridge.advice import advice, quoted
 from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.ledger import CallPhase
+from bridge.calls.stored.sessions import valid_marks
 from bridge.forks.changes import Rules, varies_alike
 from bridge.forks.comparison import result_of, with_numbered_ids
 from bridge.forks.kills import (
@@ -459,7 +460,9 @@ class _KillTest:
     def _compare(self, trial: KillTrial) -> list[Fault]:
         """Returns a fault for each file or table that a kill has left otherwise."""
         declared, faults = self.config.record.rules(), []
-        rules = Rules(declared.masks, declared.repeatable, temporary_directories())
+        tasks = (each.handoff for each in self.cases if valid_marks(each.entries))
+        stores = {database_of(use[2]) for each in tasks for use in each.coverage.exemptions if use[0] == "store"}
+        rules = Rules(declared.masks, declared.repeatable, temporary_directories(), stores)
         if not all(each.excuse for each in rules.differences(trial.changes, [self.unkilled[0].changes])):
             self._run_again_unkilled()
         for place, lines, excuse in rules.differences(trial.changes, [each.changes for each in self.unkilled]):

@@ -167,6 +167,15 @@ def work(text):
     return f"{behaviour.get('word', 'Paid')} {reference}: {last}"
 
 
+def with_session(context, text):
+    """Returns a text after the earlier ones in a framework's stored session, if the agent has one."""
+    if "SESSIONS" not in os.environ:
+        return text
+    session, run = __import__("agents").SQLiteSession(context, os.environ["SESSIONS"]), __import__("asyncio").run
+    run(session.add_items([{"role": "user", "content": text}]))
+    return " ".join(each["content"] for each in run(session.get_items()))
+
+
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         if not self.path.startswith(os.environ.get("CARD_BELOW", "")):
@@ -190,7 +199,8 @@ class Handler(BaseHTTPRequestHandler):
             "contextId": message.get("contextId") or str(uuid.uuid4()),
         }
         try:
-            task["artifacts"] = [{"artifactId": "a", "parts": [{"text": work(message["parts"][0]["text"])}]}]
+            text = with_session(task["contextId"], message["parts"][0]["text"])
+            task["artifacts"] = [{"artifactId": "a", "parts": [{"text": work(text)}]}]
             task["status"] = {"state": "TASK_STATE_COMPLETED"}
             if message["parts"][0]["text"] == "Ask me.":
                 said = {"messageId": task["id"], "role": "ROLE_AGENT", "parts": [{"text": "Again?"}]}

@@ -16,6 +16,7 @@ import pytest
 from bridge.journal import NO_FENCE, Entry, Kind
 from sidecar.ops.verify import read_export
 from sidecar.tools.export.for_test import with_values
+from tests.frameworks.environments import python_of
 from tests.integration.forks.project import AGENT, Project
 from tests.integration.redis.conftest import Server
 from tests.integration.support.puppet import Upstream
@@ -88,6 +89,15 @@ async def test_a_platforms_agent_is_found_and_its_refusal_names_the_key_that_it_
     assert (status, "fix:   an export keeps the client's credentials encrypted" in out) == (2, True), out
     key = project.stage.store_url.removeprefix("sqlite:///") + "-key"
     status, out = await killed(project, export, "--kills", "1", "--secret-key-file", key)
+    assert (status, "none cost anything" in out) == (0, True), out
+
+
+@matrix
+async def test_a_frameworks_stored_session_is_a_new_one_in_each_trial(start):
+    [packages] = python_of("openai_agents").parents[1].glob("lib/*/site-packages")
+    project = await start(SESSIONS="sessions.db", PYTHONPATH=str(packages))
+    tasks = [await project.task(each, TALK, brief=1) for each in ("One.", "Two.")]
+    status, out = await killed(project, await project.export(tasks[1], "--for-test"), "--kills", "1")
     assert (status, "none cost anything" in out) == (0, True), out
 
 

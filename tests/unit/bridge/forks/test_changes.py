@@ -70,3 +70,9 @@ def test_a_difference_that_does_not_count_has_a_reason(path, line, expected):
 def test_a_difference_names_its_table_and_rows():
     [(place, lines, _)] = RULES.differences(run("b", table="t"), [run("a", table="t")])
     assert (str(place), lines) == ("the table t of /app/f", ["- a", "+ b"])
+
+
+def test_the_rows_of_a_session_store_do_not_count():
+    killed = {Place(each, "events"): Change("", Counter(["rewound"]), Counter()) for each in ("/own", "/sessions")}
+    found = Rules(sessions={"/sessions"}).differences(killed, [{}])
+    assert [bool(each.excuse) for each in found] == [False, True]
