@@ -22,7 +22,7 @@ from bridge.a2a.protocol.dialect import V03
 from bridge.a2a.protocol.faults import refusal_object
 from bridge.a2a.protocol.push_config import of_agent
 from bridge.a2a.reconciliation.shown import history_contains
-from bridge.calls.identity.attribution import AFTER_HEADER, POLL_HEADER, RERUN_HEADER, RUN_HEADER
+from bridge.calls.identity.attribution import POLL_HEADER, RUN_HEADER, untagged
 from sidecar.agent.address import AgentAddress, CardView, loopback_port
 from sidecar.agent.binding import Binding
 from sidecar.agent.client import AgentHttpClient, AgentSettings, gauges
@@ -194,7 +194,6 @@ _INVALID_REQUEST = {-32700, -32600, -32602, -32005, -32008, -32009}
 _NOT_IMPLEMENTED = re.compile(r"(?i)not ?implemented")
 _NO_RECEIVERS = {TASK_NOT_FOUND, -32003, *_UNSUPPORTED_CODES}
 _MAY_FOLLOW_CRASH = {TASK_NOT_FOUND, -32603}
-_OF_A_RUN = {RUN_HEADER, RERUN_HEADER, AFTER_HEADER, "traceparent", "tracestate"}
 _CARDS_MAX = 8
 _PAGES_MAX = 20
 
@@ -275,13 +274,12 @@ class HttpAgentLink(AgentMonitor):
         """
         if self._streams.conforms is None and view.interface.binding == JSONRPC:
             task, view = str(uuid.uuid4()), self.chosen.current(view) if self.chosen else view
-            untagged = {name: value for name, value in headers.items() if name.lower() not in _OF_A_RUN}
             params = view.with_tenant(_task_params(task, tenant))
             # Without fallbacks, since a missing GetTask must not change the interface for the message.
             binding = HttpBinding(self._http, view, await wire_format_for(view.interface))
             try:
                 async with fair_timeout(self._settings.call_timeout_s):
-                    answer = await binding.call("GetTask", params, untagged | {POLL_HEADER: "1"})
+                    answer = await binding.call("GetTask", params, untagged(headers))
             except TimeoutError:
                 return False
             if not isinstance(answer, RunEnd):

@@ -114,6 +114,12 @@ def tagged(
     return kept | ours | ({"tracestate": state} if state else {})
 
 
+def untagged(headers: Mapping[str, str]) -> dict[str, str]:
+    """Returns a message's headers for a request of the sidecar's own, whose work must not count as the run's."""
+    dropped = {RUN_HEADER, RERUN_HEADER, AFTER_HEADER, "traceparent", "tracestate"}
+    return {name: value for name, value in headers.items() if name.lower() not in dropped} | {POLL_HEADER: "1"}
+
+
 def traces_of(headers: Mapping[str, str], body: object) -> list[tuple[str, str]]:
     """Returns a call's trace ids, the most reliable first, each with the token in its ``tracestate`` or ""."""
     # An MCP session outlives runs, so the headers of its requests may be those of the run that opened it.

@@ -15,6 +15,7 @@ from contextlib import aclosing, suppress
 from bridge.a2a.auth.access import OPEN, Answer
 from bridge.a2a.auth.credentials import required_by
 from bridge.a2a.protocol.dialect import context_id_of, task_id_of
+from bridge.calls.identity.attribution import untagged
 from bridge.lifecycle import answered
 from bridge.lifecycle.states import GIVEN_UP, State
 from bridge.principals import is_authenticated
@@ -152,7 +153,7 @@ class Acceptance:
 
     async def _get(self, agent_task: str, headers: Mapping[str, str]) -> Reply:
         params = in_tenant(self._caller.tenant, id=agent_task, historyLength=0)
-        return await query_local_agent(self._agent.link, Question("GetTask", params, headers))
+        return await query_local_agent(self._agent.link, Question("GetTask", params, untagged(headers)))
 
 
 def _replies_match(one: Reply, other: Reply) -> bool:

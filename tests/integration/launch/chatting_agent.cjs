@@ -104,7 +104,7 @@ const card = {
   name: 'chatting', description: '', version: '1', capabilities: { streaming: true }, skills: [],
   supportedInterfaces: [{ url: `${OWN}/rpc`, protocolBinding: 'JSONRPC', protocolVersion: '1.0' }],
 };
-const tasks = new Map();
+const [tasks, owners] = [new Map(), new Map()];
 
 const server = http.createServer(async (request, response) => {
   let body = '';
@@ -122,7 +122,7 @@ const server = http.createServer(async (request, response) => {
   const { id, method, params } = JSON.parse(body);
   if (method !== 'SendStreamingMessage') {
     if (checker !== 'nobody') await act(`${checker} pay file`); // like middleware that checks a caller
-    const task = tasks.get(params?.id);
+    const task = owners.get(params?.id) === request.headers.authorization && tasks.get(params?.id);
     if (task && method === 'CancelTask') task.status.state = 'TASK_STATE_CANCELED';
     const outcome = task ? { result: task } : { error: { code: -32001, message: 'no task' } };
     return response.setHeader('content-type', 'application/json').end(JSON.stringify({ jsonrpc: '2.0', id, ...outcome }));
@@ -130,6 +130,7 @@ const server = http.createServer(async (request, response) => {
   const task = { id: randomUUID(), contextId: randomUUID(), status: { state: 'TASK_STATE_WORKING' } };
   const send = (/** @type {object} */ result) => response.write(`data: ${JSON.stringify({ jsonrpc: '2.0', id, result })}\n\n`);
   tasks.set(task.id, task);
+  owners.set(task.id, request.headers.authorization);
   response.setHeader('content-type', 'text/event-stream');
   send({ task });
   try {

@@ -21,7 +21,7 @@ from tests.integration.launch.conftest import Attached, Launched
 from tests.integration.support.commands import command
 from tests.integration.support.mail_server import mail_server
 from tests.integration.support.raw_agent import RawAgent
-from tests.integration.support.stage import staged
+from tests.integration.support.stage import message, staged
 from tests.matrix import matrix
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -137,6 +137,15 @@ async def test_what_the_agent_does_for_the_sidecars_look_at_a_task_is_no_tasks(w
     await world.post(f"{world.url}/chat", "nobody check")
     await world.finish(held, "held")
     assert not re.search("checker|shop.db", await world.stored(held) + await world.stored(ended))
+
+
+async def test_the_probe_for_a_tasks_visibility_is_no_tasks(world):
+    await world.post(f"{world.url}/chat", "prober check")
+    seen = world.stage.stream(world.sidecar, "SendStreamingMessage", message("probed wait"), Authorization="Key a")
+    await wait_for(lambda: seen.task_id and world.paths("prober") and world.paths("probed"))
+    await world.post(f"{world.url}/chat", "nobody check")
+    await world.finish(seen.task_id, "probed")
+    assert "prober" not in await world.stored(seen.task_id)
 
 
 async def test_a_loop_that_a_chat_has_started_still_works_for_a_task(world):

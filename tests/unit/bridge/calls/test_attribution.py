@@ -12,6 +12,7 @@ from bridge.calls.identity.attribution import (
     tagged,
     token_in,
     traces_of,
+    untagged,
 )
 from bridge.calls.identity.keys import Effect
 from tests.unit.bridge.steps.test_history import ask, pay
@@ -27,6 +28,7 @@ def test_a_runs_token_replaces_the_clients_trace():
     given = {"TraceParent": trace(TWO), "DHP-Run": TWO, "tracestate": "a=1", "baggage": "b=2"}
     assert tagged(given, ONE) == {"baggage": "b=2", "dhp-run": ONE, "traceparent": f"00-{ONE}-{ONE[:16]}-00"}
     assert tagged({}, ONE)["traceparent"].endswith("-01")
+    assert untagged(tagged(given, ONE, in_state=True, rerun=True)) == {"baggage": "b=2", "dhp-poll": "1"}
     assert (is_run_token(ONE), is_run_token(FOREIGN), is_run_token("")) == (True, False, False)
 
 

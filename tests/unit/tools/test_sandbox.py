@@ -1,0 +1,18 @@
+"""The copy of the working directory in which a test's agent runs."""
+
+import shutil
+import subprocess
+
+import pytest
+
+from sidecar.tools.regression.sandbox import Sandbox
+
+
+@pytest.mark.skipif(not shutil.which("node"), reason="Node.js is not installed")
+def test_a_member_of_a_monorepo_finds_the_packages_above_it(tmp_path, monkeypatch):
+    for each in ("repo/node_modules/core", "repo/apps/agent", "root"):
+        (tmp_path / each).mkdir(parents=True)
+    (tmp_path / "repo/node_modules/core/index.js").write_text("console.log('found')")
+    monkeypatch.chdir(tmp_path / "repo/apps/agent")
+    sandbox = Sandbox(tmp_path / "root", ["node", "-e", "require('core')"], {}, "", {})
+    assert subprocess.check_output(sandbox.command, cwd=sandbox.cwd) == b"found\n"
