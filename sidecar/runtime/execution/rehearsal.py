@@ -27,6 +27,7 @@ from bridge.a2a.turns.conversation import TaskTurns
 from bridge.a2a.turns.resume import Attempt, followup_message, unary_message
 from bridge.a2a.turns.turn_end import TurnEnd
 from bridge.calls.identity.attribution import tagged
+from bridge.jsontext import object_at
 from bridge.lifecycle.chosen_ids import public_id
 from bridge.steps.warm_up import has_read
 from sidecar.errors import AgentError, AgentUnavailable
@@ -132,7 +133,8 @@ class Rehearsal:
                 params["message"].setdefault("taskId", first_id)
             delivery, events = self._agent.workers.expect(run), list[Json]()
             params, headers = part_ids.to_agent(params), tagged(self._headers, run.token, rerun=True)
-            unary = unary_message(params, turn.params) if task.is_probed and self._link.streaming else None
+            streams = object_at(self._link.card or {}, "capabilities").get("streaming") is True
+            unary = unary_message(params, turn.params) if task.is_probed and streams else None
             try:
                 status = await self._send(params, unary, ids, headers, events)
             except AgentError as error:
