@@ -325,6 +325,7 @@ ENDPOINTS: Final = (
     Endpoint(Api.CREDENTIAL, "Azure: managed identity", "^/metadata/identity/oauth2/token", methods="GET"),
     Endpoint(Api.CREDENTIAL, "Azure: App Service identity", methods="GET", header="x-identity-header: .+"),
     Endpoint(Api.CREDENTIAL, "GitHub: Apps", r"/app/installations/\d+/access_tokens"),
+    _new_read("RFC 7662", "/introspect(ion)?", "token", only=r"token|token_type_hint|client_\w+"),
     # The limits of a coding agent's account, which it polls or caches.
     Endpoint(Api.CREDENTIAL, "gemini-cli: CodeAssistServer", "/v1internal:(retrieveUserQuota|fetchAdminControls)"),
     Endpoint(Api.CREDENTIAL, "claude-agent-sdk: CLI", "^/api/claude_code/(settings|policy_limits)", methods="GET",

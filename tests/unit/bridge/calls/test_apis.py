@@ -84,6 +84,7 @@ HARMLESS = {
         ("google.serper.dev/news", "q"),
         ("api.perplexity.ai/search", "query return_images"),
         ("api.firecrawl.dev/v2/map", "url"),
+        ("sso.example.com/oauth2/introspect", "token token_type_hint"),
         ("/orders/_search?size=1", "query"),
         ("/1/indexes/*/queries", "requests"),
         ("/indexes/films/search", "q"),
