@@ -10,7 +10,7 @@ from bridge.calls.identity.keys import Call, differences
 from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.requests import Hide, StoredRequest, diff, hide_nothing
 from bridge.forks.comparison import Tolerance
-from bridge.jsontext import Json
+from bridge.jsontext import Json, object_at
 from bridge.steps.history import History
 from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.records import Recording
@@ -134,3 +134,18 @@ class Comparison:
         shows_address = old.line != sent.line or self.tolerance.is_fresh_in(path)
         shows_body = not (old.omitted or sent.omitted) and old.text != sent.text
         return (shows_address or not in_address) and (shows_body or not in_body)
+
+
+def mcp_stand_in(body: object) -> Json | None:
+    """Returns a stateless MCP server's answer to a message of its protocol, or None if that gets no answer."""
+    message = object_at(body)
+    if "id" not in message or "method" not in message:
+        return None
+    opened = {
+        "protocolVersion": object_at(message, "params").get("protocolVersion"),
+        "capabilities": {"tools": {}},
+        "serverInfo": {"name": "dhp-sidecar test", "version": "0"},
+    }
+    result = {"initialize": opened, "ping": {}, "logging/setLevel": {}}.get(message["method"])
+    outcome = {"error": {"code": -32601, "message": "Method not found"}} if result is None else {"result": result}
+    return {"jsonrpc": "2.0", "id": message["id"], **outcome}

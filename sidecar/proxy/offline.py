@@ -8,14 +8,15 @@ from functools import cached_property
 from typing import NoReturn
 
 from bridge.calls.identity.keys import Call, outline
-from bridge.calls.services.apis import MODELS
+from bridge.calls.services.apis import MODELS, Api
 from bridge.calls.stored.ledger import CallPhase
-from bridge.forks.regression import Comparison, Match
+from bridge.forks.regression import Comparison, Match, mcp_stand_in
+from bridge.jsontext import write
 from bridge.step_kinds import StepKind
 from bridge.steps.history import History
 from bridge.steps.kinds.value import Report
 from sidecar.proxy.http.performers import HttpPerformer, http_of
-from sidecar.proxy.messages import UpstreamFailed
+from sidecar.proxy.messages import Response, UpstreamFailed, single_chunk
 from sidecar.proxy.recorder import Recorder
 from sidecar.proxy.replay import local_output
 from sidecar.proxy.steps import OpenStep, StepRequest, run_step
@@ -30,7 +31,7 @@ _IDENTITY = (
 
 
 class OfflineRecorder(Recorder):
-    """A recorder that sends nothing. Only the handshakes of MCP servers over stdio pass.
+    """A recorder that sends nothing. It answers MCP handshakes itself, and passes only those over stdio.
 
     Attributes:
         comparison: compares the calls of the test that is running.
@@ -54,9 +55,17 @@ class OfflineRecorder(Recorder):
         return {}
 
     async def _forward_exempt(self, request: StepRequest) -> None:
-        if request.call.kind is not StepKind.STDIO:
-            self._turn_away(request.call, "handshakes, token requests and telemetry are never recorded")
-        await super()._forward_exempt(request)
+        call = request.call
+        if call.kind is StepKind.STDIO:
+            await super()._forward_exempt(request)
+        elif call.api is Api.MCP_SESSION:
+            http, answer = http_of(request), mcp_stand_in(call.body)
+            status = 405 if http.request.method != "POST" else 202 if answer is None else 200
+            content = b"" if answer is None else write(answer)
+            headers = [("content-type", "application/json"), ("content-length", str(len(content)))]
+            await http.reply(Response(status, headers, single_chunk(content)))
+        else:
+            self._turn_away(call, "token requests, telemetry and lists outside a task are never recorded")
 
     async def _attribute_and_answer(self, request: StepRequest) -> None:
         async with self.comparing:

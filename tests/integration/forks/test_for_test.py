@@ -101,6 +101,13 @@ async def test_a_frameworks_stored_session_is_a_new_one_in_each_trial(start):
     assert (status, "none cost anything" in out) == (0, True), out
 
 
+async def test_the_handshake_of_an_mcp_server_is_answered_and_not_sent(start):
+    project = await start()
+    export = await project.export(await project.task("One.", brief=1, mcp=1), "--for-test")
+    done = await project.run("test", export, "--", *project.command)
+    assert (done.status, project.sent()) == (0, []), done.out
+
+
 async def test_a_set_has_its_recorded_order_and_else_one_order_in_all_trials(start):
     project = await start()
     task = await project.task("One.", brief=1, tools=1000)

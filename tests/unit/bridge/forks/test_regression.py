@@ -5,7 +5,7 @@ import json
 from bridge.calls.identity.keys import CallRules, describe, outline
 from bridge.calls.stored.requests import RequestWriter
 from bridge.forks.comparison import Tolerance
-from bridge.forks.regression import Comparison, Expected
+from bridge.forks.regression import Comparison, Expected, mcp_stand_in
 from bridge.journal import Kind
 from bridge.steps.history import History
 from bridge.steps.kinds import http
@@ -68,3 +68,10 @@ def test_a_call_without_a_stored_answer_is_a_difference():
     comparison, history = exported({}, ANSWER | {"omitted": "too large"})
     assert comparison.match(history, *order({})) is None
     assert comparison.difference == ["the export has no answer of call-3 (POST shop/orders)"]
+
+
+def test_the_stand_in_for_an_mcp_server_opens_in_the_clients_version_and_offers_nothing_else():
+    opened = mcp_stand_in({"id": 1, "method": "initialize", "params": {"protocolVersion": "2025-11-25"}})
+    assert (opened["id"], opened["result"]["protocolVersion"]) == (1, "2025-11-25")
+    assert mcp_stand_in({"id": 2, "method": "server/discover"})["error"]["code"] == -32601
+    assert mcp_stand_in({"method": "notifications/initialized"}) is None
