@@ -18,12 +18,14 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import ClassVar
+from uuid import uuid4
 
 import uvloop
 
 from bridge.advice import quoted
 from bridge.calls.stored.ledger import CallPhase, step_of
 from bridge.calls.stored.requests import diff_values
+from bridge.calls.stored.sessions import valid_marks
 from bridge.forks.changes import BINARY, Change, Changes, Place
 from bridge.forks.comparison import Tolerance, result_of
 from bridge.forks.copies import Copy
@@ -34,12 +36,16 @@ from bridge.lifecycle.states import FINAL, State
 from sidecar.config import Config, load, validate_for_run
 from sidecar.config.agent_variables import for_agent
 from sidecar.errors import AgentExited, ConfigError, SecretUnreadable
+from sidecar.launch.link import LaunchedLink
 from sidecar.main import Sidecar, serve
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.ports import Sealer
 from sidecar.proxy.offline import OfflineRecorder
 from sidecar.records import Json
+from sidecar.runtime.execution.calls import StoredHeaders
+from sidecar.runtime.journals.credentials import HEADERS
 from sidecar.runtime.journals.journal import entries_of
+from sidecar.runtime.journals.notices import CREDENTIALS
 from sidecar.runtime.journals.views import task_identity
 from sidecar.telemetry.logs import configure
 from sidecar.tools.regression import namespace
@@ -56,6 +62,7 @@ from sidecar.util.command_line import (
 )
 
 POLL_S = 0.02
+REFUSED = "the agent refused the test's message for its credentials"
 DIFF_LINES_MAX, LOG_LINES, LINE_MAX = 200, 20, 1000
 OTHER_RESULT = "the result differs"
 _AT_REST = (*FINAL, State.SUSPENDED, State.REVIEW)
@@ -74,6 +81,7 @@ class Trial:
     refused: Sequence[str] = ()
     unreached: Sequence[str] = ()
     changes: Changes = field(default_factory=dict)
+    _contexts: dict[str, str] = field(default_factory=dict, init=False)
 
     RESULTS: ClassVar[Sequence[str]] = ("refused", "unreached")
     """The attributes that a run changes, apart from the cases."""
@@ -103,7 +111,9 @@ class Trial:
                 return
 
     async def _run(self, case: Case, sidecar: Sidecar, recorder: OfflineRecorder) -> list[str]:
-        while not (sidecar.link.ready and sidecar.lease.group):  # noqa: ASYNC110 - readiness has no event
+        while not (sidecar.link.ready and sidecar.lease.group):
+            if isinstance(sidecar.link, LaunchedLink):
+                await sidecar.link.look_for_card(case.handoff.dispatched.get(FOR_TEST, {}).get("card", ""))
             await asyncio.sleep(POLL_S)
         async with recorder.comparing:
             comparison = recorder.comparison = await self._begin(case, sidecar)
@@ -131,8 +141,13 @@ class Trial:
         lenders = [each.nearest for each in map(original.recordings.__getitem__, calls) if each.matches_by_label]
         copy = Copy(original, only={*calls, *lenders}, with_waits=self.IS_STRICT)
         _, context, _ = task_identity(case.handoff, case.entries)
+        if self.IS_STRICT and any(valid_marks(each.entries) for each in self.cases):
+            # A framework's store may have the session of the original, or that of an earlier trial.
+            context, copy.has_marks = self._contexts.setdefault(context, str(uuid4())), False
         link = {"began": int(time.time() * 1000), "test": True}  # it follows the file's earlier tasks
-        task = await sidecar.forks.begin(case.entries[0], case.handoff, [copy], link, context=context)
+        sealed = StoredHeaders(sidecar.credentials, case.handoff).sealed()
+        sealed = sealed if sidecar.credentials.stored_headers({HEADERS: sealed} if sealed else {}) else ""
+        task = await sidecar.forks.begin(case.entries[0], case.handoff, [copy], link, sealed, context=context)
         outcomes = {each["call"]: each for each in original.calls.values() if each["phase"] == CallPhase.FAILED}
         expected = {
             copy.positions[call]: Expected(step_of(call), original.calls[call], original.requests.get(call))
@@ -141,7 +156,7 @@ class Trial:
         }
         statuses = {copy.positions[call]: each.get("status", 0) for call, each in outcomes.items()}
         tolerance = Tolerance(sidecar.config.record.rules().masks)
-        tolerance.renamed |= self.renamed
+        tolerance.renamed |= {**self.renamed, **{new: old for old, new in self._contexts.items()}}
         tolerance.stand_ins += case.handoff.dispatched.get(REDACTION, {}).get("own", ())
         return Comparison(task, expected, statuses, tolerance)
 
@@ -165,6 +180,8 @@ def _difference_at_end(case: Case, comparison: Comparison, fork: Handoff, entrie
     if new_name and old_name and len(new_name) > 8:
         comparison.tolerance.renamed[new_name] = old_name
     wanted = result_of(case.entries)
+    if CREDENTIALS in str(result_of(entries)) and CREDENTIALS not in str(wanted):
+        return [REFUSED]
     lines = [*diff_values(wanted, comparison.tolerance.aligned(wanted, result_of(entries), masked=True))]
     for missing in comparison.expected.values():
         request = [missing.request.line, *missing.request.text.splitlines()] if missing.request else []
@@ -224,6 +241,7 @@ def carry_out(trial: Trial, base: Config, containment: Containment) -> list[str]
         inherited = for_agent(replace(base, user="", operator_token_file=""), os.environ)
         env = {key: value for key, value in inherited.items() if not key.startswith("DHP_SIDECAR_")}
         env |= {key: value for key, value in stand_in_keys(intents).items() if not env.get(key)}
+        env |= {} if "PYTHONHASHSEED" in env else _hash_seed(trial.cases[-1], base)
         is_inside = containment.has_namespace
         sandbox = Sandbox(root, base.command, env, base.workspace.directory, place, may_mount=is_inside)
         if trial.IS_STRICT:
@@ -292,6 +310,14 @@ def _config(base: Config, root: Path, sandbox: Sandbox, intents: Sequence[Json])
         config, agent=agent, record=record, workspace=workspace, drain_s=0,
         secret_key_file=_absolute(base.secret_key_file or _key_of_store(base)), offline=True, user=base.user,
     )  # fmt: skip
+
+
+def _hash_seed(case: Case, base: Config) -> dict[str, str]:
+    """Returns the variables that give a set one order in all trials: the recorded one, if its seed is known."""
+    seed = case.handoff.dispatched.get(FOR_TEST, {}).get("seed")
+    if not seed and (base.secret_key_file or _key_of_store(base)):
+        return {}  # the trial's sidecar derives it
+    return {"PYTHONHASHSEED": str(seed or 1), "DHP_HOOK_SEED": "1"}
 
 
 def _key_of_store(base: Config) -> str:

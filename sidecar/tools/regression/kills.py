@@ -21,6 +21,7 @@ from bridge.a2a.turns.shared_history import TASKS_MAX
 from bridge.advice import advice, quoted
 from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.ledger import CallPhase
+from bridge.calls.stored.sessions import valid_marks
 from bridge.forks.changes import Rules, varies_alike
 from bridge.forks.comparison import result_of, with_numbered_ids
 from bridge.forks.kills import (
@@ -86,6 +87,10 @@ _UNLIKE = (
     "make the agent's result depend only on its message and its calls, or list what may vary in --record-masks"
 )
 _EXPORT = "write the file with dhp-sidecar export --for-test, or else give the sidecar's --secret-key-file"
+_CREDENTIALS = (
+    "an export keeps the client's credentials encrypted, so give the sidecar's key with --secret-key-file (by "
+    "default journal.db-key, beside its store). If they have expired, record a new task"
+)
 _EARLIER = (
     "write the file with dhp-sidecar export --for-test. If the earlier tasks are erased or another caller's, a "
     "kill loses them too: keep a separate history for each contextId, and test a new conversation"
@@ -455,7 +460,9 @@ class _KillTest:
     def _compare(self, trial: KillTrial) -> list[Fault]:
         """Returns a fault for each file or table that a kill has left otherwise."""
         declared, faults = self.config.record.rules(), []
-        rules = Rules(declared.masks, declared.repeatable, temporary_directories())
+        tasks = (each.handoff for each in self.cases if valid_marks(each.entries))
+        stores = {database_of(use[2]) for each in tasks for use in each.coverage.exemptions if use[0] == "store"}
+        rules = Rules(declared.masks, declared.repeatable, temporary_directories(), stores)
         if not all(each.excuse for each in rules.differences(trial.changes, [self.unkilled[0].changes])):
             self._run_again_unkilled()
         for place, lines, excuse in rules.differences(trial.changes, [each.changes for each in self.unkilled]):
@@ -503,6 +510,8 @@ class _KillTest:
     def _fix(self, control: KillTrial, log: Sequence[str]) -> str:
         """Returns what to do about a task that the agent does not reproduce, the likeliest cause first."""
         difference, fixes = _first_difference(control), []
+        if difference[0] == command.REFUSED:
+            return _CREDENTIALS
         if denied := next(filter(_DENIED.search, (*difference, *log)), ""):
             fixes.append(f"the test has denied a write ({denied.strip()}): give it a spare directory with --allow")
         if servers := self.containment.unreachable(self.cases, control.unreached):

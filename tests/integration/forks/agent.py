@@ -127,6 +127,11 @@ def brief_work(text, behaviour):
         MEMORY * behaviour.get("remembers", 0),
     )
     ask(messages, f"{text} {os.getpid() if behaviour.get('tells_pid') else ''}")
+    if count := behaviour.get("tools"):
+        ask(messages, "Choose " + next(iter({f"tool{each}" for each in range(count)})))
+    if behaviour.get("mcp"):
+        opening = {"jsonrpc": "2.0", "id": 1, "method": "initialize", "params": {"protocolVersion": "2025-11-25"}}
+        post("/mcp", opening | {"reply": {"echo": None}})
     if path := behaviour.get("downloads"):
         download(path)
     voucher = play(messages) if behaviour.get("dice") else ""
@@ -165,15 +170,28 @@ def work(text):
     return f"{behaviour.get('word', 'Paid')} {reference}: {last}"
 
 
+def with_session(context, text):
+    """Returns a text after the earlier ones in a framework's stored session, if the agent has one."""
+    if "SESSIONS" not in os.environ:
+        return text
+    session, run = __import__("agents").SQLiteSession(context, os.environ["SESSIONS"]), __import__("asyncio").run
+    run(session.add_items([{"role": "user", "content": text}]))
+    return " ".join(each["content"] for each in run(session.get_items()))
+
+
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
+        if not self.path.startswith(os.environ.get("CARD_BELOW", "")):
+            return self.send_error(404)
         url = f"http://127.0.0.1:{self.server.server_port}/rpc"
         interface = {"url": url, "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}
         card = {"name": "clerk", "description": "Pays.", "version": "1", "capabilities": {}, "skills": []}
-        self.answer(card | {"supportedInterfaces": [interface]})
+        return self.answer(card | {"supportedInterfaces": [interface]})
 
     def do_POST(self):
         rpc = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        if self.headers["x-api-key"] != os.environ.get("CLIENT_KEY"):
+            return self.send_error(401)
         frame = {"jsonrpc": "2.0", "id": rpc["id"]}
         if "message" not in rpc["params"]:
             task = TASKS.get(rpc["params"].get("id"))
@@ -184,7 +202,8 @@ class Handler(BaseHTTPRequestHandler):
             "contextId": message.get("contextId") or str(uuid.uuid4()),
         }
         try:
-            task["artifacts"] = [{"artifactId": "a", "parts": [{"text": work(message["parts"][0]["text"])}]}]
+            text = with_session(task["contextId"], message["parts"][0]["text"])
+            task["artifacts"] = [{"artifactId": "a", "parts": [{"text": work(text)}]}]
             task["status"] = {"state": "TASK_STATE_COMPLETED"}
             if message["parts"][0]["text"] == "Ask me.":
                 said = {"messageId": task["id"], "role": "ROLE_AGENT", "parts": [{"text": "Again?"}]}
