@@ -141,7 +141,7 @@ def mcp_stand_in(body: object) -> Json | None:
     message = object_at(body)
     if "id" not in message or "method" not in message:
         return None
-    opened = {
+    opened: Json = {
         "protocolVersion": object_at(message, "params").get("protocolVersion"),
         "capabilities": {"tools": {}},
         "serverInfo": {"name": "dhp-sidecar test", "version": "0"},
