@@ -148,6 +148,12 @@ class OfflineRecorder(Recorder):
                 comparison.note_made(found)
         return await super().replay_connection_failure(token, target)
 
+    def refuses_local_port(self, address: str, /) -> bool:
+        """True outside tasks: a starting agent would take any answer for a sign that its own server is up."""
+        if is_idle := not self.runs_of(""):
+            self.refused[f"CONNECT {address}: it belongs to no task"] = None
+        return is_idle
+
     def _turn_away(self, call: Call, reason: str) -> NoReturn:
         self.refused[f"{call.label}: {reason}"] = None
         raise CallRefused("not_recorded", f"no call leaves a test, and {reason}")

@@ -318,6 +318,10 @@ class Recorder:
         """See ``Connections.replay_failure``."""
         return await self.connections.replay_failure(token, target)
 
+    def refuses_local_port(self, _address: str, /) -> bool:
+        """Returns whether a connection to a loopback port without a server of the agent's must fail at once."""
+        return False
+
     def _is_active(self, token: str) -> bool:
         return any(token in ("", each.token) for each in self.runs_of(token))
 

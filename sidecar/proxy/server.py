@@ -18,6 +18,7 @@ from bridge.calls.services.apis import falls_back_to_http
 from bridge.jsontext import write
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
+from sidecar.config.options import is_loopback
 from sidecar.net.server import ClientLimits
 from sidecar.proxy.caller import OWN_SERVERS, Caller
 from sidecar.proxy.endpoints import JSON_TYPE, Endpoints
@@ -316,6 +317,9 @@ class _Session:
                 504 if failure.timed_out else 503, "proxy_not_connected", "an earlier run could not connect"
             )
         listener = await self._listener(origin)
+        is_local = listener is ServerOwner.FOREIGN and is_loopback(origin.host)
+        if is_local and self._recorder.refuses_local_port(origin.authority):
+            raise Refusal(503, "proxy_not_connected", "none of the agent's servers listens there")
         if listener is not ServerOwner.SAME_COMMAND and not (
             proxy.config.offline or await self._recorder.connections.may_replay(settings.run, origin.authority)
         ):

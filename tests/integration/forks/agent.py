@@ -12,11 +12,13 @@ import socket
 import sqlite3
 import subprocess
 import sys
+import threading
 import time
 import urllib.request
 import uuid
 from contextlib import closing, suppress
 from functools import cache
+from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -212,12 +214,27 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
+def start_own_server():
+    """Finds a port closed, starts a server on it, and calls that."""
+    server = ThreadingHTTPServer(("127.0.0.1", 0), BaseHTTPRequestHandler, bind_and_activate=False)
+    server.server_bind()
+    with suppress(ConnectionRefusedError):
+        HTTPConnection(*server.server_address).connect()
+        sys.exit("the port is taken")
+    server.server_activate()
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    (connection := HTTPConnection(*server.server_address)).request("GET", "/")
+    assert connection.getresponse().status == 501
+
+
 if url := os.environ.get("CURL"):
     subprocess.run(["env", "-i", shutil.which("curl"), "-s", url], check=False)
 if "--connect" in sys.argv:
     socket.create_connection((sys.argv[-2], int(sys.argv[-1]))).close()
 if "--writes" in sys.argv:
     native_write(sys.argv[-1])
+if "--own-server" in sys.argv:
+    start_own_server()
 if "--stray" in sys.argv:
     stray()
 ThreadingHTTPServer(("127.0.0.1", 0), Handler).serve_forever()

@@ -84,6 +84,13 @@ async def test_a_set_has_its_recorded_order_and_else_one_order_in_all_trials(sta
     assert (status, "none cost anything" in out, '"seed":""' in export.read_text()) == (0, True, True), out
 
 
+async def test_a_starting_agent_finds_its_own_port_closed_until_it_listens_there(start):
+    project = await start([*AGENT, "--own-server"])
+    task = await project.task("One.", brief=1)
+    done = await project.run("test", await project.export(task, "--for-test"), "--", *project.command)
+    assert done.status == 0, done.out
+
+
 @matrix
 async def test_a_plain_export_of_a_second_task_cannot_be_tested_and_shows_no_cost(start):
     project = await start()
