@@ -172,7 +172,7 @@ class AttachListener:
                 return
             if self._side.is_unattached:
                 await self._discovery.check_free()
-                self._link.detach()
+            self._link.detach()
             self._directory.note_failure("")
             channel.send("exit", status=await self._supervise(channel, hello, attachment))
         except AgentExited as error:

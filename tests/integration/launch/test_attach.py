@@ -57,6 +57,15 @@ async def test_a_failed_start_ends_the_keeper_with_its_status_and_the_sidecar_ta
 
 
 @pytest.mark.usefixtures("launch")
+async def test_readiness_says_that_an_attached_agent_without_a_card_is_starting(stage):
+    sidecar = Attached(stage, ["sleep", "600"])
+    await wait_for(lambda: sidecar.logged("started the agent"))
+
+    async with httpx.AsyncClient() as client:
+        assert "the agent is starting" in (await client.get(sidecar.probe)).text
+
+
+@pytest.mark.usefixtures("launch")
 async def test_malformed_messages_and_other_versions_do_not_keep_the_agent_out(stage, agent, monkeypatch):
     sidecar = Attached(stage, agent)
     await stage.ready()
