@@ -93,6 +93,7 @@ class A2APaths:
         found_at: str = rules.WELL_KNOWN,
     ) -> None:
         bases = {"", prefix}
+        bases |= {base + _mount_of(rewritten, unquote(found_at)) for base in bases}
         self.rpc_paths: tuple[str, ...] = _with_earlier(
             _spellings(rewritten.rpc_paths), earlier.rpc_paths if earlier else ()
         )
@@ -206,6 +207,16 @@ class A2APaths:
         raw = scope.get("raw_path") or b""
         below = raw[len(prefix) :] if raw.startswith(prefix.encode()) else quote(path[len(prefix) :]).encode()
         return {**scope, "path": path[len(prefix) :], "raw_path": below}
+
+
+def _mount_of(rewritten: rules.RewrittenCard, found_at: str) -> str:
+    """Returns the path below which the card was found if its interfaces omit that, or else "".
+
+    An app that is mounted below a path may not know it. Its clients do, and call it there.
+    """
+    mount = found_at.rpartition("/.well-known/")[0]
+    paths = (*rewritten.rpc_paths, *rewritten.rest_paths)
+    return "" if any(f"{each}/".startswith(f"{mount}/") for each in paths) else mount
 
 
 def _with_earlier(new: Iterable[T], earlier: Iterable[T]) -> tuple[T, ...]:

@@ -71,6 +71,16 @@ async def _is_ready(stage, place):
     return (await stage.web.get(place.probe)).status_code == 200
 
 
+async def test_a_mounted_agent_whose_card_names_the_root_is_journalled_at_its_real_path_too(stage: Stage) -> None:
+    server = Server("/")
+    async with running(server) as agent:
+        server.routes = {f"GET /mount{CARD}": reply(server.card("one"))}
+        for at in await ready(stage, stage.sidecar(f"{agent.url}/mount"), stage.gateway()):
+            for path in ("/", "/mount", "/mount/"):
+                got = await stage.web.post(at.url + path, json=call("SendMessage"), headers=V1)
+                assert await stage.journal(got.json()["result"]["task"]["id"]), path
+
+
 async def test_every_card_and_redirect_leads_to_the_sidecar(stage: Stage) -> None:
     server = Server()
     async with running(server) as agent:
