@@ -343,7 +343,10 @@ class Job:
             await self.run(word["words"], seen)
 
     async def do_parallel(self, word, seen):
-        first, second = await asyncio.gather(self.run(word["words"], [*seen]), self.run(word["beside"], [*seen]))
+        branches = [self.run(word[each], [*seen]) for each in ("words", "beside")]
+        if word.get("in_tasks"):  # only in an example
+            await asyncio.wait(branches := [asyncio.create_task(each) for each in branches])
+        first, second = await asyncio.gather(*branches)
         seen += [*first[len(seen) :], *second[len(seen) :]]
 
     async def do_background(self, word, seen):
