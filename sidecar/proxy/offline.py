@@ -148,10 +148,10 @@ class OfflineRecorder(Recorder):
                 comparison.note_made(found)
         return await super().replay_connection_failure(token, target)
 
-    def refuses_local_port(self, address: str, /) -> bool:
+    def refuses_local_port(self, label: str, /) -> bool:
         """True outside tasks: a starting agent would take any answer for a sign that its own server is up."""
         if is_idle := not self.runs_of(""):
-            self.refused[f"CONNECT {address}: it belongs to no task"] = None
+            self.refused[f"{label}: it belongs to no task"] = None
         return is_idle
 
     def _turn_away(self, call: Call, reason: str) -> NoReturn:

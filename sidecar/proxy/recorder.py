@@ -318,7 +318,7 @@ class Recorder:
         """See ``Connections.replay_failure``."""
         return await self.connections.replay_failure(token, target)
 
-    def refuses_local_port(self, _address: str, /) -> bool:
+    def refuses_local_port(self, _label: str, /) -> bool:
         """Returns whether a connection to a loopback port without a server of the agent's must fail at once."""
         return False
 

@@ -260,6 +260,10 @@ class _Session:
             self._proxy.unprotected.note(origin, "the server is one of the agent's own processes")
         return found
 
+    def _is_closed(self, origin: Origin, listener: ServerOwner | None, label: str) -> bool:
+        is_local = listener is ServerOwner.FOREIGN and is_loopback(origin.host)
+        return is_local and self._recorder.refuses_local_port(label)
+
     # --- answering --------------------------------------------------------------------------------------------
 
     async def _connect(self, origin: Origin, headers: Mapping[str, str]) -> None:
@@ -317,8 +321,7 @@ class _Session:
                 504 if failure.timed_out else 503, "proxy_not_connected", "an earlier run could not connect"
             )
         listener = await self._listener(origin)
-        is_local = listener is ServerOwner.FOREIGN and is_loopback(origin.host)
-        if is_local and self._recorder.refuses_local_port(origin.authority):
+        if self._is_closed(origin, listener, f"CONNECT {origin.authority}"):
             raise Refusal(503, "proxy_not_connected", "none of the agent's servers listens there")
         if listener is not ServerOwner.SAME_COMMAND and not (
             proxy.config.offline or await self._recorder.connections.may_replay(settings.run, origin.authority)
@@ -369,6 +372,9 @@ class _Session:
         )  # fmt: skip
         send: Send = partial(self._upstream.send, envelope=envelope, dialer=dialer)
         listener = await self._listener(origin) if destination.recorded and not self._client.direct else None
+        label = f"{method} {origin.authority}{urlsplit(destination.url).path}"
+        if not destination.local_root and self._is_closed(origin, listener, label):
+            raise ConnectionResetError("none of the agent's servers listens there")
         send = _sender_for(send, request, listener)
         destination = replace(destination, recorded=listener not in (None, *OWN_SERVERS))
         recorded = destination.recorded and await self._can_record(destination, envelope)

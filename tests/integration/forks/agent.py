@@ -225,6 +225,11 @@ def start_own_server():
     with suppress(ConnectionRefusedError):
         HTTPConnection(*server.server_address).connect()
         sys.exit("the port is taken")
+    try:
+        urllib.request.urlopen(f"http://127.0.0.1:{server.server_port}/")  # in a test, it is sent to the proxy
+    except OSError as error:
+        if hasattr(error, "status"):
+            raise
     server.server_activate()
     threading.Thread(target=server.serve_forever, daemon=True).start()
     (connection := HTTPConnection(*server.server_address)).request("GET", "/")
