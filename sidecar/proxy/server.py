@@ -18,6 +18,7 @@ from bridge.calls.services.apis import falls_back_to_http
 from bridge.jsontext import write
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config import Config
+from sidecar.config.options import is_loopback
 from sidecar.net.server import ClientLimits
 from sidecar.proxy.caller import OWN_SERVERS, Caller
 from sidecar.proxy.endpoints import JSON_TYPE, Endpoints
@@ -259,6 +260,10 @@ class _Session:
             self._proxy.unprotected.note(origin, "the server is one of the agent's own processes")
         return found
 
+    def _is_closed(self, origin: Origin, listener: ServerOwner | None, label: str) -> bool:
+        is_local = listener is ServerOwner.FOREIGN and is_loopback(origin.host)
+        return is_local and self._recorder.refuses_local_port(label)
+
     # --- answering --------------------------------------------------------------------------------------------
 
     async def _connect(self, origin: Origin, headers: Mapping[str, str]) -> None:
@@ -318,6 +323,8 @@ class _Session:
                 504 if failure.timed_out else 503, "proxy_not_connected", "an earlier run could not connect"
             )
         listener = await self._listener(origin)
+        if self._is_closed(origin, listener, f"CONNECT {origin.authority}"):
+            raise Refusal(503, "proxy_not_connected", "none of the agent's servers listens there")
         if listener is not ServerOwner.SAME_COMMAND and not (
             proxy.config.offline or await self._recorder.connections.may_replay(settings.run, origin.authority)
         ):
@@ -367,6 +374,9 @@ class _Session:
         )  # fmt: skip
         send: Send = partial(self._upstream.send, envelope=envelope, dialer=dialer)
         listener = await self._listener(origin) if destination.recorded and not self._client.direct else None
+        label = f"{method} {origin.authority}{urlsplit(destination.url).path}"
+        if not destination.local_root and self._is_closed(origin, listener, label):
+            raise ConnectionResetError("none of the agent's servers listens there")
         send = _sender_for(send, request, listener)
         destination = replace(destination, recorded=listener not in (None, *OWN_SERVERS))
         recorded = destination.recorded and await self._can_record(destination, envelope)
