@@ -63,6 +63,7 @@ const executor = {
     bus.publish(AgentEvent.task(Task.fromJSON({ id: taskId, contextId, status: { state: 'TASK_STATE_WORKING' } })));
     const text = userMessage.parts[0].content.value;
     const [name] = text.split(' ');
+    for (const key of ['flag', `pending:${taskId}`]) await client.get(key); // a re-run has another id
     turns[name] = (turns[name] ?? 0) + 1;
     const parts = [{ text: await (way === 'job' ? job : shop)(name, text) }];
     const status = { state: 'TASK_STATE_COMPLETED', message: { messageId: taskId, role: 'ROLE_AGENT', parts } };

@@ -148,6 +148,8 @@ class Shopper(AgentExecutor):
     async def execute(self, context, event_queue):
         await event_queue.enqueue_event(new_task_from_user_message(context.message))
         updater, text = TaskUpdater(event_queue, context.task_id, context.context_id), context.get_user_input()
+        for key in ("flag", f"pending:{context.task_id}"):  # a re-run has another id
+            await client.get(key)
         turns[name := text.split()[0]] += 1
         answer = await WORK[WAY](name, text)
         await updater.complete(updater.new_agent_message([Part(text=answer)]))

@@ -269,7 +269,9 @@ class Connection {
     const [key, earlier] = draws.nextReply(`redis:${createHash('sha256').update(server + request).digest('hex').slice(0, 24)}`);
     const isPlain = !(token.endsWith('?') || this.#watched.has(run));
     if (isPlain && earlier) return this.#repliesIn(earlier);
-    if (isPlain && draws.readNames.get(names)) {
+    // Only a step matches although the re-run has another task id.
+    const hasServerId = [...run.serverIds.values()].some((id) => request.includes(id.slice(0, 8)));
+    if (isPlain && !hasServerId && draws.readNames.get(names)) {
       const live = await runs.using(null, batch.send);
       const outcome = { ...this.#outcomeOf(live), of: batch.commands.map((each) => each.slice(0, NAMES_MAX).map(String)) };
       const size = JSON.stringify(outcome).length;

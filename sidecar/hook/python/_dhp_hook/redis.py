@@ -118,7 +118,8 @@ def role_of(commands: list[list[bytes]]) -> str:
 class Reads:
     """Lets a first run send a read directly, once the sidecar has classified its command as read-only.
 
-    Every exchange is counted, so that a re-run finds the same replies without knowing that.
+    Every exchange is counted, so that a re-run finds the same replies without knowing that. A read that has an id
+    of the A2A server's stays a step, because only a step matches although the re-run has another id.
     """
 
     def __init__(self, server: str, db: str, data: bytes, names: tuple[bytes, ...]) -> None:
@@ -126,11 +127,13 @@ class Reads:
         drawn: Any = draws.of(run)
         self._drawn, self._is_rerun, self._names = drawn, run.rerun, (server, names)
         self._key = self._drawn.counted("redis:" + sha256(f"{server}/{db}".encode() + data).hexdigest()[:24])
+        self._has_server_id = any(each[:8].encode() in data for each in run.server_ids.copy().values())
 
     @property
     def may_pass(self) -> bool:
         """Whether the commands may be sent without a step."""
-        return self._drawn.read_names.get(self._names) is True and not background.is_in_doubt()
+        is_read = self._drawn.read_names.get(self._names) is True
+        return is_read and not (self._has_server_id or background.is_in_doubt())
 
     def earlier(self) -> Any:
         """Returns an earlier run's outcome, or None."""
