@@ -5,6 +5,7 @@
 """
 
 import asyncio
+import os
 import sqlite3
 import sys
 from contextlib import closing
@@ -17,8 +18,8 @@ from a2a.helpers import new_task_from_user_message
 from a2a.server.agent_execution import AgentExecutor
 from a2a.server.request_handlers import DefaultRequestHandler
 from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes
-from a2a.server.tasks import DatabaseTaskStore, InMemoryTaskStore, TaskUpdater
-from a2a.types import AgentCard, ListTasksRequest, Part
+from a2a.server.tasks import DatabaseTaskStore, InMemoryTaskStore, TaskStore, TaskUpdater
+from a2a.types import AgentCard, ListTasksRequest, Part, Task
 from sqlalchemy.ext.asyncio import create_async_engine
 from starlette.applications import Starlette
 
@@ -71,6 +72,25 @@ class Shopper(AgentExecutor):
         await TaskUpdater(event_queue, context.task_id, context.context_id).cancel()
 
 
+class TableStore(TaskStore):
+    """The agent's own store. Its rows name the process, so they differ in a re-run."""
+
+    def query(self, text, *values):
+        with closing(sqlite3.connect(DIRECTORY / "tasks.db")) as database, database:
+            database.execute("CREATE TABLE IF NOT EXISTS tasks (id PRIMARY KEY, task, writer)")
+            return database.execute(text, values).fetchall()
+
+    async def get(self, task_id, context):
+        rows = self.query("SELECT task FROM tasks WHERE id = ?", task_id)
+        return Task.FromString(rows[0][0]) if rows else None
+
+    async def save(self, task, context):
+        verb = "REPLACE" if await self.get(task.id, context) else "INSERT"
+        self.query(f"{verb} INTO tasks VALUES (?, ?, ?)", task.id, task.SerializeToString(), os.getpid())
+
+    list = delete = None
+
+
 async def find(store, task_id, context):
     found = await store.list(ListTasksRequest(include_artifacts=True), context)
     return next((each for each in found.tasks if each.id == task_id), None)
@@ -84,6 +104,8 @@ card = AgentCard(
 store = InMemoryTaskStore()
 if "stored" in sys.argv:
     store = DatabaseTaskStore(create_async_engine(f"sqlite+aiosqlite:///{DIRECTORY}/tasks.db"))
+if "table" in sys.argv:
+    store = TableStore()
 if "own" in sys.argv:
     store.get = partial(find, store)
 handler = DefaultRequestHandler(agent_executor=Shopper(), task_store=store, agent_card=card)

@@ -3,7 +3,7 @@
 import pytest
 
 
-@pytest.mark.parametrize("language", ["python", "node", "python stored"])
+@pytest.mark.parametrize("language", ["python", "node", "python stored", "python table"])
 async def test_a_rerun_gets_the_ids_that_its_effects_had(shop, language):
     await shop.start(*language.split())
     ways = ["url", "body", "header", "command", "context url", *["sql"] * (language != "node")]

@@ -76,6 +76,7 @@ PROCESSES = {
 DATABASES = {
     "a2a.server.tasks.database_push_notification_config_store": "a2a.patch",
     "a2a.server.tasks.database_task_store": "a2a.patch",
+    "a2a.server.tasks.task_store": "a2a.patch_interface",
     "aiosqlite.core": "aiosqlite.patch",
     "diskcache.core": "diskcache.patch",
     "psycopg": "psycopg.patch",
