@@ -22,6 +22,8 @@ DIRECTORY = "DHP_COMMANDS"
 CHILD = "DHP_HOOK_CHILD"
 """In any other command, it names a file. Programs go to the stand-in only once that file is there."""
 _USERS, _PASSED = "DHP_USERS_SHELL", "DHP_SHELL_PASSED"
+_RAISED = "DHP_SHELL_RAISED"
+"""Says that the sidecar has added 1 to ``SHLVL``."""
 _NEED_PRIVILEGES = ("sudo", "doas", "newuidmap")
 
 _BASH_ENV = """\
@@ -36,7 +38,9 @@ if [ -n "${{BASH_EXECUTION_STRING-}}" ] && [ "${{{passed}-}}" != "$$" ] && [ -e 
     fi
     exec {stand_in} "$BASH" "${{dhp_words[@]}}"
 fi
-if [ -n "${{{users}_BASH_ENV-}}" ] && [ -r "${users}_BASH_ENV" ]; then . "${users}_BASH_ENV"; fi
+if [ -n "${{{raised}-}}" ] && [ "$SHLVL" = 2 ] && [ -n "${{BASH_EXECUTION_STRING-}}" ] && [ -S /dev/stdin ]; then
+    if [ -r ~/.bashrc ]; then . ~/.bashrc; fi
+elif [ -n "${{{users}_BASH_ENV-}}" ] && [ -r "${users}_BASH_ENV" ]; then . "${users}_BASH_ENV"; fi
 """
 
 
@@ -72,6 +76,11 @@ def set_intercepting(file: str, *, is_on: bool) -> None:
         Path(file).touch()
     else:
         Path(file).unlink(missing_ok=True)
+
+
+def _raised(env: Mapping[str, str | None]) -> dict[str, str]:
+    """A first-level bash whose input is a socket, as under Node, reads ``~/.bashrc`` and not ``BASH_ENV``."""
+    return {"SHLVL": "1", _RAISED: "1"} if env.get("SHLVL") in (None, "", "0") else {}
 
 
 class Shells(NamedTuple):
@@ -117,7 +126,7 @@ class Shells(NamedTuple):
             each.chmod(mode)
         (directory / SOCKET).symlink_to(listener)
         (directory / "bash_env").write_text(
-            _BASH_ENV.format(passed=_PASSED, child=CHILD, users=_USERS, stand_in=stand_in)
+            _BASH_ENV.format(passed=_PASSED, child=CHILD, users=_USERS, raised=_RAISED, stand_in=stand_in)
         )
         (directory / "bash_env").chmod(0o644)
         for name, path in self.real.items():
@@ -137,7 +146,7 @@ class Shells(NamedTuple):
     def _bin(self) -> Path:
         return Path(self.directory, "bin")
 
-    def intercepting(self, env: Mapping[str, str], *, by_path: bool = False) -> dict[str, str]:
+    def intercepting(self, env: Mapping[str, str], *, is_coding_agent: bool = False) -> dict[str, str]:
         """Returns the variables that lead a program's shells here. It reads the agent's files."""
         plain = {name: value for name, value in {**env, **self.plain(env)}.items() if value is not None}
         found, shell = {"BASH_ENV": f"{self.directory}/bash_env"}, Path(plain.get("SHELL", ""))
@@ -145,7 +154,9 @@ class Shells(NamedTuple):
         if can_run and shell.name in self.real and shell.resolve() == Path(self.real[shell.name]).resolve():
             found["SHELL"] = str(self._bin / shell.name)
         found |= {f"{_USERS}_{name}": plain[name] for name in found if name in plain}
-        return found | ({"PATH": f"{self._bin}:{plain['PATH']}"} if by_path and "PATH" in plain else {})
+        if is_coding_agent:
+            found |= _raised(plain) | ({"PATH": f"{self._bin}:{plain['PATH']}"} if "PATH" in plain else {})
+        return found
 
     def plain(self, env: Mapping[str, str]) -> dict[str, str | None]:
         """Returns the changes that give a command its own variables back. None removes one."""
@@ -154,6 +165,8 @@ class Shells(NamedTuple):
             found[f"{_USERS}_{name}"] = None
             if env.get(name, "").startswith(self.directory):
                 found[name] = env.get(f"{_USERS}_{name}")
+        if _RAISED in env and (level := env.get("SHLVL", "")).isdecimal():
+            found |= {_RAISED: None, "SHLVL": str(int(level) - 1) if int(level) > 1 else None}
         if str(self._bin) in (paths := env.get("PATH", "").split(":")):
             found["PATH"] = ":".join(each for each in paths if each != str(self._bin))
         return found
@@ -163,6 +176,7 @@ class Shells(NamedTuple):
         found = self.plain(env)
         found[f"{_USERS}_BASH_ENV"] = found.get("BASH_ENV", env.get("BASH_ENV"))
         found[CHILD] = f"{self.directory}/children/{os.urandom(8).hex()}"
+        found |= _raised({**env, **found})
         return found | {DIRECTORY: self.directory, "BASH_ENV": f"{self.directory}/bash_env"}
 
     @staticmethod

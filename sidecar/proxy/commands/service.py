@@ -256,7 +256,7 @@ class Commands:
                 if starter is not None and self._config.saves_files:
                     await saved_sessions.prepare(steps.journal(starter), start, self.side)
             own = {CODING_AGENT: hint or "0", DIRECTORY: shells.directory}
-            return await ask(shells.intercepting, env, by_path=True) | own
+            return await ask(shells.intercepting, env, is_coding_agent=True) | own
         is_over = not orders and await recorder.attribution.is_over(start.token or hint)
         if not (orders or (start.token and not is_of_coder)):
             for run in runs if script_of(start.arguments) else ():

@@ -1,10 +1,12 @@
-"""A coding agent that no list names: ``cli.py URL [--resume] [--plain] STEP...``. Without steps, it reads lists.
+"""A coding agent that no list names: ``cli.py URL [--resume] [--plain] [--socket] STEP...``.
 
+Without steps, it reads lists.
 The model orders each step, except that ``!TEXT`` is the program's own script, and ``@FILE`` waits for a file.
 """
 
 import json
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -14,6 +16,13 @@ from pathlib import Path
 url, *words = sys.argv[1:]
 HOME = Path.home() / ".scribe"
 SESSION = HOME / "0b2a901e-2b6f-4c56-bba2-d0da546936e9.json"
+
+
+def run(step):
+    if "--socket" not in words:
+        return subprocess.run(["bash", "-c", step], capture_output=True, text=True, check=False, input="")
+    with socket.socketpair()[0] as pipe:  # Node's and Bun's pipes are sockets
+        return subprocess.run(["/bin/bash", "-c", step], capture_output=True, text=True, check=False, stdin=pipe)
 
 
 def turn(steps):
@@ -32,7 +41,7 @@ def turn(steps):
             request = urllib.request.Request(url, json.dumps(body).encode(), {"X-Request-Id": json.dumps(step)})
             urllib.request.urlopen(request).read()
             if step:
-                done = subprocess.run(["bash", "-c", step], capture_output=True, text=True, check=False, input="")
+                done = run(step)
                 messages.append({"role": "tool", "content": done.stdout + done.stderr})
                 SESSION.write_text(json.dumps(messages))
     os.write(1, f"{len(messages)} messages\n".encode())

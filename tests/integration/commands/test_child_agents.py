@@ -189,6 +189,22 @@ async def test_its_session_is_set_back_unless_another_program_has_written_it(ben
     assert all(each.read_text().startswith("the person's") for each in others)
 
 
+@pytest.mark.parametrize("name", ["scribe", "codex"])
+async def test_its_commands_are_recorded_where_no_shell_has_started_the_agent(bench, scribe, name):
+    bench.before += ["SHLVL=0"]
+    (scribe.home.parent / ".bashrc").write_text("MARK=rc\n")
+    path = program(bench, name, f"#!{sys.executable} -I\n{(HERE / 'cli.py').read_text()}")
+    level = "echo $MARK $SHLVL > level"
+    await bench.start()
+    steps = [level, scribe.edit, scribe.push, scribe.wait, ""]
+    await bench.send({"sh": [path, bench.model, "--socket", *steps], "how": "run"})
+
+    os.kill(await scribe.waiting(), signal.SIGKILL)
+
+    assert "7 messages\n" in (await bench.results())[0]
+    assert (scribe.counts(), (bench.files / "level").read_text()) == ((4, 1, 1), "rc 1\n")
+
+
 @pytest.mark.parametrize("victim", ["agent", pytest.param("engine", marks=matrix)])
 @pytest.mark.parametrize("start", ["boot", pytest.param("task", marks=matrix)])
 @pytest.mark.parametrize("agent", [PYTHON, pytest.param(NODE, marks=matrix)], ids=["python", "node"])
