@@ -21,6 +21,7 @@ from sidecar.agent_side.directories import Directories, Stamp, stamp_of
 from sidecar.agent_side.processes import COMMAND
 from sidecar.agent_side.sockets import Traffic
 from sidecar.agent_side.tree import RELAY, ProcessTree
+from sidecar.agent_side.writers import LOCK_SUFFIXES
 from sidecar.hook import STAND_IN
 from sidecar.system.processes import (
     Descriptor,
@@ -38,6 +39,7 @@ FOUND_MAX = 256
 OTHER_WRITER_S = 60.0
 """For how long another program's change of a file explains its next ones."""
 _LIST_EVERY_S = 2.0
+_PID_BYTES_MAX = 8
 _TAIL_BYTES = _BLOCK_BYTES = 512
 _LIBRARY = re.compile(rb" (/.*\.(?:so|node))$", re.MULTILINE)
 """The system's own libraries end in a version."""
@@ -92,7 +94,7 @@ class Findings(NamedTuple):
     Attributes:
         directory: the agent's working directory; "" if the system shows none of its servers.
         cpu_s: the time that the look has taken.
-        open_files: the files that the agent has open for writing.
+        open_files: the files that the agent has open for writing, except locks that hold at most a pid.
     """
 
     writes: list[Write]
@@ -181,8 +183,12 @@ class Footprint:
         addresses = [address for address, pid in self._traffic.used(sockets) if _has_native_code(pid)]
         writes = [each._replace(path=_printable(each.path)) for each in writes]
         is_visible = any(pid in self._counters for pid, _ in servers)
-        cpu_s, open_files = time.thread_time() - began, tuple(map(_printable, self._open))
-        return Findings(writes, addresses, self._directory * is_visible, cpu_s, open_files)
+        open_files = tuple(
+            _printable(path)
+            for path, file in self._open.items()
+            if not (path.endswith(LOCK_SUFFIXES) and file.stamp.size <= _PID_BYTES_MAX)
+        )
+        return Findings(writes, addresses, self._directory * is_visible, time.thread_time() - began, open_files)
 
     def _has_new_step(self) -> bool:
         """Whether a child was listed between its fork and the start of its program."""

@@ -219,8 +219,9 @@ class TaskWorkspace:
             if was_rehearsed or not files.was_restored or position != files.marker.position:
                 last_user = None if was_rehearsed else await self._last_user(files)
                 held = await files.run(files.inspector.open_for_writing) if was_rehearsed else {}
-                logs = [*filter(has_log_name, held)]  # a restart would close them, and lose the conversation
-                await self._restorer(files).restore(history, position, last_user, starts[-1].begins, spared=logs)
+                # A restart would close these, and lose the conversation. A replaced lock would exclude nobody.
+                kept = [each for each in held if has_log_name(each) or each.endswith(writers.LOCK_SUFFIXES)]
+                await self._restorer(files).restore(history, position, last_user, starts[-1].begins, spared=kept)
             files.was_restored, current = False, await files.scan()
             files.commit(position, history.tree(position), {}, restored=turn, **await files.checkouts(current))
             await files.mark(state="running")

@@ -139,6 +139,18 @@ async def test_a_replay_writes_to_no_open_file_of_a_workspace_but_a_log(gated, n
     assert (gated.files / name).read_text() == "row" * (2 if is_forgotten else 3)
 
 
+async def test_a_lock_file_that_stays_open_costs_no_conversation(gated):
+    await gated.start(gated.agent(), "--workspace", gated.files)
+    lock = f"sys.held = open('{gated.files}/.lock', 'w'); fcntl.flock(sys.held, fcntl.LOCK_EX)"
+    code = f"import fcntl, os, sys; {lock}; print(os.getpid(), file=sys.held, flush=True)"
+    await gated.result(first := gated.stage.send(gated.sidecar, code, contextId="c"))
+    await gated.restart_agent()
+    await gated.result(seen := gated.stage.send(gated.sidecar, "pass", contextId="c"))
+
+    assert FORGOTTEN not in (await gated.stage.task(gated.sidecar, seen.task_id)).get("metadata", {})
+    assert not (await gated.protection(first)).costs
+
+
 async def test_the_handshake_of_a_recorded_driver_is_not_charged(gated):
     await gated.start(gated.agent(at_start="import contextlib, psycopg"))
     with socket.create_server(("127.0.0.1", 0)) as silent:
