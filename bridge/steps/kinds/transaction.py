@@ -59,6 +59,8 @@ _LABEL_MAX: Final = 80
 _STATEMENT_MAX: Final = 4000
 _VALUE_PATH = re.compile(r"\$\.values\[(\d+)\](?:\.parameters(?:\[(\d+)\]\Z|\.(\w+)))?")
 _INSERT = re.compile(r"(?i)\s*insert\b[^(]*\(([^()]*)\)\s*values\s*\((?:\s*(?:\?|%s)\s*,?)+\)")
+_INSPECTS = re.compile(r"(?is)pragma [\w.]*(?:info|list)\(|select\b[^;]*\b(?:pg_catalog|information_schema|sqlite_)")
+_CREATES = re.compile(r"(?is)create (?:unique )?(?:table|index|type|sequence|schema) (?!.*\bselect\b)[^;]*")
 
 describe, outcome, render = http.describe, http.outcome, http.render
 
@@ -158,7 +160,19 @@ def _rows_in(body: Mapping[str, Any]) -> Any:
 def stored_read(read: Mapping[str, Any]) -> Json:
     """Returns a read as it is journalled. Results that no run is given again are kept only as digests."""
     rows = [[key, _digest(result)] for key, result, *_ in read["rows"]] if read.get("runs_again") else read["rows"]
-    return {name: value for name, value in read.items() if name != "shown"} | {"rows": rows}
+    return {name: value for name, value in read.items() if name not in ("shown", "ids")} | {"rows": rows}
+
+
+def ids_member(pieces: Sequence[Mapping[str, Any]]) -> Json:
+    """Returns the member for ``Transactions.ids``, if any. The Python hook has them in its rows instead."""
+    ids = sorted({each for piece in pieces for each in piece.get("ids", ())})
+    return {"masked_ids": ids} if ids else {}
+
+
+def setup_member(statements: Sequence[str]) -> Json:
+    """Returns the member that marks a write which only creates empty tables and the like, if this is one."""
+    writes = [each for each in statements if not _INSPECTS.match(each)]
+    return {"is_setup": True} if writes and all(map(_CREATES.fullmatch, writes)) else {}
 
 
 def _reads_in(piece: Mapping[str, Any]) -> list[Json]:
@@ -243,6 +257,7 @@ class Transaction:
         verbs: which of ``create``, ``alter``, ``drop`` and ``truncate`` it has. An older write has None.
         has_failed: its COMMIT has raised an error.
         is_lost: the database has lost it.
+        is_setup: a process makes it once, after it has found a table missing. So a re-run may leave it out.
         given: the rows that a connection has been given, while that holds it.
         at: the index of the row that follows those.
     """
@@ -266,6 +281,7 @@ class Transaction:
     verbs: Sequence[str] | None = None
     has_failed: bool = False
     is_lost: bool = False
+    is_setup: bool = False
     given: list[Row] = field(default_factory=list)
     at: int = 0
 
@@ -291,10 +307,15 @@ class Transactions:
     Args:
         history: the run's. It says which writes are unused.
         sends: see ``Policy.sends``. A run that only replays may do so beside any database.
+
+    Attributes:
+        ids: those that the A2A server of an earlier run has made, and that its statements' keys leave out. A
+            re-run is given its context's id instead of making one, so its hook cannot recognise that by itself.
     """
 
     def __init__(self, history: History, *, sends: bool) -> None:
         self._history, self._sends = history, sends
+        self.ids: set[str] = set()
         self._reads: dict[str, Transaction] = {}
         self._writes: dict[int, Transaction] = {}
         self._by_first: dict[tuple[str, str], dict[Transaction, None]] = {}
@@ -309,6 +330,7 @@ class Transactions:
     def apply(self, position: int, body: Mapping[str, Any]) -> None:
         """Applies an ``intent``, ``answer`` or ``reads`` entry, with its ``sealed`` members opened."""
         phase, is_own = body["phase"], body.get("run") == self._history.run
+        self.ids.update(body.get("masked_ids", ()))
         if phase == CallPhase.READS:
             self._apply_reads(position, body, is_own=is_own)
         elif phase == CallPhase.ANSWER and (found := self._writes.get(body["call"])) is not None:
@@ -317,13 +339,19 @@ class Transactions:
         elif phase == CallPhase.INTENT and "transaction" in body:
             members = {**body["transaction"], "rows": _rows_in(body), "call": body["call"]}
             members["recovered"] = body.get("recovered", "")  # 0.5.0 fails on an unknown field of a transaction
+            members["is_setup"] = "is_setup" in body
             found = self._writes[body["call"]] = Transaction(body["target"], **members, position=position)
             start = self._reads.pop(found.id, None)
             found.began = start.began if start else (position, 0)
+            self._note_ids(found)
+
+    def _note_ids(self, found: Transaction) -> None:
+        self.ids.update(each for row in found.rows or () for each in row[1].split("\n")[1:])
 
     def _apply_reads(self, position: int, body: Mapping[str, Any], *, is_own: bool) -> None:
         for number, each in enumerate(chain.from_iterable(map(_reads_in, _rows_in(body) or ()))):
             piece = Transaction(**each, position=position, began=(position, number))
+            self._note_ids(piece)
             start = self._reads.get(piece.id) or replace(piece, rows=[])
             assert start.rows is not None
             if is_own:
@@ -345,7 +373,8 @@ class Transactions:
         self._forget([name for name, each in self._reads.items() if each.runs_again or each.began[0] < begins_at])
         self._bypassed = {target: at for target, at in self._bypassed.items() if at >= begins_at}
         self._earlier = dict(self._unused_writes())
-        for recording in self._earlier.values():
+        for each, recording in self._earlier.items():
+            recording.is_waived |= each.is_setup and recording.outcome is Outcome.ANSWERED
             if recording.effect is Effect.IDEMPOTENT:
                 recording.effect = Effect.ONCE
         for each in sorted([*self._reads.values(), *self._writes.values()], key=lambda each: each.began):

@@ -6,7 +6,7 @@ JSON. A request has an ``op``, the run's ``token``, the database's ``target`` an
 
 | op | other members | answer |
 |---|---|---|
-| ``open`` | a server's ``database``, ``is_new``, ``restored_ms`` | ``passes``; or ``database``, ``replays`` |
+| ``open`` | ``database``, ``is_new``, ``restored_ms`` | ``passes``; or ``database``, ``replays``, ``ids`` |
 | ``checked`` | the value ``found`` for the ``query`` in the last answer, and its ``facts`` | ``replays`` |
 | ``reads`` | their ``statements``; ``reads``, each with fields of ``Transaction``, and maybe ``is_series`` | |
 | ``next`` | see ``RunTransactions.next`` | ``result``, ``held`` and ``open``; ``aside``; or ``replays`` |
@@ -152,6 +152,7 @@ class RunTransactions:
             self.recorded.give_up_others(target, database)
         await self.check_file(request)
         answer = self._settle(target, database, {}) | {"is_older": self.recorded.has_older(target)}
+        answer["ids"] = sorted(self.recorded.ids)
         if commits := self.recorded.to_check(target, database):
             answer["xids"] = [(each.xid, each.is_doubtful) for each in commits]
             answer |= {"query": lost_writes.next_query(commits, {}), "facts": {}}
@@ -204,7 +205,7 @@ class RunTransactions:
         reads = [
             {"id": f"{batch}.{at}"} | transaction.stored_read(each) for at, each in enumerate(request["reads"])
         ]
-        self._append(await self.rows_member(reads, reads, request))
+        self._append(await self.rows_member(reads, reads, request) | transaction.ids_member(request["reads"]))
         for each in request["reads"]:
             self.compare(each)
 
@@ -454,6 +455,7 @@ class _Commit(LocalPerformer):
         fields = ("database", "xid", "tables", "id", "wal", "verbs")
         members: Json = {"transaction": {name: asked[name] for name in fields if name in asked}}
         members |= transaction.statement_member(asked["summary"])
+        members |= transaction.ids_member([asked]) | transaction.setup_member(asked["statements"])
         members |= {"recovered": asked["recovered"]} if asked.get("recovered") else {}
         if mode == "live" and sql is not None:
             members |= await sql.rows_member(asked["rows"], [asked], asked)

@@ -394,8 +394,8 @@ class Relay:
             self._adopt_context(context_id_of(event))
             if "message" in event and not self._bound_ids[0]:
                 self._record_reply(binding)
-        elif self.ids.agent_context:
-            self._ignore_new_context(event)
+        else:
+            self._ignore_made_up_ids(event)
         self.ids.to_public(event)
         if self._awaits_first_event and "message" not in event:
             self._record_binding(binding)
@@ -435,10 +435,12 @@ class Relay:
         self._prepare(event)
         return self.ids.task_to_public(task)
 
-    def _ignore_new_context(self, event: Json) -> None:
-        # Some agents make up a context id for every event. The task id alone says whose event it is.
+    def _ignore_made_up_ids(self, event: Json) -> None:
+        # Some agents make up an id for every event. Only a well-formed event can be another task's.
         body = body_of(event)
-        if body.get("contextId") != self.ids.agent_context and task_id_of(event) in ("", self.ids.agent_task):
+        if not body.get("contextId") and self._bound_ids[0]:
+            body.pop("id" if "task" in event else "taskId", None)
+        elif self.ids.agent_context and task_id_of(event) in ("", self.ids.agent_task):
             body.pop("contextId", None)
 
     def _defer_ending(self, event: Json) -> Json:

@@ -81,6 +81,8 @@ class RunDatabases {
   writes = 0;
   /** Its ids for which a replayed write has left an earlier run's in the database. */
   replacedIds = new Set();
+  /** The ids that the keys of earlier runs leave out, such as that of a context that their server has made. */
+  ids = new Set();
   /** The shares of open transactions that have rows for the next `flush`. */
   open = new Set();
   #reads = [];
@@ -123,6 +125,7 @@ const shownOf = ({ statement }) => Buffer.from(statement.shown.slice(0, SHOWN_MA
 const millisecondsOf = ([time, , zone]) => Date.parse(`${time.slice(0, 10)}T${time.slice(11).replace(' ', '')}${zone ? '' : 'Z'}`);
 
 /** Returns one statement of a transaction. `text` has all that tells it from others, and `older` its comments too. */
+const idsOf = (entries) => [...new Set(entries.flatMap((each) => each.ids))];
 const entryOf = (statement, text, ids = [], operation = undefined) => ({ statement, text, ids, operation, result: '', key: keyOf(text), older: '' });
 
 /** What one run has done in a connection's open transaction. Python's `Share` describes the members. */
@@ -184,7 +187,7 @@ class Share {
     const text = Buffer.from([texts, ...[...texts.matchAll(TIME)].map(millisecondsOf)].join('\n'));
     return this.request('commit', {
       mode, id: this.#id, xid: '', ...identifier, statements: entries.map(shownOf), replayed_keys: this.replayedKeys,
-      rows: mode === 'live' && this.isWhole ? entries.map(rowOf) : null,
+      rows: mode === 'live' && this.isWhole ? entries.map(rowOf) : null, ids: idsOf(entries),
       values: entries.map((each) => valueOf(each.text)),
       older_values: entries.some((each) => each.older) ? entries.map((each) => valueOf(each.older || each.text)) : [],
       verbs: VERBS.filter((verb) => entries.some((each) => each.statement.words?.includes(verb))),
@@ -202,7 +205,7 @@ class Share {
   #piece(at, members) {
     const [{ target, identity }, entries] = [this.database, this.entries.slice(at)];
     this.#journalled = this.entries.length;
-    return { id: this.#id, target, database: identity, after: this.after, at, rows: entries.map(rowOf), shown: entries.map(shownOf), ...members };
+    return { id: this.#id, target, database: identity, after: this.after, at, rows: entries.map(rowOf), shown: entries.map(shownOf), ids: idsOf(entries), ...members };
   }
 
   /** Returns the rows of an open transaction that the journal lacks, unless they may be another run's. */

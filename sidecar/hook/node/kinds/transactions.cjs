@@ -170,7 +170,7 @@ class Link {
     const settings = Object.entries({ ...this.#settings, ...this.#localSettings }).sort();
     const emptiedBy = hasAny(statement.words, emptied.get(this.target) ?? []) ? PROCESS : undefined;
     const text = JSON.stringify({ text: statement.bare || operation.text, parameters: operation.values, settings, emptiedBy });
-    const ids = (text.match(UUID) ?? []).filter((each) => operation.run.texts.has(each));
+    const ids = (text.match(UUID) ?? []).filter((each) => operation.run.texts.has(each) || databasesOf(operation.run).ids.has(each));
     return entryOf(statement, ids.reduce((all, each) => all.replaceAll(each, '?'), text), ids, operation);
   }
 
@@ -181,6 +181,7 @@ class Link {
     const database = { target: this.target, identity: this.#identity };
     const share = new Share(run, token, database);
     let answer = await share.ask('open', { is_new: false });
+    for (const each of answer.ids ?? []) databasesOf(run).ids.add(each);
     while (answer.query) answer = await share.ask('checked', { found: await this.#valueOf(answer.query), facts: answer.facts });
     if (!opened.has(key)) opened.set(key, answer.passes ? null : Object.assign(database, { replays: answer.replays }));
     return opened.get(key);
@@ -304,7 +305,7 @@ class Link {
     const { kind, words, tables, local } = statement;
     for (const text of statement.settings) await this.driver.query(text);
     for (const each of kind === 'read' ? [] : LAST_IDS) this.#lost.add(each);
-    for (const each of kind === 'read' ? [] : ids) databasesOf(share.run).replacedIds.add(each);
+    for (const each of kind === 'read' ? [] : ids) if (share.run.texts.has(each)) databasesOf(share.run).replacedIds.add(each);
     const temporary = tables.filter((each) => this.#temporary.has(each));
     const listing = 'SELECT lower(relname) FROM pg_class WHERE relnamespace = pg_my_temp_schema()';
     if (!temporary.length || !(statement.makes_temporary || hasAny((await this.driver.query(listing)).flat(), temporary))) return;

@@ -133,6 +133,7 @@ class RunDatabases:
         writes: how many transactions the run has committed, or replayed as committed.
         aliases: by an id that a re-run cannot make again, such as its task's, the one that the rows have for it.
             It is "" where that is not known.
+        ids: those that the keys of earlier runs leave out, such as the id of a context that their server has made.
         unstored: timings of this run that the rows lack, because their write was replayed; see ``timings``.
         open: the shares of open transactions that have rows for the next ``flush``.
         bypasses: the unrecorded writes that the sidecar has let pass.
@@ -143,6 +144,7 @@ class RunDatabases:
         self.opened: dict[tuple[str, str], Database | None] = {}
         self.writes = self._size = 0
         self.aliases: dict[str, str] = {}
+        self.ids: set[str] = set()
         self.unstored: set[str] = set()
         self.open: dict[Any, None] = {}
         self.bypasses: set[object] = set()

@@ -339,7 +339,8 @@ class Link:
         if _emptied and not statement.words.isdisjoint(_emptied.get(self._target, ())):
             described["emptied_by"] = _PROCESS
         text = to_sorted_json(described) if self._settings else to_json(described)
-        ids = [each for each in _UUID.findall(text) if each in run.texts] if "-" in text else []
+        found = _UUID.findall(text) if "-" in text else []
+        ids = [each for each in found if each in run.texts or each in run.databases.ids]
         for each in ids:
             text = text.replace(each, "?")
         return Entry(statement, operation, text, ids)
@@ -358,6 +359,7 @@ class Link:
         if "passes" in answer:
             return opened.setdefault(self._key, None)
         database.identity, database.is_older = answer["database"], answer.get("is_older", False)
+        run.databases.ids.update(answer.get("ids", ()))
         while "query" in answer:
             found = await postgres.value_of(driver, answer["query"])
             answer = await share.ask(driver, "checked", found=found, facts=answer["facts"])
