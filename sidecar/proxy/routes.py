@@ -21,6 +21,8 @@ _ABSOLUTE = re.compile(r"(https?)://([^/?]*)(.*)", re.IGNORECASE)
 _ROUTED = re.compile(r"/([^/?]*)(.*)")
 _BY_ADDRESS = re.compile(r"/~(https?)/([^/?]*)(.*)")
 _VERSION = re.compile(r"/v\d[a-z0-9]*(?=/)")
+_LACKS_VERSION = re.compile(r"https://api\.anthropic\.com/(?:messages|models|files|skills)\b")
+"""Anthropic's SDKs add ``/v1`` to ``ANTHROPIC_BASE_URL``. Other clients expect it there, as in their default."""
 _PARENT_SEGMENT = re.compile(r"[/\\]\.\.(?:[/\\;]|\Z)")
 
 GOOGLE_SUFFIX = ".googleapis.com"
@@ -179,7 +181,8 @@ class Routes:
         if found := _BY_ADDRESS.fullmatch(path):
             origin = Origin.parse(found[1], found[2])
             routed = any(origin in split_target(url, "")[0].aliases() for url in self.upstreams.values())
-            base = self.proxied(origin, found[3], may_pass=routed or bool(self.prefix))
+            rest = f"/v1{found[3]}" if _LACKS_VERSION.match(origin.url + found[3]) else found[3]
+            base = self.proxied(origin, rest, may_pass=routed or bool(self.prefix))
             recorded = routed or base.recorded
             return replace(base, local_root=root, local_base=root + origin.local_path, recorded=recorded)
         found = _ROUTED.fullmatch(path)

@@ -28,7 +28,7 @@ import uvloop
 from sidecar.config import load
 from sidecar.errors import ConfigError
 from sidecar.net.certs import write_files
-from sidecar.proxy.messages import forward
+from sidecar.proxy.messages import Response, forward, single_chunk
 from sidecar.proxy.routes import Origin
 from sidecar.proxy.server import ProxyServer
 from sidecar.proxy.startup.environment import TRUST_VARIABLES
@@ -192,6 +192,19 @@ def test_a_providers_variable_leads_an_agent_in_any_language_to_the_proxy(server
         }
         Path(".env").touch()  # it may name another address for that key
         assert "ANTHROPIC_BASE_URL" not in proxy.server.agent_environment(env)
+
+
+@pytest.mark.parametrize("path", ["/messages", "/v1/messages"])
+def test_the_default_address_works_whether_or_not_a_client_adds_the_version(tmp_path, monkeypatch, path):
+    monkeypatch.chdir(tmp_path)
+
+    async def echo_address(request, _send, reply):
+        await reply(Response(200, [], single_chunk(request.url.encode())))
+
+    with serving({"ANTHROPIC_API_KEY": "k"}) as proxy:
+        proxy.notes.handle = echo_address  # nothing is sent to the provider
+        answer = httpx.post(proxy.env["ANTHROPIC_BASE_URL"] + path, trust_env=False)
+    assert answer.text == "https://api.anthropic.com/v1/messages"
 
 
 def test_a_companys_proxy_and_cas_are_used(servers):
