@@ -136,8 +136,8 @@ class Comparison:
         return (shows_address or not in_address) and (shows_body or not in_body)
 
 
-def mcp_stand_in(body: object) -> Json | None:
-    """Returns a stateless MCP server's answer to a message of its protocol, or None if that gets no answer."""
+def mcp_stand_in(body: object, listed: Json | None = None) -> Json | None:
+    """Returns a stateless MCP server's answer to a message, or None for no answer. ``listed`` answers a list."""
     message = object_at(body)
     if "id" not in message or "method" not in message:
         return None
@@ -146,6 +146,6 @@ def mcp_stand_in(body: object) -> Json | None:
         "capabilities": {"tools": {}},
         "serverInfo": {"name": "dhp-sidecar test", "version": "0"},
     }
-    result = {"initialize": opened, "ping": {}, "logging/setLevel": {}}.get(message["method"])
+    result = {"initialize": opened, "ping": {}, "logging/setLevel": {}}.get(message["method"], listed)
     outcome = {"error": {"code": -32601, "message": "Method not found"}} if result is None else {"result": result}
     return {"jsonrpc": "2.0", "id": message["id"], **outcome}

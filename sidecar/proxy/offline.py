@@ -15,12 +15,14 @@ from bridge.jsontext import write
 from bridge.step_kinds import StepKind
 from bridge.steps.history import History
 from bridge.steps.kinds.value import Report
+from sidecar.proxy.http.mcp_lists import name_of
 from sidecar.proxy.http.performers import HttpPerformer, http_of
 from sidecar.proxy.messages import Response, UpstreamFailed, single_chunk
 from sidecar.proxy.recorder import Recorder
 from sidecar.proxy.replay import local_output
 from sidecar.proxy.steps import OpenStep, StepRequest, run_step
 from sidecar.recording.journal import CallRefused
+from sidecar.records import Json
 
 _FAILURE_HEADERS = (("content-type", "application/json"), ("x-should-retry", "false"))
 _IDENTITY = (
@@ -50,6 +52,11 @@ class OfflineRecorder(Recorder):
         return asyncio.Lock()
 
     @cached_property
+    def lists(self) -> dict[str, Json]:
+        """The MCP lists that the original agent got outside its tasks, by ``name_of``."""
+        return {}
+
+    @cached_property
     def refused(self) -> dict[str, None]:
         """The calls that were refused and are no difference, because no task records their like."""
         return {}
@@ -58,14 +65,15 @@ class OfflineRecorder(Recorder):
         call = request.call
         if call.kind is StepKind.STDIO:
             await super()._forward_exempt(request)
-        elif call.api is Api.MCP_SESSION:
-            http, answer = http_of(request), mcp_stand_in(call.body)
+        elif call.api is Api.MCP_SESSION or name_of(call) in self.lists:
+            http, answer = http_of(request), mcp_stand_in(call.body, self.lists.get(name_of(call)))
             status = 405 if http.request.method != "POST" else 202 if answer is None else 200
             content = b"" if answer is None else write(answer)
             headers = [("content-type", "application/json"), ("content-length", str(len(content)))]
             await http.reply(Response(status, headers, single_chunk(content)))
         else:
-            self._turn_away(call, "token requests, telemetry and lists outside a task are never recorded")
+            never = "token requests and telemetry are never recorded"
+            self._turn_away(call, "the export lacks this list" if call.is_optional else never)
 
     async def _attribute_and_answer(self, request: StepRequest) -> None:
         async with self.comparing:
@@ -157,9 +165,9 @@ class OfflineRecorder(Recorder):
                 comparison.note_made(found)
         return await super().replay_connection_failure(token, target)
 
-    def refuses_local_port(self, label: str, /) -> bool:
-        """True outside tasks: a starting agent would take any answer for a sign that its own server is up."""
-        if is_idle := not self.runs_of(""):
+    def refuses_local_port(self, target: str, label: str, /) -> bool:
+        """True outside tasks, except for MCP: a starting agent would think that its own server has answered."""
+        if is_idle := not (self.runs_of("") or any(each.startswith(f"{target} ") for each in self.lists)):
             self.refused[f"{label}: it belongs to no task"] = None
         return is_idle
 

@@ -32,6 +32,7 @@ from sidecar.proxy.admission.gate import Gate
 from sidecar.proxy.admission.sessions import StoredSessions
 from sidecar.proxy.connections import Connections
 from sidecar.proxy.http.exchange import SharedHttpState
+from sidecar.proxy.http.mcp_lists import McpLists
 from sidecar.proxy.http.mcp_sessions import McpSessions
 from sidecar.proxy.http.parsing import CallParser
 from sidecar.proxy.http.performers import http_of
@@ -89,6 +90,7 @@ class Recorder:
         self.sessions = StoredSessions(env, attribution, steps, self._unattributed.journal)
         self.connections = Connections(env, attribution, steps, self._shared.children.sidecars)
         self.mcp = McpSessions(self._shared, store, attribution, steps)
+        self._lists = McpLists(store, link.endpoint)
         self._refreshes = Refreshes(env, store, sender, attribution, steps, self.parser.principals)
 
     async def handle(self, request: Request, send: Send, reply: Reply) -> None:
@@ -304,6 +306,8 @@ class Recorder:
         call = request.call
         if call.api is Api.MCP_SESSION:
             await self.mcp.forward(request)
+        elif call.is_optional and call.kind is not StepKind.STDIO:
+            await self._lists.forward(request)
         else:
             await (self._refreshes.answer(request) if call.api is Api.CREDENTIAL else request.forward())
 
@@ -318,7 +322,7 @@ class Recorder:
         """See ``Connections.replay_failure``."""
         return await self.connections.replay_failure(token, target)
 
-    def refuses_local_port(self, _label: str, /) -> bool:
+    def refuses_local_port(self, _target: str, _label: str, /) -> bool:
         """Returns whether a connection to a loopback port without a server of the agent's must fail at once."""
         return False
 

@@ -262,7 +262,7 @@ class _Session:
 
     def _is_closed(self, origin: Origin, listener: ServerOwner | None, label: str) -> bool:
         is_local = listener is ServerOwner.FOREIGN and is_loopback(origin.host)
-        return is_local and self._recorder.refuses_local_port(label)
+        return is_local and self._recorder.refuses_local_port(origin.authority, label)
 
     # --- answering --------------------------------------------------------------------------------------------
 

@@ -29,7 +29,7 @@ from sidecar.runtime.agent_state.cards import group_card_key
 from sidecar.store.backends import postgres_backend
 from sidecar.tools.export.for_test import HIDES_REPLY, marked, with_values
 from sidecar.tools.export.redaction import Redaction
-from sidecar.tools.regression.cases import with_earlier
+from sidecar.tools.regression.cases import mcp_lists, with_earlier
 from sidecar.util.command_line import visible
 
 Journals = dict[str, Sequence[Entry]]
@@ -59,8 +59,10 @@ def run(screen: CommandOutput, config: Config, prefix: str, *, redact: bool, for
             facts = {"seed": "", "card": ""}
             if for_test and not redact:  # a path may hold a key
                 facts = {"seed": _hash_seed(config), "card": _card_path(reader, journals[task][0])}
+            lists = {"lists": mcp_lists(reader, task, journals[task])} if for_test and not redact else {}
             for name in journals if for_test else ():
-                journals[name] = marked(name, journals[name], config, facts, is_background=name in background)
+                more = {**facts, **(lists if name == task else {})}
+                journals[name] = marked(name, journals[name], config, more, is_background=name in background)
             _check(journals if is_rewritten else {})
         except _DAMAGED as error:
             text = f"task {task} cannot be searched for secrets ({type(error).__name__})"

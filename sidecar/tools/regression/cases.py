@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -13,6 +13,7 @@ from bridge.a2a.protocol.dialect import ENDS_STREAM
 from bridge.a2a.turns.shared_history import PREFIX, Served
 from bridge.forks.copies import Original
 from bridge.journal import Entry
+from bridge.jsontext import Json, parse_stored
 from bridge.lifecycle.envelope import beginning_known
 from bridge.lifecycle.erasure import is_erased
 from bridge.lifecycle.handoff import Handoff
@@ -23,12 +24,13 @@ from sidecar.errors import ConfigError
 from sidecar.ops.inspect import JournalReader, read_journal, resolve
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import export_lines, read_export, verify
+from sidecar.proxy.http.mcp_lists import lists_key
 from sidecar.runtime.agent_state.lookups import has_ended
 
 _ENDED = (*FINAL, State.SUSPENDED)
 _EXPORT_HINT = "write it with dhp-sidecar export --for-test TASK > FILE"
 FOR_TEST: Final = "for_test"
-"""Its member of ``dispatched``: ``background``, ``declared``, ``in_kubernetes``, ``seed``, ``card``."""
+"""Its member of ``dispatched``: ``background``, ``declared``, ``in_kubernetes``, ``seed``, ``card``, ``lists``."""
 DECLARATIONS: Final = ("masks", "except_hosts", "repeatable", "effects", "idempotent", "commands", "functions")
 """The options under ``record`` that a test shares with the task's sidecar."""
 
@@ -41,6 +43,7 @@ class Case:
         difference: a heading and the lines of a diff; empty if the test has passed, and None until it has run.
         calls: the number of calls that matched.
         is_background: it is of another conversation, and runs only because the agent remembers it.
+        lists: see ``mcp_lists``.
     """
 
     entries: Sequence[Entry]
@@ -49,6 +52,7 @@ class Case:
     difference: list[str] | None = None
     calls: int = 0
     is_background: bool = False
+    lists: Json = field(default_factory=dict)
 
 
 def cases_of(source: str, config: Config) -> list[Case]:
@@ -60,8 +64,15 @@ def cases_of(source: str, config: Config) -> list[Case]:
     if os.path.lexists(source) or not re.fullmatch(r"[0-9a-fA-F-]+…?", source):
         return _cases(source, _read(Path(source)))
     with open_journals(config.store.url) as reader:
-        journals, background = with_earlier(reader, resolve(reader, source))
-    return [replace(each, is_background=each.handoff.task_id in background) for each in _cases(source, journals)]
+        journals, background = with_earlier(reader, task := resolve(reader, source))
+        lists, cases = mcp_lists(reader, task, journals[task]), _cases(source, journals)
+    return [replace(each, is_background=each.handoff.task_id in background, lists=lists) for each in cases]
+
+
+def mcp_lists(reader: JournalReader, task: str, entries: Sequence[Entry]) -> Json:
+    """Returns the lists that a task's agent got from MCP servers outside its tasks."""
+    endpoint = (Handoff.fold(task, entries).bound or {}).get("endpoint", "")
+    return parse_stored((reader.value(lists_key(endpoint)) or "{}").encode())
 
 
 def with_earlier(reader: JournalReader, task: str) -> tuple[dict[str, Sequence[Entry]], set[str]]:
@@ -116,6 +127,7 @@ def _cases(file: str, journals: Mapping[str, Sequence[Entry]]) -> list[Case]:
             raise ConfigError(f"{file}: task {task} has no client's message to send again")
         if handoff.state not in _ENDED:
             raise ConfigError(f"{file}: task {task} had not ended (state: {handoff.state})", "export it again")
-        is_background = bool(handoff.dispatched.get(FOR_TEST, {}).get("background"))
-        cases.append(Case(entries, handoff, Original(entries), is_background=is_background))
+        facts = handoff.dispatched.get(FOR_TEST, {})
+        is_background, lists = bool(facts.get("background")), facts.get("lists", {})
+        cases.append(Case(entries, handoff, Original(entries), is_background=is_background, lists=lists))
     return sorted(cases, key=lambda each: each.entries[0].at)

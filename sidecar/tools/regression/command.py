@@ -99,6 +99,8 @@ class Trial:
 
     async def __call__(self, sidecar: Sidecar, recorder: OfflineRecorder) -> None:
         """Runs the tasks, up to the first that differs."""
+        for case in self.cases:  # before the agent starts
+            recorder.lists.update(case.lists)
         for case in self.cases:
             try:
                 async with asyncio.timeout(self.timeout_s):

@@ -26,7 +26,7 @@ from sidecar.worker import recorded
 
 UPSTREAM, KEY = os.environ["UPSTREAM"], os.environ["OPENAI_API_KEY"]
 REPO = Path(os.environ.get("REPO", "repo"))
-TASKS, MEMORY, START = {}, [], dt.datetime.now(dt.UTC).isoformat()
+TASKS, MEMORY, LISTED, START = {}, [], [], dt.datetime.now(dt.UTC).isoformat()
 
 
 def post(path, body, opener=urllib.request.urlopen, **headers):
@@ -129,6 +129,8 @@ def brief_work(text, behaviour):
         MEMORY * behaviour.get("remembers", 0),
     )
     ask(messages, f"{text} {os.getpid() if behaviour.get('tells_pid') else ''}")
+    if LISTED:
+        ask(messages, f"Tools: {LISTED}")
     if count := behaviour.get("tools"):
         ask(messages, "Choose " + next(iter({f"tool{each}" for each in range(count)})))
     if behaviour.get("mcp"):
@@ -257,6 +259,9 @@ if "--writes" in sys.argv:
     native_write(sys.argv[-1])
 if "--own-server" in sys.argv:
     start_own_server()
+if "--lists" in sys.argv:
+    listing = {"jsonrpc": "2.0", "id": 1, "method": "tools/list"}
+    LISTED.append(post("/mcp", listing)["result"])
 if "--stray" in sys.argv:
     stray()
 ThreadingHTTPServer(("127.0.0.1", 0), Handler).serve_forever()

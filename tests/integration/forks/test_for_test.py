@@ -266,3 +266,12 @@ async def test_without_landlock_and_namespaces_only_a_protected_task_runs(start,
     assert (status, "give --allow /" in out) == (2, True), out
     status, out = await tested(writes=str(far := tmp_path / "far"))
     assert (status, f"give --allow {far}" in out) == (2, True), out
+
+
+async def test_an_agent_starts_with_the_tools_that_it_listed_before_its_first_task(start, stage):
+    project = await start([*AGENT, "--lists"])
+    task = await project.task("One.", brief=1)
+    status, out = await killed(project, await project.export(task, "--for-test"), "--kills", "1")
+    assert status == 0, out
+    done = await project.run("test", task, "--store", stage.store_url, "--", *project.command)
+    assert (done.status, project.sent()) == (0, []), done.out
