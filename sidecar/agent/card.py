@@ -1,13 +1,14 @@
 """Finds and fetches an agent's card.
 
 Every path at which A2A clients look for a card is tried, first without credentials and then with those of
-``--agent-authorization-file``. The place that worked is tried first the next time.
+``--agent-authorization-file`` or of a client. The place that worked is tried first the next time.
 """
 
 from __future__ import annotations
 
 import json
 import zlib
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -66,13 +67,17 @@ class CardSearch:
 
     Args:
         deadlines: by URL. They grow, so that a slow agent's card is read in the end.
+        lent: a client's credentials, as headers. They are used if the sidecar has none.
 
     Attributes:
         last: the card that was found most recently.
     """
 
-    def __init__(self, http: AgentHttpClient, deadlines: AdaptiveTimeouts | None = None) -> None:
+    def __init__(
+        self, http: AgentHttpClient, deadlines: AdaptiveTimeouts | None = None, lent: Mapping[str, str] = {}
+    ) -> None:
         self.last: FoundCard | None = None
+        self._lent = lent
         self._deadlines = deadlines or AdaptiveTimeouts(http.settings.card_timeout_s)
         self._http, self._address = http, http.address
 
@@ -103,8 +108,14 @@ class CardSearch:
                 return retried
             if retried.busy:
                 raise AgentBusy(retried.problem)
+            if retried.status in REFUSALS and self.is_borrowed(last):
+                return last  # the agent is there, and its card counts as unchanged
         self.last = await self._search()
         return self.last
+
+    def is_borrowed(self, found: FoundCard) -> bool:
+        """Whether a card can be read only with a client's credentials, which may expire."""
+        return found.source.private and not (self._http.settings.authorization_file or self._address.query)
 
     async def _search(self) -> FoundCard:
         misses: list[_Miss] = []
@@ -142,26 +153,27 @@ class CardSearch:
         """Marks a card as private if the agent refuses to serve it without the configured query (an API key)."""
         if found.source.private or not self._address.query:
             return found
-        bare = await self._get(found.source.path, "", "")
+        bare = await self._get(found.source.path, "", {})
         private = isinstance(bare, _Miss) and bare.status in REFUSALS
         return replace(found, source=replace(found.source, private=private))
 
     async def _try(self, path: str, known: FoundCard | None = None) -> FoundCard | _Miss:
         """Fetches the card from one path. A private card is not retried anonymously, which would fill logs."""
         query, private = self._address.query, known is not None and known.source.private
-        authorization = ""
+        credentials = self._lent
         with suppress(AgentRefuses):  # reported only if the card turns out to need it
-            authorization = self.authorization()
-        found = await self._get(path, query, authorization if private else "", known)
-        if isinstance(found, _Miss) and authorization and not private and not _is_passing(found):
-            refused, found, private = found.status in REFUSALS, await self._get(path, query, authorization), True
+            if authorization := self.authorization():
+                credentials = {"Authorization": authorization}
+        found = await self._get(path, query, credentials if private else {}, known)
+        if isinstance(found, _Miss) and credentials and not private and not _is_passing(found):
+            refused, found, private = found.status in REFUSALS, await self._get(path, query, credentials), True
             if isinstance(found, FoundCard) and not refused:
                 # Some servers hide a card behind 404 or a login page. Others were just starting: ask again.
-                private = isinstance(await self._get(path, query, ""), _Miss)
+                private = isinstance(await self._get(path, query, {}), _Miss)
         return found if isinstance(found, _Miss) else replace(found, source=replace(found.source, private=private))
 
     async def _get(
-        self, path: str, query: str, authorization: str, known: FoundCard | None = None
+        self, path: str, query: str, credentials: Mapping[str, str], known: FoundCard | None = None
     ) -> FoundCard | _Miss:
         headers = {"Accept": "application/json", "Accept-Encoding": "identity", POLL_HEADER: "1"}
         if known is not None and known.etag:
@@ -169,7 +181,7 @@ class CardSearch:
         origin, target = self._address.card_origin, f"{path}?{query}" if query else path
         for _ in range(HOPS_MAX + 1):
             same_origin = origin == self._address.card_origin
-            sent = {**headers, "Authorization": authorization} if authorization and same_origin else headers
+            sent = {**headers, **credentials} if same_origin else headers
             try:
                 response, body = await self._request(origin + target, sent)
             except (AgentError, TimeoutError):

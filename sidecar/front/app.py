@@ -24,6 +24,7 @@ from sidecar.front.keepalive import ResponseTracker
 from sidecar.front.operations import Operations
 from sidecar.front.passthrough import BypassGate, ReverseProxy, replay_body
 from sidecar.front.ports import AgentSide
+from sidecar.front.request import headers_for_agent
 from sidecar.front.responses import Responder
 from sidecar.front.routes import A2APaths
 from sidecar.front.settings import FrontSettings
@@ -88,8 +89,8 @@ class Front:
     async def _http(self, scope: Scope, receive: Receive, send: Send) -> None:
         if self._cards.paths is None and self._settings.look_for_card is not None:
             with suppress(RpcError, Overloaded):  # only an admitted caller may choose the agent
-                await self._admission.admit({**scope})
-                await self._settings.look_for_card(scope["path"])
+                await self._admission.admit(admitted := {**scope})
+                await self._settings.look_for_card(scope["path"], headers_for_agent(admitted))
         places = self._cards.paths
         if places is None:
             headers = [(b"retry-after", b"1")]

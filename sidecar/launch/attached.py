@@ -213,8 +213,8 @@ class AttachListener:
     async def _is_agent(self, attachment: Attachment) -> bool:
         """Returns whether a command that runs unprotected serves a card, and remembers that."""
         agent = self._config.agent
-        hints = [*hinted_bases(attachment.command, agent.endpoint), *self._link.known_bases]
-        discovery = Discovery(AgentSettings.from_config(self._config), agent.url, hints)
+        hints = hinted_bases(attachment.command, agent.endpoint)
+        discovery = Discovery(AgentSettings.from_config(self._config), agent.url, hints, self._link.card)
         if not await discovery.has_card(attachment.listeners):
             return False
         self._directory.note_agent(attachment.command, is_agent=True)

@@ -8,21 +8,24 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
-from bridge.a2a.cards.source import WELL_KNOWN, WELL_KNOWN_OLD
+from bridge.a2a.cards.source import WELL_KNOWN, WELL_KNOWN_OLD, split
+from bridge.a2a.protocol.interfaces import interfaces
+from bridge.secret_names import CALLER_CREDENTIAL
 from sidecar.agent.address import AgentAddress, base_path
-from sidecar.agent.card import CardSearch
+from sidecar.agent.card import CardSearch, FoundCard
 from sidecar.agent.client import AgentHttpClient, AgentSettings
 from sidecar.agent.responses import FAULTS
 from sidecar.agent_side.client import AgentSideClient
 from sidecar.config.options import authority
 from sidecar.errors import AgentError, AgentRefuses, AgentTimeout, AgentUnavailable, ConfigError
+from sidecar.records import Json
 from sidecar.resources.limits import AdaptiveTimeouts
 from sidecar.system.sockets import host_to_call
 from sidecar.util.background import backoff, cancel_and_wait, fair_timeout
@@ -66,6 +69,10 @@ def hinted_bases(command: Iterable[str], endpoint: str) -> list[str]:
     return [base for each in paths if (base := quote(each.rstrip("/"), "/%"))]
 
 
+def _port(url: str) -> str:
+    return urlsplit(url).netloc.rpartition(":")[2]
+
+
 class Discovery:
     """Locates the agent after each start.
 
@@ -73,14 +80,24 @@ class Discovery:
         settings: how to call the agent.
         url: the URL that the operator gave, or "".
         hints: base paths to try before the usual ones.
+        card: the last card, which an earlier sidecar may have stored.
 
     Attributes:
         problems: why the current search has not succeeded, by address.
         url_may_be_foreign: returns whether another program may answer at the operator's URL.
+        private: the last card, if it needs credentials.
     """
 
-    def __init__(self, settings: AgentSettings, url: str, hints: Sequence[str]) -> None:
+    def __init__(self, settings: AgentSettings, url: str, hints: Sequence[str], card: Json | None = None) -> None:
         self._settings, self._url, self._hints = settings, url, hints
+        self._lent: Mapping[str, str] = {}
+        self.private: FoundCard | None = None
+        self._private_ports: set[str] = set()  # another port may refuse every request, so its refusal means nothing
+        if card:
+            known = FoundCard(*split(card))
+            self._hints = [*hints, base_path(known.source.path)]
+            self.private = known if known.source.private else None
+            self._private_ports = {_port(each.url) for each in interfaces(card)}
         self._deadlines = AdaptiveTimeouts(settings.card_timeout_s)
         self._last: Located | None = None
         self.problems: dict[str, str] = {}
@@ -107,15 +124,18 @@ class Discovery:
         found = await asyncio.gather(*map(self._below, self._origins(listeners)), return_exceptions=True)
         return any(isinstance(each, list) for each in found)
 
-    async def suggest(self, path: str) -> bool:
+    async def suggest(self, path: str, headers: Mapping[str, str]) -> bool:
         """Returns whether a port without a card at the known places has one near a path, which becomes a hint.
 
-        A platform serves each of its agents below an id, and only its clients know that.
+        A platform serves each of its agents below an id, and only its clients know that. It may also show the card
+        only to them, so the credentials in their ``headers`` are tried, and kept in memory if they work.
         """
-        bases = hinted_bases((), base_path(path))[-SUGGESTED_MAX:]
+        lent = {name: value for name, value in headers.items() if CALLER_CREDENTIAL.search(name)}
+        bases = [*hinted_bases((), base_path(path))[-SUGGESTED_MAX:], *([""] if lent else ())]
         for origin in [*self.problems] if bases and not (self._url or self._last) else ():
             with suppress(AgentError, TimeoutError):
-                found = await self._at(_Places(origin, "", origin, bases=bases))
+                found = await self._at(_Places(origin, "", origin, bases=bases), lent)
+                self._lent = lent if self.private else {}
                 self._hints = [*self._hints, urlsplit(found.url).path]
                 return True
         return False
@@ -251,9 +271,13 @@ class Discovery:
                     return await response.json()
         return None
 
-    async def _at(self, address: AgentAddress) -> Located:
+    async def _at(self, address: AgentAddress, lent: Mapping[str, str] | None = None) -> Located:
         async with self._client(address) as wire:
-            found = await CardSearch(wire, self._deadlines).find()
+            search, port = CardSearch(wire, self._deadlines, lent or self._lent), _port(address.origin)
+            if self.private and search.is_borrowed(self.private) and port in self._private_ports:
+                search.last = self.private
+            found = await search.find()
+        self.private, self._private_ports = found if search.is_borrowed(found) else None, {port}
         return Located(self._url or address.origin + base_path(found.source.path), str(found.card.get("name", "")))
 
     @asynccontextmanager

@@ -6,9 +6,8 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping
 
-from bridge.a2a.cards.source import split
 from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.agent.address import base_path, loopback_port
+from sidecar.agent.address import loopback_port
 from sidecar.agent.card import CardSearch
 from sidecar.agent_side import workers
 from sidecar.agent_side.client import AgentSideClient
@@ -56,11 +55,6 @@ class LaunchedLink(HttpAgentLink):
         return self._name
 
     @property
-    def known_bases(self) -> list[str]:
-        """The base path of the last card, which an earlier sidecar may have stored."""
-        return [base_path(split(self.card)[1].path)] if self.card else []
-
-    @property
     def port(self) -> int | None:
         """The agent's port on this machine."""
         return loopback_port(self._served_at)
@@ -83,12 +77,14 @@ class LaunchedLink(HttpAgentLink):
             if (address := self._address_of(url, self._settings)) != self._http.address:
                 self._http.move(address)
                 self._search, self.chosen = CardSearch(self._http), None
+            if self.discovery is not None and self.discovery.private is not None:
+                self._search.last = self.discovery.private
             self._http.suspended = False
         return await self.refresh()
 
-    async def look_for_card(self, path: str) -> None:
+    async def look_for_card(self, path: str, headers: Mapping[str, str]) -> None:
         """Looks for the first card near the path of a client's request. If it is there, waits until it is read."""
-        if self.discovery is not None and await self.discovery.suggest(path):
+        if self.discovery is not None and await self.discovery.suggest(path, headers):
             deadline = time.monotonic() + MISS_PAUSE_MAX_S + self._settings.card_timeout_s
             while self.card is None and time.monotonic() < deadline:  # noqa: ASYNC110 - readiness has no event
                 await asyncio.sleep(POLL_S)

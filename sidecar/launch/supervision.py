@@ -76,8 +76,8 @@ class Supervision:
         self._program, self._services = program, services
         self._link, self._side = services.link, services.link.side
         self._workspace = Path(config.workspace.directory).absolute() if config.saves_files else None
-        hints = [*hinted_bases(program.command, config.agent.endpoint), *self._link.known_bases]
-        self.discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints)
+        hints = hinted_bases(program.command, config.agent.endpoint)
+        self.discovery = Discovery(AgentSettings.from_config(config), config.agent.url, hints, self._link.card)
         self._link.discovery = self.discovery
         self._advises = config.recording and not config.offline
         self._has_url = bool(config.agent.url)

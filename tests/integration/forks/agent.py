@@ -187,6 +187,8 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         if not self.path.startswith(os.environ.get("CARD_BELOW", "")):
             return self.send_error(404)
+        if "PRIVATE_CARD" in os.environ and self.headers["x-api-key"] != os.environ["CLIENT_KEY"]:
+            return self.send_error(401)
         url = f"http://127.0.0.1:{self.server.server_port}/rpc"
         interface = {"url": url, "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}
         card = {"name": "clerk", "description": "Pays.", "version": "1", "capabilities": {}, "skills": []}

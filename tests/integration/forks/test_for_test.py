@@ -81,6 +81,17 @@ async def test_a_second_task_is_replayed_with_its_dice_and_its_wait_but_draws_it
     assert (status, "the pause before task" in out) == (0, True), out
 
 
+async def test_a_card_that_only_clients_may_read_is_found_by_the_sidecar_and_the_test(start, stage):
+    stage.web.headers["x-api-key"] = "of-the-client"
+    project = await start(CARD_BELOW="/flows/7", CLIENT_KEY="of-the-client", PRIVATE_CARD="1")
+    export = await project.export(await project.task("One.", brief=1), "--for-test")
+    card = f"{project.sidecar.url}/flows/7/.well-known/agent-card.json"
+    assert (await stage.web.get(card, headers={"x-api-key": "wrong"})).status_code == 401
+    key = stage.store_url.removeprefix("sqlite:///") + "-key"
+    status, out = await killed(project, export, "--kills", "1", "--secret-key-file", key)
+    assert (status, "none cost anything" in out) == (0, True), out
+
+
 async def test_a_platforms_agent_is_found_and_its_refusal_names_the_key_that_it_needs(start):
     project = await start(CARD_BELOW="/flows/7", CLIENT_KEY="of-the-client")
     project.stage.web.headers["x-api-key"] = "of-the-client"

@@ -199,12 +199,12 @@ def test_the_default_address_works_whether_or_not_a_client_adds_the_version(tmp_
     monkeypatch.chdir(tmp_path)
 
     async def echo_address(request, _send, reply):
-        await reply(Response(200, [], single_chunk(request.url.encode())))
+        await reply(Response(200, [], single_chunk(f"{request.target}{request.path}".encode())))
 
     with serving({"ANTHROPIC_API_KEY": "k"}) as proxy:
         proxy.notes.handle = echo_address  # nothing is sent to the provider
         answer = httpx.post(proxy.env["ANTHROPIC_BASE_URL"] + path, trust_env=False)
-    assert answer.text == "https://api.anthropic.com/v1/messages"
+    assert answer.text == "api.anthropic.com/v1/messages"
 
 
 def test_a_companys_proxy_and_cas_are_used(servers):
