@@ -245,8 +245,9 @@ class Sidecar:
         settings = replace(
             settings, check_requirement=self.requirement.check, exposure=self.exposure, tracing=self.tracing,
             clients=self.client_limits,
-            look_for_card=self.link.look_for_card if isinstance(self.link, LaunchedLink) else None,
         )  # fmt: skip
+        if isinstance(self.link, LaunchedLink):
+            settings = replace(settings, lacks_card=self.link.lacks_card, look_for_card=self.link.look_for_card)
         self.front = Front(self.tasks, AgentGate(self.link), settings, self.metrics)
         description = "transactions that this process has committed; each is one fsync"
         self.metrics.watch("store_commits_total", description, lambda: store.commits)

@@ -87,7 +87,7 @@ class Front:
                 await self._http(scope, receive, send)
 
     async def _http(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if self._cards.paths is None and self._settings.look_for_card is not None:
+        if self._settings.look_for_card is not None and self._settings.lacks_card():
             with suppress(RpcError, Overloaded):  # only an admitted caller may choose the agent
                 await self._admission.admit(admitted := {**scope})
                 await self._settings.look_for_card(scope["path"], headers_for_agent(admitted))

@@ -41,7 +41,8 @@ class FrontSettings:
         authenticator: identifies callers; None if the sidecar does not.
         exposure: closes the front while the agent is not known to authenticate; None if that does not matter.
         check_requirement: raises ``RequirementUnmet`` while this process lacks a check of its group.
-        look_for_card: looks for the card of an agent that was never seen, with a request's path and headers.
+        lacks_card: returns whether ``look_for_card`` is to be called.
+        look_for_card: looks for the agent's card with a request's path and headers.
         is_gateway: requests that are passed on go to another sidecar, and not to an agent.
         gateway_tokens: verifies the callers of requests that a gateway has proxied.
         tracing: creates the spans of requests; None if tracing is off.
@@ -67,6 +68,7 @@ class FrontSettings:
     is_gateway: bool = False
     exposure: ExposureGuard | None = None
     check_requirement: Callable[[], Awaitable[None]] | None = None
+    lacks_card: Callable[[], bool] = bool
     look_for_card: Callable[[str, dict[str, str]], Awaitable[None]] | None = None
     tracing: Tracing | None = None
     clients: ClientLimits = field(default_factory=ClientLimits)

@@ -92,7 +92,7 @@ class Discovery:
         self._settings, self._url, self._hints = settings, url, hints
         self._lent: Mapping[str, str] = {}
         self.private: FoundCard | None = None
-        self._private_ports: set[str] = set()  # another port may refuse every request, so its refusal means nothing
+        self._private_ports: set[str] = set()  # another port's refusal means nothing: it may refuse all
         if card:
             known = FoundCard(*split(card))
             self._hints = [*hints, base_path(known.source.path)]
@@ -132,11 +132,13 @@ class Discovery:
         """
         lent = {name: value for name, value in headers.items() if CALLER_CREDENTIAL.search(name)}
         bases = [*hinted_bases((), base_path(path))[-SUGGESTED_MAX:], *([""] if lent else ())]
-        for origin in [*self.problems] if bases and not (self._url or self._last) else ():
+        if self.private is not None:  # the agent is chosen, and may have moved to another port
+            bases = [base_path(self.private.source.path)] if lent else []
+        for origin in [*self.problems] if bases and not self._url and (self.private or not self._last) else ():
             with suppress(AgentError, TimeoutError):
                 found = await self._at(_Places(origin, "", origin, bases=bases), lent)
                 self._lent = lent if self.private else {}
-                self._hints = [*self._hints, urlsplit(found.url).path]
+                self._hints = [*dict.fromkeys([*self._hints, urlsplit(found.url).path])]
                 return True
         return False
 

@@ -82,8 +82,12 @@ class LaunchedLink(HttpAgentLink):
             self._http.suspended = False
         return await self.refresh()
 
+    def lacks_card(self) -> bool:
+        """Returns whether a client's request may help to find the card."""
+        return self.card is None or not (self.ready or self.discovery is None or self.discovery.private is None)
+
     async def look_for_card(self, path: str, headers: Mapping[str, str]) -> None:
-        """Looks for the first card near the path of a client's request. If it is there, waits until it is read."""
+        """Looks for the card with a client's path and headers. If that finds the first, waits until it is read."""
         if self.discovery is not None and await self.discovery.suggest(path, headers):
             deadline = time.monotonic() + MISS_PAUSE_MAX_S + self._settings.card_timeout_s
             while self.card is None and time.monotonic() < deadline:  # noqa: ASYNC110 - readiness has no event

@@ -31,6 +31,7 @@ parser.add_argument("--host", default="127.0.0.1")
 parser.add_argument("--name", default="light")
 parser.add_argument("--base", action="append", help="serves a card below each of these paths")
 parser.add_argument("--card", default="agent-card.json")
+parser.add_argument("--key", type=Path, help="shows its card only for the X-Api-Key in this file")
 parser.add_argument("--index", choices=("openapi", "adk"), help="lists the base paths")
 parser.add_argument("--more-ports", action="store_true", help="first opens a silent port, and one without a card")
 parser.add_argument("--children", action="store_true", help="starts processes that leave its group and session")
@@ -122,7 +123,9 @@ class Nothing(BaseHTTPRequestHandler):
 class Agent(Nothing):
     def do_GET(self):
         cards = {f"{base}/.well-known/{args.card}": base for base in BASES}
-        if (base := cards.get(self.path)) is not None:
+        if args.key and self.headers["X-Api-Key"] != args.key.read_text():
+            self.send_error(401)
+        elif (base := cards.get(self.path)) is not None:
             url = f"http://127.0.0.1:{self.server.server_port}{base}/rpc"
             self.answer({
                 "name": args.name + (base if len(BASES) > 1 else ""), "description": "", "version": "1",

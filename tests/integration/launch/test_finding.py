@@ -10,6 +10,7 @@ import pytest
 
 from sidecar.testing.processes import free_port, wait_for
 from tests.integration.launch.conftest import full, running
+from tests.integration.support.stage import message
 
 
 async def answer(stage, sidecar, text="hello"):
@@ -48,6 +49,37 @@ async def test_a_client_shows_where_the_card_is_and_the_next_sidecar_remembers_i
     first.signal(signal.SIGTERM)
     await first.exited()
     assert await answer(stage, launch(command, "--name", "same")) == "light: hello"
+
+
+@pytest.mark.parametrize("keeps_port", [True, False])
+async def test_a_client_lends_its_key_for_the_card(stage, launch, agent, tmp_path, keeps_port):
+    (key := tmp_path / "key").write_text("first")
+    command = [*agent, "--key", str(key), "--port", str(free_port() if keeps_port else 0)]
+    sidecar = launch(command, "--name", "same")
+
+    async def reads_card():
+        card = f"{sidecar.url}/.well-known/agent-card.json"
+        return (await stage.web.get(card, headers={"x-api-key": key.read_text()}, timeout=30)).is_success
+
+    async def works():
+        await stage.ready(sidecar)
+        task = (await stage.rpc(sidecar, "SendMessage", message("hello")))["task"]
+        assert task["status"]["state"] == "TASK_STATE_COMPLETED"
+
+    served = await sidecar.noted("serving")
+    await wait_for(reads_card)
+    if keeps_port:  # then nothing depends on a key that is still valid
+        key.write_text("second")
+    os.kill(served["pid"], signal.SIGKILL)
+    await sidecar.noted("serving", 2)
+    await works()
+    sidecar.signal(signal.SIGTERM)
+    await sidecar.exited()
+    sidecar = launch(command, "--name", "same")
+    await sidecar.noted("serving", 3)
+    if not keeps_port:
+        await wait_for(reads_card)
+    await works()
 
 
 @pytest.mark.parametrize("wrapper", [pytest.param("sh", marks=full), "npm", pytest.param("uv", marks=full)])
