@@ -263,6 +263,15 @@ _HANDLERS = {
 
 
 def patch(module: Any) -> None:
-    """Covers every service that is defined from now on."""
+    """Covers every service that is defined from now on.
+
+    An ADK without rewind events cannot set a session back. Its SQL store is recorded like any other database.
+    """
     base = module.BaseSessionService
-    sessions.cover_subclasses(base, lambda kind: sessions.cover(kind, _HANDLERS, base))
+
+    def cover(kind: type) -> None:
+        can_rewind = _ACTION_FIELDS[0] in import_module("google.adk.events").EventActions.model_fields
+        if can_rewind or not any(each.__name__ == "DatabaseSessionService" for each in kind.__mro__):
+            sessions.cover(kind, _HANDLERS, base)
+
+    sessions.cover_subclasses(base, cover)
