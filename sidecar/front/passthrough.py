@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import re
 import zlib
 from collections.abc import Collection
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from urllib.parse import urlsplit
 
 from bridge import jsontext
@@ -46,6 +47,7 @@ CARD_WITHIN_S = 2.0
 _UNAVAILABLE_STATUSES = frozenset({502, 503, 504})
 _OPERATION = re.compile(f"(?:{ANY_PATH})/?\\Z")
 _JSONRPC = b'"jsonrpc"'
+_OLDEST_SEND = re.compile(rb'"method":\s*"tasks/send(?:Subscribe)?"')
 _WITH_URLS = frozenset({b"location", b"content-location", b"link", b"refresh", b"www-authenticate"})
 #: Would make the agent answer with less than the whole card in plain text.
 _PARTIAL = frozenset({b"accept-encoding", b"if-none-match", b"if-modified-since", b"range", b"if-range"})
@@ -58,6 +60,13 @@ _PATH = re.compile(rf"(?:{ANY_PATH}|A2AService/\w+)\Z", re.IGNORECASE)
 _METHOD = re.compile(rf'"method":"(?:{"|".join(OPERATIONS)}|tasks/|message/)'.lower().encode())
 _ESCAPE = re.compile(rb"\\(?:u00([0-7][0-9a-f])|(/))")
 _IGNORED = b"\0 \t\r\n"  # without the zero bytes, ASCII text in UTF-16 and UTF-32 reads as it does in UTF-8
+
+
+@cache
+def _warn_of_oldest_version() -> None:
+    logging.getLogger(__name__).warning(
+        "tasks of A2A 0.1 (tasks/send) pass through unprotected; upgrade the agent and its clients to 0.3 or 1.0"
+    )
 
 
 class ReverseProxy:
@@ -175,6 +184,8 @@ class _Exchange:
             if not self._call:
                 seen = tail + message.get("body", b"")
                 self._call, tail = _JSONRPC in seen, seen[-len(_JSONRPC) :]
+                if self._call and _OLDEST_SEND.search(seen):
+                    _warn_of_oldest_version()
             return message
 
         async def response(message: Message) -> None:

@@ -53,7 +53,7 @@ class OfflineRecorder(Recorder):
 
     @cached_property
     def lists(self) -> dict[str, Json]:
-        """The MCP lists that the original agent got outside its tasks, by ``name_of``."""
+        """The lists and descriptions that the original agent got outside its tasks, by ``name_of``."""
         return {}
 
     @cached_property
@@ -68,9 +68,7 @@ class OfflineRecorder(Recorder):
         elif call.api is Api.MCP_SESSION or name_of(call) in self.lists:
             http, answer = http_of(request), mcp_stand_in(call.body, self.lists.get(name_of(call)))
             status = 405 if http.request.method != "POST" else 202 if answer is None else 200
-            content = b"" if answer is None else write(answer)
-            headers = [("content-type", "application/json"), ("content-length", str(len(content)))]
-            await http.reply(Response(status, headers, single_chunk(content)))
+            await _reply(request, status, answer)
         else:
             never = "token requests and telemetry are never recorded"
             self._turn_away(call, "the export lacks this list" if call.is_optional else never)
@@ -84,6 +82,9 @@ class OfflineRecorder(Recorder):
             await super()._attribute_and_answer(request._replace(vetoes=[_refuse_to_send]))
             return
         run = next((each for each in runs if comparison and each.task == comparison.task), None)
+        if run is None and name_of(call) in self.lists:
+            await _reply(request, 200, self.lists[name_of(call)])
+            return
         if run is None or comparison is None:
             self._turn_away(call, "it belongs to no task")
         if not self._env.config.records(call.target):
@@ -174,6 +175,12 @@ class OfflineRecorder(Recorder):
     def _turn_away(self, call: Call, reason: str) -> NoReturn:
         self.refused[f"{call.label}: {reason}"] = None
         raise CallRefused("not_recorded", f"no call leaves a test, and {reason}")
+
+
+async def _reply(request: StepRequest, status: int, answer: Json | None) -> None:
+    content = b"" if answer is None else write(answer)
+    headers = [("content-type", "application/json"), ("content-length", str(len(content)))]
+    await http_of(request).reply(Response(status, headers, single_chunk(content)))
 
 
 async def _refuse_to_send() -> NoReturn:

@@ -230,7 +230,8 @@ class Recorder:
             await self._check_rehearsals(request)
             for run in runs:
                 await self.gate.note(run.token, Use(Verb.SENT, call.label, [Fact.NO_EFFECT]))
-            await request.forward()
+            is_kept = not runs and warm_up.describes_server(rules_of(call).describe(call))
+            await (self._lists.forward(request) if is_kept else request.forward())
 
     async def _check_rehearsals(self, request: StepRequest) -> None:
         """Fails the rehearsal whose token is on an unattributed read, because the agent may remember the answer.

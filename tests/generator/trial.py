@@ -378,9 +378,9 @@ class Trial:
     # The clients
 
     async def _talk(self, tasks):
-        context = secrets.token_hex(8)
+        context = {} if len(tasks) > 1 else {"contextId": secrets.token_hex(8)}  # the server makes the former's
         for task in tasks:
-            context = context if self._shares_contexts else secrets.token_hex(8)
+            context = context if self._shares_contexts else {"contextId": secrets.token_hex(8)}
             said, answered = {"at": task.at, "words": _for_the_agent(task.words)}, []
             for turn in itertools.count(1):
                 self._read_notes()
@@ -401,7 +401,7 @@ class Trial:
 
     async def _turn(self, task, context, said, answered):
         """Sends a message, and returns the status that ends its turn."""
-        message = {"messageId": secrets.token_hex(8), "role": "ROLE_USER", "contextId": context}
+        message = {"messageId": secrets.token_hex(8), "role": "ROLE_USER", **context}
         message |= {"parts": [{"text": json.dumps(said)}]} | ({"taskId": task.id} if task.id else {})
         is_sent = bool(task.must_end_as)
         while True:
@@ -409,6 +409,8 @@ class Trial:
                 if not is_sent:
                     async for event in self._stream(message):
                         is_sent, task.id = True, task.id or event["task"]["id"]
+                        if not context:
+                            context["contextId"] = event["task"]["contextId"]
                 status = await self._get(task)
                 if task.state in ENDED or (task.state == "INPUT_REQUIRED" and status not in answered):
                     self._log(f"client: {task.at} is {task.state} ({task.id})")

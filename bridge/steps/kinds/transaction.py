@@ -59,7 +59,9 @@ _LABEL_MAX: Final = 80
 _STATEMENT_MAX: Final = 4000
 _VALUE_PATH = re.compile(r"\$\.values\[(\d+)\](?:\.parameters(?:\[(\d+)\]\Z|\.(\w+)))?")
 _INSERT = re.compile(r"(?i)\s*insert\b[^(]*\(([^()]*)\)\s*values\s*\((?:\s*(?:\?|%s)\s*,?)+\)")
-_INSPECTS = re.compile(r"(?is)pragma [\w.]*(?:info|list)\(|select\b[^;]*\b(?:pg_catalog|information_schema|sqlite_)")
+_INSPECTS = re.compile(
+    r"(?is)pragma [\w.]*(?:info|list)\(|select\b[^;]*\b(?:pg_catalog|information_schema|sqlite_)"
+)
 _CREATES = re.compile(r"(?is)create (?:unique )?(?:table|index|type|sequence|schema) (?!.*\bselect\b)[^;]*")
 
 describe, outcome, render = http.describe, http.outcome, http.render

@@ -1,4 +1,4 @@
-"""Stores the lists that an agent gets from MCP servers outside its tasks, since a test must start it with them."""
+"""Stores the MCP lists and server descriptions that an agent gets outside its tasks, for tests."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from dataclasses import replace
 
 from bridge.calls.content.answers import AnswerReader
 from bridge.calls.identity.keys import Call
-from bridge.jsontext import object_at, parse_stored, write
+from bridge.errors import MalformedJson
+from bridge.jsontext import object_at, parse, parse_stored, write
 from sidecar.errors import StoreError
 from sidecar.ports import KeyValue
 from sidecar.proxy.http.performers import http_of
@@ -39,14 +40,14 @@ class McpLists:
         self._store, self._key, self._lock = store, lists_key(endpoint), asyncio.Lock()
 
     async def forward(self, request: StepRequest) -> None:
-        """Forwards a request for a list over HTTP, and stores its result unless that has a secret."""
+        """Forwards an HTTP request for a list or description, and stores its result unless that has a secret."""
         http, call = http_of(request), request.call
         content, headers, reply = bytearray(), dict[str, str](), http.reply
 
         async def copied(response: Response) -> AsyncIterator[bytes]:
             headers.update(response.headers)
             async for chunk in response.body:
-                if len(content) < LIST_BYTES_MAX:
+                if response.status == 200 and len(content) < LIST_BYTES_MAX:
                     content.extend(chunk)
                 yield chunk
 
@@ -56,8 +57,8 @@ class McpLists:
         finally:  # a client may hang up on a stream as soon as it has the result
             plain = decoded(bytes(content), headers.get("content-encoding", ""), LIST_BYTES_MAX) or b""
             answer = AnswerReader.of_whole(call.api, call.body, headers.get("content-type", ""), plain).result
-            if result := object_at(answer, "result"):
-                with suppress(StoreError):
+            with suppress(StoreError, MalformedJson):
+                if result := object_at(answer, "result") if call.is_optional else object_at(parse(plain)):
                     await self._save(name_of(call), result)
 
     async def _save(self, key: str, result: Json) -> None:

@@ -199,7 +199,8 @@ const WORDS = {
     return JSON.parse(await outputOf('curl', ['-sSf', '--json', JSON.stringify(bodyOf(word, seen)), url]));
   },
   insert: (word, seen) => sql('INSERT INTO orders VALUES ($1, $2, md5(random()::text)) RETURNING answer', word.at, JSON.stringify(seen)),
-  select: (word) => sql('SELECT md5(random()::text) AS answer FROM one WHERE name <> $1', word.at),
+  select: (word, seen, job) =>
+    sql('SELECT md5(random()::text) AS answer FROM one WHERE name NOT IN ($1, $2)', word.at, job.ids?.contextId ?? ''),
   transaction: (word, seen, job) =>
     connected(async (client) => {
       await client.query('BEGIN');

@@ -311,7 +311,8 @@ class Job:
         return await sql(word, statement, word["at"], json.dumps(seen))
 
     async def do_select(self, word, seen):
-        return await sql(word, "SELECT {noise} FROM one WHERE name <> %s", word["at"])
+        context = self.updater.context_id if self.updater else ""
+        return await sql(word, "SELECT {noise} FROM one WHERE name NOT IN (%s, %s)", word["at"], context)
 
     async def do_transaction(self, word, seen):
         async with await psycopg.AsyncConnection.connect(SETTINGS["postgres"]) as connection:

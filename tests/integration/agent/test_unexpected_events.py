@@ -150,6 +150,18 @@ async def test_ids_are_filled_and_events_about_something_else_are_dropped_and_co
 
 
 @shares_processes
+async def test_updates_without_a_context_are_kept_whatever_task_they_name(shared: Shared) -> None:
+    updates = [status(WORKING, "one"), status(WORKING, "two"), status(COMPLETED)]
+    for number, each in enumerate(updates):
+        each["statusUpdate"] = {"id": f"made-up-{number}", "status": each["statusUpdate"]["status"]}
+    stage, _, sidecar = await shared.scripted(Play(SendStreamingMessage=stream(*updates)))
+    seen = stage.stream(sidecar, "SendStreamingMessage", message("go"))
+    await seen.ended()
+    assert (seen.completed, seen.said) == (True, ["one", "two"])
+    await stage.verify()
+
+
+@shares_processes
 async def test_an_agent_that_changes_its_ids_is_one_task_to_the_client(shared: Shared) -> None:
     turn = 0
 

@@ -144,6 +144,37 @@ async def test_a_new_process_opens_its_caches_in_a_restored_turn(tasks, file):
     assert "cache-setup" in {rule for rule, *_ in (await tasks.handoff(first)).coverage.exemptions}
 
 
+async def test_a_rerun_need_not_create_the_tables_that_its_first_process_found_missing(tasks, file):
+    await tasks.start()
+    seen = tasks.run(file, """
+        with connect(isolation_level=None) as db:
+            if not IS_RESTARTED:  # in the next process, another task has come first
+                db.execute("CREATE TABLE notes (text text)")
+            result = db.execute("INSERT INTO notes VALUES ('one') RETURNING rowid").fetchall()
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), file.query("SELECT * FROM notes")) == ("[(1,)]", [("one",)])
+
+
+async def test_the_sql_sessions_of_an_adk_without_rewinds_are_replayed(tasks, file, tmp_path):
+    (sessions := tmp_path / "old" / "google" / "adk" / "sessions").mkdir(parents=True)
+    (sessions / "base_session_service.py").write_text("class BaseSessionService: pass")
+    sessions.with_name("events.py").write_text("class EventActions: model_fields = {}")
+    await tasks.start()
+    seen = tasks.run(file, f"sys.path.insert(0, {str(tmp_path / 'old')!r})", """
+        from google.adk.sessions.base_session_service import BaseSessionService
+        class DatabaseSessionService(BaseSessionService):
+            def create_session(self, *, app_name, user_id, session_id):
+                with connect() as db:
+                    return db.execute("INSERT INTO orders (item) VALUES (?) RETURNING id", [session_id]).fetchall()
+        result = DatabaseSessionService().create_session(app_name="a", user_id="u", session_id="s")
+        hold()
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), file.items) == ("[(1,)]", ["s"])
+
+
 async def test_arrays_an_orms_defaults_and_a_librarys_order_are_the_same_again(tasks, file):
     await tasks.start()
     seen = tasks.run(file, libraries(), """

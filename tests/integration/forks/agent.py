@@ -264,6 +264,9 @@ if "--own-server" in sys.argv:
 if "--lists" in sys.argv:
     listing = {"jsonrpc": "2.0", "id": 1, "method": "tools/list"}
     LISTED.append(post("/mcp", listing)["result"])
+if "--version-check" in sys.argv:
+    with urllib.request.urlopen(f"{UPSTREAM}/v1/version") as version:
+        LISTED.append(json.load(version))
 if "--stray" in sys.argv:
     stray()
 ThreadingHTTPServer(("127.0.0.1", 0), Handler).serve_forever()

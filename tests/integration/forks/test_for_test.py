@@ -279,8 +279,9 @@ async def test_without_landlock_and_namespaces_only_a_protected_task_runs(start,
     assert (status, f"give --allow {far}" in out) == (2, True), out
 
 
-async def test_an_agent_starts_with_the_tools_that_it_listed_before_its_first_task(start, stage):
-    project = await start([*AGENT, "--lists"])
+@pytest.mark.parametrize("option", ["--lists", "--version-check"])
+async def test_an_agent_starts_with_what_servers_told_it_before_its_first_task(start, stage, option):
+    project = await start([*AGENT, option])
     task = await project.task("One.", brief=1)
     status, out = await killed(project, await project.export(task, "--for-test"), "--kills", "1")
     assert status == 0, out

@@ -339,3 +339,28 @@ def test_an_older_recording_matches_with_its_comments_and_a_replayed_one_by_its_
     assert identified(values=["a -- b"]).masked_key in identified(older_values=["a -- b"]).other_keys
     assert identified(replayed_keys=["k", "m"]).key == "k"
     assert [loaded(each)[0].has_older(TARGET) for each in (write(1), write(1, verbs=[]))] == [True, False]
+
+
+def test_the_ids_that_keys_leave_out_are_known_from_rows_and_from_entries():
+    (position, intent), answer = write(1, "a")
+    intent["rows"][0][1] += "\nin-a-row"
+    member = transaction.ids_member([{"ids": ["in-an-entry"]}, {}])
+    recorded, _ = loaded([(position, intent), answer], reads(3, "q", **member))
+    assert (recorded.ids, transaction.ids_member([{}])) == ({"in-a-row", "in-an-entry"}, {})
+
+
+@pytest.mark.parametrize(
+    ("statements", "status", "is_due"),
+    [
+        (["SELECT 1 FROM pg_catalog.pg_class", "CREATE TABLE a (id int)", "CREATE INDEX i ON a (id)"], 200, 0),
+        (["CREATE TABLE a (id int)"], 0, 1),
+        (["CREATE TABLE a AS SELECT * FROM b"], 200, 1),
+        (["CREATE TABLE a (id int)", "INSERT INTO a VALUES (?)"], 200, 1),
+        (["CREATE TABLE a (id int); DELETE FROM b"], 200, 1),
+        (["SELECT charge(?)", "CREATE TABLE a (id int)"], 200, 1),
+    ],
+)  # fmt: skip
+def test_a_rerun_may_leave_out_a_finished_write_that_only_creates_tables(statements, status, is_due):
+    entries = write(1, "a", status=status)
+    entries[0][1].update(transaction.setup_member(statements))
+    assert len(loaded(entries)[1].unused_effects()) == is_due
