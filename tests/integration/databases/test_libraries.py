@@ -27,6 +27,18 @@ STATES = {
     "attached": "db.execute('ATTACH ? AS sample', [str(DIRECTORY / 'sample.db')])",
 }
 
+OLD_ADK = {
+    "events/event_actions.py": "class EventActions: model_fields = {}",
+    "sessions/base_session_service.py": """if True:
+        import random
+        from ..events import event_actions
+        class BaseSessionService: pass
+        class Event:
+            new_id = staticmethod(lambda: "".join(random.choice("abcdefghij") for _ in range(8)))
+            def id(self): return self.new_id()
+    """,
+}
+
 
 def libraries():
     return f"sys.path.append({str(overlay(HERE.with_name('tutorials') / 'tutorials.txt'))!r})"
@@ -158,21 +170,23 @@ async def test_a_rerun_need_not_create_the_tables_that_its_first_process_found_m
 
 
 async def test_the_sql_sessions_of_an_adk_without_rewinds_are_replayed(tasks, file, tmp_path):
-    (sessions := tmp_path / "old" / "google" / "adk" / "sessions").mkdir(parents=True)
-    (sessions / "base_session_service.py").write_text("class BaseSessionService: pass")
-    sessions.with_name("events.py").write_text("class EventActions: model_fields = {}")
+    adk = tmp_path / "site-packages" / "google" / "adk"
+    for name, source in OLD_ADK.items():
+        (adk / name).parent.mkdir(parents=True)
+        (adk / name).write_text(source)
     await tasks.start()
-    seen = tasks.run(file, f"sys.path.insert(0, {str(tmp_path / 'old')!r})", """
-        from google.adk.sessions.base_session_service import BaseSessionService
+    seen = tasks.run(file, f"sys.path.insert(0, {str(adk.parents[1])!r})", """
+        from google.adk.sessions.base_session_service import BaseSessionService, Event
         class DatabaseSessionService(BaseSessionService):
             def create_session(self, *, app_name, user_id, session_id):
                 with connect() as db:
-                    return db.execute("INSERT INTO orders (item) VALUES (?) RETURNING id", [session_id]).fetchall()
+                    db.execute("INSERT INTO orders (item) VALUES (?)", [item := Event().id()])
+                return item
         result = DatabaseSessionService().create_session(app_name="a", user_id="u", session_id="s")
         hold()
     """)  # fmt: skip
     await tasks.kill_agent(seen)
-    assert (await tasks.result(seen), file.items) == ("[(1,)]", ["s"])
+    assert [await tasks.result(seen)] == [*map(repr, file.items)]
 
 
 async def test_arrays_an_orms_defaults_and_a_librarys_order_are_the_same_again(tasks, file):

@@ -12,8 +12,10 @@ import time
 from importlib import import_module
 
 from .. import runs, sessions
+from ..drawn.ids import cover_generators
 from ..interfaces import accepts
 from ..lazy import TYPE_CHECKING, Any
+from ..patching import replace
 from ..sessions import FOREIGN, MISSING, Call, Unsafe, digest
 
 if TYPE_CHECKING:
@@ -267,10 +269,13 @@ def patch(module: Any) -> None:
 
     An ADK without rewind events cannot set a session back. Its SQL store is recorded like any other database.
     """
-    base = module.BaseSessionService
+    base, actions = module.BaseSessionService, sys.modules["google.adk.events.event_actions"].EventActions
+    can_rewind = _ACTION_FIELDS[0] in actions.model_fields
+    if not can_rewind:  # the rows have the events' ids, which the oldest releases make of random characters
+        cover_generators(module.Event, "new_id")
+        replace(module.Event, "new_id", staticmethod(module.Event.new_id))
 
     def cover(kind: type) -> None:
-        can_rewind = _ACTION_FIELDS[0] in import_module("google.adk.events").EventActions.model_fields
         if can_rewind or not any(each.__name__ == "DatabaseSessionService" for each in kind.__mro__):
             sessions.cover(kind, _HANDLERS, base)
 
