@@ -26,7 +26,7 @@ from sidecar.worker import recorded
 
 UPSTREAM, KEY = os.environ["UPSTREAM"], os.environ["OPENAI_API_KEY"]
 REPO = Path(os.environ.get("REPO", "repo"))
-TASKS, MEMORY, START = {}, [], dt.datetime.now(dt.UTC).isoformat()
+TASKS, MEMORY, LISTED, START = {}, [], [], dt.datetime.now(dt.UTC).isoformat()
 
 
 def post(path, body, opener=urllib.request.urlopen, **headers):
@@ -129,6 +129,8 @@ def brief_work(text, behaviour):
         MEMORY * behaviour.get("remembers", 0),
     )
     ask(messages, f"{text} {os.getpid() if behaviour.get('tells_pid') else ''}")
+    if LISTED:
+        ask(messages, f"Tools: {LISTED}")
     if count := behaviour.get("tools"):
         ask(messages, "Choose " + next(iter({f"tool{each}" for each in range(count)})))
     if behaviour.get("mcp"):
@@ -185,6 +187,8 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         if not self.path.startswith(os.environ.get("CARD_BELOW", "")):
             return self.send_error(404)
+        if "PRIVATE_CARD" in os.environ and self.headers["x-api-key"] != os.environ["CLIENT_KEY"]:
+            return self.send_error(401)
         url = f"http://127.0.0.1:{self.server.server_port}/rpc"
         interface = {"url": url, "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}
         card = {"name": "clerk", "description": "Pays.", "version": "1", "capabilities": {}, "skills": []}
@@ -257,6 +261,12 @@ if "--writes" in sys.argv:
     native_write(sys.argv[-1])
 if "--own-server" in sys.argv:
     start_own_server()
+if "--lists" in sys.argv:
+    listing = {"jsonrpc": "2.0", "id": 1, "method": "tools/list"}
+    LISTED.append(post("/mcp", listing)["result"])
+if "--version-check" in sys.argv:
+    with urllib.request.urlopen(f"{UPSTREAM}/v1/version") as version:
+        LISTED.append(json.load(version))
 if "--stray" in sys.argv:
     stray()
 ThreadingHTTPServer(("127.0.0.1", 0), Handler).serve_forever()

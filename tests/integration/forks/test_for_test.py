@@ -81,6 +81,17 @@ async def test_a_second_task_is_replayed_with_its_dice_and_its_wait_but_draws_it
     assert (status, "the pause before task" in out) == (0, True), out
 
 
+async def test_a_card_that_only_clients_may_read_is_found_by_the_sidecar_and_the_test(start, stage):
+    stage.web.headers["x-api-key"] = "of-the-client"
+    project = await start(CARD_BELOW="/flows/7", CLIENT_KEY="of-the-client", PRIVATE_CARD="1")
+    export = await project.export(await project.task("One.", brief=1), "--for-test")
+    card = f"{project.sidecar.url}/flows/7/.well-known/agent-card.json"
+    assert (await stage.web.get(card, headers={"x-api-key": "wrong"})).status_code == 401
+    key = stage.store_url.removeprefix("sqlite:///") + "-key"
+    status, out = await killed(project, export, "--kills", "1", "--secret-key-file", key)
+    assert (status, "none cost anything" in out) == (0, True), out
+
+
 async def test_a_platforms_agent_is_found_and_its_refusal_names_the_key_that_it_needs(start):
     project = await start(CARD_BELOW="/flows/7", CLIENT_KEY="of-the-client")
     project.stage.web.headers["x-api-key"] = "of-the-client"
@@ -266,3 +277,13 @@ async def test_without_landlock_and_namespaces_only_a_protected_task_runs(start,
     assert (status, "give --allow /" in out) == (2, True), out
     status, out = await tested(writes=str(far := tmp_path / "far"))
     assert (status, f"give --allow {far}" in out) == (2, True), out
+
+
+@pytest.mark.parametrize("option", ["--lists", "--version-check"])
+async def test_an_agent_starts_with_what_servers_told_it_before_its_first_task(start, stage, option):
+    project = await start([*AGENT, option])
+    task = await project.task("One.", brief=1)
+    status, out = await killed(project, await project.export(task, "--for-test"), "--kills", "1")
+    assert status == 0, out
+    done = await project.run("test", task, "--store", stage.store_url, "--", *project.command)
+    assert (done.status, project.sent()) == (0, []), done.out
