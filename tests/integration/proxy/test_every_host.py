@@ -83,6 +83,9 @@ class Notes:
     async def may_replay(self, token, target):
         return self.replays
 
+    def refuses_local_port(self, target, label):
+        return False
+
     def runs_of(self, token):
         return []
 
