@@ -12,8 +12,10 @@ import time
 from importlib import import_module
 
 from .. import runs, sessions
+from ..drawn.ids import cover_generators
 from ..interfaces import accepts
 from ..lazy import TYPE_CHECKING, Any
+from ..patching import replace
 from ..sessions import FOREIGN, MISSING, Call, Unsafe, digest
 
 if TYPE_CHECKING:
@@ -263,6 +265,18 @@ _HANDLERS = {
 
 
 def patch(module: Any) -> None:
-    """Covers every service that is defined from now on."""
-    base = module.BaseSessionService
-    sessions.cover_subclasses(base, lambda kind: sessions.cover(kind, _HANDLERS, base))
+    """Covers every service that is defined from now on.
+
+    An ADK without rewind events cannot set a session back. Its SQL store is recorded like any other database.
+    """
+    base, actions = module.BaseSessionService, sys.modules["google.adk.events.event_actions"].EventActions
+    can_rewind = _ACTION_FIELDS[0] in actions.model_fields
+    if not can_rewind:  # the rows have the events' ids, which the oldest releases make of random characters
+        cover_generators(module.Event, "new_id")
+        replace(module.Event, "new_id", staticmethod(module.Event.new_id))
+
+    def cover(kind: type) -> None:
+        if can_rewind or not any(each.__name__ == "DatabaseSessionService" for each in kind.__mro__):
+            sessions.cover(kind, _HANDLERS, base)
+
+    sessions.cover_subclasses(base, cover)
