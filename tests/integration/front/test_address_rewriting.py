@@ -170,7 +170,7 @@ async def test_other_requests_at_the_json_rpc_path_are_proxied(stage: Stage) -> 
             for body in (*unknown, [call()], {"text": "a webhook"}):
                 got = await stage.web.post(at.url, json=body)
                 assert (json.loads(got.text.removeprefix("POST")), got.headers["dhp-unjournalled"]) == (body, "?1")
-            assert len(at.logged("A2A 0.1")) == 1
+            assert at.log.read_text().count("A2A 0.1") == 1
             assert (await stage.web.post(at.url, data={"a": "b"})).text == "POSTa=b"
             for verb, body in (("POST", call("logs/watch")), ("GET", None)):
                 received.clear()
