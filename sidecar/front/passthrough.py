@@ -184,8 +184,8 @@ class _Exchange:
             if not self._call:
                 seen = tail + message.get("body", b"")
                 self._call, tail = _JSONRPC in seen, seen[-len(_JSONRPC) :]
-                if self._call and _OLDEST_SEND.search(seen):
-                    _warn_of_oldest_version()
+            if self._call and _OLDEST_SEND.search(message.get("body", b"")):
+                _warn_of_oldest_version()
             return message
 
         async def response(message: Message) -> None:
