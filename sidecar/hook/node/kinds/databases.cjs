@@ -120,12 +120,12 @@ const keyOf = (text) => require('node:crypto').createHash('sha256').update(text)
 const valueOf = (text) => (text.length <= SHOWN_MAX ? JSON.parse(text) : keyOf(text));
 const isQuery = ({ statement, result }) => statement.is_query && result.startsWith('{"result"');
 const rowOf = (entry) => [entry.key, entry.result, ...(isQuery(entry) ? ['query'] : [])];
+const idsOf = (entries) => [...new Set(entries.flatMap((each) => each.ids))];
 const shownOf = ({ statement }) => Buffer.from(statement.shown.slice(0, SHOWN_MAX)).toString();
 /** Returns the milliseconds of a match of `TIME`. Prisma writes UTC without a zone. */
 const millisecondsOf = ([time, , zone]) => Date.parse(`${time.slice(0, 10)}T${time.slice(11).replace(' ', '')}${zone ? '' : 'Z'}`);
 
 /** Returns one statement of a transaction. `text` has all that tells it from others, and `older` its comments too. */
-const idsOf = (entries) => [...new Set(entries.flatMap((each) => each.ids))];
 const entryOf = (statement, text, ids = [], operation = undefined) => ({ statement, text, ids, operation, result: '', key: keyOf(text), older: '' });
 
 /** What one run has done in a connection's open transaction. Python's `Share` describes the members. */
