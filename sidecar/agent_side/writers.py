@@ -43,6 +43,16 @@ def open_for_writing(root: Path) -> dict[str, int]:
     return {each.target.removeprefix(prefix): each.pid for each in found}
 
 
+def working_directories(root: Path) -> set[str]:
+    """Returns the relative paths of the directories in which processes work, with their parents."""
+    found = set[Path]()
+    for pid in process_ids():
+        with suppress(OSError, ValueError):
+            path = Path(read_link(pid, "cwd")).relative_to(root)
+            found |= {path, *path.parents}
+    return {*map(str, found)} - {"."}
+
+
 def mapped_inodes() -> set[int]:
     """Returns the inodes of the files that processes share with their memory. It needs ``/proc``."""
     found = set[bytes]()

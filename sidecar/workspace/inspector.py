@@ -37,6 +37,10 @@ class Inspector:
         """Returns the relative paths that are open for writing, each with one process's id."""
         return self._processes({}, writers.open_for_writing, self._root)
 
+    def working_directories(self) -> set[str]:
+        """Returns the relative paths of the directories in which processes work, with their parents."""
+        return self._processes(set(), writers.working_directories, self._root)
+
     def mapped_inodes(self) -> set[int]:
         """Returns the inodes of the files that processes share with their memory."""
         return self._processes(set(), writers.mapped_inodes)

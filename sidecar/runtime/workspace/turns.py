@@ -221,6 +221,8 @@ class TaskWorkspace:
                 held = await files.run(files.inspector.open_for_writing) if was_rehearsed else {}
                 # A restart would close these, and lose the conversation. A replaced lock would exclude nobody.
                 kept = [each for each in held if has_log_name(each) or each.endswith(writers.LOCK_SUFFIXES)]
+                if was_rehearsed:  # a replay may have moved the agent, which would fail in a deleted directory
+                    kept += await files.run(files.inspector.working_directories) - history.tree(position).keys()
                 await self._restorer(files).restore(history, position, last_user, starts[-1].begins, spared=kept)
             files.was_restored, current = False, await files.scan()
             files.commit(position, history.tree(position), {}, restored=turn, **await files.checkouts(current))

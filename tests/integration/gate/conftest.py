@@ -21,6 +21,7 @@ subprocess.Popen.__init__ = traced
 """What ddtrace and Sentry do to ``subprocess``."""
 LIBRARIES = {
     "site-packages/tracer.py": TRACER,
+    "site-packages/namer.py": "import uuid\ndef new(): return uuid.uuid4().hex",
     "site-packages/acme.py": "def save(path, mode='w'):\n    with open(path, mode) as file: file.write('x')",
     "node_modules/acme/index.js": "exports.save = (to, flag) => require('fs').writeFileSync(to, 'x', { flag })",
 }

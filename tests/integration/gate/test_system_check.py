@@ -151,6 +151,20 @@ async def test_a_lock_file_that_stays_open_costs_no_conversation(gated):
     assert not (await gated.protection(first)).costs
 
 
+@pytest.mark.parametrize("name", ["namer.new()", "os.getpid()"])
+async def test_an_agent_that_enters_a_new_directory_in_each_turn_outlives_a_replay(gated, name):
+    await gated.start(gated.agent(), "--workspace", gated.files)
+    code = f"import namer, subprocess; os.mkdir(new := '{gated.files}/' + str({name})); os.chdir(new)"
+    code += "; subprocess.run(['ls'], cwd=new)"
+    await gated.result(gated.stage.send(gated.sidecar, code, contextId="c"))
+    await gated.restart_agent()
+    code = f"result = os.getcwd().startswith({str(gated.files)!r})"
+    await gated.result(seen := gated.stage.send(gated.sidecar, code, contextId="c"))
+
+    notices = (await gated.stage.task(gated.sidecar, seen.task_id)).get("metadata", {})
+    assert (seen.text, FORGOTTEN in notices) == ("True", "getpid" in name)
+
+
 async def test_the_handshake_of_a_recorded_driver_is_not_charged(gated):
     await gated.start(gated.agent(at_start="import contextlib, psycopg"))
     with socket.create_server(("127.0.0.1", 0)) as silent:
