@@ -38,7 +38,7 @@ from sidecar.worker.agents.decorator import recorded
 PORT, SHOP, MAIL_PORT = int(sys.argv[1]), sys.argv[2], int(sys.argv[3])
 OWN, POST = f"http://127.0.0.1:{PORT}", "import sys, urllib.request as r; r.urlopen(sys.argv[1], b'{}')"
 web, blocking, pool = httpx.AsyncClient(), httpx.Client(), ThreadPoolExecutor(2)
-jobs, kept, sessions, checks = collections.deque(), [], [], []
+jobs, kept, sessions, checks, readings = collections.deque(), [], [], [], [0.0]
 
 
 def pay(who, body=""):
@@ -114,6 +114,9 @@ class Actions:
         kept[:] = kept or [secrets.token_hex(16)]
         (await web.post(f"{SHOP}/keys/{who}", content=kept[0])).raise_for_status()
 
+    async def timed(who):
+        await asyncio.to_thread(pay, who, f"at {time.monotonic():.1f}")
+
     async def worker(_):
         threading.Thread(target=work, daemon=True).start()
 
@@ -175,6 +178,18 @@ class CheckedStore(InMemoryTaskStore):
         return await super().get(*arguments)
 
 
+def limited(app):
+    """Like a token bucket, it compares the clock's readings of all requests."""
+
+    async def call(scope, receive, send):
+        if (now := time.monotonic()) < readings[0]:
+            Path("../backwards").touch()
+        readings[0] = now
+        await app(scope, receive, send)
+
+    return call
+
+
 async def chat(request):
     await act((await request.body()).decode())
     return PlainTextResponse("done")
@@ -220,4 +235,4 @@ if __name__ == "__main__":
     handler = DefaultRequestHandler(agent_executor=Executor(), task_store=CheckedStore(), agent_card=card)
     routes = [Route(f"/{each.__name__}", each, methods=["POST"]) for each in (chat, stream, sync, later)]
     routes += [*create_agent_card_routes(card), *create_jsonrpc_routes(handler, "/rpc")]
-    uvicorn.run(Starlette(routes=routes, lifespan=lifespan), port=PORT, log_level="warning")
+    uvicorn.run(limited(Starlette(routes=routes, lifespan=lifespan)), port=PORT, log_level="warning")

@@ -129,6 +129,16 @@ async def test_what_a_task_asks_of_its_own_server_is_the_tasks(world, way):
     assert f"/pay/{way}" in await world.stored(task)
 
 
+async def test_a_limiter_in_middleware_never_sees_time_go_backwards(world):
+    if world.language != "python":
+        pytest.skip("only ASGI middleware keeps the real clock")
+    task = await world.begin("limited timed wait")
+    os.kill(int((world.stage.directory / "pid").read_text()), signal.SIGKILL)
+    assert (await world.finish(task, "limited")).state is State.COMPLETED
+    assert world.paths("limited")["/pay/WHO"] == 1
+    assert not (world.stage.directory / "backwards").exists()
+
+
 async def test_what_the_agent_does_for_the_sidecars_look_at_a_task_is_no_tasks(world):
     await world.post(f"{world.url}/chat", "checker check")
     held, ended = await world.begin("held wait"), await world.begin("ended wait")

@@ -175,6 +175,8 @@ _of_process = Work(None)
 work: "ContextVar[Work]" = ContextVar("dhp_work", default=_of_process)
 in_store: "ContextVar[bool]" = ContextVar("dhp_in_store", default=False)
 """The code is inside a store or a client that is protected as a whole. Its connections and files do not count."""
+unread: "ContextVar[list[bool] | None]" = ContextVar("dhp_unread", default=None)
+"""It has an item until the server reads the request's body. The code before that is middleware, and no task's."""
 starter: "ContextVar[str | None]" = ContextVar("dhp_starter", default=None)
 """The token of the run that starts a program, while asyncio does that for it."""
 inherited: "list[Run]" = []

@@ -88,7 +88,8 @@ def read(run: runs.Run | None, frame: Any, taken: float, *, is_loops: bool) -> f
     # A library asks an event loop for the time in order to set that loop's timers.
     if origin is not askers.AGENT and (origin is not askers.LIBRARY or is_loops):
         return taken
-    if run is None or (drawn := draws.of(run)) is None:
+    # A limiter in middleware compares its reading with those of other requests.
+    if run is None or runs.unread.get() or (drawn := draws.of(run)) is None:
         return taken + sum(shift) if origin is askers.AGENT else taken
     clock: Clock = drawn.clock or Clock(drawn)
     drawn.clock = clock

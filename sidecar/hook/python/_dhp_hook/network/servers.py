@@ -98,14 +98,20 @@ async def serve_asgi(app: Function, scope: Any, receive: Any, send: Any, *rest: 
             before_output(run, message.get("body"))
         return await send(message)
 
+    async def receive_body() -> Any:
+        unread.clear()
+        return await receive()
+
     request = asgi_request(scope)
     try:
         run = await run_of_async(asgi_headers(scope))
     except Refused:
         await send({"type": "http.response.start", "status": 503, "headers": []})
         return await send({"type": "http.response.body"})
+    runs.unread.set(unread := [True] if run and scope.get("method") == "POST" else [])
     with runs.using(run, (), request), closing(request) if request else nullcontext():
-        return await app(scope, receive, send_after_draws if runs.has_served() else send, *rest)
+        sending = send_after_draws if runs.has_served() else send
+        return await app(scope, receive_body if unread else receive, sending, *rest)
 
 
 def _runs_behind(output: Any) -> list[runs.Run]:
