@@ -176,7 +176,8 @@ async def test_a_busy_agent_is_retried_after_its_retry_after(stage: Stage, strea
         asked_at.append(time.monotonic())
         await answers(exchange)
 
-    play = Play(SendMessage=answer(task(WORKING)), SendStreamingMessage=stream(task(WORKING)), GetTask=get)
+    probed = in_turn(*[answer(error=NOT_FOUND)] * streaming, get)
+    play = Play(SendMessage=answer(task(WORKING)), SendStreamingMessage=stream(task(WORKING)), GetTask=probed)
     async with RawAgent(play, streaming=streaming) as agent:
         at = stage.sidecar(agent.url)
         await stage.ready()

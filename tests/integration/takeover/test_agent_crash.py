@@ -100,7 +100,7 @@ async def test_a_resumed_run_that_only_repeats_keeps_the_history_before_its_chec
     stored = scripted.task(COMPLETED, history=[params["message"], repeat["statusUpdate"]["status"]["message"]])
     play = Play(
         SendStreamingMessage=in_turn(stream(begun, *first), stream(begun, repeat, done)),
-        GetTask=in_turn(answer(error=NOT_FOUND), answer(stored["task"])),
+        GetTask=in_turn(*[answer(error=NOT_FOUND)] * 2, answer(stored["task"])),  # the first is the probe
     )
     async with RawAgent(play) as agent:
         sidecar = stage.sidecar(agent.url)

@@ -16,7 +16,7 @@ from bridge.jsontext import parse
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.raw_scripts import reset_at_once
 from tests.integration.support.recording import Json
-from tests.integration.support.scripted import answer, in_turn
+from tests.integration.support.scripted import NOT_FOUND, answer, in_turn
 from tests.integration.support.stage import RAW_PATH, Recording, SidecarProcess, Stage, message, wait_for
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 from tests.integration.tasks.test_subscribers import same
@@ -94,7 +94,8 @@ async def test_a_message_that_the_agent_refuses_is_refused_and_not_run_again(sta
         gateway, _ = stage.gateway(), stage.sidecar(agent.url)
         gateway.rpc_path = RAW_PATH
         await stage.ready()
-        agent.script = in_turn(*[reset_at_once] * lost, answer(error=refused))
+        probed = answer(error=NOT_FOUND)
+        agent.script = in_turn(probed, *[reset_at_once] * lost, answer(error=refused))
         assert await stage.rpc(gateway, "SendMessage", message("hello")) == {"error": refused}
         agent.script = in_turn(*[reset_at_once] * lost, answer(error=refused))
         told = stage.stream(gateway, "SendStreamingMessage", message("hello"))
