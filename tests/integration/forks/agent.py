@@ -131,8 +131,8 @@ def brief_work(text, behaviour):
     ask(messages, f"{text} {os.getpid() if behaviour.get('tells_pid') else ''}")
     if LISTED:
         ask(messages, f"Tools: {LISTED}")
-    if count := behaviour.get("tools"):
-        ask(messages, "Choose " + next(iter({f"tool{each}" for each in range(count)})))
+    if tools := behaviour.get("tools"):
+        ask(messages, "Choose " + next(iter({f"tool{each}" for each in range(tools)})))
     if behaviour.get("mcp"):
         opening = {"jsonrpc": "2.0", "id": 1, "method": "initialize", "params": {"protocolVersion": "2025-11-25"}}
         post("/mcp", opening | {"reply": {"echo": None}})

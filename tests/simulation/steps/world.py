@@ -133,6 +133,8 @@ class World:
         mishaps: the share of reads, keys and replays that fail.
     """
 
+    endpoint = "agent"
+
     def __init__(self, seed, program, kills=(), *, records_draws=True, mishaps=0.0):
         self.program, self.kills, self.records_draws = program, [*kills], records_draws
         self.targets = Targets(seed, (*Targets.FATES, "slow"))
