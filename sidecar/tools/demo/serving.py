@@ -10,6 +10,7 @@ import argparse
 import asyncio
 import json
 import os
+import sys
 import time
 
 import uvicorn
@@ -52,7 +53,9 @@ class Announced(AgentExecutor):
 
     @staticmethod
     def _announce(event: str, context: RequestContext) -> None:
-        print(json.dumps({event: time.monotonic(), "pid": os.getpid(), "task": context.task_id}), flush=True)
+        # A re-run's ``time.monotonic()`` is replayed. On Linux this is the same clock, and is left alone.
+        now = time.clock_gettime(time.CLOCK_MONOTONIC) if sys.platform == "linux" else time.monotonic()
+        print(json.dumps({event: now, "pid": os.getpid(), "task": context.task_id}), flush=True)
 
 
 def options(description: str | None, port: int) -> argparse.ArgumentParser:
