@@ -310,6 +310,7 @@ class OpenCalls:
     Attributes:
         hang_ups: for each call that the proxy is handling, the event of the agent's hang-up.
         on_closed: called when the last of those calls has ended.
+        reclaim: also called then. A new claim of the task sets it while it waits for those calls.
         in_flight: an event for each call that waits for its answer.
         held_failures: how many failed calls wait for ``meets_shutdown``. The agent may give them up meanwhile.
         has_met_outage: the agent has given a call up while the store was down.
@@ -322,6 +323,7 @@ class OpenCalls:
 
     hang_ups: list[asyncio.Event] = field(default_factory=list)
     on_closed: Callable[[Run], None] = lambda _: None
+    reclaim: Callable[[], object] | None = None
     in_flight: set[asyncio.Event] = field(default_factory=set)
     held_failures: int = 0
     has_met_outage: bool = False
@@ -503,6 +505,8 @@ class Run:
             self.calls.hang_ups.remove(hung_up)
             if not self.calls.hang_ups:
                 self.calls.on_closed(self)
+                if self.calls.reclaim is not None:
+                    asyncio.get_running_loop().call_soon(self.calls.reclaim)
 
         self.calls.hang_ups.append(hung_up)
         return close

@@ -23,6 +23,7 @@ from sidecar.errors import StoreError
 from sidecar.ports import EntryReader
 from sidecar.records import Json, KeyRow
 from sidecar.runtime.concurrency import BackgroundTasks
+from sidecar.runtime.agent_state.runs import OpenCalls
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.driver import RunDriver
 from sidecar.runtime.execution.facts import due_messages
@@ -167,6 +168,13 @@ class Owner:
         """Whether the agent may have a run whose id is not committed, so that no other owner could find it."""
         is_named = bool((self.journal.handoff.bound or {}).get("task")) and not self.journal.awaits(Kind.BOUND)
         return self._driver.phase in _SENDING and not is_named
+
+    @property
+    def open_calls(self) -> OpenCalls | None:
+        """The calls of the task's run, if the proxy is handling any."""
+        client = self._driver.agent.client
+        run = client.recorded_run or client.run_between_turns
+        return run.calls if run is not None and run.calls.hang_ups else None
 
     @property
     def must_finish_here(self) -> bool:

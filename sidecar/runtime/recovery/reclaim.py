@@ -7,6 +7,8 @@ Without one, a finished or suspended task would appear to run for ever.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from bridge.journal import Draft, Kind
 from bridge.jsontext import write
 from bridge.lifecycle.handoff import Handoff
@@ -26,17 +28,25 @@ def has_uncommitted_entries(row: HandoffRow) -> bool:
     return row.voter.committed < row.voter.tip.seq
 
 
-def reclaim_after_promise(store: Placement, observer: Observer, ownership: OwnerRegistry) -> list[str]:
+def reclaim_after_promise(
+    store: Placement, observer: Observer, ownership: OwnerRegistry, retry: Callable[[], None]
+) -> list[str]:
     """Abandons and returns the tasks that a voter has promised to another session, which has not claimed them.
 
     The caller claims them again above the promised fence and reattaches to their runs. The agent is not affected.
     A run that could not be found again would begin twice, so its task is kept until the agent has named it.
+    An open call would lose its answer, so its task is kept too. ``retry`` is called when the last one has ended,
+    because a poll could miss every pause of a busy agent.
     """
 
-    def has_unnamed_run(task: str) -> bool:
-        return (owner := ownership.owners.live(task)) is not None and owner.has_unnamed_run
+    def may_wait(task: str) -> bool:
+        if (owner := ownership.owners.live(task)) is None:
+            return False
+        if (calls := owner.open_calls) is not None:
+            calls.reclaim = retry
+        return calls is not None or owner.has_unnamed_run
 
-    tasks = [*store.drop_stale_claims(has_unnamed_run)]
+    tasks = [*store.drop_stale_claims(may_wait)]
     for task in tasks:
         owner = ownership.owners.get(task)
         if owner is not None:

@@ -414,12 +414,16 @@ class RecoveryScanner:
         if now - self._owners_checked_at < max(SWEEP_S, min(pause_s, OWNER_CHECK_MAX_S)):
             return
         self._owners_checked_at = now
-        self._to_reclaim.update(reclaim_after_promise(self._store, self._env.observer, self._ownership))
-        for task in [*self._to_reclaim]:
-            self._job_runner.run(task, self._reclaim(task))
+        self._reclaim_fenced()
         self._ownership.let_go()
         for owner in [] if self._env.config.observes else list(self._ownership.owners.values()):
             owner.check(self._ownership.outboxes.children)
+
+    def _reclaim_fenced(self) -> None:
+        fenced = reclaim_after_promise(self._store, self._env.observer, self._ownership, self._reclaim_fenced)
+        self._to_reclaim.update(fenced)
+        for task in [*self._to_reclaim]:
+            self._job_runner.run(task, self._reclaim(task))
 
     async def _reclaim(self, task: str) -> None:
         """Claims a task again, retried until done: a voter lacks entries, and sweeps skip ended tasks."""
