@@ -51,6 +51,11 @@ def stream(number, state, sent, output, script=None):
 
 
 TREE = Script("tree", "n", steps=1, below="recorded")
+RECORDED = stream(1, "WORKING", 0, 100, Script("recorded", "n", steps=40, pace=0.2))
+
+
+def started(at):
+    return {"t": at, "what": "started", "nonce": "n", "agent": "agent-b"}
 
 
 @pytest.mark.parametrize(
@@ -63,6 +68,10 @@ TREE = Script("tree", "n", steps=1, below="recorded")
         ([*stream(1, "WORKING", 0, 100), *outage(["sidecar-a"], 10, 60)], "took 0.0 s"),
         ([*stream(1, "WORKING", 0, 100, TREE), paid(50, "nc1")], ""),
         ([*stream(1, "WORKING", 0, 100, TREE), paid(50, "other")], "took 0.0 s"),
+        ([*RECORDED, started(50), *outage(["agent-b"], 57, 58)], ""),
+        ([*RECORDED, started(50), *outage(["agent-b"], 70, 71)], "took 0.0 s"),
+        ([*RECORDED, started(50), *outage(["agent-a"], 57, 58)], "took 0.0 s"),
+        ([*RECORDED, started(10), *outage(["agent-b"], 17, 18)], "from 10.0 to 100.0"),
         (stream(1, "SUBMITTED", 0, 100), "took 0.0 s"),
         ([*stream(1, "SUBMITTED", 1, 100), *stream(2, "SUBMITTED", 0, 50)], ""),
         ([*stream(1, "SUBMITTED", 0, 100), *stream(2, "SUBMITTED", 30, 50)], "overtook it, such as task-2"),

@@ -22,8 +22,8 @@ from bridge.run.state import Request, RequestKind, RunPhase
 from sidecar.errors import StoreError
 from sidecar.ports import EntryReader
 from sidecar.records import Json, KeyRow
-from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.agent_state.runs import OpenCalls
+from sidecar.runtime.concurrency import BackgroundTasks
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.driver import RunDriver
 from sidecar.runtime.execution.facts import due_messages

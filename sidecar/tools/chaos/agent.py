@@ -51,7 +51,7 @@ from sidecar.tools.chaos.script import (
     was_paid,
 )
 from sidecar.tools.chaos.slots import TurnCounter
-from sidecar.tools.chaos.upstreams import call_child, call_model_and_pay
+from sidecar.tools.chaos.upstreams import call_child, call_model_and_pay, note_start
 from sidecar.worker import NOT_DONE, declare_durable, durable_run
 
 
@@ -63,10 +63,11 @@ class ScriptedExecutor(AgentExecutor):
         bank: the directory in which payments are recorded.
         proxy: the URL of the sidecar's recording proxy, or "".
         counter: counts the turns that need a slot.
+        upstreams: the URL for ``note_start``, or "".
     """
 
-    def __init__(self, name: str, bank: Path, proxy: str, counter: TurnCounter) -> None:
-        self._bank, self._counter = bank, counter
+    def __init__(self, name: str, bank: Path, proxy: str, counter: TurnCounter, upstreams: str) -> None:
+        self._bank, self._counter, self._upstreams = bank, counter, upstreams
         headers = {"user-agent": name}
         # No timeout: a stopped sidecar answers when it continues.
         self._proxy = httpx.AsyncClient(base_url=proxy, headers=headers, timeout=None, trust_env=False)  # noqa: S113
@@ -128,6 +129,8 @@ class ScriptedExecutor(AgentExecutor):
 
     async def _run_recorded(self, run: TaskUpdater, script: Script, traceparent: str) -> None:
         await run.start_work()
+        if self._upstreams:
+            await note_start(self._proxy, self._upstreams, script.nonce)
         for step in range(1, script.steps + 1):
             await asyncio.sleep(script.pace)
             text = f"[paid {step} {await call_model_and_pay(self._proxy, traceparent, script.nonce, step)}]"
@@ -216,12 +219,13 @@ async def main() -> None:
     parser.add_argument("--bank", type=Path, required=True)
     parser.add_argument("--undeclared", action="store_true", help="the card does not declare durability")
     parser.add_argument("--proxy", default="", help="the URL of the sidecar's recording proxy")
+    parser.add_argument("--upstreams", default="", help="the URL of the model, for an agent without a hook")
     parser.add_argument("--slots", type=int, default=0, help="report more turns than this at once")
     args = parser.parse_args()
     counter = TurnCounter(args.slots)
     # An attached agent's routes have a secret in their address.
     proxy = os.environ.get("DHP_RECORD_BANK_URL", args.proxy).removesuffix("/bank")
-    executor = ScriptedExecutor(args.name, args.bank, proxy, counter)
+    executor = ScriptedExecutor(args.name, args.bank, proxy, counter, args.upstreams)
     card = card_of(f"http://127.0.0.1:{args.port}")
     if not args.undeclared:
         card = declare_durable(card)

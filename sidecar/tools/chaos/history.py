@@ -142,6 +142,7 @@ class Record:
         first_sent: the time of each message's first send, by message id.
         asked: the time and the agent of each model call, by script nonce and step.
         paid, paid_at: the payment keys and the time of the first one, likewise.
+        started: the time and the agent of each ``recorded`` run at an agent without a hook, by script nonce.
         answers: the client's follow-up messages in order, by task.
         held: the owner and the reason of each turn that the journals show as held, by task.
         recovered_at: the time at which all processes had recovered from the last fault.
@@ -157,6 +158,7 @@ class Record:
         self.asked: dict[tuple[str, int], list[tuple[float, str]]] = {}
         self.paid_at: dict[tuple[str, int], float] = {}
         self.paid: dict[tuple[str, int], list[str]] = {}
+        self.started: dict[str, list[tuple[float, str]]] = {}
         self.held: dict[str, list[tuple[str, str]]] = {}
         for line in lines:
             match line["what"]:
@@ -177,7 +179,7 @@ class Record:
                     self._fault_intervals[line["target"]][-1][1] = line["t"]
                 case "calm":
                     self.recovered_at = line["t"]
-                case "asked" | "paid":
+                case "asked" | "paid" | "started":
                     self._add_call(line)
                 case "held":
                     self.held.setdefault(line["task"], []).append((line["owner"], line["reason"]))
@@ -222,8 +224,10 @@ class Record:
         return any(a <= end and begin <= b for a, b in self._struck.get(action, []))
 
     def _add_call(self, line: Json) -> None:
-        step = line["nonce"], line["step"]
-        if line["what"] == "asked":
+        step = line["nonce"], line.get("step", 0)
+        if line["what"] == "started":
+            self.started.setdefault(line["nonce"], []).append((line["t"], line["agent"]))
+        elif line["what"] == "asked":
             self.asked.setdefault(step, []).append((line["t"], line["agent"]))
         else:
             self.paid_at.setdefault(step, line["t"])

@@ -10,12 +10,15 @@ from itertools import pairwise
 
 from sidecar.tools.chaos.checks.observations import ClientView
 from sidecar.tools.chaos.history import FOREVER, Record
+from sidecar.tools.chaos.script import Script
 from sidecar.tools.chaos.topology import DATABASE, SHARED
 
 OPEN_S = 3.0
 """The longest time from a model's answer to its commit while sidecar and store are healthy: one lease."""
 GAP_S = 60.0
 """A longer time without progress needs an explanation."""
+REPLAY_FACTOR = 2
+"""A replay without a hook may take this many times its script's sleeps, since it also reads the recorded calls."""
 LATER_S = 10.0
 """A task has overtaken another if it was sent this much later. Sidecars read the queue only once a second."""
 
@@ -70,7 +73,8 @@ def _store_outage(record: Record, begin: float, end: float) -> float:
 def _long_gaps(record: Record) -> Iterator[tuple[str, float, float, str]]:
     """Yields the task, both ends, and the state that the client saw, of each long gap in a stream.
 
-    A payment of a task's child counts as its progress. A task that waits for its client has no gap.
+    A payment of a task's child counts as its progress, and so does an interrupted replay. A task that waits for
+    its client has no gap.
     """
     for op in record.stream_ops:
         view = ClientView()
@@ -78,11 +82,24 @@ def _long_gaps(record: Record) -> Iterator[tuple[str, float, float, str]]:
             view.apply(event)
             if end - begin <= GAP_S or view.state == "INPUT_REQUIRED" or op.task not in record.scripts:
                 continue
-            children = {child.nonce for child in record.scripts[op.task].descendants()}
-            paid = [at for (nonce, _), at in record.paid_at.items() if nonce in children and begin < at < end]
-            for a, b in pairwise([begin, *sorted(paid), end]):
+            script = record.scripts[op.task]
+            children = {child.nonce for child in script.descendants()}
+            moments = [at for (nonce, _), at in record.paid_at.items() if nonce in children]
+            moments += [at for each in (script, *script.descendants()) for at in _interrupted(record, each)]
+            for a, b in pairwise([begin, *sorted(at for at in moments if begin < at < end), end]):
                 if b - a > GAP_S:
                     yield op.task, a, b, view.state
+
+
+def _interrupted(record: Record, script: Script) -> Iterator[float]:
+    """Yields the start of each run that a fault struck before it could have caught up.
+
+    An agent without a hook serves all its sleeps again, so frequent faults can keep it from ever doing so.
+    """
+    for start, agent in record.started.get(script.nonce, ()):
+        end = start + REPLAY_FACTOR * script.steps * script.pace
+        if any(record.was_faulty(each, start, end, slack=0) for each in (agent, record.topology.host_of(agent))):
+            yield start
 
 
 def _starts_within(record: Record, begin: float, end: float) -> dict[str, float]:
