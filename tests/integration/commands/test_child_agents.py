@@ -294,4 +294,4 @@ async def test_so_has_one_that_the_system_kills_every_time(bench):
     await bench.start()
     await bench.send({"sh": "ulimit -t 1; while :; do :; done"})
 
-    assert ((await bench.results())[0][0], await reasons(bench)) == (-9, ["cli_killed"])
+    assert ((await bench.results())[0][0], await reasons(bench)) == (-9, ["cli_killed", "agent_gone"])

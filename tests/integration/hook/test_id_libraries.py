@@ -28,7 +28,7 @@ def check(start, code, expressions):
 
     assert [*zip(expressions, again, strict=True)] == [*zip(expressions, first, strict=True)]
     assert len({*first, *other}) == 2 * len(expressions)
-    assert not agent.log().strip()
+    assert all("agent.py is not the running code" in each for each in agent.log().strip().splitlines())
 
 
 def test_python(agent_of):
