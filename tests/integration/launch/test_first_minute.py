@@ -61,7 +61,7 @@ async def test_a_terminal_shows_a_few_plain_lines_although_the_default_ports_are
         )  # fmt: skip
         stack.callback(sidecar.wait)
         stack.callback(sidecar.kill)
-        await wait_for(lambda: any("Go never" in line for line in lines()))
+        await wait_for(lambda: any("--max-running 1" in line for line in lines()))
         start = lines()
         assert len(start) <= 8  # two are for an agent without the hook
         assert all(line.startswith("dhp-sidecar: ") for line in start)

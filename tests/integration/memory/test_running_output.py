@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Callable
 from functools import cache
 from typing import Any
@@ -169,10 +168,12 @@ async def test_a_restarted_sidecar_reattaches_to_all_of_them(stage: Stage) -> No
 
 @pytest.mark.matrix
 async def test_a_standby_reruns_all_of_them_in_turn(stage: Stage) -> None:
-    script, may_rerun = OutputAgent(), asyncio.Event()
+    script, may_rerun, begun = OutputAgent(), asyncio.Event(), []
 
     async def once_allowed(exchange: Exchange) -> None:
-        await may_rerun.wait()
+        if message := exchange.rpc["params"].get("message"):
+            begun.append(message["messageId"])
+            await may_rerun.wait()
         await script(exchange)
 
     async with RawAgent(OutputAgent()) as one, RawAgent(once_allowed) as two:
@@ -183,11 +184,10 @@ async def test_a_standby_reruns_all_of_them_in_turn(stage: Stage) -> None:
         first.kill()
 
         async def all_claimed() -> bool:
-            return await gauge(stage, standby, "memory_reruns_waiting") + len(two.requests) == TASKS
+            return await gauge(stage, standby, "memory_reruns_waiting") + len(begun) == TASKS
 
         await wait_for(all_claimed, TIMEOUT_S)
-        assert len(two.requests) <= 3
-        begun = {json.loads(each.body)["params"]["message"]["messageId"] for each in two.requests}
+        assert len(begun) <= 3
         for waiting in tasks:
             if (await call(stage, standby, "GetTask", {"id": waiting}))["history"][0]["messageId"] not in begun:
                 break
