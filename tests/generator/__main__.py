@@ -24,7 +24,7 @@ from tests.generator import second_tasks
 from tests.generator.bench import Options, bench_in
 from tests.generator.deployment import LANGUAGES
 from tests.generator.keys import NO_REDIS
-from tests.generator.programs import REDIS, VOCABULARY, generate, text_of
+from tests.generator.programs import REDIS, TRAITS, VOCABULARY, generate, text_of
 from tests.overlay import ROOT
 from tests.published import in_image
 
@@ -40,7 +40,7 @@ def arguments():
     add("--quarter-core", action="store_true", help="let the sidecar run for 20 ms in every 80")
     add("--shrink", type=float, default=0, metavar="SECONDS", help="shrink each finding for at most this long")
     add("--first", action="store_true", help="stop at the first finding")
-    add("--without", nargs="+", default=[], choices=VOCABULARY, metavar="WORD", help="words and events to omit")
+    add("--without", nargs="+", default=[], choices=[*VOCABULARY, *TRAITS], metavar="NAME", help="what to omit")
     add("--replay", nargs="+", metavar="PROGRAM", help="run these instead: JSON, or files with a program a line")
     add("--checkout", type=Path, help="run the sidecar of this repository's .venv")
     add("--set", action="append", default=[], metavar="NAME=VALUE", help="a variable for the sidecar")

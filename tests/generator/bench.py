@@ -15,7 +15,7 @@ import aiohttp
 from sidecar.testing.postgres import PostgresServer
 from tests.generator import oracle
 from tests.generator.deployment import SLICE_S, Deployment
-from tests.generator.programs import simpler, store_of, text_of, walk
+from tests.generator.programs import simpler, store_of, text_of, traits_of, walk
 from tests.generator.services import POSTGRES, serving
 from tests.generator.trial import Trial
 
@@ -61,34 +61,35 @@ class Bench:
         self._directory, self._services, self._web, self._stack = directory, services, web, stack
         self._deployments, self._numbers, self._store = {}, itertools.count(), None
 
-    async def _deployment(self, name):
-        """Returns the deployment ``alone``, ``sqlite`` or ``postgres``."""
-        if name in self._deployments and len(self._deployments[name].history) >= PROGRAMS_PER_DEPLOYMENT:
-            self._discard(name)
-        if name not in self._deployments:
+    async def _deployment(self, name, traits):
+        """Returns the deployment ``alone``, ``sqlite`` or ``postgres``. Only the last with traits is kept."""
+        for key, each in [*self._deployments.items()]:
+            if key[0] == name and (len(each.history) >= PROGRAMS_PER_DEPLOYMENT or key[1] not in ((), traits)):
+                self._deployments.pop(key).close()
+        if (key := (name, traits)) not in self._deployments:
             checkout, store = self.options.checkout, None
             python = checkout / ".venv" / "bin" / "python" if checkout else sys.executable
             if name == "postgres":
                 store = self._store = self._store or self._stack.enter_context(PostgresServer(POSTGRES))
-            self._deployments[name] = Deployment(
-                self._directory / f"{name}{next(self._numbers)}", self.options.language, self._services.settings,
+            self._deployments[key] = Deployment(
+                self._directory / f"{name}{next(self._numbers)}", self.options.language,
+                {**self._services.settings, "traits": traits},
                 () if name == "alone" else (python, "-m", "sidecar.cli"), self.options.variables, store,
             )  # fmt: skip
-        await self._deployments[name].ready(self._web)
-        return self._deployments[name]
+        await self._deployments[key].ready(self._web)
+        return self._deployments[key]
 
-    def _discard(self, name):
-        if deployment := self._deployments.pop(name, None):
-            deployment.close()
-            if deployment.store:  # a program may have been stopped during an outage
-                deployment.store.restart()
+    def _discard(self, name, traits):
+        self._deployments.pop((name, traits)).close()
+        if name == "postgres":  # a program may have been stopped during an outage
+            self._store.restart()
 
     def close(self):
         for each in self._deployments.values():
             each.close()
 
     async def _play(self, program, name):
-        deployment = await self._deployment(name)
+        deployment = await self._deployment(name, traits_of(program))
         deployment.history.append(program)
         trial = Trial(program, deployment, self._services, self._web, self.options.patience_s)
         if name == "alone" or not self.options.quarter_core:
@@ -105,7 +106,7 @@ class Bench:
         alone, trial = await asyncio.gather(self._play(program, "alone"), self._play(program, name))
         oracle.check_control(alone)
         if faults := oracle.judge(trial, alone):
-            self._discard(name)
+            self._discard(name, traits_of(program))
         return Verdict(program, faults, trial, trial.deployment.history[:-1])
 
     async def shrink(self, verdict, seconds):

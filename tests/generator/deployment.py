@@ -25,7 +25,11 @@ from tests.published.harness import Recording
 HERE = Path(__file__).parent
 PACKAGES = HERE / "node_packages"
 LANGUAGES = ("python", "node")
-VARIABLES = {"OTEL_INSTRUMENTATION_A2A_SDK_ENABLED": "false", "PYTHONDONTWRITEBYTECODE": ""}
+VARIABLES = {"OTEL_INSTRUMENTATION_A2A_SDK_ENABLED": "false", "PYTHONDONTWRITEBYTECODE": "", "SHLVL": "0"}
+"""In a container, no shell has started the agent."""
+LIBRARIES = {"library.py": "site-packages", "library.mjs": "packages/node_modules/library"}
+MOUNT = "/flows/7"
+KEY = {"X-Api-Key": "of-the-client"}
 START_S = 300
 ZONES = ("GMT+12", "GMT-14")
 """They are 26 hours apart, so their dates always differ."""
@@ -46,7 +50,7 @@ class Deployment:
     Args:
         directory: a new one, for the agent's files, the log and a SQLite store.
         language: one of ``LANGUAGES``.
-        settings: the services' addresses.
+        settings: the services' addresses, and the server's ``traits``.
         sidecar: the command that runs ``dhp-sidecar``; without it, the agent runs alone.
         variables: the sidecar's options.
         store: the ``PostgresServer`` for the journals, if they are not in SQLite.
@@ -61,14 +65,23 @@ class Deployment:
         self._zones = itertools.cycle(ZONES)
         self.change_date()
         shutil.copytree(HERE / "agents", directory / "agent", ignore=shutil.ignore_patterns("__pycache__"))
+        for name, place in LIBRARIES.items():
+            (directory / "agent" / place).mkdir(parents=True)
+            (directory / "agent" / name).rename(directory / "agent" / place / name)
         if language == "node":
             (directory / "agent" / "node_modules").symlink_to(node_modules(PACKAGES))
         port, front, control = free_port(), free_port(), free_port()
-        tools = [sys.executable, "tools.py", settings["services"]]
-        settings = {**settings, "port": port, "gates": str(self.gates), "mcp_command": tools}
+        self.traits = settings["traits"]
+        self.headers, mount = KEY if "private_card" in self.traits else {}, MOUNT * ("mounted" in self.traits)
+        (files := directory / "files").mkdir()
+        settings = {
+            **settings, "port": port, "mount": mount, "gates": str(self.gates), "files": str(files),
+            "mcp_command": [sys.executable, "tools.py", settings["services"]],
+            "coder": [sys.executable, "-I", str(directory / "agent" / "coder.py"), settings["services"]],
+        }  # fmt: skip
         command = [sys.executable, "agent.py"] if language == "python" else ["node", "agent.mjs"]
         command.append(json.dumps(settings))
-        self.agent_url, self.control = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{control}"
+        self.agent_url, self.control = f"http://127.0.0.1:{port}{mount}", f"http://127.0.0.1:{control}"
         self.url, probe = self.agent_url, self.agent_url + CARD_PATH
         variables = {"XDG_STATE_HOME": str(directory), **VARIABLES, **dict(variables)}
         if language == "python":
@@ -78,9 +91,14 @@ class Deployment:
             ports = ["--port", front, "--control-port", control, "--record-port", 0, "--grpc-port", 0]
             journals = ["--store", store.create_database() if store else directory / "journal.db"]
             self._journals = str(journals[1])
-            options, self._calls = [*ports, "--agent", self.agent_url, *journals], [*sidecar, "calls", *journals]
+            options, self._calls = [*ports, *journals], [*sidecar, "calls", *journals]
+            options += ["--workspace", files] if "workspace" in self.traits else []
+            self.url, probe = f"http://127.0.0.1:{front}{mount}", f"{self.control}/readyz"
+            if mount or self.headers:  # the sidecar finds the card through a client's request
+                probe = self.url + CARD_PATH
+            else:
+                options += ["--agent", self.agent_url]
             command = [*sidecar, "run", *map(str, options), "--", *command]
-            self.url, probe = f"http://127.0.0.1:{front}", f"{self.control}/readyz"
         self.process = _InItsDirectory("output", command, variables, directory, probe)
         self._sidecar = psutil.Process(self.process.pid)
 
@@ -88,7 +106,7 @@ class Deployment:
         async def answers():
             assert self.process.alive, f"the process has exited: {self.process.lines()[-5:]}"
             with suppress(aiohttp.ClientError):
-                async with web.get(self.process.probe) as answer:
+                async with web.get(self.process.probe, headers=self.headers) as answer:
                     return answer.ok
 
         await wait_for(answers, START_S, f"{self.process.probe} answers")

@@ -42,7 +42,10 @@ def judge(trial, alone):
     """Returns the faults of a finished trial."""
     if trial.faults:
         return trial.faults
-    checks = (_results, _visits, _calls, _keys, _outcomes, _preambles, _waits, _beats, _values, _runs, _clients)
+    checks = (
+        _results, _visits, _calls, _keys, _outcomes, _outputs,
+        _preambles, _waits, _beats, _values, _runs, _clients,
+    )  # fmt: skip
     return [fault for check in checks for fault in check(trial, alone)]
 
 
@@ -153,6 +156,15 @@ def _outcomes(trial, _):
             allowed |= {call.answer for call in trial.calls if call.at == at}
         if len(found) > 1 or found - allowed:
             yield Fault("outcome", f"{at} has ended with {found}, and not with one of {allowed}")
+
+
+def _outputs(trial, _):
+    """A coding agent that repeats its call shows the same output, because its command is a step of its own."""
+    for at in (at for at, word in trial.words.items() if word["do"] == "coder" and not _visit_of(at)):
+        found = {(*call.seen[:-1],): call.seen[-1] for call in trial.calls if call.at == at}
+        is_changed = any(call.seen[-1] != found[(*call.seen[:-1],)] for call in trial.calls if call.at == at)
+        if is_changed and not _is_unrecorded(trial, at, trial.crowded):
+            yield Fault("repeated command", f"the command of {at} has run again")
 
 
 def _preambles(trial, _):

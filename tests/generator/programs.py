@@ -7,6 +7,7 @@ A program is JSON. Its conversations run at once, and the tasks of one conversat
     ]]}]}
 
 Any word may have lists of events, ``before`` and ``during``. Among an argument's choices, the simplest is first.
+A program may have a list ``server``, of ``TRAITS``.
 """
 
 from __future__ import annotations
@@ -29,6 +30,11 @@ LANDS = (True, False)
 """Whether Redis has carried out the command that is held back for the events ``during`` a word."""
 LONG_WAIT_S = 8
 """No replay of a wait takes this long, even on a busy machine."""
+TRAITS = (
+    "poller", "audit", "limiter", "task_store", "made_up_ids", "workspace",
+    "own_stream", "poll_limit", "mounted", "private_card",
+)  # fmt: skip
+"""What the agent's server does around its tasks. The README describes each."""
 
 
 class Word(NamedTuple):
@@ -52,11 +58,12 @@ class Word(NamedTuple):
 
 
 WORDS = {
-    "pay": Word(6, {"client": CLIENTS}, "effect"),
+    # A ``keyed`` request has an id that a library has made.
+    "pay": Word(6, {"client": CLIENTS, "keyed": (False, False, True)}, "effect"),
     # Its request has the process id, so no re-run can repeat it.
     "pay_pid": Word(2, {"client": CLIENTS}, "effect"),
     "model": Word(5, {"client": CLIENTS, "stream": (False, True)}, "read"),
-    "get": Word(1, {"client": CLIENTS}, "read"),
+    "get": Word(2, {"client": CLIENTS, "introspects": (False, True)}, "read"),
     "draw": Word(3, {"source": ("uuid", "time", "random")}),
     "say": Word(2),
     "sleep": Word(2, {"seconds": (0.01, 0.1, 0.5)}),
@@ -75,8 +82,11 @@ WORDS = {
     "command": Word(3, {"blocking": (False, True)}),
     # A model orders a command, and the agent runs it after some other words.
     "order": Word(2, call="read", blocks={"words": "order"}),
+    # A child process runs a command on its model's order, and sends the output with this word's call.
+    "coder": Word(1, call="read"),
     "curl": Word(2, call="effect"),
-    "insert": Word(2, {"database": ("postgres", "sqlite")}, "effect"),
+    # The first ``lazy`` one in each process creates a table, unless that exists.
+    "insert": Word(2, {"database": ("postgres", "sqlite"), "lazy": (False, True)}, "effect"),
     "select": Word(1, {"database": ("postgres", "sqlite")}),
     "transaction": Word(1, call="effect", blocks={"words": "transaction"}),
     "mcp_look": Word(1, {"transport": TRANSPORTS}, "read"),
@@ -122,7 +132,7 @@ WITHOUT_EVENTS = ("visit", "after the answer")
 
 
 def programs(without=()):
-    """Returns the strategy for programs that lack some words and events."""
+    """Returns the strategy for programs that lack some words, events and traits."""
 
     def one_of(draw, names):
         weighted = [name for name in names if name not in without for _ in range(VOCABULARY[name].weight)]
@@ -151,7 +161,11 @@ def programs(without=()):
     @st.composite
     def program(draw):
         conversations = [conversation(draw) for _ in range(draw(st.integers(1, 3)))]
-        return {"store": draw(st.sampled_from(("sqlite", "sqlite", "postgres"))), "conversations": conversations}
+        store = draw(st.sampled_from(("sqlite", "sqlite", "postgres")))
+        # Other traits need other processes, so most programs have none.
+        count = draw(st.sampled_from((0, 0, 0, 0, 2, 4)))
+        server = {draw(st.sampled_from(TRAITS)) for _ in range(count)} - {*without}
+        return {"store": store, "server": sorted(server), "conversations": conversations}
 
     return program()
 
@@ -195,6 +209,10 @@ def store_of(program):
     return "postgres" if uses(program, "outage") else program["store"]
 
 
+def traits_of(program):
+    return tuple(program.get("server", ()))
+
+
 def labelled(words, prefix, keeps):
     """Returns a copy in which each word and event has its label, ``at``, with the events that ``keeps`` names."""
     copies = []
@@ -226,7 +244,7 @@ def simpler(node):
         choices = VOCABULARY[node["do"]].choices if "do" in node else {"copies": (1, 3), "store": ("sqlite",)}
         for key, value in node.items():
             for variant in simpler(value):
-                if variant or key in VOCABULARY.get(node.get("do"), Word(0)).blocks:
+                if variant or key == "server" or key in VOCABULARY.get(node.get("do"), Word(0)).blocks:
                     yield {**node, key: variant}
                 elif key in MOMENTS:
                     yield {name: each for name, each in node.items() if name != key}

@@ -20,6 +20,8 @@ from tests.integration.redis.conftest import Server
 SCHEMA = (
     "CREATE TABLE orders (label text, seen text, answer text)",
     "CREATE TABLE one (name text)",
+    "CREATE TABLE audit (path text)",
+    "CREATE TABLE tasks (id text PRIMARY KEY, task text, writer int)",
     "INSERT INTO one VALUES ('one')",
 )
 POSTGRES = {"fsync": "off", "max_connections": "200"}
@@ -74,12 +76,16 @@ class Services:
     async def get(self, request):
         return web.json_response(await self._serve(request.match_info["at"]))
 
+    async def introspect(self, request):
+        return web.json_response(await self._serve((await request.json())["token"]))
+
     async def model(self, request):
         body = await request.json()
         *earlier, last = (each["content"] for each in body["messages"])
         prompt = json.loads(last) | {"preamble": "".join(earlier)}
         if "tools" in body:
-            arguments = json.dumps({"command": f"printf %s {await self._serve(**prompt)}"})
+            noise = "$RANDOM$RANDOM" if prompt["at"] == "coder" else ""
+            arguments = json.dumps({"command": f"printf %s {await self._serve(**prompt)}{noise}"})
             call = {
                 "id": secrets.token_hex(6),
                 "type": "function",
@@ -125,6 +131,7 @@ async def serving(directory, *, has_redis=True):
         app = web.Application()
         app.router.add_post("/pay/{at}", services.pay)
         app.router.add_get("/get/{at}", services.get)
+        app.router.add_post("/introspect", services.introspect)
         app.router.add_post("/v1/chat/completions", services.model)
         await (runner := web.AppRunner(app, access_log=None, shutdown_timeout=0.1)).setup()
         stack.push_async_callback(runner.cleanup)

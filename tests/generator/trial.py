@@ -365,7 +365,8 @@ class Trial:
         while True:
             kills = len(self.kills) - self._killing.locked()
             try:
-                async with self._web.post(f"{self.deployment.agent_url}/chat", json=event["words"]) as answer:
+                url, headers = f"{self.deployment.agent_url}/chat", self.deployment.headers
+                async with self._web.post(url, json=event["words"], headers=headers) as answer:
                     result = await answer.json()
             except aiohttp.ClientConnectorError:  # the agent is starting
                 await asyncio.sleep(POLL_S)
@@ -407,7 +408,7 @@ class Trial:
         while True:
             try:
                 if not is_sent:
-                    async for event in self._stream(message):
+                    async for event in self._send(message):
                         is_sent, task.id = True, task.id or event["task"]["id"]
                         if not context:
                             context["contextId"] = event["task"]["contextId"]
@@ -435,13 +436,18 @@ class Trial:
 
     def _post(self, method, params):
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-        return self._web.post(f"{self.deployment.url}/rpc", json=body, headers=HEADERS)
+        return self._web.post(f"{self.deployment.url}/rpc", json=body, headers=HEADERS | self.deployment.headers)
 
     async def _rpc(self, method, params):
         async with self._post(method, params) as answer:
             return _result(await answer.read())
 
-    async def _stream(self, message):
+    async def _send(self, message):
+        if "own_stream" in self.deployment.traits:
+            yield await self._rpc(
+                "SendMessage", {"message": message, "configuration": {"returnImmediately": True}}
+            )
+            return
         async with self._post("SendStreamingMessage", {"message": message}) as answer:
             if answer.content_type != "text/event-stream":
                 raise RpcError(await answer.text())
@@ -451,7 +457,8 @@ class Trial:
 
     async def _failed(self, what, error):
         text = f"{what}: {type(error).__name__}: {error}"
-        if text not in (each for each, _ in self.errors):
+        is_limited = self.deployment.is_alone and "rate limited" in text  # the sidecar answers polls by itself
+        if not is_limited and text not in (each for each, _ in self.errors):
             self.errors.append((text, set(self.happened)))
             self.timeline.append(f"{time.monotonic() - self._began:7.2f} client: {text}")
         await asyncio.sleep(2 * POLL_S)

@@ -2,7 +2,7 @@
 // The interpreter in Node, on the A2A SDK. agent.py is its twin, and describes both. All SQL goes to Postgres.
 import { execFile, execFileSync } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
-import { existsSync, readFileSync, writeSync } from 'node:fs';
+import { existsSync, mkdirSync, openSync, readFileSync, writeSync } from 'node:fs';
 import { lookup } from 'node:dns';
 import { request } from 'node:http';
 import { uptime } from 'node:os';
@@ -24,6 +24,9 @@ import pg from 'pg';
 /** @typedef {Record<string, any>} Word */
 
 const settings = JSON.parse(process.argv[2]);
+const traits = new Set(settings.traits);
+const { newId } = await import(`${process.cwd()}/packages/node_modules/library/library.mjs`);
+const [BURST, RATE] = [10_000, 10_000];
 const NOISE = ['-c', "od -An -N6 -tx1 /dev/urandom | tr -d ' \\n'"];
 const PATIENT = { timeout: 3_600_000 };
 const [SHORT_MS, LONG_MS, POLL_MS, EARLY_MS] = [100, 900_000, 50, 10];
@@ -32,12 +35,16 @@ process.env.TZ = `Etc/${readFileSync(`${settings.gates}/zone`, 'utf8')}`;
 const PREAMBLES = { date: `Today is ${new Date().toDateString()}.`, time: `It is ${new Date().toLocaleString('en-US')}.` };
 const UNLOCK = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
 const cache = settings.redis && new Redis(settings.redis);
-const [memory, jobs, askers] = [new Map(), new Map(), new Map()];
+const [memory, jobs, askers, polls, tables] = [new Map(), new Map(), new Map(), new Map(), new Set()];
+const bucket = { tokens: BURST, at: performance.now() };
+/** @type {number | undefined} */
+let lockFile;
 
 /** @param {string} what @param {unknown} [value] */
 const note = (what, at = '', value) => writeSync(1, `\n${JSON.stringify({ note: what, at, pid: process.pid, clock: uptime(), value })}\n`);
 const bodyOf = (/** @type {Word} */ word, /** @type {string[]} */ seen) => ({ at: word.at, seen: [...seen] });
-const outputOf = async (/** @type {string} */ file, /** @type {string[]} */ args) => (await promisify(execFile)(file, args)).stdout;
+/** @param {string} file @param {string[]} args @param {string} [cwd] */
+const outputOf = async (file, args, cwd) => (await promisify(execFile)(file, args, { cwd })).stdout;
 
 /** @param {Word} word @param {string} path @param {object} [json] */
 async function http(word, path, json) {
@@ -80,7 +87,7 @@ async function connected(work) {
 }
 
 /** @param {string} statement @param {string[]} parameters */
-const sql = (statement, ...parameters) => connected(async (client) => (await client.query(statement, parameters)).rows[0].answer);
+const sql = (statement, ...parameters) => connected(async (client) => (await client.query(statement, parameters)).rows[0]?.answer);
 
 /** @param {any} transport */
 async function mcpClient(transport) {
@@ -108,10 +115,10 @@ async function tool(word, seen) {
 
 /** @type {Record<string, (word: Word, seen: string[], job: Job) => unknown>} */
 const WORDS = {
-  pay: async (word, seen) => JSON.parse(await http(word, `/pay/${word.at}`, bodyOf(word, seen))),
+  pay: async (word, seen) => JSON.parse(await http(word, `/pay/${word.at}${word.keyed ? `?key=${newId()}` : ''}`, bodyOf(word, seen))),
   pay_pid: async (word, seen) =>
     JSON.parse(await http(word, `/pay/${word.at}?pid=${process.pid}`, bodyOf(word, seen))),
-  get: async (word) => JSON.parse(await http(word, `/get/${word.at}`)),
+  get: async (word) => JSON.parse(await (word.introspects ? http(word, '/introspect', { token: word.at }) : http(word, `/get/${word.at}`))),
   async model(word, seen) {
     const messages = [{ role: 'user', content: JSON.stringify(bodyOf(word, seen)) }];
     const text = await http(word, '/v1/chat/completions', { model: 'gpt-4o', stream: word.stream, messages });
@@ -183,10 +190,11 @@ const WORDS = {
     for (const end = process.hrtime.bigint() + BigInt(word.seconds * 1e9); process.hrtime.bigint() < end; );
   },
   ask: (word, _seen, job) => job.question(word.at),
-  command(word) {
+  command(word, _seen, { directory }) {
     const args = [...NOISE, word.at];
-    return word.blocking ? execFileSync('sh', args, { encoding: 'utf8' }) : outputOf('sh', args);
+    return word.blocking ? execFileSync('sh', args, { encoding: 'utf8', cwd: directory }) : outputOf('sh', args, directory);
   },
+  coder: (word, seen) => outputOf(settings.coder[0], [...settings.coder.slice(1), JSON.stringify(bodyOf(word, seen))]),
   async order(word, seen, job) {
     const messages = [{ role: 'user', content: JSON.stringify(bodyOf(word, seen)) }];
     const tools = [{ type: 'function', function: { name: 'bash' } }];
@@ -198,7 +206,14 @@ const WORDS = {
     const url = `${settings.services}/pay/${word.at}`;
     return JSON.parse(await outputOf('curl', ['-sSf', '--json', JSON.stringify(bodyOf(word, seen)), url]));
   },
-  insert: (word, seen) => sql('INSERT INTO orders VALUES ($1, $2, md5(random()::text)) RETURNING answer', word.at, JSON.stringify(seen)),
+  async insert(word, seen) {
+    const table = `postgres_${word.at.split('.')[0]}`;
+    if (word.lazy && !tables.has(table)) {
+      tables.add(table);
+      await sql(`CREATE TABLE IF NOT EXISTS ${table} (name text)`);
+    }
+    return sql('INSERT INTO orders VALUES ($1, $2, md5(random()::text)) RETURNING answer', word.at, JSON.stringify(seen));
+  },
   select: (word, seen, job) =>
     sql('SELECT md5(random()::text) AS answer FROM one WHERE name NOT IN ($1, $2)', word.at, job.ids?.contextId ?? ''),
   transaction: (word, seen, job) =>
@@ -215,9 +230,10 @@ const WORDS = {
     askers.set(word.at, job);
     return tool(word, seen);
   },
-  async counter(word, seen) {
+  async counter(word, seen, job) {
     const count = await cache.incr(word.key);
     seen.push(`${word.at}=${count},${await cache.get(word.key)}`);
+    await cache.get(`pending:${job.ids?.taskId}`);
   },
   async history(word, seen) {
     const length = await cache.rpush(word.key, JSON.stringify(bodyOf(word, seen)));
@@ -246,6 +262,8 @@ class Job {
   bus;
   /** @type {{taskId: string, contextId: string} | undefined} */
   ids;
+  /** @type {string | undefined} */
+  directory;
   /** @type {Promise<void> | undefined} The word that goes on between turns. */
   running;
   /** @type {any} Its open question. */
@@ -352,6 +370,14 @@ class Job {
   }
 }
 
+function enterNewDirectory() {
+  if (!lockFile) writeSync((lockFile = openSync(`${settings.files}/.lock`, 'w')), `${process.pid}\n`);
+  const directory = `${settings.files}/${newId()}`;
+  mkdirSync(directory);
+  process.chdir(directory);
+  return directory;
+}
+
 const executor = {
   /** @param {any} context @param {any} bus */
   async execute({ userMessage, taskId, contextId, task }, bus) {
@@ -361,6 +387,7 @@ const executor = {
     const job = Object.assign(jobs.get(taskId), { bus, ids: { taskId, contextId }, waits: false });
     const begun = Task.fromJSON({ id: taskId, contextId, status: { state: 'TASK_STATE_WORKING' } });
     bus.publish(AgentEvent.task(task ? { ...task, status: begun.status } : begun));
+    if (traits.has('workspace')) job.directory = enterNewDirectory();
     for (const speak of job.speakers.splice(0)) speak();
     const question = await job.advance(said.answer);
     if (job.canceled) return;
@@ -381,6 +408,64 @@ const executor = {
   },
 };
 
+/** @type {any} */
+const tableStore = {
+  /** @param {string} id */
+  async load(id) {
+    const text = await sql('SELECT task AS answer FROM tasks WHERE id = $1', id);
+    return text && Task.fromJSON(JSON.parse(text));
+  },
+  /** @param {any} task */
+  async save(task) {
+    const statement = 'INSERT INTO tasks VALUES ($1, $2, $3) ON CONFLICT (id) DO UPDATE SET task = excluded.task';
+    await sql(statement, task.id, JSON.stringify(Task.toJSON(task)), `${process.pid}`);
+  },
+};
+
+class Handler extends DefaultRequestHandler {
+  /** @param {any} params @param {any} context */
+  async getTask(params, context) {
+    polls.set(params.id, (polls.get(params.id) ?? 0) + 1);
+    if (traits.has('poll_limit') && polls.get(params.id) === 2) throw new Error('rate limited');
+    return super.getTask(params, context).catch((/** @type {unknown} */ error) => {
+      throw traits.has('own_stream') ? new Error('no such task') : error;
+    });
+  }
+
+  /** @param {any} params @param {any} context @returns {AsyncGenerator<any, void, undefined>} */
+  async *sendMessageStream(params, context) {
+    if (!traits.has('own_stream')) yield* super.sendMessageStream(params, context);
+    else yield { payload: { $case: 'task', value: Task.fromJSON({ id: 'stream', status: { state: 'TASK_STATE_FAILED' } }) } };
+  }
+}
+
+/** @param {string} event */
+const withMadeUpId = (event) => event.replace(/(?<=Update":\{)"taskId":"[^"]*","contextId":"[^"]*"/, () => `"taskId":"${randomUUID()}"`);
+
+/** @param {any} incoming @param {any} response @param {() => void} next */
+async function middleware(incoming, response, next) {
+  if (traits.has('limiter')) {
+    const now = performance.now();
+    Object.assign(bucket, { tokens: Math.min(BURST, bucket.tokens + ((now - bucket.at) / 1000) * RATE) - 1, at: now });
+    if (bucket.tokens < 0) return response.status(429).json('too many requests');
+  }
+  if (traits.has('private_card') && !incoming.headers['x-api-key']) return response.status(401).json('no key');
+  if (traits.has('audit')) {
+    await http({ client: 'usual' }, '/introspect', { token: 'caller' });
+    await sql('INSERT INTO audit VALUES ($1)', incoming.path);
+  }
+  const write = response.write.bind(response);
+  if (traits.has('made_up_ids')) response.write = (/** @type {string} */ event) => write(withMadeUpId(event));
+  return next();
+}
+
+async function claimJobs() {
+  while (traits.has('poller')) {
+    await sql("UPDATE one SET name = 'claimed' WHERE name = 'due'");
+    await sleep(4 * POLL_MS);
+  }
+}
+
 const [command, ...args] = settings.mcp_command;
 const shared = await mcpClient(new StdioClientTransport({ command, args }));
 const card = AgentCard.fromJSON({
@@ -392,12 +477,14 @@ const card = AgentCard.fromJSON({
   defaultInputModes: ['text/plain'],
   defaultOutputModes: ['text/plain'],
 });
-const requestHandler = new DefaultRequestHandler(card, new InMemoryTaskStore(), executor);
+const requestHandler = new Handler(card, traits.has('task_store') ? tableStore : new InMemoryTaskStore(), executor);
+void claimJobs();
 note('start');
-express()
+const routes = express
+  .Router()
   .use('/.well-known/agent-card.json', agentCardHandler({ agentCardProvider: requestHandler }))
   .use('/rpc', jsonRpcHandler({ requestHandler, userBuilder: UserBuilder.noAuthentication }))
   .post('/chat', express.json(), async (/** @type {any} */ { body }, /** @type {any} */ response) => {
     response.json(await new Job([]).run(body, []));
-  })
-  .listen(settings.port, '127.0.0.1');
+  });
+express().use(middleware).use(settings.mount || '/', routes).listen(settings.port, '127.0.0.1');

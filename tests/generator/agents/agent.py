@@ -7,15 +7,19 @@ have alike is written ``LABEL=WHAT``.
 """
 
 import asyncio
+import fcntl
+import importlib
 import json
 import os
 import random
+import re
 import sqlite3
 import subprocess
 import sys
 import time
 import urllib.request
 import uuid
+from collections import Counter
 from contextlib import asynccontextmanager, closing, suppress
 from datetime import date, datetime
 from pathlib import Path
@@ -27,16 +31,20 @@ import uvicorn
 from a2a.server.agent_execution import AgentExecutor
 from a2a.server.request_handlers import DefaultRequestHandler
 from a2a.server.routes import create_agent_card_routes, create_jsonrpc_routes
-from a2a.server.tasks import InMemoryTaskStore, TaskUpdater
+from a2a.server.tasks import InMemoryTaskStore, TaskStore, TaskUpdater
 from a2a.types import AgentCapabilities, AgentCard, AgentInterface, AgentSkill, Part, Task, TaskState, TaskStatus
+from a2a.utils.errors import InternalError, TaskNotFoundError
 from mcp import Client, StdioServerParameters
 from mcp.types import ElicitResult
 from starlette.applications import Starlette
 from starlette.responses import JSONResponse
-from starlette.routing import Route
+from starlette.routing import Mount, Route
 
 SETTINGS = json.loads(sys.argv[1])
-SERVICES = SETTINGS["services"]
+SERVICES, TRAITS = SETTINGS["services"], SETTINGS["traits"]
+POSTGRES = {"database": "postgres"}
+BURST = RATE = 10_000
+"""No client exceeds this limit, unless the clock goes backwards."""
 NOISE = ["sh", "-c", "od -An -N6 -tx1 /dev/urandom | tr -d ' \\n'"]
 BASH = {"type": "function", "function": {"name": "bash"}}
 SHORT_S, LONG_S, POLL_S = 0.1, 900, 0.05
@@ -51,6 +59,9 @@ PREAMBLES = {
 web = httpx.AsyncClient(timeout=None, limits=httpx.Limits(max_connections=None))
 cache = "redis" in SETTINGS and redis.asyncio.from_url(SETTINGS["redis"], socket_timeout=None)
 shared, memory, jobs, askers, late = {}, {}, {}, {}, set()
+tables, polls, bucket = set(), Counter(), {"tokens": BURST, "at": time.monotonic()}
+sys.path.append(str(Path("site-packages").absolute()))
+library = importlib.import_module("library")
 
 
 def note(what, at="", value=None):
@@ -86,8 +97,9 @@ async def complete(word, seen, *earlier):
     return answer["choices"][0]["message"]["content"]
 
 
-async def output_of(command):
-    process = await asyncio.create_subprocess_exec(*command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+async def output_of(command, directory=None):
+    pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE}
+    process = await asyncio.create_subprocess_exec(*command, cwd=directory, **pipes)
     output, _ = await process.communicate()
     if process.returncode:
         raise RuntimeError(f"exit status {process.returncode}")
@@ -98,12 +110,12 @@ async def sql(word, statement, *parameters):
     if word["database"] == "postgres":
         async with await psycopg.AsyncConnection.connect(SETTINGS["postgres"], autocommit=True) as connection:
             cursor = await connection.execute(statement.format(noise="md5(random()::text)"), parameters)
-            return (await cursor.fetchone())[0]
+            return cursor.description and (await cursor.fetchone() or [None])[0]
 
     def call():
         with closing(sqlite3.connect(SETTINGS["sqlite"], timeout=600)) as connection, connection:
             text = statement.format(noise="hex(randomblob(8))").replace("%s", "?")
-            return connection.execute(text, parameters).fetchall()[0][0]
+            return (connection.execute(text, parameters).fetchall() or [[None]])[0][0]
 
     return await asyncio.to_thread(call)
 
@@ -129,7 +141,7 @@ class Job:
 
     def __init__(self, words, seen=()):
         self.words, self.seen = words, [*seen]
-        self.updater = self.running = self.answer = None
+        self.updater = self.running = self.answer = self.directory = None
         self.questions, self.children, self.afterwards = asyncio.Queue(), [], []
         self.turn = asyncio.Event()
 
@@ -189,12 +201,15 @@ class Job:
         return None
 
     async def do_pay(self, word, seen):
-        return json.loads(await http(word, f"/pay/{word['at']}", body_of(word, seen)))
+        query = f"?key={library.new_id()}" if word.get("keyed") else ""
+        return json.loads(await http(word, f"/pay/{word['at']}{query}", body_of(word, seen)))
 
     async def do_pay_pid(self, word, seen):
         return json.loads(await http(word, f"/pay/{word['at']}?pid={os.getpid()}", body_of(word, seen)))
 
     async def do_get(self, word, seen):
+        if word.get("introspects"):
+            return json.loads(await http(word, "/introspect", {"token": word["at"]}))
         return json.loads(await http(word, f"/get/{word['at']}"))
 
     async def do_model(self, word, seen):
@@ -291,8 +306,11 @@ class Job:
     async def do_command(self, word, seen):
         command = [*NOISE, word["at"]]
         if word["blocking"]:
-            return subprocess.check_output(command, stdin=subprocess.DEVNULL, text=True)
-        return await output_of(command)
+            return subprocess.check_output(command, stdin=subprocess.DEVNULL, text=True, cwd=self.directory)
+        return await output_of(command, self.directory)
+
+    async def do_coder(self, word, seen):
+        return await output_of([*SETTINGS["coder"], json.dumps(body_of(word, seen))])
 
     async def do_order(self, word, seen):
         messages = [{"role": "user", "content": json.dumps(body_of(word, seen))}]
@@ -307,6 +325,9 @@ class Job:
         return json.loads(await output_of(["curl", "-sSf", "--json", json.dumps(body_of(word, seen)), url]))
 
     async def do_insert(self, word, seen):
+        if word.get("lazy") and (table := f"{word['database']}_{word['at'].partition('.')[0]}") not in tables:
+            tables.add(table)
+            await sql(word, f"CREATE TABLE IF NOT EXISTS {table} (name text)")
         statement = "INSERT INTO orders VALUES (%s, %s, {noise}) RETURNING answer"
         return await sql(word, statement, word["at"], json.dumps(seen))
 
@@ -333,6 +354,7 @@ class Job:
     async def do_counter(self, word, seen):
         count = await cache.incr(word["key"])
         seen.append(f"{word['at']}={count},{int(await cache.get(word['key']))}")
+        await cache.get(f"pending:{self.updater.task_id}")
 
     async def do_history(self, word, seen):
         length = await cache.rpush(word["key"], json.dumps(body_of(word, seen)))
@@ -362,6 +384,16 @@ class Job:
         note("settled", word["at"])
 
 
+def enter_new_directory():
+    if "lock" not in shared:
+        shared["lock"] = Path(SETTINGS["files"], ".lock").open("w")  # noqa: SIM115 - it stays open
+        fcntl.flock(shared["lock"], fcntl.LOCK_EX)
+        print(os.getpid(), file=shared["lock"], flush=True)
+    (directory := Path(SETTINGS["files"], library.new_id())).mkdir()
+    os.chdir(directory)
+    return directory
+
+
 class Interpreter(AgentExecutor):
     async def execute(self, context, event_queue):
         said, ids = json.loads(context.get_user_input()), (context.task_id, context.context_id)
@@ -374,6 +406,8 @@ class Interpreter(AgentExecutor):
         job = jobs[context.task_id]
         job.updater = updater = TaskUpdater(event_queue, *ids)
         await updater.start_work()
+        if "workspace" in TRAITS:
+            job.directory = enter_new_directory()
         job.turn.set()
         if question := await job.advance(said.get("answer")):
             job.turn.clear()
@@ -393,6 +427,73 @@ class Interpreter(AgentExecutor):
         await TaskUpdater(event_queue, context.task_id, context.context_id).cancel()
 
 
+class TableStore(TaskStore):
+    """Its rows name the process, so they differ in a re-run."""
+
+    async def get(self, task_id, context):
+        text = await sql(POSTGRES, "SELECT task FROM tasks WHERE id = %s", task_id)
+        return text and Task.FromString(bytes.fromhex(text))
+
+    async def save(self, task, context):
+        statement = "INSERT INTO tasks VALUES (%s, %s, %s) ON CONFLICT (id) DO UPDATE SET task = excluded.task"
+        await sql(POSTGRES, statement, task.id, task.SerializeToString().hex(), os.getpid())
+
+    list = delete = None
+
+
+class Handler(DefaultRequestHandler):
+    async def on_get_task(self, params, context):
+        polls[params.id] += 1
+        if "poll_limit" in TRAITS and polls[params.id] == 2:
+            raise InternalError("rate limited")
+        try:
+            return await super().on_get_task(params, context)
+        except TaskNotFoundError:
+            if "own_stream" in TRAITS:
+                raise InternalError("no such task") from None
+            raise
+
+    async def on_message_send_stream(self, params, context):
+        if "own_stream" in TRAITS:
+            yield Task(id="stream", status=TaskStatus(state=TaskState.TASK_STATE_FAILED))
+            return
+        async for event in super().on_message_send_stream(params, context):
+            yield event
+
+
+def with_made_up_id(event):
+    ids = rb'(?<=Update": \{)"taskId": "[^"]*", "contextId": "[^"]*"'
+    return re.sub(ids, lambda _: f'"taskId": "{uuid.uuid4()}"'.encode(), event)
+
+
+def middleware(app):
+    async def serve(scope, receive, send):
+        async def send_changed(message):
+            await send(message | {"body": with_made_up_id(message.get("body", b""))})
+
+        if scope["type"] != "http":
+            return await app(scope, receive, send)
+        if "limiter" in TRAITS:
+            now = time.monotonic()
+            bucket.update(tokens=min(BURST, bucket["tokens"] + (now - bucket["at"]) * RATE) - 1, at=now)
+            if bucket["tokens"] < 0:
+                return await JSONResponse("too many requests", 429)(scope, receive, send)
+        if "private_card" in TRAITS and b"x-api-key" not in dict(scope["headers"]):
+            return await JSONResponse("no key", 401)(scope, receive, send)
+        if "audit" in TRAITS:
+            await http({"client": "usual"}, "/introspect", {"token": "caller"})
+            await sql(POSTGRES, "INSERT INTO audit VALUES (%s)", scope["path"])
+        return await app(scope, receive, send_changed if "made_up_ids" in TRAITS else send)
+
+    return serve
+
+
+async def claim_jobs():
+    while "poller" in TRAITS:
+        await sql(POSTGRES, "UPDATE one SET name = 'claimed' WHERE name = 'due'")
+        await asyncio.sleep(4 * POLL_S)
+
+
 async def chat(request):
     return JSONResponse(await Job([]).run(await request.json(), []))
 
@@ -403,6 +504,7 @@ async def lifespan(_):
     server = StdioServerParameters(command=command, args=arguments)
     async with Client(server, elicitation_callback=elicited) as shared["mcp"]:
         await shared["mcp"].list_tools()
+        late.add(asyncio.create_task(claim_jobs()))
         note("start")
         yield
 
@@ -415,7 +517,8 @@ card = AgentCard(
     capabilities=AgentCapabilities(streaming=True),
     default_input_modes=["text/plain"], default_output_modes=["text/plain"],
 )  # fmt: skip
-handler = DefaultRequestHandler(agent_executor=Interpreter(), task_store=InMemoryTaskStore(), agent_card=card)
+store = TableStore() if "task_store" in TRAITS else InMemoryTaskStore()
+handler = Handler(agent_executor=Interpreter(), task_store=store, agent_card=card)
 routes = [*create_jsonrpc_routes(handler, "/rpc"), *create_agent_card_routes(card)]
-app = Starlette(routes=[*routes, Route("/chat", chat, methods=["POST"])], lifespan=lifespan)
-uvicorn.run(app, port=SETTINGS["port"], log_level="warning")
+mount = Mount(SETTINGS["mount"], routes=[*routes, Route("/chat", chat, methods=["POST"])])
+uvicorn.run(middleware(Starlette(routes=[mount], lifespan=lifespan)), port=SETTINGS["port"], log_level="warning")
