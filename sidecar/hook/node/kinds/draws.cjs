@@ -343,14 +343,18 @@ class Draws {
     return true;
   }
 
-  /** Returns the members of DHP-Fresh for a call that is being made now. */
-  reportOfCall(text, headers, body, varying) {
-    [this.#mayHaveLeft, this.stream, this.calls] = [true, undefined, this.calls + 1];
-    this.#repeats.clear();
+  /** Records the libraries' ids that a call or a command has. */
+  noteIdsIn(text) {
     for (const [id, key] of [...this.#unsentIds].slice(-UNSENT_IDS_MAX).filter(([each]) => text.includes(each))) {
       this.#unsentIds.delete(id);
       this.note(key, id);
     }
+  }
+
+  /** Returns the members of DHP-Fresh for a call that is being made now. */
+  reportOfCall(text, headers, body, varying) {
+    [this.#mayHaveLeft, this.stream, this.calls] = [true, undefined, this.calls + 1];
+    this.#repeats.clear();
     this.#reported = new Set(this.ids.values());
     const [secrets, texts] = occurrences.secretsIn(this.secrets, text, headers, body);
     if (JSON.stringify(this.#report() ?? 0).length > HEADER_BYTES_MAX) this.flush();

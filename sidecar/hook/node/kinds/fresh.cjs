@@ -97,6 +97,7 @@ function header(run, url, body, headers = '', isCall = true) {
   const isOld = ([key]) => Number(!key.startsWith(BY_SITE)); // the keys of older hooks are sent if there is room
   const ids = idsIn(text, run).sort((one, other) => isOld(one) - isOld(other));
   const readings = readingsIn(text, run);
+  run.draws?.noteIdsIn(text);
   const drawn = isCall ? { ...run.draws?.reportOfCall(text, headers, body, readings), ...startIn(text) } : {};
   const inCall = new Map(ids);
   const others = new Set([...run.ids].reverse().filter(([key]) => !inCall.has(key)).map(([, id]) => id));

@@ -32,8 +32,17 @@ function inherit() {
   background.inherit(trust);
 }
 
+/** A child's directory may be named by an id, like its arguments. */
+function ownDirectory() {
+  try {
+    return process.cwd();
+  } catch {
+    return ''; // it has been deleted
+  }
+}
+
 /** Returns a child's environment. `trust` is 'own' or 'background', or undefined if the child gets no run. */
-function environmentOf(given, trust, words) {
+function environmentOf(given, trust, words, directory) {
   if (given.DHP_PROXY !== proxy.URL_TEXT) {
     if (runs.current() && !proxy.COMMAND && !given.DHP_STDIO_RELAY && !commands.isEnabled)
       proxy.note(OWN_ENVIRONMENT);
@@ -44,7 +53,7 @@ function environmentOf(given, trust, words) {
   if (!run) Object.assign(env, variables.forEngine(env));
   if (!run) return trust && background.foreignToken() && runs.request().hasClient ? runs.request().lend(env) : env;
   if (!trust || env[VARIABLE]) return env;
-  const values = fresh.header(run, '', Buffer.from(words.join('\0')), '', false);
+  const values = fresh.header(run, '', Buffer.from([...words, directory, ownDirectory()].join('\0')), '', false);
   if (values || !proxy.COMMAND) run.draws?.flush(); // the child's calls may depend on them
   const description = [
     run.token,
@@ -60,9 +69,9 @@ const parsed = (pairs) =>
   Object.fromEntries(pairs.map((each) => [each.split('=', 1)[0], each.slice(each.indexOf('=') + 1)]));
 
 /** Like `environmentOf`, for an environment that is a list of NAME=VALUE. */
-function pairsOf(pairs, trust, words) {
+function pairsOf(pairs, trust, words, directory) {
   const given = parsed(pairs);
-  const env = environmentOf(given, trust, words);
+  const env = environmentOf(given, trust, words, directory);
   return env === given ? pairs : Object.entries(env).map(([name, value]) => `${name}=${value}`);
 }
 
@@ -90,7 +99,7 @@ function spawn(original, args) {
       );
     const serves = streams.includes('ipc') || ['pipe', 'overlapped'].includes(streams[0] ?? 'pipe');
     const trust = isAwaited ? 'own' : serves ? undefined : 'background';
-    return [withStandIn({ ...options, envPairs: pairsOf(options.envPairs, trust, options.args ?? []) })];
+    return [withStandIn({ ...options, envPairs: pairsOf(options.envPairs, trust, options.args ?? [], options.cwd) })];
   });
   const result = original.apply(this, changed ?? args);
   if (changed) Object.assign(this, { spawnfile: args[0].file, spawnargs: args[0].args ?? [] });
@@ -124,7 +133,7 @@ function withEnvironment(args, name) {
   commands.noteProgram(isShell || options.shell ? 'sh' : args[0], true);
   const given = {};
   for (const each in options.env || process.env) given[each] = (options.env || process.env)[each]; // also inherited ones
-  const env = environmentOf(given, 'own', [args[0], ...((at === 2 && args[1]) || []), options.input]);
+  const env = environmentOf(given, 'own', [args[0], ...((at === 2 && args[1]) || []), options.input], options.cwd);
   return env === given ? undefined : Object.assign([...args], { [at]: { ...options, env } });
 }
 

@@ -34,13 +34,11 @@ def patch(module: Any) -> None:
             if given and not args[_SHELL] and not os.path.dirname(args[_PROGRAM] or [*_words(arguments), ""][0]):
                 os.get_exec_path(given)  # the original will refuse a PATH of both str and bytes
             frame = past_wrappers(caller())  # the frame of the code which has called `Popen`
-            if args[_DIRECTORY] is not None:  # it may be named by an id
-                arguments = [*_words(arguments), args[_DIRECTORY]]
             serves = process.stdin is not None
             waits = frame.f_globals is vars(module) and frame.f_code.co_name in ("run", "call")
             if serves and waits:
                 arguments, serves = (arguments, locals_of(frame).get("input")), False
-            env = environment_of(given, arguments, serves=serves, waits=waits)
+            env = environment_of(given, arguments, serves=serves, waits=waits, directory=args[_DIRECTORY])
             if given is None and env is not None and before_exec:  # that function may change the environment
                 before_exec = partial(_put_then, env, before_exec)
                 env = None

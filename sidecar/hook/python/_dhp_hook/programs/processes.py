@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 
 from .. import runs, variables
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
@@ -38,9 +39,12 @@ _OWN_ENVIRONMENT = (
 harmless = Harmless("a child process may not be protected")
 
 
-def description_of(run: runs.Run, arguments: object, *, waits: bool = True) -> str:
+def description_of(run: runs.Run, arguments: object, *, waits: bool = True, directory: Any = None) -> str:
     trust = "doubtful" if background.is_in_doubt() else "own" if waits else "background"
-    values = fresh.header(run, "", repr(_simple(arguments)).encode(errors="replace"), is_call=False)
+    text = repr(_simple((directory,))) + repr(_simple(arguments))  # a directory may be named by an id
+    with suppress(OSError):
+        text += os.getcwd()
+    values = fresh.header(run, "", text.encode(errors="replace"), is_call=False)
     if run.drawn is not None and (values or not runs.IS_COMMAND):  # the child's calls may depend on them
         run.drawn.flush()
     return f"{run.token}.{int(run.rerun)}.{trust}.{keys.next_scope(run)}.{values}"
@@ -54,7 +58,7 @@ def _simple(value: Any, depth: int = 2) -> object:
     return value if is_plain else None
 
 
-def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[str, str]:
+def _added(env: Any, arguments: object, *, serves: bool, waits: bool, directory: Any = None) -> dict[str, str]:
     """Returns the variables to add for a child. If the agent has removed the proxy, there are none."""
     run = runs.current()
     if env.get("DHP_PROXY") != variables.HOOK["DHP_PROXY"]:
@@ -75,7 +79,7 @@ def _added(env: Any, arguments: object, *, serves: bool, waits: bool) -> dict[st
     if run is not None and runs.COMMAND not in env:
         added[runs.COMMAND] = os.urandom(8).hex()
     if run is not None and not serves and runs.VARIABLE not in env:
-        added[runs.VARIABLE] = description_of(run, arguments, waits=waits)
+        added[runs.VARIABLE] = description_of(run, arguments, waits=waits, directory=directory)
     if not serves and runs.foreign_token() and (request := runs.work.get().request).is_open:
         added |= request.lend({**env, **added})
     return added
@@ -97,7 +101,9 @@ def _is_python(arguments: Any) -> bool:
     return name.startswith("python") or (sys.prefix != sys.base_prefix and directory == f"{sys.prefix}/bin")
 
 
-def environment_of(original: Any, arguments: object, *, serves: bool, waits: bool = False) -> Any:
+def environment_of(
+    original: Any, arguments: object, *, serves: bool, waits: bool = False, directory: Any = None
+) -> Any:
     """Returns a child's environment, or None if it can inherit this process's."""
     with harmless:
         if (
@@ -111,7 +117,7 @@ def environment_of(original: Any, arguments: object, *, serves: bool, waits: boo
         env = variables.inherited() if original is None else original
         if type(next(iter(env), "")) is bytes:
             env = {os.fsdecode(name): os.fsdecode(value) for name, value in env.items()}
-        if added := _added(env, arguments, serves=serves, waits=waits):
+        if added := _added(env, arguments, serves=serves, waits=waits, directory=directory):
             return {**env, **added}
     return original
 
@@ -129,7 +135,7 @@ def options_of(function: Function, command: Any, options: dict[str, Any], *, ser
     with harmless:
         if runs.current() is not None:
             changes.note_program(command[0] if command and function.__name__.endswith("exec") else "sh")
-    env = environment_of(options.get("env"), command, serves=serves)
+    env = environment_of(options.get("env"), command, serves=serves, directory=options.get("cwd"))
     return options if env is None else {**options, "env": env}
 
 
