@@ -21,6 +21,7 @@ const kept = [];
 /** @type {string | undefined} */
 let key;
 let checker = 'nobody';
+let reading = 0;
 
 /** @param {string} url @param {string} body */
 async function post(url, body) {
@@ -82,6 +83,7 @@ const actions = {
     fs.writeFileSync(`../${who}.json`, JSON.stringify(await require('./odd_calls.cjs').outcomes()));
   },
   key: (who) => post(`${SHOP}/keys/${who}`, (key ??= randomBytes(16).toString('hex'))),
+  timed: (who) => pay(who, `at ${performance.now().toFixed(1)}`),
   worker: () => void work(),
   enqueue: (who) => jobs.add(who),
   check: (who) => (checker = who),
@@ -107,6 +109,9 @@ const card = {
 const [tasks, owners] = [new Map(), new Map()];
 
 const server = http.createServer(async (request, response) => {
+  const now = performance.now(); // like a token bucket, it compares the readings of all requests
+  if (now < reading) fs.writeFileSync('../backwards', '');
+  reading = now;
   let body = '';
   for await (const chunk of request) body += chunk;
   if (request.method === 'GET') return response.setHeader('content-type', 'application/json').end(JSON.stringify(card));

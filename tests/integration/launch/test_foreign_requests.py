@@ -130,8 +130,6 @@ async def test_what_a_task_asks_of_its_own_server_is_the_tasks(world, way):
 
 
 async def test_a_limiter_in_middleware_never_sees_time_go_backwards(world):
-    if world.language != "python":
-        pytest.skip("only ASGI middleware keeps the real clock")
     task = await world.begin("limited timed wait")
     os.kill(int((world.stage.directory / "pid").read_text()), signal.SIGKILL)
     assert (await world.finish(task, "limited")).state is State.COMPLETED

@@ -99,6 +99,13 @@ class Worker {
   }
 }
 
+/** A run's code below an incoming `message`, or in its A2A server's task store. */
+class Part {
+  constructor(run, members) {
+    Object.assign(this, { run, ...members });
+  }
+}
+
 const storage = new AsyncLocalStorage();
 const known = new Map();
 let inherited = null;
@@ -107,7 +114,7 @@ let onFirstMessage;
 /** Returns the run that the calling code works for, or null. */
 function current() {
   const store = storage.getStore();
-  return store === undefined ? inherited : store instanceof Worker ? store.run : store instanceof Run ? store : null;
+  return store === undefined ? inherited : store instanceof Worker || store instanceof Part ? store.run : store instanceof Run ? store : null;
 }
 
 /** Returns the incoming request without a run that the calling code descends from, or null. */
@@ -118,6 +125,12 @@ function request() {
 
 /** Whether one of the hook's adapters has called this code, which is therefore no use of the agent's. */
 const isInAdapter = () => storage.getStore() === null;
+
+/** Whether the calling code is middleware: it precedes the first read of the body of its run's message. */
+function isInMiddleware() {
+  const message = storage.getStore()?.message;
+  return message?.readableFlowing === null && !message.readableDidRead;
+}
 
 /** Set once a Redis client is in use, so that a rate limiter's count of a poll is no step. */
 const polls = { haveNoRun: false };
@@ -163,4 +176,4 @@ function ofMessage(token, after) {
   return run;
 }
 
-module.exports = { BY_SITE, Run, current, request, isInAdapter, isInProbe, polls, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };
+module.exports = { BY_SITE, Run, Part, current, request, isInAdapter, isInMiddleware, isInProbe, polls, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };

@@ -62,8 +62,9 @@ function install() {
     }
     if (!run || (isRequest && args[0].stream)) return runs.using(owner, deliver); // that event has fetched the ids
     const waits = [presence.onMessage(run), ...(headers['dhp-rerun'] === '1' ? [run.fetchIds(), drawsOf(run)?.fetch()] : [])];
-    if (!waits.some(Boolean)) return runs.using(run, deliver);
-    Promise.all(waits).then(([isRefused]) => (isRefused ? response.destroy() : process.nextTick(runs.using, run, deliver)));
+    const part = isRequest && args[0].method === 'POST' ? new runs.Part(run, { message: args[0] }) : run;
+    if (!waits.some(Boolean)) return runs.using(part, deliver);
+    Promise.all(waits).then(([isRefused]) => (isRefused ? response.destroy() : process.nextTick(runs.using, part, deliver)));
     return true;
   }
 }

@@ -122,7 +122,8 @@ function clockOf(draws, source, taken) {
  */
 function read(source, taken) {
   const run = runs.current();
-  const chosen = run && withDraws((/** @type {any} */ draws) => {
+  // A limiter in middleware compares its reading with those of other requests.
+  const chosen = !run || runs.isInMiddleware() ? undefined : withDraws((/** @type {any} */ draws) => {
     if (draws.isBusy(source.kind) && !source.shift && !run.rerun) return taken;
     const { frames, isOwn } = askerOf(read) ?? {};
     if (!frames) return taken;
