@@ -193,6 +193,21 @@ async def test_the_a2a_sdks_own_tables_are_no_steps(tasks, server, run):
     assert (calls.sent, calls.unrecorded) == (1, set())
 
 
+@pytest.mark.parametrize("load", ["await import", "require"])
+async def test_the_sql_of_the_agents_own_task_store_is_no_step(tasks, server, run, load):
+    seen = run(HEAD, f"const {{ DefaultRequestHandler }} = {load}('@a2a-js/sdk/server');", """
+        const store = { save: (task) => order(task.id) };
+        new DefaultRequestHandler({}, store, {});
+        await store.save({ id: `${process.pid}` });
+        await order('tea');
+        await hold();
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), len(server.items), server.items.count("tea")) == ("None", 3, 1)
+    calls = (await tasks.handoff(seen)).calls
+    assert (calls.sent, calls.unrecorded) == (1, set())
+
+
 @pytest.mark.matrix
 async def test_a_test_writes_nothing(tasks, server, run, monkeypatch):
     seen = run(HEAD, "return [await balance(), await order('tea'), await balance()];")

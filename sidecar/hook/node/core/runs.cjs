@@ -132,6 +132,8 @@ function isInMiddleware() {
   return message?.readableFlowing === null && !message.readableDidRead;
 }
 
+const isInTaskStore = () => Boolean(storage.getStore()?.isTaskStore);
+
 /** Set once a Redis client is in use, so that a rate limiter's count of a poll is no step. */
 const polls = { haveNoRun: false };
 
@@ -176,4 +178,4 @@ function ofMessage(token, after) {
   return run;
 }
 
-module.exports = { BY_SITE, Run, Part, current, request, isInAdapter, isInMiddleware, isInProbe, polls, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };
+module.exports = { BY_SITE, Run, Part, current, request, isInAdapter, isInMiddleware, isInTaskStore, isInProbe, polls, serve, isServing, using, inherit, hasServed, all, beforeFirstMessage, ofMessage };

@@ -18,6 +18,7 @@ let prepareValue;
 let DatabaseError;
 /** By client. */
 const connections = new WeakMap();
+const taskStores = new WeakSet();
 
 function targetOf({ host, port, database }) {
   const server = /^[/@]/.test(host) ? 'localhost' : host.includes(':') ? `[${host}]` : host.toLowerCase();
@@ -205,6 +206,7 @@ function coverClient(Client, file) {
     return args[0] === 'drain' && connections.get(this)?.waiting ? false : original.apply(this, args);
   });
   wrap(prototype, 'query', function (original, args) {
+    if (runs.isInTaskStore()) return runs.using(null, () => prototype.query.apply(this, args));
     const [connection, config, run] = [connectionOf(this), args[0], runs.current()];
     if (!connection && run) announce(run, guarded('pg', () => targetOf(this)) ?? 'pg');
     if (!connection || !config) return original.apply(this, args);
@@ -253,6 +255,19 @@ function coverStores(stores) {
   }
 }
 
+/** Leaves the SQL of the agent's own task store alone too. Its other calls stay its run's. */
+function coverOwnStore(store) {
+  if (taskStores.has(store) || Object(store) !== store || !Object.isExtensible(store)) return store;
+  taskStores.add(store);
+  for (const name of ['save', 'load', 'list'].filter((each) => typeof store[each] === 'function')) {
+    guarded('a task store', () => wrap(store, name, function (original, args) {
+      const [run, call] = [runs.current(), () => original.apply(this, args)];
+      return run || !runs.request()?.isOpen ? runs.using(new runs.Part(run, { isTaskStore: true }), call) : call();
+    }));
+  }
+  return store;
+}
+
 function install() {
   if (process.env.DHP_PROXY_HOSTS !== '*') return; // only under `run --` or `--attach`
   onLoad('pg/lib', 'client.js', coverClient);
@@ -261,6 +276,8 @@ function install() {
   onLoad('@a2a-js/sdk/dist/server/database', 'index.cjs', coverStores);
   onImport(/\/@a2a-js\/sdk\/dist\/server\/database\/index\.js$/, (stores) => adapt('@a2a-js/sdk', () => coverStores(stores())), (source, cover) =>
     (/^var DatabaseTaskStore = /m.test(source) ? `${source}\n;${cover}(() => ({ DatabaseTaskStore, DatabasePushNotificationStore }));` : source));
+  onImport(/\/@a2a-js\/sdk\/dist\/server\/index\.c?js$/, coverOwnStore, (source, cover) =>
+    source.replaceAll('this.taskStore = taskStore;', `this.taskStore = ${cover}(taskStore);`), true);
 }
 
 module.exports = { install };
