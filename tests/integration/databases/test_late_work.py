@@ -65,6 +65,19 @@ CLAIM = """
     while not sys.done: time.sleep(0.01)
     note("claimed", value=sys.done.pop())
 """
+NODE_POLLER = """
+globalThis.jobs = [];
+setInterval(() => jobs.pop()?.(), 10);
+"""
+NODE_CLAIM = """
+    async function claim() {
+        if (!AUTOCOMMIT) await db.query('BEGIN');
+        const { rows } = await db.query('UPDATE accounts SET balance = 0 WHERE name = $1 RETURNING name', [NAME]);
+        if (!AUTOCOMMIT) await db.query('COMMIT');
+        return rows.map(Object.values);
+    }
+    note('claimed', await new Promise((resolve) => jobs.push(() => resolve(claim()))));
+"""
 
 
 @pytest.fixture
@@ -163,11 +176,23 @@ async def test_work_that_overlaps_the_end_of_its_task_is_done_once(tasks, file, 
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
-async def test_a_pollers_write_counts_for_a_task_only_if_it_changes_a_row(tasks, server, autocommit):
-    await tasks.start(agent=[AGENT[0], "-c", WITH_POLLER, AGENT[-1]])
-    uses = []
+@pytest.mark.parametrize("language", ["python", "node"])
+async def test_a_pollers_write_counts_for_a_task_only_if_it_changes_a_row(tasks, server, language, autocommit):
+    directory, uses = tasks.stage.directory, []
+    if language == "node":
+        (directory / "node_modules").symlink_to(node_modules(LOCAL / "node_drivers"))
+        (directory / "poller.cjs").write_text(NODE_POLLER)
+        agent = shutil.copy(LOCAL / "agent.cjs", directory)
+        await Local.start(tasks, ["node", "-r", directory / "poller.cjs", agent])
+    else:
+        await tasks.start(agent=[AGENT[0], "-c", WITH_POLLER, AGENT[-1]])
     for name in ("nobody", "ann"):
-        await tasks.result(seen := tasks.run(server, f"AUTOCOMMIT, NAME = {autocommit}, {name!r}", CLAIM))
+        if language == "node":
+            values = json.dumps([server.address, autocommit, name])
+            seen = tasks.send(f"const [ADDRESS, AUTOCOMMIT, NAME] = {values};", HEAD, NODE_CLAIM)
+        else:
+            seen = tasks.run(server, f"AUTOCOMMIT, NAME = {autocommit}, {name!r}", CLAIM)
+        await tasks.result(seen)
         calls = (await tasks.handoff(seen)).calls
         uses.append(len(calls.unrecorded) if calls else 0)
 

@@ -10,6 +10,7 @@
 const { Channel, PROCESS, Share, ROWS_BYTES_MAX, announce, databasesOf, entryOf, keyOf, parse, report } = require('./databases.cjs');
 const frames = require('../core/frames.cjs');
 const { note } = require('../core/proxy.cjs');
+const { answersOf, beforeUse } = require('../core/reports.cjs');
 const runs = require('../core/runs.cjs');
 
 const UUID = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/g;
@@ -63,6 +64,7 @@ class Link {
 
   /** Runs or replays a statement, and returns its outcome. */
   async execute(operation) {
+    if (operation.mayPoll) return this.#poll(operation);
     const [statement, { isOpen }, { run }] = [await parse(operation.text), this.driver, operation];
     const { kind, tables, words } = statement;
     const ends = kind === 'commit' || kind === 'rollback';
@@ -91,6 +93,20 @@ class Link {
       if (isolation !== 'read committed') await this.#catchUp(share);
     }
     return isOpen ? this.#live(share, entry) : this.#liveAlone(share, entry);
+  }
+
+  /** Runs a background loop's statement. It counts for the tasks at work only if it changes a row, and before its commit. */
+  async #poll({ text, send }) {
+    const [{ isOpen }, count] = [this.driver, () => beforeUse({ path: this.target }, null)];
+    if (!isOpen) await this.#noteIdle();
+    if (/^\s*begin/i.test(text)) return send();
+    this.#hasLocks = true;
+    if (!(this.#identity && answersOf(null))) return count(), send();
+    if (!isOpen) await this.driver.query('BEGIN');
+    const outcome = await send();
+    if (outcome.is_cut || (!outcome.raised && (await this.#transactionId(IF_CHANGED).catch(() => true)))) count();
+    const ended = isOpen ? {} : this.driver.send(outcome.raised ? 'ROLLBACK' : 'COMMIT');
+    return outcome.is_cut || !(await ended).raised ? outcome : ended;
   }
 
   /**

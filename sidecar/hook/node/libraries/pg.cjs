@@ -12,6 +12,8 @@ const { Link } = require('../kinds/transactions.cjs');
 
 const { nextTick } = process; // fake timers may replace it
 const HANDLERS = { T: 'handleRowDescription', D: 'handleDataRow', C: 'handleCommandComplete' };
+/** One statement with which a background loop may claim due jobs. Mostly it finds none. */
+const POLL = /^\s*(begin|update|delete|with)\b[^;]*;?\s*$/i;
 const NO_CONNECTION = { sync() {} };
 
 let prepareValue;
@@ -124,7 +126,7 @@ class Connection {
   }
 
   /** Runs or replays one of the agent's queries. */
-  execute(query, timeout) {
+  execute(query, timeout, mayPoll) {
     const { name, rows, types, queryMode, binary, portal } = query;
     if (name && query.text) this.named.set(name, query.text);
     const text = query.text ?? this.named.get(name) ?? this.client.connection.parsedStatements[name];
@@ -142,7 +144,7 @@ class Connection {
     query._result._types ??= this.client._types;
     this.inTurn(async () => {
       try {
-        const outcome = await this.link.execute({ text: asSent(text), values: described, run, token: await token, send });
+        const outcome = await this.link.execute({ text: asSent(text), values: described, run, token: await token, send, mayPoll });
         nextTick(() => this.deliver(query, outcome)); // the agent's callback may throw
       } catch (error) {
         nextTick(() => query.handleError(error, NO_CONNECTION));
@@ -210,11 +212,14 @@ function coverClient(Client, file) {
     const [connection, config, run] = [connectionOf(this), args[0], runs.current()];
     if (!connection && run) announce(run, guarded('pg', () => targetOf(this)) ?? 'pg');
     if (!connection || !config) return original.apply(this, args);
-    if (!run && !/^\s*(select|show|set|begin|commit|rollback)\b/i.test(config.text ?? config)) reports.beforeUse({ path: connection.link.target }, null);
+    const text = [config.text, config].find((each) => typeof each === 'string') ?? '';
+    const isBackground = !(run || config.submit || runs.request()?.isOpen || runs.isInAdapter());
+    const mayPoll = isBackground && runs.hasServed() && POLL.test(text) && !connection.link.concerns(text);
+    if (!run && !mayPoll && !/^\s*(select|show|set|begin|commit|rollback)\b/i.test(text)) reports.beforeUse({ path: connection.link.target }, null);
     if (typeof config.submit === 'function') return connection.pass(args, original);
-    if (!run && !connection.waiting && !connection.link.concerns([config.text, config].find((each) => typeof each === 'string') ?? '')) return original.apply(this, args.map(bound));
+    if (!(run || mayPoll || connection.waiting || connection.link.concerns(text))) return original.apply(this, args.map(bound));
     const query = new Query(...args);
-    const execute = () => connection.execute(query, config.query_timeout) || runs.using(null, () => original.call(this, query));
+    const execute = () => connection.execute(query, config.query_timeout, mayPoll) || runs.using(null, () => original.call(this, query));
     if (query.callback) return typeof query.callback === 'function' ? void execute() : original.apply(this, args);
     return background.withCurrentDoubt(() => new this._Promise((resolve, reject) => {
       query.callback = (error, result) => (error ? reject(error) : resolve(result));
