@@ -473,7 +473,7 @@ const card = AgentCard.fromJSON({
   description: 'Runs programs.',
   version: '1.0.0',
   supportedInterfaces: [{ url: `http://127.0.0.1:${settings.port}/rpc`, protocolBinding: 'JSONRPC', protocolVersion: '1.0' }],
-  capabilities: { streaming: true },
+  capabilities: { streaming: !traits.has('poll_limit') || traits.has('own_stream') },
   defaultInputModes: ['text/plain'],
   defaultOutputModes: ['text/plain'],
 });

@@ -514,7 +514,7 @@ card = AgentCard(
     name="interpreter", description="Runs programs.", version="1.0.0",
     supported_interfaces=[AgentInterface(url=url, protocol_binding="JSONRPC", protocol_version="1.0")],
     skills=[AgentSkill(id="run", name="run", description="Runs a program.", tags=["test"])],
-    capabilities=AgentCapabilities(streaming=True),
+    capabilities=AgentCapabilities(streaming="poll_limit" not in TRAITS or "own_stream" in TRAITS),
     default_input_modes=["text/plain"], default_output_modes=["text/plain"],
 )  # fmt: skip
 store = TableStore() if "task_store" in TRAITS else InMemoryTaskStore()

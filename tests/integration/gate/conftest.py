@@ -23,7 +23,8 @@ LIBRARIES = {
     "site-packages/tracer.py": TRACER,
     "site-packages/namer.py": "import uuid\ndef new(): return uuid.uuid4().hex",
     "site-packages/acme.py": "def save(path, mode='w'):\n    with open(path, mode) as file: file.write('x')",
-    "node_modules/acme/index.js": "exports.save = (to, flag) => require('fs').writeFileSync(to, 'x', { flag })",
+    "node_modules/acme/index.js": "exports.save = (to, flag) => require('fs').writeFileSync(to, 'x', { flag })\n"
+    "exports.name = () => require('crypto').randomUUID()",
 }
 NATIVE = """
     import ctypes, socket, struct

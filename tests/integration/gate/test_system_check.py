@@ -6,6 +6,7 @@ import re
 import socket
 import sys
 from pathlib import Path
+from textwrap import dedent
 
 import psutil
 import pytest
@@ -163,6 +164,32 @@ async def test_an_agent_that_enters_a_new_directory_in_each_turn_outlives_a_repl
 
     notices = (await gated.stage.task(gated.sidecar, seen.task_id)).get("metadata", {})
     assert (seen.text, FORGOTTEN in notices) == ("True", "getpid" in name)
+
+
+ENTERS = {
+    "asyncio": """
+        import asyncio, namer
+        os.mkdir(new := os.path.abspath(namer.new()))
+        async def run(): await (await asyncio.create_subprocess_exec("ls", cwd=new)).wait()
+        asyncio.run(run())
+    """,
+    "inherited": "import namer, subprocess; os.mkdir(new := namer.new()); os.chdir(new); subprocess.run(['ls'])",
+    "node": """
+        const cwd = require('acme').name();
+        fs.mkdirSync(cwd);
+        require('child_process').execFileSync('ls', { cwd });
+    """,
+}
+
+
+@pytest.mark.parametrize("way", matrix([*ENTERS], ci=["asyncio"]))
+async def test_a_commands_directory_keeps_the_id_that_a_library_has_made(gated, way):
+    await gated.start(gated.agent("node" if way == "node" else "python"), "--workspace", gated.files)
+    await gated.result(gated.stage.send(gated.sidecar, dedent(ENTERS[way]), contextId="c"))
+    await gated.restart_agent()
+    await gated.result(seen := gated.stage.send(gated.sidecar, "0", contextId="c"))
+
+    assert FORGOTTEN not in (await gated.stage.task(gated.sidecar, seen.task_id)).get("metadata", {})
 
 
 async def test_the_handshake_of_a_recorded_driver_is_not_charged(gated):

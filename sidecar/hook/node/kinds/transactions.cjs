@@ -65,6 +65,7 @@ class Link {
   /** Runs or replays a statement, and returns its outcome. */
   async execute(operation) {
     if (operation.mayPoll) return this.#poll(operation);
+    if (!(operation.run || this.concerns(operation.text))) return operation.send(); // it has only waited for its turn
     const [statement, { isOpen }, { run }] = [await parse(operation.text), this.driver, operation];
     const { kind, tables, words } = statement;
     const ends = kind === 'commit' || kind === 'rollback';

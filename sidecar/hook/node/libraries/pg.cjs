@@ -266,8 +266,9 @@ function coverOwnStore(store) {
   taskStores.add(store);
   for (const name of ['save', 'load', 'list'].filter((each) => typeof store[each] === 'function')) {
     guarded('a task store', () => wrap(store, name, function (original, args) {
-      const [run, call] = [runs.current(), () => original.apply(this, args)];
-      return run || !runs.request()?.isOpen ? runs.using(new runs.Part(run, { isTaskStore: true }), call) : call();
+      const call = () => original.apply(this, args);
+      if (runs.request() || runs.isInAdapter()) return call();
+      return runs.using(new runs.Part(runs.current(), { isTaskStore: true, isProbe: runs.isInProbe() }), call);
     }));
   }
   return store;
