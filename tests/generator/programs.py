@@ -85,7 +85,7 @@ WORDS = {
     # A child process runs a command on its model's order, and sends the output with this word's call.
     "coder": Word(1, call="read"),
     "curl": Word(2, call="effect"),
-    # The first ``lazy`` one in each process creates a table, unless that exists.
+    # The first ``lazy`` one in each process creates a table in Postgres, if it finds that missing.
     "insert": Word(2, {"database": ("postgres", "sqlite"), "lazy": (False, True)}, "effect"),
     "select": Word(1, {"database": ("postgres", "sqlite")}),
     "transaction": Word(1, call="effect", blocks={"words": "transaction"}),

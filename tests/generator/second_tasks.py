@@ -17,7 +17,7 @@ WITHOUT = (*EVENTS, *REDIS, "transaction", "later")
 """The image has no network, so no server. With ``later``, a trial with a kill has no conversation."""
 WITHOUT_IN_NODE = ("insert", "select")
 """Its SQL goes to Postgres."""
-WITHOUT_SERVER = {"database": "sqlite", "transport": "stdio"}
+WITHOUT_SERVER = {"database": "sqlite", "transport": "stdio", "lazy": False}
 STEPS = [name for name, word in WORDS.items() if word.call or name in ("command", "select")]
 KILL = [{"do": "kill", "whom": "agent"}]
 

@@ -9,7 +9,7 @@ import { uptime } from 'node:os';
 import { text as textOf } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import { AgentCard, Task, TaskArtifactUpdateEvent, TaskStatusUpdateEvent } from '@a2a-js/sdk';
+import { AgentCard, Task, TaskArtifactUpdateEvent, TaskState, TaskStatusUpdateEvent } from '@a2a-js/sdk';
 import { AgentEvent, DefaultRequestHandler, InMemoryTaskStore } from '@a2a-js/sdk/server';
 import { UserBuilder, agentCardHandler, jsonRpcHandler } from '@a2a-js/sdk/server/express';
 import { Client } from '@modelcontextprotocol/sdk/client/index.js';
@@ -207,10 +207,11 @@ const WORDS = {
     return JSON.parse(await outputOf('curl', ['-sSf', '--json', JSON.stringify(bodyOf(word, seen)), url]));
   },
   async insert(word, seen) {
-    const table = `postgres_${word.at.split('.')[0]}`;
+    const [table] = word.at.split('.');
     if (word.lazy && !tables.has(table)) {
       tables.add(table);
-      await sql(`CREATE TABLE IF NOT EXISTS ${table} (name text)`);
+      const exists = await sql('SELECT tablename AS answer FROM pg_catalog.pg_tables WHERE tablename = $1', table);
+      if (!exists) await sql(`CREATE TABLE ${table} (name text)`).catch((error) => error.code === '42P07' || Promise.reject(error));
     }
     return sql('INSERT INTO orders VALUES ($1, $2, md5(random()::text)) RETURNING answer', word.at, JSON.stringify(seen));
   },
@@ -425,11 +426,13 @@ const tableStore = {
 class Handler extends DefaultRequestHandler {
   /** @param {any} params @param {any} context */
   async getTask(params, context) {
-    polls.set(params.id, (polls.get(params.id) ?? 0) + 1);
-    if (traits.has('poll_limit') && polls.get(params.id) === 2) throw new Error('rate limited');
-    return super.getTask(params, context).catch((/** @type {unknown} */ error) => {
+    const task = await super.getTask(params, context).catch((/** @type {unknown} */ error) => {
       throw traits.has('own_stream') ? new Error('no such task') : error;
     });
+    polls.set(task.id, (polls.get(task.id) ?? 0) + 1);
+    const isWorking = task.status?.state === TaskState.TASK_STATE_WORKING;
+    if (traits.has('poll_limit') && polls.get(task.id) > 1 && isWorking) throw new Error('rate limited');
+    return task;
   }
 
   /** @param {any} params @param {any} context @returns {AsyncGenerator<any, void, undefined>} */

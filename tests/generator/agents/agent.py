@@ -325,9 +325,11 @@ class Job:
         return json.loads(await output_of(["curl", "-sSf", "--json", json.dumps(body_of(word, seen)), url]))
 
     async def do_insert(self, word, seen):
-        if word.get("lazy") and (table := f"{word['database']}_{word['at'].partition('.')[0]}") not in tables:
+        if word.get("lazy") and (table := word["at"].partition(".")[0]) not in tables:
             tables.add(table)
-            await sql(word, f"CREATE TABLE IF NOT EXISTS {table} (name text)")
+            if not await sql(POSTGRES, "SELECT tablename FROM pg_catalog.pg_tables WHERE tablename = %s", table):
+                with suppress(psycopg.errors.DuplicateTable):
+                    await sql(POSTGRES, f"CREATE TABLE {table} (name text)")
         statement = "INSERT INTO orders VALUES (%s, %s, {noise}) RETURNING answer"
         return await sql(word, statement, word["at"], json.dumps(seen))
 
@@ -443,15 +445,16 @@ class TableStore(TaskStore):
 
 class Handler(DefaultRequestHandler):
     async def on_get_task(self, params, context):
-        polls[params.id] += 1
-        if "poll_limit" in TRAITS and polls[params.id] == 2:
-            raise InternalError("rate limited")
         try:
-            return await super().on_get_task(params, context)
+            task = await super().on_get_task(params, context)
         except TaskNotFoundError:
             if "own_stream" in TRAITS:
                 raise InternalError("no such task") from None
             raise
+        polls[task.id] += 1
+        if "poll_limit" in TRAITS and polls[task.id] > 1 and task.status.state == TaskState.TASK_STATE_WORKING:
+            raise InternalError("rate limited")
+        return task
 
     async def on_message_send_stream(self, params, context):
         if "own_stream" in TRAITS:
