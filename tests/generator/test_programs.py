@@ -9,7 +9,7 @@ import pytest
 from tests.generator.bench import Options, bench_in
 from tests.generator.deployment import LANGUAGES
 from tests.generator.keys import NO_REDIS
-from tests.generator.programs import REDIS, VOCABULARY, generate, uses, walk
+from tests.generator.programs import REDIS, TRAITS, VOCABULARY, generate, traits_of, uses, walk
 
 EXAMPLES = [json.loads(path.read_text()) for path in sorted(Path(__file__).with_name("examples").glob("*.json"))]
 SEEDS = {"python": 18, "node": 7}
@@ -38,6 +38,7 @@ def test_the_seeds_are_fixed_and_use_every_word_and_event():
     assert first == second
     assert {each["do"] for each in walk(first)} == set(VOCABULARY) - {*REDIS}
     assert {each["do"] for each in walk(EXAMPLES)} >= {*REDIS}
+    assert {trait for each in EXAMPLES for trait in traits_of(each)} == {*TRAITS}
 
 
 @pytest.mark.matrix

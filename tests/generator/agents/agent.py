@@ -19,7 +19,6 @@ import sys
 import time
 import urllib.request
 import uuid
-from collections import Counter
 from contextlib import asynccontextmanager, closing, suppress
 from datetime import date, datetime
 from pathlib import Path
@@ -59,7 +58,7 @@ PREAMBLES = {
 web = httpx.AsyncClient(timeout=None, limits=httpx.Limits(max_connections=None))
 cache = "redis" in SETTINGS and redis.asyncio.from_url(SETTINGS["redis"], socket_timeout=None)
 shared, memory, jobs, askers, late = {}, {}, {}, {}, set()
-tables, polls, bucket = set(), Counter(), {"tokens": BURST, "at": time.monotonic()}
+tables, polls, bucket = set(), {}, {"tokens": BURST, "at": time.monotonic()}
 sys.path.append(str(Path("site-packages").absolute()))
 library = importlib.import_module("library")
 
@@ -445,16 +444,15 @@ class TableStore(TaskStore):
 
 class Handler(DefaultRequestHandler):
     async def on_get_task(self, params, context):
+        last, polls[params.id] = polls.get(params.id, 0), os.times().elapsed
+        if "poll_limit" in TRAITS and polls[params.id] - last < SETTINGS["poll_gap_s"]:
+            raise InternalError("rate limited")
         try:
-            task = await super().on_get_task(params, context)
+            return await super().on_get_task(params, context)
         except TaskNotFoundError:
             if "own_stream" in TRAITS:
                 raise InternalError("no such task") from None
             raise
-        polls[task.id] += 1
-        if "poll_limit" in TRAITS and polls[task.id] > 1 and task.status.state == TaskState.TASK_STATE_WORKING:
-            raise InternalError("rate limited")
-        return task
 
     async def on_message_send_stream(self, params, context):
         if "own_stream" in TRAITS:
