@@ -284,6 +284,8 @@ class HttpAgentLink(AgentMonitor):
                 return False
             if not isinstance(answer, RunEnd):
                 self._streams.conforms = answer.get("id") != task
+            elif answer.status == 404 and code_of(answer) is None and self.chosen and not self.chosen.proven:
+                return False  # the card may name a wrong path, which the client's own call corrects
             elif (grade := grade_probe(JSONRPC, task, answer)) is not ProbeGrade.UNKNOWN and not answer.busy:
                 self._streams.conforms = grade < ProbeGrade.LIKELY or code_of(answer) == TASK_NOT_FOUND
         return self._streams.conforms is not False

@@ -28,8 +28,6 @@ LANGUAGES = ("python", "node")
 VARIABLES = {"OTEL_INSTRUMENTATION_A2A_SDK_ENABLED": "false", "PYTHONDONTWRITEBYTECODE": "", "SHLVL": "0"}
 """In a container, no shell has started the agent."""
 LIBRARIES = {"library.py": "site-packages", "library.mjs": "packages/node_modules/library"}
-POLL_GAP_S = 1.5
-"""With ``poll_limit``, a GetTask is refused this long after the last. The sidecar's usual interval is shorter."""
 MOUNT = "/flows/7"
 KEY = {"X-Api-Key": "of-the-client"}
 START_S = 300
@@ -79,7 +77,6 @@ class Deployment:
         settings = {
             **settings, "port": port, "mount": mount, "gates": str(self.gates), "files": str(files),
             "mcp_command": [sys.executable, "tools.py", settings["services"]],
-            "poll_gap_s": POLL_GAP_S,
             "coder": [sys.executable, "-I", str(directory / "agent" / "coder.py"), settings["services"]],
         }  # fmt: skip
         command = [sys.executable, "agent.py"] if language == "python" else ["node", "agent.mjs"]

@@ -12,7 +12,7 @@ from tests.generator.keys import NO_REDIS
 from tests.generator.programs import REDIS, TRAITS, VOCABULARY, generate, traits_of, uses, walk
 
 EXAMPLES = [json.loads(path.read_text()) for path in sorted(Path(__file__).with_name("examples").glob("*.json"))]
-SEEDS = {"python": 18, "node": 7}
+SEEDS = {"python": 4, "node": 24}
 COUNT = 11
 
 pytestmark = [

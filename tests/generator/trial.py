@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 import aiohttp
 
 from tests.generator import keys, oracle
-from tests.generator.deployment import POLL_GAP_S
 from tests.generator.programs import EVENTS, MOMENTS, REDIS, WORDS, labelled, uses, walk
 from tests.generator.services import Call
 
@@ -458,9 +457,8 @@ class Trial:
 
     async def _failed(self, what, error):
         text = f"{what}: {type(error).__name__}: {error}"
-        if self.deployment.is_alone and "rate limited" in text:  # the sidecar answers its clients' polls itself
-            await asyncio.sleep(POLL_GAP_S)
-        elif text not in (each for each, _ in self.errors):
+        is_limited = self.deployment.is_alone and "rate limited" in text  # the sidecar answers polls by itself
+        if not is_limited and text not in (each for each, _ in self.errors):
             self.errors.append((text, set(self.happened)))
             self.timeline.append(f"{time.monotonic() - self._began:7.2f} client: {text}")
         await asyncio.sleep(2 * POLL_S)

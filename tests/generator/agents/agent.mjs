@@ -9,7 +9,7 @@ import { uptime } from 'node:os';
 import { text as textOf } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import { AgentCard, Task, TaskArtifactUpdateEvent, TaskStatusUpdateEvent } from '@a2a-js/sdk';
+import { AgentCard, Task, TaskArtifactUpdateEvent, TaskState, TaskStatusUpdateEvent } from '@a2a-js/sdk';
 import { AgentEvent, DefaultRequestHandler, InMemoryTaskStore } from '@a2a-js/sdk/server';
 import { UserBuilder, agentCardHandler, jsonRpcHandler } from '@a2a-js/sdk/server/express';
 import { Client } from '@modelcontextprotocol/sdk/client/index.js';
@@ -426,12 +426,13 @@ const tableStore = {
 class Handler extends DefaultRequestHandler {
   /** @param {any} params @param {any} context */
   async getTask(params, context) {
-    const last = polls.get(params.id) ?? 0;
-    polls.set(params.id, uptime());
-    if (traits.has('poll_limit') && uptime() - last < settings.poll_gap_s) throw new Error('rate limited');
-    return super.getTask(params, context).catch((/** @type {unknown} */ error) => {
+    const task = await super.getTask(params, context).catch((/** @type {unknown} */ error) => {
       throw traits.has('own_stream') ? new Error('no such task') : error;
     });
+    polls.set(task.id, (polls.get(task.id) ?? 0) + 1);
+    const isWorking = task.status?.state === TaskState.TASK_STATE_WORKING;
+    if (traits.has('poll_limit') && polls.get(task.id) > 1 && isWorking) throw new Error('rate limited');
+    return task;
   }
 
   /** @param {any} params @param {any} context @returns {AsyncGenerator<any, void, undefined>} */
@@ -456,7 +457,9 @@ async function middleware(incoming, response, next) {
     await http({ client: 'usual' }, '/introspect', { token: 'caller' });
     await sql('INSERT INTO audit VALUES ($1)', incoming.path);
   }
-  const write = response.write.bind(response);
+  const [write, json] = [response.write.bind(response), response.json.bind(response)];
+  const withOwnCode = (/** @type {any} */ body) => ({ ...body, error: { ...body.error, code: -32000 } });
+  response.json = (/** @type {any} */ body) => json(body.error?.message === 'rate limited' ? withOwnCode(body) : body);
   if (traits.has('made_up_ids')) response.write = (/** @type {string} */ event) => write(withMadeUpId(event));
   return next();
 }

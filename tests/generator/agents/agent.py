@@ -19,6 +19,7 @@ import sys
 import time
 import urllib.request
 import uuid
+from collections import Counter
 from contextlib import asynccontextmanager, closing, suppress
 from datetime import date, datetime
 from pathlib import Path
@@ -58,7 +59,7 @@ PREAMBLES = {
 web = httpx.AsyncClient(timeout=None, limits=httpx.Limits(max_connections=None))
 cache = "redis" in SETTINGS and redis.asyncio.from_url(SETTINGS["redis"], socket_timeout=None)
 shared, memory, jobs, askers, late = {}, {}, {}, {}, set()
-tables, polls, bucket = set(), {}, {"tokens": BURST, "at": time.monotonic()}
+tables, polls, bucket = set(), Counter(), {"tokens": BURST, "at": time.monotonic()}
 sys.path.append(str(Path("site-packages").absolute()))
 library = importlib.import_module("library")
 
@@ -444,15 +445,16 @@ class TableStore(TaskStore):
 
 class Handler(DefaultRequestHandler):
     async def on_get_task(self, params, context):
-        last, polls[params.id] = polls.get(params.id, 0), os.times().elapsed
-        if "poll_limit" in TRAITS and polls[params.id] - last < SETTINGS["poll_gap_s"]:
-            raise InternalError("rate limited")
         try:
-            return await super().on_get_task(params, context)
+            task = await super().on_get_task(params, context)
         except TaskNotFoundError:
             if "own_stream" in TRAITS:
                 raise InternalError("no such task") from None
             raise
+        polls[task.id] += 1
+        if "poll_limit" in TRAITS and polls[task.id] > 1 and task.status.state == TaskState.TASK_STATE_WORKING:
+            raise InternalError("rate limited")
+        return task
 
     async def on_message_send_stream(self, params, context):
         if "own_stream" in TRAITS:
@@ -462,15 +464,18 @@ class Handler(DefaultRequestHandler):
             yield event
 
 
-def with_made_up_id(event):
+def rewritten(body):
+    """Returns a part of a response with what the SDK cannot send: an own error code, and ids that are made up."""
+    if b"rate limited" in body:
+        return body.replace(b"-32603", b"-32000")
     ids = rb'(?<=Update": \{)"taskId": "[^"]*", "contextId": "[^"]*"'
-    return re.sub(ids, lambda _: f'"taskId": "{uuid.uuid4()}"'.encode(), event)
+    return re.sub(ids, lambda _: f'"taskId": "{uuid.uuid4()}"'.encode(), body) if "made_up_ids" in TRAITS else body
 
 
 def middleware(app):
     async def serve(scope, receive, send):
         async def send_changed(message):
-            await send(message | {"body": with_made_up_id(message.get("body", b""))})
+            await send(message | {"body": rewritten(message.get("body", b""))})
 
         if scope["type"] != "http":
             return await app(scope, receive, send)
@@ -484,7 +489,7 @@ def middleware(app):
         if "audit" in TRAITS:
             await http({"client": "usual"}, "/introspect", {"token": "caller"})
             await sql(POSTGRES, "INSERT INTO audit VALUES (%s)", scope["path"])
-        return await app(scope, receive, send_changed if "made_up_ids" in TRAITS else send)
+        return await app(scope, receive, send_changed if {"made_up_ids", "poll_limit"} & {*TRAITS} else send)
 
     return serve
 

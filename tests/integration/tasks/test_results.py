@@ -237,6 +237,22 @@ async def test_a_server_without_an_sdk_gets_the_clients_blocking_call(stage, get
     await stage.verify()
 
 
+async def test_a_probe_at_a_wrong_path_does_not_replace_the_blocking_call(stage):
+    play = Play(SendMessage=answer(task(COMPLETED, artifacts=RESULT)))
+
+    async def at_the_root(exchange):
+        if exchange.path == "/":
+            return await play(exchange)
+        await exchange.head(404, "text/plain")
+        return await exchange.end()
+
+    async with RawAgent(at_the_root) as agent:
+        sidecar = await started(stage, agent)
+        assert (await stage.rpc(sidecar, "SendMessage", message("go")))["task"]["artifacts"] == RESULT
+        assert [each for each in play.asked if each.startswith("Send")] == ["SendMessage"]
+    await stage.verify()
+
+
 async def test_work_behind_an_empty_stream_is_found_and_not_sent_again(stage):
     params = message("go")
     done = task(COMPLETED, artifacts=RESULT, history=[params["message"]])["task"]
