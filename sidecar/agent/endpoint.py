@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 from bridge.a2a.cards.labels import GRPC, JSONRPC, add_interface, needs_probe, normalise
 from bridge.a2a.cards.source import attach
 from bridge.a2a.protocol.interfaces import Interface, interfaces
+from bridge.calls.identity.attribution import untagged
 from sidecar.agent.address import (
     SUPPORTED_INTERFACES,
     CardView,
@@ -167,7 +168,7 @@ async def probe(http: AgentHttpClient, view: CardView, headers: Mapping[str, str
     binding = HttpBinding(http, view, await wire_format_for(view.interface))
     try:
         async with fair_timeout(http.settings.card_timeout_s):
-            answer = await binding.call("GetTask", params, dict(headers))  # a copy: its cookies are no task's
+            answer = await binding.call("GetTask", params, untagged(headers))  # its cookies are no task's
     except TimeoutError:
         answer = RunEnd(EndKind.BROKEN, f"no answer within {http.settings.card_timeout_s:g} s")
     grade = grade_probe(view.interface.binding, task, answer)

@@ -423,7 +423,7 @@ const tableStore = {
   },
 };
 
-class Handler extends DefaultRequestHandler {
+class Handler extends /** @type {new (...args: unknown[]) => any} */ (DefaultRequestHandler) {
   /** @param {any} params @param {any} context */
   async getTask(params, context) {
     const task = await super.getTask(params, context).catch((/** @type {unknown} */ error) => {
