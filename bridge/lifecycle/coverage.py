@@ -70,6 +70,11 @@ class Coverage:
     _unseen: dict[int, str] = field(default_factory=dict)  # the labels of the commands that are ``NOT_SEEN``
     _open: dict[int, tuple[str, bool]] = field(default_factory=dict)  # by call: its label, and if it is an effect
 
+    @property
+    def is_kept(self) -> bool:
+        """Whether the newest run's hook has shown that a keeper ends its process with the sidecar."""
+        return self.is_hooked and not (self.is_unconfirmed or self.outlives)
+
     def on_bound(self, body: Mapping[str, Any]) -> None:
         """Applies a ``bound`` entry."""
         self.was_unattached |= "unattached" in body

@@ -613,9 +613,7 @@ class AgentOperations:
 
     def _has_died(self) -> bool:
         """Returns whether a supervised agent has ended since it was sent the run's last message."""
-        if self._refused_at is None:  # an earlier sidecar has sent it
-            return self._workspace is not None and self._workspace.awaits_rerun()
-        return self._env.is_supervised and self._refused_at != self._agent.link.refused_at
+        return self._env.is_supervised and self._refused_at not in (None, self._agent.link.refused_at)
 
     async def _has_lost_worker(self) -> bool:
         return self.client.recorded_run is not None and await self.client.recorded_run.processes.has_lost_worker()

@@ -279,7 +279,8 @@ class SituationBuilder:
             return BoundRun.GONE
         # A supervised agent's run ends with its sidecar, although the agent's store may still call it working.
         last = next(each for each in reversed(entries) if each.kind is Kind.BOUND)
-        died = self._agent.runs_end_with_sidecar and last.fence.session != self._lease.session
+        is_kept = self._agent.runs_end_with_sidecar or (self._env.is_supervised and handoff.coverage.is_kept)
+        died = is_kept and last.fence.session != self._lease.session
         return BoundRun.GONE if died else BoundRun.UNKNOWN
 
     def _unacknowledged_ms(self, handoff: Handoff, entries: Sequence[Entry], orphaned_ms: int) -> int:

@@ -40,7 +40,6 @@ from sidecar.runtime.workspace.restores import PROCESS_POLL_S, Restorer
 from sidecar.runtime.workspace.rewind import Rewind
 from sidecar.util.background import fair_timeout
 from sidecar.workspace.directory import has_link, is_copy
-from sidecar.workspace.marker import Notes
 
 POLL_S = 0.05
 AGENT_TIMEOUT_S = 2.0
@@ -313,15 +312,6 @@ class TaskWorkspace:
                 files.commit(replay.at, history.tree(replay.at), {}, restored=turn)
             else:
                 await self.calls.save_boundary(files, replay, lambda _: False, begins=turn)
-
-    def awaits_rerun(self) -> bool:
-        """Returns whether the files were restored for this task because the agent that had its run has died."""
-        if self._files is None and not self._options.per_context:
-            with suppress(OSError):
-                root = self._config.workspace_for("")
-                marker = Notes(self._options.state_path, root).read(root.stat().st_ino)
-                return marker.state == "restored" and marker.task == self._owned.task_id
-        return False
 
     async def reattach(self) -> None:
         """Takes the directory of a run that is at work, unless this owner has it already."""

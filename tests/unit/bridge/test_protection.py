@@ -116,6 +116,19 @@ def test_the_verdict_and_the_review_follow_from_the_journal(entries, verdict, is
     assert (Protection.of(fold(*entries), HOME).verdict, bool(review(*entries))) == (verdict, is_reviewed)
 
 
+@pytest.mark.parametrize(
+    ("entries", "is_kept"),
+    [
+        ((KNOWN,), True),
+        ((FRESH, noted(answered.Hooked())), True),
+        ((KNOWN, FRESH), False),
+        ((FRESH, noted(answered.Hooked(outlives=True))), False),
+    ],
+)
+def test_only_a_hook_below_a_keeper_shows_that_a_run_ends_with_its_sidecar(entries, is_kept):
+    assert fold(*entries).coverage.is_kept == is_kept
+
+
 def test_a_declaration_spares_only_an_observed_run():
     assert review(KNOWN, REDIS, repeatable=["cache"]) is None
     assert review(KNOWN, REDIS, used("b:1"), repeatable=["cache"])["places"] == ["b:1"]
