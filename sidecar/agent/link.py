@@ -326,7 +326,6 @@ class HttpAgentLink(AgentMonitor):
             AgentError: any other failure.
         """
         params = _task_params(agent_task, tenant) | ({} if history else {"historyLength": 0})
-        headers = headers if RUN_HEADER in (headers or {}) else {**(headers or {}), POLL_HEADER: "1"}
         return await self._call("GetTask", params, headers, {TASK_NOT_FOUND})
 
     async def cancel(
@@ -525,6 +524,8 @@ class HttpAgentLink(AgentMonitor):
         """
         if (view := await self._present()) is None:
             raise AgentUnavailable(self.reason)
+        if method in ("GetTask", "ListTasks") and RUN_HEADER not in (headers or {}):
+            headers = {**(headers or {}), POLL_HEADER: "1"}
         headers = TaskHeaders.wrap(headers)
         answer = await self._call_with_timeout(view, method, params, headers)
         if isinstance(answer, RunEnd) and answer.kind is EndKind.BROKEN:

@@ -52,6 +52,7 @@ const returnsItsCall = (frame) => /(\breturn\s+|=>\s*)[\w$.#]*$/.test(sources.ar
 function isHandler(frame, isRoot) {
   const [before, head] = headOf(frame);
   if (/^[^(]*\(_?(req|request)\b[^,)]*,\s*_?(res|response|reply)\b/.test(head)) return true;
+  if (runs.isInMiddleware() && /^[^(]*\([^)]*,\s*next\s*\)/.test(head)) return true; // a queue's worker may have a `next` too
   const listens = /(\b(req|request)\.on(ce)?\(['"]end['"],|\.on\(['"](request|stream)['"],|\bcreate\w*Server\()\s*$/;
   return isRoot && (frame.getFunctionName() === 'execute' || listens.test(before));
 }
