@@ -218,4 +218,4 @@ def with_verdict(row, output):
         return [*faults, "test --kill disagrees with the real kills"]
     if row["reviews"] and "keeps one history" in output:
         return [*(each for each in faults if not each.endswith("reviews")), SESSION_FILES]
-    return faults + [UNRECORDED] * ("one after the last step would" in output)
+    return faults + [UNRECORDED] * ("cause: the agent appended to" in output)
