@@ -8,7 +8,7 @@ from tests.published import isolation
 from tests.published.coding_agents import unlisted
 
 pytestmark = pytest.mark.matrix
-REVIEWED = ("cline", "copilot", "kilo")
+REVIEWED = ("copilot", "kilo")
 
 
 def outcome(directory, name, victim):
