@@ -12,6 +12,7 @@ import asyncio
 import os
 import random
 import sys
+import time
 import uuid
 from contextlib import nullcontext
 from pathlib import Path
@@ -41,6 +42,7 @@ from sidecar.tools.chaos.script import (
     HOOKED_TURN,
     REST_PATH,
     RPC_PATH,
+    UNHOOKED_TURN,
     Script,
     parse,
     part_of,
@@ -51,7 +53,7 @@ from sidecar.tools.chaos.script import (
     was_paid,
 )
 from sidecar.tools.chaos.slots import TurnCounter
-from sidecar.tools.chaos.upstreams import call_child, call_model_and_pay, note_start
+from sidecar.tools.chaos.upstreams import call_child, call_model_and_pay
 from sidecar.worker import NOT_DONE, declare_durable, durable_run
 
 
@@ -63,11 +65,10 @@ class ScriptedExecutor(AgentExecutor):
         bank: the directory in which payments are recorded.
         proxy: the URL of the sidecar's recording proxy, or "".
         counter: counts the turns that need a slot.
-        upstreams: the URL for ``note_start``, or "".
     """
 
-    def __init__(self, name: str, bank: Path, proxy: str, counter: TurnCounter, upstreams: str) -> None:
-        self._bank, self._counter, self._upstreams = bank, counter, upstreams
+    def __init__(self, name: str, bank: Path, proxy: str, counter: TurnCounter) -> None:
+        self._bank, self._counter = bank, counter
         headers = {"user-agent": name}
         # No timeout: a stopped sidecar answers when it continues.
         self._proxy = httpx.AsyncClient(base_url=proxy, headers=headers, timeout=None, trust_env=False)  # noqa: S113
@@ -87,6 +88,8 @@ class ScriptedExecutor(AgentExecutor):
             await event_queue.enqueue_event(reply)
             return
         run, headers = await durable_run(context, event_queue), context.call_context.state["headers"]
+        if "_dhp_hook" not in sys.modules:
+            sys.stderr.write(f"{UNHOOKED_TURN} {script.nonce} {time.monotonic()}\n")
         # A tree holds no slot while it waits for its children.
         with nullcontext() if script.kind == "tree" else self._counter.turn(headers, script.nonce):
             if script.kind == "tree":
@@ -129,8 +132,6 @@ class ScriptedExecutor(AgentExecutor):
 
     async def _run_recorded(self, run: TaskUpdater, script: Script, traceparent: str) -> None:
         await run.start_work()
-        if self._upstreams:
-            await note_start(self._proxy, self._upstreams, script.nonce)
         for step in range(1, script.steps + 1):
             await asyncio.sleep(script.pace)
             text = f"[paid {step} {await call_model_and_pay(self._proxy, traceparent, script.nonce, step)}]"
@@ -219,13 +220,12 @@ async def main() -> None:
     parser.add_argument("--bank", type=Path, required=True)
     parser.add_argument("--undeclared", action="store_true", help="the card does not declare durability")
     parser.add_argument("--proxy", default="", help="the URL of the sidecar's recording proxy")
-    parser.add_argument("--upstreams", default="", help="the URL of the model, for an agent without a hook")
     parser.add_argument("--slots", type=int, default=0, help="report more turns than this at once")
     args = parser.parse_args()
     counter = TurnCounter(args.slots)
     # An attached agent's routes have a secret in their address.
     proxy = os.environ.get("DHP_RECORD_BANK_URL", args.proxy).removesuffix("/bank")
-    executor = ScriptedExecutor(args.name, args.bank, proxy, counter, args.upstreams)
+    executor = ScriptedExecutor(args.name, args.bank, proxy, counter)
     card = card_of(f"http://127.0.0.1:{args.port}")
     if not args.undeclared:
         card = declare_durable(card)

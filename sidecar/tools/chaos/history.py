@@ -142,7 +142,7 @@ class Record:
         first_sent: the time of each message's first send, by message id.
         asked: the time and the agent of each model call, by script nonce and step.
         paid, paid_at: the payment keys and the time of the first one, likewise.
-        started: the time and the agent of each ``recorded`` run at an agent without a hook, by script nonce.
+        started: the time and the agent of each turn at an agent without a hook, by script nonce.
         answers: the client's follow-up messages in order, by task.
         held: the owner and the reason of each turn that the journals show as held, by task.
         recovered_at: the time at which all processes had recovered from the last fault.

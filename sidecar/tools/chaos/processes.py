@@ -97,7 +97,7 @@ class ProcessGroup:
             record = {"record": routes, "record_port": port, "record__idempotent": "bank"} if plan.recorded else {}
             record |= {"record__repeatable": directory / BANK} if plan.recorded else {}  # a key pays only once
             options = record | ({"queue__running_max": plan.max_running} if plan.max_running else {})
-            self.processes[agent] = actor = self._agent(agent, port, upstreams)
+            self.processes[agent] = actor = self._agent(agent, port)
             if agent in plan.attached:
                 options |= {"attach": directory / f"{agent}.attach", "record__directory": directory / sidecar}
             else:
@@ -112,7 +112,7 @@ class ProcessGroup:
             process.kill()
         self._nursery.close()
 
-    def _agent(self, name: str, record_port: int, upstreams: str) -> StormAgent:
+    def _agent(self, name: str, record_port: int) -> StormAgent:
         plan, hosts = self.plan, self.hosts
         # In namespaces all agents have the same loopback URL, which reaches a different agent on each host.
         port = AGENT_PORT if hosts else free_port()
@@ -120,7 +120,6 @@ class ProcessGroup:
         bank.mkdir(exist_ok=True)
         command = [sys.executable, "-m", ACTOR, "--name", name, "--port", str(port), "--bank", str(bank)]
         command += ["--proxy", f"http://127.0.0.1:{record_port}", "--slots", str(plan.max_running)]
-        command += [] if name in plan.attached else ["--upstreams", upstreams]
         command += [] if plan.declared else ["--undeclared"]
         command += ["--host", "0.0.0.0"] if hosts else []  # noqa: S104
         kind, env, host = StormAgent, {}, plan.topology.host_of(name)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import sys
 from collections.abc import Sequence
 from contextlib import closing, nullcontext, suppress
@@ -27,7 +28,7 @@ from sidecar.tools.chaos.network import HERE_ADDRESS, Hosts
 from sidecar.tools.chaos.plan import Plan
 from sidecar.tools.chaos.processes import BANK, ProcessGroup, ReplicatedDatabase
 from sidecar.tools.chaos.rounds import Json, Progress, verify_store
-from sidecar.tools.chaos.script import HOOKED_TURN, payments
+from sidecar.tools.chaos.script import HOOKED_TURN, UNHOOKED_TURN, payments
 from sidecar.tools.chaos.slots import TOO_MANY
 from sidecar.tools.chaos.topology import PAIR, POSTGRES
 from sidecar.tools.chaos.upstreams import Upstreams
@@ -92,8 +93,7 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         await _read_all_tasks(board)
         await cancel_and_wait(*background)
         await world.stop()
-        for key, nonce, step in payments(directory / BANK):
-            history.note("paid", key=key, nonce=nonce, step=step)
+        _note_agents_files(history, directory, plan.topology.agents)
         for task_id, owner, reason in sorted(await asyncio.to_thread(held_turns, stores)):
             history.note("held", task=task_id, owner=owner, reason=reason)
     finally:
@@ -159,6 +159,16 @@ async def _await_open_tasks(board: SharedClientState) -> None:
             while await any_is_open():  # noqa: ASYNC110
                 await asyncio.sleep(RETRY_S)
     await wire.close()
+
+
+def _note_agents_files(history: History, directory: Path, agents: Sequence[str]) -> None:
+    """Adds the payments in the bank's directory, and the turns that began without a hook."""
+    for key, nonce, step in payments(directory / BANK):
+        history.note("paid", key=key, nonce=nonce, step=step)
+    for agent in agents:
+        output = (directory / f"{agent}.log").read_text(errors="replace")
+        for nonce, at in re.findall(rf"^{UNHOOKED_TURN} (\S+) ([\d.]+)$", output, re.MULTILINE):
+            history.note("started", t=float(at) - history.started_at, nonce=nonce, agent=agent)
 
 
 async def _read_all_tasks(board: SharedClientState) -> None:

@@ -20,6 +20,8 @@ RPC_PATH, REST_PATH = "/a2a/jsonrpc", "/a2a/rest"
 
 HOOKED_TURN = "finished a turn under the hook:"
 """Begins a line in an attached agent's log."""
+UNHOOKED_TURN = "began a turn without the hook:"
+"""Begins a line in another agent's log, which ends with the script's nonce and the monotonic time."""
 PAYING = ("paid", "recorded")
 CHILD_STEPS, ENDLESS_STEPS = 2, 4000
 

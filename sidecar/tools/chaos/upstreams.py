@@ -12,7 +12,6 @@ import json
 import re
 import socket
 import uuid
-from contextlib import suppress
 from http import HTTPStatus
 
 import httpx
@@ -32,7 +31,7 @@ class Upstreams:
 
     Args:
         host: the address at which every sidecar reaches this process.
-        history: records each model call and payment, and each ``note_start``.
+        history: records each model call and payment.
 
     Attributes:
         url: the address of both.
@@ -45,7 +44,6 @@ class Upstreams:
         self.url = f"http://{host}:{self._listener.getsockname()[1]}"
         app = web.Application()
         app.add_routes([web.post("/chat/completions", self._model), web.post("/payments", self._bank)])
-        app.add_routes([web.post("/starts", self._start)])
         self._runner = web.AppRunner(app, access_log=None, handler_cancellation=True, shutdown_timeout=1)
 
     async def start(self) -> None:
@@ -73,10 +71,6 @@ class Upstreams:
             pass  # the sidecar was killed
         return response
 
-    async def _start(self, request: web.Request) -> web.Response:
-        self._history.note("started", nonce=await request.text(), agent=request.headers["user-agent"])
-        return web.Response()
-
     async def _bank(self, request: web.Request) -> web.Response:
         reference = (await request.json())["reference"]
         # A known key with another reference is another payment. So is each request without a key.
@@ -87,12 +81,6 @@ class Upstreams:
             self._history.note("paid", key=key, nonce=nonce, step=int(step))
         await asyncio.sleep(ANSWER_S)
         return web.json_response({"paid": reference})
-
-
-async def note_start(client: httpx.AsyncClient, upstreams: str, nonce: str) -> None:
-    """Tells the storm, past the proxy, that a run has begun at an agent without a hook."""
-    with suppress(httpx.TransportError):
-        await client.post(f"{upstreams}/starts", content=nonce, timeout=RETRY_S)
 
 
 async def call_model_and_pay(proxy: httpx.AsyncClient, traceparent: str, nonce: str, step: int) -> str:
