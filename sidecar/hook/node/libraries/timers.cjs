@@ -77,7 +77,7 @@ function install() {
   const sleeping = covering(0, { isSleep: true, hidesTimer: true });
   wrap(promises, 'setTimeout', sleeping);
   wrap(Object.getPrototypeOf(promises.scheduler), 'wait', sleeping);
-  const getter = Object.getOwnPropertyDescriptor(globalThis, 'AbortSignal'); // a first use replaces it
+  const getter = Object.getOwnPropertyDescriptor(globalThis, 'AbortSignal') ?? {}; // a first use replaces it
   wrap(AbortSignal, 'timeout', covering(0, { hidesTimer: true }));
   Object.defineProperty(globalThis, 'AbortSignal', getter);
 }
