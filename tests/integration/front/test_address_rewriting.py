@@ -14,7 +14,7 @@ from bridge.a2a.protocol.extension import URI
 from sidecar.testing import free_port
 from tests.integration.agent.test_http import failing
 from tests.integration.support.raw_agent import Exchange, RawAgent
-from tests.integration.support.scripted import COMPLETED, WORKING, status, stream, task
+from tests.integration.support.scripted import COMPLETED, WORKING, answer, status, stream, task
 from tests.integration.support.stage import V1, Stage, message, wait_for
 
 CARD, OLD_CARD = "/.well-known/agent-card.json", "/.well-known/agent.json"
@@ -47,6 +47,8 @@ class Server:
         script = self.routes.get(f"{exchange.method} {exchange.path}")
         if script is None and exchange.method == "POST" and b"SendStreamingMessage" in exchange.body:
             script = stream(task(WORKING), status(COMPLETED))
+        elif script is None and b'"SendMessage"' in exchange.body:
+            script = answer(task(COMPLETED))
         await (script or failing(404, b"nothing here"))(exchange)
 
 
