@@ -120,7 +120,9 @@ class Writer(serving.Cancelable):
 
     async def execute(self, context: RequestContext, event_queue: EventQueue) -> None:
         assert context.message is not None
-        print(json.dumps({"began": time.monotonic(), "name": context.get_user_input()}), flush=True)
+        # A re-run's ``time.monotonic()`` is replayed. On Linux this is the same clock, and is left alone.
+        now = time.clock_gettime(time.CLOCK_MONOTONIC) if sys.platform == "linux" else time.monotonic()
+        print(json.dumps({"began": now, "name": context.get_user_input()}), flush=True)
         await event_queue.enqueue_event(new_task_from_user_message(context.message))
         updater = TaskUpdater(event_queue, context.task_id or "", context.context_id or "")
         await write(updater, context.get_user_input(), *self._task)
