@@ -279,6 +279,8 @@ def doubted_words(trial, task, review, requests):
             words, reason = words[-1:], "Redis write"
         elif reason == "unknown_effect":
             is_allowed = trial.questions[task.at, reason] < doubts.total()
+        elif reason == "diverged" and "may have restarted" in mark.get("use", ""):
+            is_allowed = any(own[at]["do"] == "lock" for kill in trial.kills for at in kill.open if at in own)
         elif reason == "diverged" and [each["do"] for each in words] == ["pay_pid"] and not _is_crowded(task):
             is_allowed = trial.kills and not trial.questions[words[0]["at"], reason]
             trial.questions[words[0]["at"], reason] += 1
@@ -298,10 +300,7 @@ def _command_of(mark, requests):
 
 
 def _cut_writes(trial, own, key, step):
-    """Returns for each kill the word whose write to Redis may have been in flight, with that step as ``doubted``.
-
-    The other reviews of ``docs/redis.md`` have no cause here: the server never restarts, and no lock expires.
-    """
+    """Returns for each kill the word whose write to Redis may have been in flight, with that step as ``doubted``."""
     found = []
     for kill in trial.kills if key and step not in (None, "read") else ():
         # An agent that outlives its sidecar by a moment begins further words.
@@ -343,12 +342,25 @@ def _is_rarer_reason(trial, task, reason):
     if reason == "unknown_origin":  # the hook doubts work that a task does not await
         return uses([each.words for each in trial.tasks.values()], "background", "later")
     if reason == "open_question":  # a re-run that was given up counts as one that may have asked again
-        return _tool_has_asked(trial, task)
+        return _tool_has_asked(trial, task) or _was_stopped_in_a_process_that_stays(trial, task)
     # A re-run may end before work that outlasts its task.
     return reason == "diverged" and (
         uses(task.words, "later")
         or _is_crowded(task)
         or any(check(trial, task) for check in (_tool_has_asked, _has_forgotten, _has_redone))
+    )
+
+
+def _was_stopped_in_a_process_that_stays(trial, task):
+    """Whether a review has stopped a task that asks, where a restart would cost another conversation its turns."""
+    others = [each for tasks in trial.conversations if task not in tasks for each in tasks]
+    has_had_review = any(count for (at, _), count in trial.questions.items() if at == task.at)
+    return bool(task.questions) and has_had_review and any(_is_unreplayable(trial, each) for each in others)
+
+
+def _is_unreplayable(trial, task):
+    return _tool_has_asked(trial, task) or (
+        bool(trial.kills) and (uses(task.words, "pay_pid") or _has_unrecorded(trial, task, trial.crowded))
     )
 
 
@@ -380,8 +392,4 @@ def _has_forgotten(trial, task):
     """Whether a task is flagged as having lost its conversation, and an earlier task could not be replayed."""
     [tasks] = [each for each in trial.conversations if task in each]
     is_flagged = any(key.endswith("/forgotten") for key in task.metadata)
-    return is_flagged and any(
-        _tool_has_asked(trial, each)
-        or (trial.kills and (uses(each.words, "pay_pid") or _has_unrecorded(trial, each, trial.crowded)))
-        for each in tasks[: tasks.index(task)]
-    )
+    return is_flagged and any(_is_unreplayable(trial, each) for each in tasks[: tasks.index(task)])

@@ -34,7 +34,7 @@ OWN_QUEUE: Final = (
     "it has put a job into a queue that a worker in the agent's own process serves, so the job may have died with "
     "that process, or may be delivered again"
 )
-LOST_WRITE: Final = "Redis has restarted, and may have lost what an earlier run wrote"
+LOST_WRITE: Final = "Redis may have restarted, and lost what an earlier run wrote"
 LATER_WRITE: Final = "a read that has no recording would see a write which this run has yet to repeat"
 LAPSED_LOCK: Final = "a lock that an earlier run took in Redis no longer holds its token, so others may hold it"
 
@@ -320,7 +320,8 @@ class Locks:
         self._tokens |= {(database, key): each.digest for key, each in states.items() if each.digest in tokens}
         locked = []
         for key, state in states.items():
-            self._held_until.pop((database, key), None)
+            if state.digest != _UNDESCRIBED:  # or else the write may have left a lock in place
+                self._held_until.pop((database, key), None)
             if self._tokens.get((database, key)) == state.digest and state.expires_ms > last_ms:
                 self._held_until[database, key] = 0
                 locked.append(key)
@@ -339,6 +340,11 @@ class Locks:
     def has_lapsed(self, wall_ms: int) -> bool:
         """Returns whether some lock may have passed to another holder."""
         return any(each <= wall_ms for each in self._held_until.values())
+
+
+def may_take_lock(commands: Iterable[Command]) -> bool:
+    """Returns whether only the states of their keys can tell that some commands have taken no lock."""
+    return any(map(_possible_tokens, commands))
 
 
 def _possible_tokens(command: Command) -> Collection[Any]:

@@ -52,11 +52,13 @@ class Server:
     Attributes:
         is_repeatable: an operator has declared that.
         is_unrecorded: the task began under a release that did not record Redis, and has used this server.
+        run_id: the last one that the server has told, "" if it tells none, or None before the first question.
         writes: by database, the earlier runs' writes, once the run has made sure that the server has them.
     """
 
     is_repeatable: bool
     is_unrecorded: bool = False
+    run_id: str | None = None
     table: CommandTable = field(default_factory=CommandTable)
     writes: dict[str, dict[Recording, Json]] = field(default_factory=dict)
 
@@ -126,6 +128,8 @@ class RedisCall(FunctionCall):
     async def _look(self, keys: Sequence[str], wall_ms: int) -> tuple[str, dict[str, KeyState | None]]:
         """Returns the server's run id, and the states of some keys. The id is "" if the server does not tell."""
         server, *states = await self._ask([redis.SERVER_QUESTION, *map(redis.probe, keys)]) or [None]
+        if server is not None:
+            self._server.run_id = redis.run_id(server)
         found = (redis.state_of(each, wall_ms) for each in states)
         return redis.run_id(server), dict.fromkeys(keys) | dict(zip(keys, found, strict=False))
 
@@ -222,10 +226,12 @@ class RedisCall(FunctionCall):
             await self._ask([["UNWATCH"]])
             self._has_run, self._substitute = True, {"replies": redis.aborted(commands)}
             return Answer(write(self._substitute), OUTCOME)
+        if (step := self._step) is not None and step.call.effect.guarded and self._server.run_id is None:
+            await self._look((), step.env.clock.wall_ms())  # the agent may die before the look after the write
         if not self._frames.empty():
             raise UpstreamFailed("the command's caller is gone", sent=False)
         self._has_run = True
-        self._write(b"g", write(self._step is not None and all(map(self._server.table.is_always_read, commands))))
+        self._write(b"g", write(step is not None and all(map(self._server.table.is_always_read, commands))))
         frame = await self._frames.get()
         if frame[:1] == b"i":
             raise ConnectionResetError("the command was interrupted")
@@ -260,6 +266,9 @@ class RedisCall(FunctionCall):
             return members
         keys = redis.written_keys(self._asked["commands"], self._server.table)
         server, states = await self._look([*keys], step.env.clock.wall_ms())
+        if not redis.may_take_lock(self._asked["commands"]):
+            # No id is used twice, so a server that still has an earlier one has this write.
+            server = server or self._server.run_id or ""
         step.driver.locks.note_written(self._database, keys)
         found = [[key, state and [*state._replace(only_grew=keys[key])]] for key, state in states.items()]
         return members | {"db": self._asked["db"], "server": server, "keys": found}

@@ -143,9 +143,9 @@ async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(lo
     lock = send(local, server, shop, "lock", "with r.lock('busy', timeout=600): hold(); pay()")
     queue = send(local, server, shop, "queue", """
         import contextvars, threading
-        done = threading.Event()
+        done = vars(sys).setdefault("done", threading.Event())  # a stopped run's worker may take the job
         def work():
-            r.blpop("jobs")
+            redis.Redis.from_url(URL, socket_timeout=None).blpop("jobs")
             done.set()
         import _thread
         _thread.start_new_thread(contextvars.Context().run, (work,))
@@ -168,6 +168,24 @@ async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(lo
     await local.resolve(queue, "--no")
     await local.resolve(flight, "--yes", "--result", '["reply", "7"]')
     assert (await local.result(queue), await local.result(flight)) == ("None", "(b'reply', b'7')")
+
+
+@pytest.mark.parametrize("write", ["rpush('key', 1)", "set('key', 'token', nx=True, ex=600)"])
+async def test_a_kill_before_the_look_at_a_written_key_needs_a_review_only_for_a_lock(local, server, shop, write):
+    await start(local)
+    task = send(local, server, shop, "cut", f"""
+        note("hold")
+        r.pipeline(transaction=False).{write}.client_pause(600_000, all=False).execute()
+        result = r.llen("key")
+    """)  # fmt: skip
+    await wait_for(lambda: "cmd=eval" in server("CLIENT", "LIST"), SLOW_S)
+    await local.kill_agent(task)
+    server("CLIENT", "UNPAUSE")
+
+    if "nx" in write:
+        assert (await local.review(task))["use"] == rules.LOST_WRITE
+    else:
+        assert await local.result(task) == "1"
 
 
 async def test_a_restart_that_loses_a_lasting_write_needs_a_review(local, server, shop):

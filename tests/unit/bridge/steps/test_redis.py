@@ -192,6 +192,14 @@ def test_a_replayed_lock_lapses_unless_it_still_holds_its_token(command):
     assert not locks.has_lapsed(500)
 
 
+def test_a_lock_outlasts_a_write_whose_key_was_not_described():
+    locks, taking, extending = Locks(), [["SET", "l", TOKEN, "NX"]], [["PEXPIRE", "l", "900"]]
+    assert (redis.may_take_lock(taking), redis.may_take_lock(extending)) == (True, False)
+    locks.note_replayed("db", taking, {"l": holding(500)}, 100)
+    locks.note_replayed("db", extending, redis.states_in({"keys": [["l", None]]}), 100)
+    assert locks.has_lapsed(200)
+
+
 def test_an_operators_word_takes_a_lock_or_releases_it():
     locks, taking, releasing = Locks(), [["SET", "l", TOKEN, "NX", "PX", "9"]], [["EVALSHA", "s", "1", "l", TOKEN]]
     for commands, has_lapsed in ((taking, True), (releasing, False)):
