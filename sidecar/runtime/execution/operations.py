@@ -541,8 +541,11 @@ class AgentOperations:
             memory.current().release()
             if isinstance(error, AgentLacksOperation):
                 return await self._task_missing(supported=False)
+            kind, timed_out = read_error(error), isinstance(error, AgentTimeout)
+            if kind is on.ReadError.OTHER and not timed_out and await self._has_lost_process():
+                kind = on.ReadError.UNAVAILABLE  # a server without an SDK may deny a task with any error
             self._stream = None  # its connection proves nothing now: it may be to a proxy whose agent is down
-            return on.ReadFailed(read_error(error), error.message, isinstance(error, AgentTimeout))
+            return on.ReadFailed(kind, error.message, timed_out)
         if task is None or not relay.ids.may_name(task):
             return await self._task_missing(supported=True)
         if state_of({"task": task}) not in ENDS_STREAM and (await self._has_lost_worker() or self._has_died()):
@@ -614,6 +617,12 @@ class AgentOperations:
     def _has_died(self) -> bool:
         """Returns whether a supervised agent has ended since it was sent the run's last message."""
         return self._env.is_supervised and self._refused_at not in (None, self._agent.link.refused_at)
+
+    async def _has_lost_process(self) -> bool:
+        """Returns whether there is evidence that the process which got the run's last message has ended."""
+        if self._refused_at not in (None, self._agent.link.refused_at) or await self._has_lost_worker():
+            return True
+        return self._stream is not None and bool(await self._restarted())
 
     async def _has_lost_worker(self) -> bool:
         return self.client.recorded_run is not None and await self.client.recorded_run.processes.has_lost_worker()
