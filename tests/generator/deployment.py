@@ -83,7 +83,8 @@ class Deployment:
         command.append(json.dumps(settings))
         self.agent_url, self.control = f"http://127.0.0.1:{port}{mount}", f"http://127.0.0.1:{control}"
         self.url, probe = self.agent_url, self.agent_url + CARD_PATH
-        variables = {"XDG_STATE_HOME": str(directory), **VARIABLES, **dict(variables)}
+        (home := directory / "home").mkdir()  # bash reads .bashrc if its input is a socket, as in Node
+        variables = {"HOME": str(home), "XDG_STATE_HOME": str(directory), **VARIABLES, **dict(variables)}
         if language == "python":
             variables["PYTHONPATH"] = str(overlay(HERE / "redis_py.txt"))
         self._started = command, variables, str(directory / "agent"), ["--agent", self.agent_url]

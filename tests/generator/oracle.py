@@ -339,6 +339,8 @@ def _is_rarer_reason(trial, task, reason):
     if reason == "session_lost":
         stdio = any(word.get("transport") == "stdio" for word in trial.words.values())
         return stdio and any(kill.whom != "agent" for kill in trial.kills)
+    if reason == "workspace":  # a change just before the host's death, or those of a task that is in review
+        return any(kill.whom == "both" for kill in trial.kills) or trial.questions.total() > 0
     if reason == "unknown_origin":  # the hook doubts work that a task does not await
         return uses([each.words for each in trial.tasks.values()], "background", "later")
     if reason == "open_question":  # a re-run that was given up counts as one that may have asked again
