@@ -18,6 +18,7 @@ from tests.generator.programs import LONG_WAIT_S, REDIS, WORDS, uses
 
 SQL = ("insert", "transaction")
 COMMANDS_ARE_OBSERVED = os.geteuid() == 0 or not any(map(shutil.which, ("sudo", "doas", "newuidmap")))
+UNAWAITED_CODER = re.compile(r"(background|later)\..*coder$")
 SERVED_SHARE = 0.75
 """The events during a wait come after this share of it."""
 TICKS_S = 0.03
@@ -100,6 +101,8 @@ def _calls(trial, alone):
     for call in (each for each in trial.calls if trial.visits.get(_visit_of(each.at), ()) is not None):
         if _shape(call.at) not in controls and trial.words[call.at].get("gives_up"):
             continue  # alone, the agent has given up before it had sent the request
+        if "later." in call.at and trial.reviews and any("in_review" in each for each in call.seen):
+            continue  # see "Work after the answer"
         wanted = controls[_shape(call.at)]
         if _shape(call.seen) not in (_shape(wanted), _shape(_remembered(trial, trial.task_of(call.at), wanted))):
             yield Fault("call", f"{call.at} was sent with {call.seen}, and alone {wanted}")
@@ -277,11 +280,15 @@ def doubted_words(trial, task, review, requests):
             is_allowed = words and trial.questions[asked] < words.count(words[-1])
             trial.questions.update([asked] if words else ())
             words, reason = words[-1:], "Redis write"
+        elif reason == "unknown_effect" and "serves several tasks" in mark.get("use", ""):
+            is_allowed = trial.kills and any(map(UNAWAITED_CODER.search, trial.words))
         elif reason == "unknown_effect":
             is_allowed = trial.questions[task.at, reason] < doubts.total()
         elif reason == "diverged" and "may have restarted" in mark.get("use", ""):
             is_allowed = any(own[at]["do"] == "lock" for kill in trial.kills for at in kill.open if at in own)
-        elif reason == "diverged" and [each["do"] for each in words] == ["pay_pid"] and not _is_crowded(task):
+        elif (
+            reason == "diverged" and [each["do"] for each in words] == ["pay_pid"] and not _is_crowded(trial, task)
+        ):
             is_allowed = trial.kills and not trial.questions[words[0]["at"], reason]
             trial.questions[words[0]["at"], reason] += 1
         else:
@@ -300,7 +307,7 @@ def _command_of(mark, requests):
 
 
 def _cut_writes(trial, own, key, step):
-    """Returns for each kill the word whose write to Redis may have been in flight, with that step as ``doubted``."""
+    """Returns for each kill the word whose Redis write may have been in flight, with that step as ``doubted``."""
     found = []
     for kill in trial.kills if key and step not in (None, "read") else ():
         # An agent that outlives its sidecar by a moment begins further words.
@@ -316,9 +323,9 @@ def _fits(word, label):
     return label.startswith("RUN") and word["do"] == "order"
 
 
-def _is_crowded(task):
-    """Whether other effects of a task may wait behind its ``pay_pid``, and be held with it."""
-    return uses(task.words, "pay_pid") and uses(task.words, "background", "later")
+def _is_crowded(trial, task):
+    """Whether effects that no task awaits may wait behind a task's ``pay_pid``, and be held with it."""
+    return uses(task.words, "pay_pid") and uses([*trial.words.values()], "background", "later")
 
 
 def _may_need_review(word, kill):
@@ -348,7 +355,7 @@ def _is_rarer_reason(trial, task, reason):
     # A re-run may end before work that outlasts its task.
     return reason == "diverged" and (
         uses(task.words, "later")
-        or _is_crowded(task)
+        or _is_crowded(trial, task)
         or any(check(trial, task) for check in (_tool_has_asked, _has_forgotten, _has_redone))
     )
 
