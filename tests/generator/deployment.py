@@ -72,6 +72,7 @@ class Deployment:
             (directory / "agent" / "node_modules").symlink_to(node_modules(PACKAGES))
         port, front, control = free_port(), free_port(), free_port()
         self.traits = settings["traits"]
+        self.is_polled = bool({"own_stream", "poll_limit"} & {*self.traits})
         self.headers, mount = KEY if "private_card" in self.traits else {}, MOUNT * ("mounted" in self.traits)
         (files := directory / "files").mkdir()
         settings = {

@@ -17,6 +17,7 @@ from tests.generator.keys import KEY, STEPS
 from tests.generator.programs import LONG_WAIT_S, REDIS, WORDS, uses
 
 SQL = ("insert", "transaction")
+COMMANDS = ("command", "order", "curl")
 COMMANDS_ARE_OBSERVED = os.geteuid() == 0 or not any(map(shutil.which, ("sudo", "doas", "newuidmap")))
 UNAWAITED_CODER = re.compile(r"(background|later)\..*coder$")
 SERVED_SHARE = 0.75
@@ -351,12 +352,15 @@ def _is_rarer_reason(trial, task, reason):
     if reason == "unknown_origin":  # the hook doubts work that a task does not await
         return uses([each.words for each in trial.tasks.values()], "background", "later")
     if reason == "open_question":  # a re-run that was given up counts as one that may have asked again
-        return _tool_has_asked(trial, task) or _was_stopped_in_a_process_that_stays(trial, task)
+        is_audited = (
+            "audit" in trial.deployment.traits and trial.deployment.is_polled
+        )  # "Other routes of the agent"
+        return is_audited or _tool_has_asked(trial, task) or _was_stopped_in_a_process_that_stays(trial, task)
     # A re-run may end before work that outlasts its task.
     return reason == "diverged" and (
         uses(task.words, "later")
         or _is_crowded(trial, task)
-        or any(check(trial, task) for check in (_tool_has_asked, _has_forgotten, _has_redone))
+        or any(check(trial, task) for check in (_tool_has_asked, _has_forgotten, _has_redone, _has_lost_command))
     )
 
 
@@ -388,6 +392,12 @@ def _has_unrecorded(trial, task, crowded):
 def _has_redone(trial, task):
     """Whether a re-run of a task has had to make an unrecorded step again, and so may have got a new value."""
     return any(_has_unrecorded(trial, task, kill.crowded) for kill in trial.kills)
+
+
+def _has_lost_command(trial, task):
+    """Whether a command has died with its sidecar. It may have written files, so the earlier ones run again."""
+    lost = (at for kill in trial.kills if kill.whom != "agent" for at in kill.open)
+    return any(trial.task_of(at) is task and trial.words[at]["do"] in COMMANDS for at in lost)
 
 
 def _tool_has_asked(trial, task):

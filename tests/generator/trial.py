@@ -443,7 +443,7 @@ class Trial:
             return _result(await answer.read())
 
     async def _send(self, message):
-        if {"own_stream", "poll_limit"} & {*self.deployment.traits}:
+        if self.deployment.is_polled:
             yield await self._rpc(
                 "SendMessage", {"message": message, "configuration": {"returnImmediately": True}}
             )
