@@ -78,6 +78,8 @@ def _results(trial, alone):
         wanted = Counter(
             _shape({**each, "seen": _remembered(trial, task, each["seen"])}) for each in control.artifacts
         )
+        if got == Counter(map(_shape, control.artifacts)):  # a replay that has failed may leave the memory intact
+            wanted = got
         states = {task.must_end_as or "COMPLETED", *(["CANCELED"] if task.is_cut else [])}
         if task.state not in states:
             yield Fault("state", f"{task.at} is {task.state}: {task.message}")
@@ -237,7 +239,9 @@ def _values(trial, _):
             if WORDS[trial.words[at]["do"]].call and value not in calls and not trial.task_of(at).is_cut:
                 yield Fault("value", f"no service has answered {value}")
     for at, values in found.items():
-        if len(values) > 1 and not _has_redone(trial, trial.task_of(at)):
+        task = trial.task_of(at)
+        is_accepted = trial.questions[task.at, "diverged"] and _has_lost_command(trial, task)  # by the operator
+        if len(values) > 1 and not (is_accepted or _has_redone(trial, task)):
             yield Fault("value", f"one word has two values: {values}")
 
 
