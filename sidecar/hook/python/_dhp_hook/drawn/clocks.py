@@ -88,7 +88,11 @@ def note_reading(run: runs.Run, value: Any, *_: Any) -> None:
     run.remember(run.dates, id(value), value)
     # Serialisers written in C or Rust call none of the object's methods.
     if (isoformat := ISOFORMAT.get(type(value))) or (isoformat := _isoformat_of(type(value))):
-        note_text(run, text := isoformat(value))
+        try:
+            text = isoformat(value)
+        except (TypeError, ValueError, NotImplementedError):  # the program's own tzinfo is broken
+            return
+        note_text(run, text)
         _inherit(run, text, value)
         if text.endswith("+00:00"):
             note_text(run, text[:-6] + "Z")
