@@ -1,8 +1,8 @@
 """Chooses the binding, version and path by which the agent is called.
 
-The card is believed until there is a reason to doubt it: its labels needed repair, the endpoint rejected a request
-as unknown, or a client uses a binding that the card does not offer. The endpoint is then probed (``survey``).
-A well-labelled agent is never probed.
+The card is believed until there is a reason to doubt it: its labels needed repair, it lies below another path than
+the endpoint, the endpoint rejected a request as unknown, or a client uses a binding that the card does not offer.
+The endpoint is then probed (``survey``). A well-labelled agent is never probed.
 """
 
 from __future__ import annotations
@@ -264,10 +264,11 @@ class Endpoint:
         interface, public = self.view.interface, self._http.redirects.public_prefix
         if interface.binding == GRPC or (len(self._interfaces) == 1 and self._has_fixed_endpoint):
             return False
-        behind_balancer = public and is_below(urlsplit(interface.url).path, public)
-        return bool(behind_balancer and not is_below(self._base, public)) or needs_probe(
-            self.found.card, self.declared
-        )
+        path = urlsplit(interface.url).path
+        is_behind_balancer = public and is_below(path, public) and not is_below(self._base, public)
+        # A message at a wrong path would pass the agent's middleware, whose calls are then steps of its task.
+        may_be_mounted = self._base and not self._has_fixed_endpoint and not is_below(path, self._base)
+        return bool(is_behind_balancer or may_be_mounted) or needs_probe(self.found.card, self.declared)
 
     def update(self, found: FoundCard) -> bool:
         """Applies a reread card, keeping the probe results. Returns False if its interfaces have changed.

@@ -124,6 +124,15 @@ async def test_an_agent_at_the_root_is_reached_by_its_public_prefix(stage: Stage
         assert (await stage.web.get(sidecar.url + WELL_KNOWN)).json()["url"] == "http://balancer/helper/"
 
 
+async def test_no_message_tries_the_path_that_a_mounted_agents_card_names(stage: Stage):
+    async with LabelledAgent(at="/flows/7/a2a", pages={f"/flows/7{WELL_KNOWN}": page(body=old_card())}) as agent:
+        sidecar = stage.sidecar(f"{agent.url}/flows/7")
+        await stage.ready()
+        agent.seen.clear()
+        await send(stage, f"{sidecar.url}/a2a", RPC_03)
+        assert {path for method, path, _ in agent.seen if method == "POST"} == {"/flows/7/a2a"}
+
+
 async def test_two_assistants_of_one_server_are_two_groups_and_the_key_is_not_recorded(stage: Stage):
     def by_query(request):
         return page(body=old_card(f"/a2a/{request.query.get('assistant_id')}"))(request)
