@@ -160,7 +160,7 @@ def _outcomes(trial, _):
         allowed = {"gave up"} if word["gives_up"] else set()
         if not word["gives_up"] or trial.was_cut(at) or trial.reviews:
             allowed |= {call.answer for call in trial.calls if call.at == at}
-        if len(found) > 1 or found - allowed:
+        if found - allowed or (len(found) > 1 and not _has_taken_another_path(trial, trial.task_of(at))):
             yield Fault("outcome", f"{at} has ended with {found}, and not with one of {allowed}")
 
 
@@ -240,8 +240,7 @@ def _values(trial, _):
                 yield Fault("value", f"no service has answered {value}")
     for at, values in found.items():
         task = trial.task_of(at)
-        is_accepted = trial.questions[task.at, "diverged"] and _has_lost_command(trial, task)  # by the operator
-        if len(values) > 1 and not (is_accepted or _has_redone(trial, task)):
+        if len(values) > 1 and not (_has_taken_another_path(trial, task) or _has_redone(trial, task)):
             yield Fault("value", f"one word has two values: {values}")
 
 
@@ -396,6 +395,12 @@ def _has_unrecorded(trial, task, crowded):
 def _has_redone(trial, task):
     """Whether a re-run of a task has had to make an unrecorded step again, and so may have got a new value."""
     return any(_has_unrecorded(trial, task, kill.crowded) for kill in trial.kills)
+
+
+def _has_taken_another_path(trial, task):
+    """Whether the operator has let a re-run go on whose values had a reason to differ."""
+    has_reason = _has_forgotten(trial, task) or _has_lost_command(trial, task)
+    return has_reason and trial.questions[task.at, "diverged"] > 0
 
 
 def _has_lost_command(trial, task):
