@@ -541,11 +541,7 @@ class AgentOperations:
             memory.current().release()
             if isinstance(error, AgentLacksOperation):
                 return await self._task_missing(supported=False)
-            kind, timed_out = read_error(error), isinstance(error, AgentTimeout)
-            if kind is on.ReadError.OTHER and not timed_out and await self._has_lost_process():
-                kind = on.ReadError.UNAVAILABLE  # a server without an SDK may deny a task with any error
-            self._stream = None  # its connection proves nothing now: it may be to a proxy whose agent is down
-            return on.ReadFailed(kind, error.message, timed_out)
+            return await self._read_failed(error)
         if task is None or not relay.ids.may_name(task):
             return await self._task_missing(supported=True)
         if state_of({"task": task}) not in ENDS_STREAM and (await self._has_lost_worker() or self._has_died()):
@@ -595,6 +591,13 @@ class AgentOperations:
         async with self.output.loaded(self.relay.run):
             self.relay.close_turn()
         return on.Ended()
+
+    async def _read_failed(self, error: AgentError) -> on.ReadFailed:
+        kind, timed_out = read_error(error), isinstance(error, AgentTimeout)
+        if kind is on.ReadError.OTHER and not timed_out and await self._has_lost_process():
+            kind = on.ReadError.UNAVAILABLE  # a server without an SDK may deny a task with any error
+        self._stream = None  # its connection proves nothing now: it may be to a proxy whose agent is down
+        return on.ReadFailed(kind, error.message, timed_out)
 
     async def _task_missing(self, *, supported: bool) -> on.TaskMissing | on.ReadFailed:
         if await self._has_lost_worker():
