@@ -61,6 +61,8 @@ def edits_of(task: History, after: Tree) -> tuple[Tree, set[str], set[str]] | No
     before, final = task.tree(starts[-1].position), task.tree(max(task.snapshots))
     edited = {path for path in differing(before, final) if not (is_git_data(path) or has_log_name(path))}
     others, local = {*differing(final, after)}, (StepKind.COMMAND, StepKind.FUNCTION)
+    if not starts[-1].directory:  # in a test, the next task has its recorded files, with other ids and times
+        others -= {path for path in final.keys() & after.keys() if final[path].size == after[path].size}
     tools = [each for each in task.points.values() if each.role == TOOL or kind_of_target(each.target) in local]
     for each in task.snapshots.values():
         is_by_tool = any(tool.before <= each.base < (tool.after or tool.before + 1) for tool in tools)

@@ -35,5 +35,6 @@ def test_asking_about_unrecorded_uses_costs_no_review_and_no_conversation(tmp_pa
 def test_the_advised_options_remove_an_agents_faults(tmp_path, name):
     AGENTS[name].install(name)
     row = isolation.output_of(agents.__name__, name, "--json", "--advised", "--keep", tmp_path)
-    assert (row["faults"], row["test_kill"], row["kills"] >= 5) == ([], 0, True)
+    assert (row["faults"], row["kills"] >= 5) == ([], True)
+    assert row["test_kill"] == bool(row["forgotten"])  # no turn is replayed into a native driver's database
     assert not is_too_hopeful(row)

@@ -23,6 +23,14 @@ def test_only_the_edits_of_the_agents_own_code_are_made_again():
     assert (before, edited - others) == (tree(first), {"own", "after the tool"})
 
 
+def test_in_a_test_a_file_of_the_same_size_counts_as_the_one_that_the_task_has_left():
+    journal = Journal({}, directory="")
+    journal.snapshot({"history": "id 1", "edited": "1"}, ends="")
+
+    _, edited, others = edits_of(journal.history, tree({"history": "id 2", "edited": "12"}))
+    assert edited - others == {"history"}
+
+
 @pytest.mark.parametrize("more", [{}, {"reset": True}])
 def test_nothing_is_known_of_a_task_whose_snapshots_have_stopped(more):
     (journal := Journal({})).add({"phase": "unprotected", "call": 0, "reason": "full", **more})
