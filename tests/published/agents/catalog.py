@@ -11,7 +11,10 @@ from tests.frameworks.environments import node_modules, python_of
 from tests.published.pythons import PINS
 
 PROGRAMS = Path(__file__).parent / "programs"
-NATIVE = "its native SQLite driver is not recorded, and a kill leaves spare rows; it passes once that is declared"
+NATIVE = (
+    "its native SQLite driver is not recorded, and a kill leaves spare rows; "
+    "once that is declared, only the flag remains"
+)
 LIBSQL = "the driver @libsql"
 UNRECORDED = "its history file is not protected without `--workspace`; with that it passes"
 SESSION_FILES = (
