@@ -250,3 +250,28 @@ async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(lo
     assert not shop.seen
     await local.resolve(flight, "--yes", "--result", '["reply", "7"]')
     assert json.loads(await local.result(flight)) == {"key": "reply", "element": "7"}
+
+
+async def test_a_kill_before_the_look_at_a_written_key_costs_nothing(local, server, shop):
+    await start(local, preload_of(local, server, server.url))
+    task = send(local, shop, "cut", """
+        note('hold');
+        await shared.pipeline().rpush('key', 1).client('PAUSE', 600000, 'WRITE').exec();
+        return await shared.llen('key');
+    """)  # fmt: skip
+    await wait_for(lambda: "cmd=eval" in server("CLIENT", "LIST"), SLOW_S)
+    await local.kill_agent(task)
+    server("CLIENT", "UNPAUSE")
+
+    assert await local.result(task) == "1"
+
+
+async def test_a_restart_that_loses_a_write_needs_a_review(local, server, shop):
+    await start(local, preload_of(local, server, server.url))
+    task = send(local, shop, "lost", "await shared.rpush('history', 'a'); await hold(); await pay();")
+    await local.holding(task)
+    server.restart()
+    await local.kill_agent(task)
+
+    assert (await local.review(task))["use"] == rules.LOST_WRITE
+    assert not shop.seen
