@@ -342,7 +342,8 @@ class TaskWorkspace:
             await self.calls.save_boundary(files, replay, unused, ends=history.turn)
             if notice := await files.run(partial(displaced_notice, files, history)):
                 names = [each["path"] for each in notice["paths"]] + [each["ref"] for each in notice["commits"]]
-                self._journal.log(logging.WARNING, "restores have undone changes that it lacks: %s", listed(names))
+                shown = listed([*dict.fromkeys(names)])  # several restores may have undone one path
+                self._journal.log(logging.WARNING, "restores have undone changes that it lacks: %s", shown)
             self.on_displaced(notice)
             with suppress(WorkspaceError):  # without the note, the next turn reads this task's journal
                 await files.mark(state="idle")
