@@ -52,9 +52,9 @@ def hash_seed(env: Mapping[str, str], key: bytes) -> dict[str, str]:
     return {"PYTHONHASHSEED": str(seed), "DHP_HOOK_SEED": "1"}
 
 
-def parse_sql(text: str) -> dict[str, Any]:
-    """Returns what a text for Postgres does, for the Node hook. So both hooks read SQL by the same rules."""
-    found = _sql().parse(text, True)
+def parse_sql(text: str, *, is_postgres: bool) -> dict[str, Any]:
+    """Returns what a text does, for the Node hook. So both hooks read SQL by the same rules."""
+    found = _sql().parse(text, is_postgres)
     derived = {"words": sorted(found.words), "makes_temporary": found.makes_temporary, "empties": found.empties}
     return {**found._asdict(), **derived, "is_query": found.is_query}
 

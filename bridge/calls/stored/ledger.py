@@ -137,6 +137,8 @@ Also that of a task with an effect that format 10 takes for harmless, and would 
 """
 REDIS_FORMAT: Final = 11
 """The format of a task with a recorded Redis command. A reader of format 10 would send it again."""
+NODE_SQLITE_FORMAT: Final = 11
+"""The format of a task whose Node agent has a recorded SQLite file. Format 10's hook would repeat its writes."""
 NEWEST_FORMAT: Final = 11
 """A task with a higher format is left to newer sidecars. The last release knows the formats up to 10."""
 

@@ -415,6 +415,10 @@ class Transactions:
         """Returns whether the run must still ask before each statement on a database."""
         return any(each.target == target for each in self._reads.values()) or any(self._unused_writes(target))
 
+    def has_had(self, target: str) -> bool:
+        """Returns whether an earlier run has recorded a transaction on a database."""
+        return target in self._targets
+
     def has_older(self, target: str) -> bool:
         """Returns whether a hook from before format 10 has recorded writes to a database."""
         return any(each.verbs is None for each, _ in self._unused_writes(target))

@@ -56,7 +56,15 @@ function install() {
     'libraries/date',
   ]);
   // A tool works for one run, which has reported the tool's start. It needs these only if it is sent messages.
-  const forAgents = load(['libraries/array', 'libraries/bson', 'libraries/cuid2', 'libraries/nanoid', 'libraries/fs', 'presence']);
+  const forAgents = load([
+    'libraries/array',
+    'libraries/bson',
+    'libraries/cuid2',
+    'libraries/nanoid',
+    'libraries/fs',
+    'presence',
+    ...(process.env.DHP_HOOK_COMMAND ? [] : ['libraries/sqlite']),
+  ]);
   // A command is observed from outside, and is replayed whole.
   const steps = [
     'libraries/nodemailer',

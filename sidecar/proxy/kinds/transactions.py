@@ -6,7 +6,7 @@ JSON. A request has an ``op``, the run's ``token``, the database's ``target`` an
 
 | op | other members | answer |
 |---|---|---|
-| ``open`` | ``database``, ``is_new``, ``restored_ms`` | ``passes``; or ``database``, ``replays``, ``ids`` |
+| ``open`` | see ``RunTransactions.open`` | ``passes``, or ``database``, ``replays``, ``ids`` |
 | ``checked`` | the value ``found`` for the ``query`` in the last answer, and its ``facts`` | ``replays`` |
 | ``reads`` | their ``statements``; ``reads``, each with fields of ``Transaction``, and maybe ``is_series`` | |
 | ``next`` | see ``RunTransactions.next`` | ``result``, ``held`` and ``open``; ``aside``; or ``replays`` |
@@ -14,14 +14,14 @@ JSON. A request has an ``op``, the run's ``token``, the database's ``target`` an
 | ``stale`` | the ``open`` transaction whose rows have changed, ``summary`` | a refusal; see ``run_again`` |
 | ``bypass`` | ``words``, ``summary`` and ``is_new`` of a write that cannot be recorded | |
 | ``hold`` | ``reason``, ``summary`` | nothing, if an operator has allowed it |
-| ``parse`` | a ``text`` for Postgres, without a run or a target | the hook's ``sql.Statement``, for Node |
+| ``parse`` | a ``text`` and ``is_sqlite``, without a run or a target | the hook's ``sql.Statement``, for Node |
 | ``commit`` | see ``_Commit`` | the recorded ``outcome``, or ``go`` |
 
 After ``go`` the hook commits, and sends ``{outcome, failed}``, or ``{unsent}`` if it has not. The last answer
 says that this is durable. A hook that is cancelled while it waits for ``go`` sends ``{unsent}`` and hangs up,
 whatever the answer was. ``next`` and ``end`` are only for a run that ``replays``.
 An older hook makes its own query for the ``xids`` in the answer to ``open``, and sends their ``statuses``.
-Node cannot block on that connection, so it sends ``reads`` as the body of a ``POST`` to the same path.
+Node blocks only through another thread, and sends ``reads`` as the body of a ``POST`` to the same path.
 """
 
 from __future__ import annotations
@@ -36,11 +36,12 @@ from math import inf
 from pathlib import Path
 from uuid import uuid4
 
+from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses
 from bridge.calls.content.answers import operator_answer
 from bridge.calls.identity.fresh import Fresh
 from bridge.calls.identity.keys import DATABASES, Effect
 from bridge.calls.services.apis import Api
-from bridge.calls.stored.ledger import DIVERGED, GATE_FORMAT, STORES_FORMAT, CallPhase
+from bridge.calls.stored.ledger import DIVERGED, GATE_FORMAT, NODE_SQLITE_FORMAT, STORES_FORMAT, CallPhase
 from bridge.journal import Kind
 from bridge.jsontext import object_at, write
 from bridge.run.transitions import STALE_ROWS
@@ -146,8 +147,17 @@ class RunTransactions:
         return self.recorded.exported_target(target, [str(Path.cwd()), host.home()])
 
     async def open(self, request: Json) -> Json:
-        """Answers ``open``. A file that this run has made is empty, so nothing in it can be repeated."""
+        """Answers ``open``, which may have a file's ``restored_ms``, and Node's ``driver`` for it.
+
+        A file that ``is_new`` was made by this run, so nothing in it can be repeated. A task that has used its
+        driver only unrecorded, as under an older release, goes on so.
+        """
         target, database = request["target"], request["database"]
+        if "driver" in request and self._run.journal is not None:
+            uses = unrecorded_uses(self._journal.ledger, (), is_hooked=True)
+            if ("used", DRIVER + request["driver"]) in uses and not self.recorded.has_had(target):
+                return {"passes": True}
+            self._journal.require_format(NODE_SQLITE_FORMAT)
         if request["is_new"]:
             self.recorded.give_up_others(target, database)
         await self.check_file(request)
@@ -370,7 +380,7 @@ class DatabaseSession:
     async def _answer(self, request: Json) -> Json:
         operation, token = request["op"], request["token"]
         if operation == "parse":
-            return await asyncio.to_thread(hook.parse_sql, request["text"])
+            return await asyncio.to_thread(hook.parse_sql, request["text"], is_postgres=not request.get("is_sqlite"))
         if operation == "open":
             return await self._open(request)
         if operation == "commit" and not token.endswith("?"):

@@ -3,7 +3,7 @@
 
 const { readlinkSync } = require('node:fs');
 const path = require('node:path');
-const { guarded, unsupported, wrap } = require('./patching.cjs');
+const { adapt, guarded, unsupported, wrap } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const reports = require('./reports.cjs');
 const runs = require('./runs.cjs');
@@ -20,13 +20,17 @@ let listed = 0;
 /** By run, the drivers that have been reported. */
 const reported = new WeakMap();
 let isAnnounced = false;
+/** The functions that record a driver, which then needs no report. Each gets its name and exports, and says if it has. */
+const adapters = [];
+/** Whether an adapter has loaded `node:sqlite`, and reports what it cannot record. */
+const builtin = { isCovered: false };
 
 /** Reports the drivers that a run may use. `node:sqlite` shows only in Node's own list. */
 function noteDrivers(run) {
   if (!run || proxy.COMMAND) return;
   const known = reported.get(run) ?? reported.set(run, new Set()).get(run);
   for (; listed < process.moduleLoadList.length; listed++) {
-    if (process.moduleLoadList[listed] === 'NativeModule sqlite') drivers.add('node:sqlite');
+    if (process.moduleLoadList[listed] === 'NativeModule sqlite' && !builtin.isCovered) drivers.add('node:sqlite');
   }
   for (const name of [...drivers].filter((each) => !known.has(each))) {
     known.add(name);
@@ -72,16 +76,22 @@ function onAdded() {
   }
 }
 
+/** Reports a driver that is about to do something which its adapter cannot record. */
+function noteDriver(name) {
+  drivers.add(name);
+  guarded('a driver', onAdded);
+}
+
 function install() {
   unsupported.onAdded = onAdded;
   wrap(process, 'dlopen', function (original, args) {
     const result = original.apply(this, args);
     const file = String(args[1]).split('node_modules').at(-1);
     const name = file.split(path.sep).findLast((each) => DRIVER.test(each)); // the file may be just index.node
-    if (name) drivers.add(name);
+    if (name && !adapt(name, () => adapters.some((cover) => cover(name, args[0].exports)))) drivers.add(name);
     guarded('a driver', onAdded);
     return result;
   });
 }
 
-module.exports = { install, noteDrivers, onMessage };
+module.exports = { adapters, builtin, install, noteDriver, noteDrivers, onMessage };

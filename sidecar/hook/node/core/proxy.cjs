@@ -77,32 +77,40 @@ function ask(path, token, body) {
 
 let thread;
 
-/** Starts the thread that asks for `askNow`. It gets none of the program's options, and keeps no process alive. */
+/** Starts the thread that works for `callNow`. It gets none of the program's options, and keeps no process alive. */
 function startThread() {
   const { MessageChannel, Worker, receiveMessageOnPort } = require('node:worker_threads');
   const [{ port1, port2 }, signal] = [new MessageChannel(), new Int32Array(new SharedArrayBuffer(4))];
   const script = `
-    const { port, signal, file } = require('node:worker_threads').workerData;
-    port.on('message', async (args) => {
-      port.postMessage(await require(file).ask(...args).catch(() => undefined));
+    const { port, signal } = require('node:worker_threads').workerData;
+    port.on('message', async ([file, name, ...args]) => {
+      port.postMessage(await require(file)[name](...args).catch(() => undefined));
       Atomics.store(signal, 0, 1);
       Atomics.notify(signal, 0);
     });`;
-  const workerData = { port: port2, signal, file: __filename };
+  const workerData = { port: port2, signal };
   const options = { eval: true, env: { DHP_PROXY: URL_TEXT }, execArgv: [], workerData, transferList: [port2] };
-  new Worker(script, options).on('error', () => {}).unref();
-  return { port: port1, signal, receive: () => receiveMessageOnPort(port1)?.message };
+  const worker = new Worker(script, options).on('error', () => {});
+  worker.unref();
+  return { worker, port: port1, signal, receive: () => receiveMessageOnPort(port1)?.message };
 }
 
-/** Like `ask`, for code that cannot wait for a promise: another thread asks. Returns undefined if that fails. */
-function askNow(...args) {
-  const { port, signal, receive } = (thread ??= startThread());
+/**
+ * For code that cannot wait for a promise: has another thread call an async function, given as its file, its name and
+ * its arguments. Returns undefined if that fails.
+ */
+function callNow(...args) {
+  const { worker, port, signal, receive } = (thread ??= startThread());
   Atomics.store(signal, 0, 0);
   port.postMessage(args);
   if (Atomics.wait(signal, 0, 0, TIMEOUT_MS + 30_000) !== 'timed-out') return receive();
   thread = undefined; // its answer would be taken for the next one
+  worker.terminate();
   return undefined;
 }
+
+/** Like `ask`, but it blocks. */
+const askNow = (...args) => callNow(__filename, 'ask', ...args);
 
 /** With `isStrict` (`--attach` or `--unrecorded review`), an unrecorded use fails if its report gets no answer. */
 const reports = { isStrict: Boolean(process.env.DHP_PROXY_STRICT) };
@@ -190,6 +198,7 @@ module.exports = {
   headOn,
   ask,
   askNow,
+  callNow,
   report,
   note,
   open,

@@ -30,6 +30,8 @@ const byRun = new WeakMap();
 let withoutRun;
 /** @type {Set<string>} */
 const claims = new Set();
+/** @type {Set<string>} The directories from mkdtemp(), which a re-run does not find. */
+const temporary = new Set();
 
 /** Has the uses without a run reported again, since they may be this message's. */
 function onMessage() {
@@ -56,6 +58,15 @@ function resolved(file) {
   } catch {
     return file === path.dirname(file) ? file : path.join(resolved(path.dirname(file)), path.basename(file));
   }
+}
+
+/**
+ * Returns the directory from mkdtemp() that a path is or is in, if any.
+ * @param {string} file
+ */
+function temporaryRoot(file) {
+  for (let each = file; each !== path.dirname(each); each = path.dirname(each)) if (temporary.has(each)) return each;
+  return undefined;
 }
 
 /**
@@ -129,4 +140,4 @@ function claim(target) {
 /** Sends all claims to a sidecar that is new to this process. */
 const sendClaims = () => Promise.all([...claims].map((target) => proxy.ask(claimPath(target))));
 
-module.exports = { answersOf, beforeUse, callers, claim, onMessage, report, sendClaims };
+module.exports = { answersOf, beforeUse, callers, claim, onMessage, report, sendClaims, temporary, temporaryRoot };

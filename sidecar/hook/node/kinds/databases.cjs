@@ -2,65 +2,36 @@
 // `_dhp_hook/database/databases.py` and `statements.py` are the same for Python.
 'use strict';
 
-const frames = require('../core/frames.cjs');
+const { PATH, BlockingChannel, Channel } = require('./channels.cjs');
 const fresh = require('./fresh.cjs');
 const { guarded } = require('../core/patching.cjs');
 const proxy = require('../core/proxy.cjs');
 const runs = require('../core/runs.cjs');
 const { beforeUse } = require('../core/reports.cjs');
 
-const PATH = '/.dhp/database';
 const ROWS_BYTES_MAX = 4 << 20;
 const BATCH_BYTES_MAX = 1 << 20;
-const [IDLE_MAX, SHOWN_MAX, PARSED_MAX, PARSED_BYTES_MAX] = [4, 2000, 2048, 4096];
+const [SHOWN_MAX, PARSED_MAX, PARSED_BYTES_MAX] = [2000, 2048, 4096];
 const TIME = /\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d{3})?( ?[+-]\d\d:\d\d)?/g;
 const WRITES = ['write', 'script', 'stream in'];
 const VERBS = ['alter', 'create', 'drop', 'truncate'];
 const PROCESS = require('node:crypto').randomBytes(6).toString('hex');
 
-const idle = [];
 let partsBegun = 0;
 
-/** A connection to the sidecar. An idle one keeps no process alive. */
-class Channel {
-  static async take() {
-    let channel;
-    while ((channel = idle.pop()) && !channel.frames.socket.readable) channel.frames.close();
-    channel ??= Object.assign(new Channel(), { frames: await runs.using(null, () => frames.open(PATH, '')) });
-    channel.frames.socket.ref();
-    return channel;
-  }
-
-  /** Returns the answer to a request, or throws the sidecar's refusal. */
-  async ask(request) {
-    this.frames.send('', request);
-    const answer = JSON.parse((await this.frames.line()) ?? 'null');
-    if (!answer || 'refused' in answer) {
-      this.frames.close();
-      throw frames.refused(answer ? { code: answer.code, message: answer.refused } : undefined);
-    }
-    return answer;
-  }
-
-  release() {
-    if (idle.length < IDLE_MAX && this.frames.socket.writable) idle.push(this) && this.frames.socket.unref();
-    else this.frames.close();
-  }
-}
-
-async function ask(request) {
-  const channel = await Channel.take();
-  return channel.ask(request).finally(() => channel.release());
-}
+const isFile = (target) => target.startsWith('sql:/');
+/** The drivers of SQLite block. */
+const channelsOf = (target) => (isFile(target) ? BlockingChannel : Channel);
 
 const parsed = new Map();
 
 /** Returns what a text does, as `_dhp_hook/database/sql.py` describes it. */
-async function parse(text) {
-  if (parsed.has(text)) return parsed.get(text);
-  const statement = await ask({ op: 'parse', token: '', text });
+function* parse(text, target) {
+  const key = `${isFile(target)} ${text}`;
+  if (parsed.has(key)) return parsed.get(key);
+  const statement = yield channelsOf(target).ask({ op: 'parse', token: '', text, is_sqlite: isFile(target) });
   if (parsed.size >= PARSED_MAX) parsed.clear();
-  if (text.length <= PARSED_BYTES_MAX) parsed.set(text, statement);
+  if (text.length <= PARSED_BYTES_MAX) parsed.set(key, statement);
   return statement;
 }
 
@@ -139,6 +110,7 @@ class Share {
   replayedKeys;
   isLive = false;
   onlyEnsures = true;
+  hasChanged = false;
   runsAgain = false;
   size = 0;
   /** Whether the results of all statements are kept. */
@@ -157,7 +129,7 @@ class Share {
   }
 
   ask(op, members) {
-    return ask(this.request(op, members));
+    return channelsOf(this.database.target).ask(this.request(op, members));
   }
 
   /** Adds a statement. One that is too large for a replay still counts in the key of a write. */
@@ -231,4 +203,4 @@ class Share {
   }
 }
 
-module.exports = { PROCESS, ROWS_BYTES_MAX, Channel, Share, parse, report, announce, databasesOf, entryOf, keyOf };
+module.exports = { PROCESS, ROWS_BYTES_MAX, Share, parse, report, announce, channelsOf, databasesOf, entryOf, isFile, keyOf };

@@ -1,13 +1,17 @@
-// Records and replays the transactions of one connection to Postgres. It follows `_dhp_hook/database/transactions.py`.
+// Records and replays the transactions of one connection. It follows `_dhp_hook/database/transactions.py`.
+// `channels.cjs` says how its generators are run.
 //
 // A live statement runs as it does alone, and its outcome is kept until its transaction ends. A replayed one is not
 // sent. But BEGIN, COMMIT, savepoints, settings and session locks always are, so the next transaction can be a live one.
 //
 // An outcome is JSON: a `result`, or what was `raised`. One that `is_cut` is not the server's last word. An operation
-// has the agent's `text` and `values`, its `run` and `token`, and `send()`, which returns the live outcome.
+// has the agent's `text` and `values`, its `run` and `token`, and `send()`, which returns the live outcome. It may have
+// `pass()`, for an outcome that is not kept. Its `form` is part of its key. One that `isOpaque` cannot be recorded.
 'use strict';
 
-const { Channel, PROCESS, Share, ROWS_BYTES_MAX, announce, databasesOf, entryOf, keyOf, parse, report } = require('./databases.cjs');
+const {
+  PROCESS, Share, ROWS_BYTES_MAX, announce, channelsOf, databasesOf, entryOf, isFile, keyOf, parse, report,
+} = require('./databases.cjs');
 const frames = require('../core/frames.cjs');
 const { note } = require('../core/proxy.cjs');
 const { answersOf, beforeUse } = require('../core/reports.cjs');
@@ -15,7 +19,11 @@ const runs = require('../core/runs.cjs');
 
 const UUID = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/g;
 const ALWAYS_SENT = ['begin', 'savepoint', 'release', 'set'];
-const LAST_IDS = ['lastval', 'currval'];
+const LAST_IDS = { postgres: ['lastval', 'currval'], sqlite: ['last_insert_rowid', 'changes', 'total_changes'] };
+const TEMPORARY = {
+  postgres: 'SELECT lower(relname) FROM pg_class WHERE relnamespace = pg_my_temp_schema()',
+  sqlite: 'SELECT lower(name) FROM sqlite_temp_master',
+};
 const OTHER_PATH = 'a transaction began like a recorded one, and then went on differently';
 const STARTED = 'extract(epoch FROM pg_postmaster_start_time())::text';
 const WAL = "CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) || ' ' || pg_current_wal_insert_lsn()" +
@@ -30,11 +38,21 @@ const emptied = new Map();
 
 const stored = (outcome) => (outcome.is_cut || outcome.size > ROWS_BYTES_MAX ? '' : JSON.stringify({ ...outcome, size: undefined }));
 const hasAny = (words, names) => names.some((each) => words.includes(each));
-const ignore = () => {};
+const pass = (operation) => (operation.pass ?? operation.send)();
+
+/** Returns the result of a generator or a promise, or `fallback` if it fails. */
+function* orElse(attempt, fallback) {
+  try {
+    return yield attempt;
+  } catch {
+    return fallback;
+  }
+}
 
 /**
  * The transactions of one connection. Its `driver` has `isOpen`, which says whether it is in one, `send(text)`, which
- * returns an outcome, and `query(text)`, which returns rows or throws.
+ * returns an outcome, and `query(text)`, which returns rows or throws. `sqlite.cjs` describes the
+ * further members of a file's driver.
  */
 class Link {
   #shares = new Map();
@@ -51,63 +69,109 @@ class Link {
   #wal = 'NULL';
   /** Whether the open transaction has written or locked. */
   #hasLocks = false;
+  /** The open savepoints, if the first has begun the transaction, as SQLite allows. */
+  #savepoints = [];
+  #hasOpened = false;
 
   constructor(target, driver) {
-    Object.assign(this, { target, driver });
+    this.target = target;
+    Object.assign(this, { driver, isFile: isFile(target), dialect: isFile(target) ? 'sqlite' : 'postgres' });
+    if (this.isFile) this.#identity = ''; // the sidecar finds it for each run
   }
 
   /** Whether a statement that no run has asked for must be seen all the same. */
   concerns(text) {
     const empties = !runs.hasServed() && /\b(drop|truncate|delete)\b/i.test(text);
+    if (this.isFile && (runs.hasServed() ? /\b(attach|savepoint|release)\b/i : /\battach\b/i).test(text)) return true;
     return empties || this.#shares.size + this.#passed.length > 0 || /(^|;|\*\/)\s*((re)?set|discard)\b|set_config|\btemp/i.test(text);
   }
 
   /** Runs or replays a statement, and returns its outcome. */
-  async execute(operation) {
-    if (operation.mayPoll) return this.#poll(operation);
-    if (!(operation.run || this.concerns(operation.text))) return operation.send(); // it has only waited for its turn
-    const [statement, { isOpen }, { run }] = [await parse(operation.text), this.driver, operation];
+  *execute(operation) {
+    if (operation.mayPoll) return yield this.#poll(operation);
+    if (!(operation.run || this.concerns(operation.text))) return yield pass(operation); // it has only waited for its turn
+    const [statement, { isOpen }, { run }] = [yield parse(operation.text, this.target), this.driver, operation];
     const { kind, tables, words } = statement;
-    const ends = kind === 'commit' || kind === 'rollback';
-    if (!isOpen) await this.#noteIdle();
-    else if (!ends) await this.#addPassed();
-    if (ends) return this.#end(operation.send, kind === 'commit');
+    const isReleased = this.isFile && this.#noteSavepoint(statement, isOpen);
+    const ends = kind === 'commit' || kind === 'rollback' || isReleased;
+    if (!isOpen) yield this.#noteIdle();
+    else if (!ends) yield this.#addPassed();
+    if (ends) return yield this.#end(operation.send, kind !== 'rollback');
     this.#hasLocks ||= statement.locks || kind === 'write' || kind === 'script' || words.includes('create');
     if (statement.setting) this.#noteSetting(statement, operation);
     if (statement.makes_temporary) for (const each of tables) this.#temporary.add(each);
     if (!run && statement.empties && !runs.hasServed()) emptied.set(this.target, [...(emptied.get(this.target) ?? []), ...tables]);
-    const database = run && !ALWAYS_SENT.includes(kind) && (await this.#open(operation));
-    if (!database) return operation.send();
-    if (kind.startsWith('stream') || (kind === 'script' && isOpen && words.includes('begin'))) {
-      this.noteUnrecorded(operation, statement.shown, kind !== 'stream');
-      await this.noteBypass(operation);
-      return operation.send();
+    const database = run && !ALWAYS_SENT.includes(kind) && (yield this.#open(operation));
+    if (!database) return yield pass(operation);
+    const isOpaque = operation.isOpaque || (kind === 'read' && hasAny(words, this.driver.impure ?? []));
+    if (isOpaque || kind.startsWith('stream') || (kind === 'script' && isOpen && words.includes('begin'))) {
+      this.noteUnrecorded(operation, statement.shown, kind !== 'stream' && kind !== 'read');
+      yield this.noteBypass(operation);
+      return yield pass(operation);
     }
     const share = isOpen ? this.#share(operation, database) : new Share(run, operation.token, database);
     const entry = this.#entry(statement, operation);
     if (statement.bare && run.rerun) entry.older = this.#entry({ ...statement, bare: '' }, operation).text;
-    if ((database.replays || share.held) && (await this.#find(share, entry))) return this.#replay(share, entry, isOpen);
-    await this.#checkState(share, entry);
+    if ((database.replays || share.held) && (yield this.#find(share, entry))) return yield this.#replay(share, entry, isOpen);
+    yield this.#checkState(share, entry);
     if (share.continues && !share.held) {
       // Where a query sees the newest commits anyway, it may follow rows of any age.
-      const isolation = statement.is_query && (await this.#valueOf('SHOW transaction_isolation'));
-      if (isolation !== 'read committed') await this.#catchUp(share);
+      const isolation = statement.is_query && !this.isFile && (yield this.#valueOf('SHOW transaction_isolation'));
+      if (isolation !== 'read committed') yield this.#catchUp(share);
     }
-    return isOpen ? this.#live(share, entry) : this.#liveAlone(share, entry);
+    return yield isOpen ? this.#live(share, entry) : this.#liveAlone(share, entry);
+  }
+
+  /**
+   * Compiles a statement for SQLite. That depends on the schema, which an earlier run may have changed further on. So
+   * a failure is a read, which is valid only after as many writes. It is no part of the open transaction.
+   */
+  *prepare(operation) {
+    const { run, token, text } = operation;
+    const database = yield this.#open(operation);
+    if (!database) return operation.send();
+    const share = new Share(run, token, database);
+    const key = JSON.stringify({ prepared: text, writes: databasesOf(run).writes });
+    const entryFor = (members) => entryOf({ kind: 'read', shown: 'PREPARE', tables: [], words: [], ...members }, key);
+    let entry = entryFor();
+    if (database.replays && (yield this.#find(share, entry))) {
+      yield share.ask('end', { commits: true });
+      return JSON.parse(entry.result);
+    }
+    const outcome = operation.send();
+    if (!outcome.raised) return outcome;
+    if (this.#shares.get(run)?.held) yield giveUp(this.#shares.get(run), OTHER_PATH); // it may have made the table
+    entry = entryFor({ words: (yield parse(text, this.target)).words });
+    yield this.#checkState(share, entry);
+    if (database.replays) yield this.#find(share, entry); // the sidecar objects if a later write names its tables
+    share.add(Object.assign(entry, { result: stored(outcome) }));
+    share.noteRead(true);
+    return outcome;
+  }
+
+  /** Returns whether a statement releases the savepoint that has begun the transaction, and so commits. */
+  #noteSavepoint({ kind, shown }, isOpen) {
+    const name = shown.split(' ').at(-1).toLowerCase();
+    if (!isOpen || kind === 'commit' || kind === 'rollback') this.#savepoints = [];
+    const at = this.#savepoints.lastIndexOf(name);
+    if (kind === 'savepoint' && (!isOpen || this.#savepoints.length)) this.#savepoints.push(name);
+    if (kind === 'rollback to' && at >= 0) this.#savepoints.length = at + 1;
+    if (kind === 'release' && at >= 0) this.#savepoints.length = Math.max(at, 1); // a commit may fail
+    return kind === 'release' && at === 0;
   }
 
   /** Runs a background loop's statement. It counts for the tasks at work only if it changes a row, and before its commit. */
-  async #poll({ text, send }) {
+  *#poll({ text, send }) {
     const [{ isOpen }, count] = [this.driver, () => beforeUse({ path: this.target }, null)];
-    if (!isOpen) await this.#noteIdle();
-    if (/^\s*begin/i.test(text)) return send();
+    if (!isOpen) yield this.#noteIdle();
+    if (/^\s*begin/i.test(text)) return yield send();
     this.#hasLocks = true;
-    if (!(this.#identity && answersOf(null))) return count(), send();
-    if (!isOpen) await this.driver.query('BEGIN');
-    const outcome = await send();
-    if (outcome.is_cut || (!outcome.raised && (await this.#transactionId(IF_CHANGED).catch(() => true)))) count();
+    if (!(this.#identity && answersOf(null))) return count(), yield send();
+    if (!isOpen) yield this.driver.query('BEGIN');
+    const outcome = yield send();
+    if (outcome.is_cut || (!outcome.raised && (yield orElse(this.#transactionId(IF_CHANGED), true)))) count();
     const ended = isOpen ? {} : this.driver.send(outcome.raised ? 'ROLLBACK' : 'COMMIT');
-    return outcome.is_cut || !(await ended).raised ? outcome : ended;
+    return outcome.is_cut || !(yield ended).raised ? outcome : yield ended;
   }
 
   /**
@@ -120,49 +184,49 @@ class Link {
   }
 
   /** Asks before a write that commits unrecorded. A re-run must not repeat it beside replayed ones. */
-  async noteBypass({ run, token, text }) {
+  *noteBypass({ run, token, text }) {
     if (this.driver.isOpen) return;
     try {
-      const { kind, words, shown } = await parse(text);
+      const { kind, words, shown } = yield parse(text, this.target);
       if (kind === 'stream' || kind === 'read' || hasAny(words, [...this.#temporary])) return;
-      await new Share(run, token, { target: this.target, identity: '' }).ask('bypass', { words, summary: shown, is_new: false });
+      yield new Share(run, token, { target: this.target, identity: '' }).ask('bypass', { words, summary: shown, is_new: this.#isNewTo(run) });
     } catch (error) {
       if (run.rerun) throw error; // a first run must work without the sidecar
     }
   }
 
-  async #addPassed() {
+  *#addPassed() {
     for (const [operation, statement] of this.#passed.splice(0)) {
-      const database = await this.#open(operation);
+      const database = yield this.#open(operation);
       const share = database && this.#share(operation, database);
-      if (share?.held || share?.continues) await this.#catchUp(share);
+      if (share?.held || share?.continues) yield this.#catchUp(share);
       share?.add(entryOf(statement, JSON.stringify(statement.shown)));
     }
   }
 
-  async #noteIdle() {
+  *#noteIdle() {
     [this.#localSettings, this.#passed, this.#hasLocks] = [{}, [], false];
     // These have ended in a way that was not seen.
     for (const share of this.#shares.values()) if (share.writes || share.mayWrite) report(share.run, this.target);
     this.#shares.clear();
     for (const [system, wal] of [[SYSTEM, WAL], [SYSTEM, 'NULL'], ["''", WAL], ["''", 'NULL']]) {
       if (this.#identity !== undefined) return;
-      const [[cluster, number, user] = []] = await this.#retried(
+      const [[cluster, number, user] = []] = yield orElse(this.#retried(
         `SELECT ${system}, oid::text, current_user || ' ' || current_setting('search_path'), ${IF_ASSIGNED}, ${wal} ` +
         'FROM pg_database WHERE datname = current_database()',
-      ).catch(() => []);
+      ), []);
       if (number) [this.#identity, this.#settings.connection, this.#wal] = [`${cluster}/${number}`, user, wal];
     }
     this.#identity ??= '';
   }
 
   /** Repeats a query that has timed out or lacked resources, which says nothing about the server's features. */
-  async #retried(text, tries = 3) {
+  *#retried(text, tries = 3) {
     try {
-      return await this.driver.query(text);
+      return yield this.driver.query(text);
     } catch (error) {
       if (!/^(53|57014)/.test(error.code)) throw error;
-      if (tries > 1) return this.#retried(text, tries - 1);
+      if (tries > 1) return yield this.#retried(text, tries - 1);
       note('a busy database has not shown its identity, so a re-run may need a review');
       throw error;
     }
@@ -186,93 +250,121 @@ class Link {
     if (statement.kind === 'rollback to') return entryOf({ ...statement, shown: 'ROLLBACK TO a_savepoint' }, '"undo"', [], operation);
     const settings = Object.entries({ ...this.#settings, ...this.#localSettings }).sort();
     const emptiedBy = hasAny(statement.words, emptied.get(this.target) ?? []) ? PROCESS : undefined;
-    const text = JSON.stringify({ text: statement.bare || operation.text, parameters: operation.values, settings, emptiedBy });
+    const text = JSON.stringify({ text: statement.bare || operation.text, parameters: operation.values, settings, emptiedBy, form: operation.form });
     const ids = (text.match(UUID) ?? []).filter((each) => operation.run.texts.has(each) || databasesOf(operation.run).ids.has(each));
     return entryOf(statement, ids.reduce((all, each) => all.replaceAll(each, '?'), text), ids, operation);
   }
 
-  async #open({ run, token }) {
+  /** Whether a run has made the file, so that it has nothing of earlier runs. */
+  #isNewTo(run) {
+    return this.driver.maker === run;
+  }
+
+  *#open({ run, token }) {
     const [{ opened }, key] = [databasesOf(run), `${this.target} ${this.#identity}`];
-    if (!this.#identity) return announce(run, this.target);
+    if (!(this.#identity || this.isFile)) return announce(run, this.target);
+    if (this.#isNewTo(run) && !this.#hasOpened) opened.delete(key); // the run may have used a file that this replaces
     if (opened.has(key)) return opened.get(key);
     const database = { target: this.target, identity: this.#identity };
     const share = new Share(run, token, database);
-    let answer = await share.ask('open', { is_new: false });
+    let answer = yield share.ask('open', { is_new: this.#isNewTo(run), driver: this.driver.name });
+    [database.identity, this.#hasOpened] = [answer.database, true];
     for (const each of answer.ids ?? []) databasesOf(run).ids.add(each);
-    while (answer.query) answer = await share.ask('checked', { found: await this.#valueOf(answer.query), facts: answer.facts });
+    while (answer.query) answer = yield share.ask('checked', { found: yield this.#valueOf(answer.query), facts: answer.facts });
     if (!opened.has(key)) opened.set(key, answer.passes ? null : Object.assign(database, { replays: answer.replays }));
     return opened.get(key);
   }
 
   /** Returns the one value of a query, or '' if it fails. */
-  #valueOf(query) {
-    return this.driver.query(query).then(([[value]]) => value, () => '');
+  *#valueOf(query) {
+    return (yield orElse(this.driver.query(query), [['']]))[0][0];
   }
 
   // --- live statements ---------------------------------------------------------------------------------------------
 
-  async #live(share, entry) {
-    const outcome = await entry.operation.send();
+  *#live(share, entry) {
     const { kind, is_query: isQuery, ensures } = entry.statement;
+    const changes = this.isFile && kind !== 'read' && !share.hasChanged ? this.driver.changes() : undefined;
+    const outcome = yield entry.operation.send();
+    if (changes !== undefined) share.hasChanged = this.driver.changes() !== changes;
+    // Some errors of SQLite roll the transaction back.
+    if (this.isFile && outcome.raised && !this.driver.isOpen && this.#shares.delete(share.run)) outcome.ends = true;
     entry.operation = undefined;
-    if (share.isOpen && kind === 'may write' && !outcome.raised) this.#hasLocks ||= Boolean(await this.#transactionId(IF_ASSIGNED));
+    if (share.isOpen && kind === 'may write' && !outcome.raised) this.#hasLocks ||= Boolean(yield this.#transactionId(IF_ASSIGNED));
     share.onlyEnsures &&= isQuery || ensures;
     share.runsAgain ||= this.#hasLocks || Boolean(outcome.raised) || kind === 'rollback to';
-    if (entry.statement.tables.length) for (const each of LAST_IDS) this.#lost.delete(each);
+    if (entry.statement.tables.length) for (const each of LAST_IDS[this.dialect]) this.#lost.delete(each);
     entry.result = share.isWhole ? stored(outcome) : '';
     share.add(entry);
+    if (outcome.ends) share.noteRead(false);
     return outcome;
   }
 
   /** Runs a statement that commits by itself. A write gets a transaction, so its rows precede its commit. */
-  async #liveAlone(share, entry) {
+  *#liveAlone(share, entry) {
     const { kind } = entry.statement;
-    if (kind === 'script') return this.#script(share, entry);
-    if (kind !== 'write' && kind !== 'may write') return this.#live(share, entry).finally(() => share.noteRead(true));
-    await this.driver.query('BEGIN');
+    if (kind === 'script') return yield this.#script(share, entry);
+    if (kind !== 'write' && kind !== 'may write') {
+      const outcome = yield this.#live(share, entry);
+      share.noteRead(true);
+      return outcome;
+    }
+    yield this.driver.query('BEGIN');
     this.#shares.set(share.run, share);
-    const outcome = await this.#live(share, entry);
+    const outcome = yield this.#live(share, entry);
     if (outcome.is_cut) { // the agent has stopped waiting, so the ROLLBACK is only queued
       this.#shares.clear();
       this.driver.send('ROLLBACK');
       return outcome;
     }
     try {
-      const committed = await this.#end(() => this.driver.send('COMMIT'), true);
+      const committed = outcome.ends ? {} : yield this.#end(() => this.driver.send('COMMIT'), true);
       return committed.raised ? committed : outcome;
     } finally {
-      if (this.driver.isOpen) await this.driver.send('ROLLBACK');
+      this.#shares.clear();
+      if (this.driver.isOpen) yield this.driver.send('ROLLBACK');
     }
   }
 
-  async #script(share, entry) {
+  *#script(share, entry) {
     share.add(entry);
-    const channel = await Channel.take();
-    const answer = await channel.ask(share.commitRequest('direct'));
-    const outcome = answer.go ? await entry.operation.send() : JSON.parse(answer.outcome || '{}');
-    if (answer.go) await reportOutcome(channel, outcome);
+    const channel = yield channelsOf(this.target).take();
+    const answer = yield channel.ask(share.commitRequest('direct'));
+    const changes = this.isFile && this.driver.changes();
+    const outcome = answer.go ? yield entry.operation.send() : JSON.parse(answer.outcome || '{}');
+    if (this.isFile && !outcome.raised && this.driver.changes() !== changes) this.#countCommit([share]);
+    if (answer.go) yield reportOutcome(channel, outcome);
     channel.release();
-    if (!answer.go) await this.#bringBack(share, entry);
+    if (!answer.go) yield this.#bringBack(share, entry);
     databasesOf(share.run).writes += 1;
     return outcome;
   }
 
+  /** Has a file count a commit. If that fails, its loss cannot be noticed, so it is an unrecorded use. */
+  #countCommit(shares) {
+    const written = shares.flatMap((each) => each.entries).map((each) => each.statement).filter((each) => !['read', 'rollback to'].includes(each.kind));
+    const areKnown = written.every((each) => each.tables.length) && shares.every((each) => each.size <= ROWS_BYTES_MAX);
+    const mayBeElsewhere = areKnown && this.#temporary.size + Object.keys(this.#settings).length > 0;
+    if (this.driver.countCommit(mayBeElsewhere ? written.flatMap((each) => each.tables) : [])) return;
+    for (const share of shares) report(share.run, this.target);
+  }
+
   /** Asks for a review before a live statement that needs what a replay has not brought back. */
-  async #checkState(share, { statement, ids }) {
+  *#checkState(share, { statement, ids }) {
     if (statement.makes_temporary) for (const each of statement.tables) this.#lost.delete(each);
     const lost = statement.words.find((each) => this.#lost.has(each));
     const isReplaced = ids.some((each) => databasesOf(share.run).replacedIds.has(each) && !share.run.given.has(each));
     const reason = lost ? `a statement needs ${lost}, which ended with the connection of an earlier run`
       : isReplaced && "a statement has the agent's id of this task, and the rows have that of an earlier run";
-    if (reason) await share.ask('hold', { reason, summary: statement.shown });
+    if (reason) yield share.ask('hold', { reason, summary: statement.shown });
   }
 
   // --- replayed statements -----------------------------------------------------------------------------------------
 
   /** Gives an entry its recorded outcome, if it has one. */
-  async #find(share, entry) {
+  *#find(share, entry) {
     const { tables, words, shown, is_query: isQuery, ensures } = entry.statement;
-    const answer = await share.ask('next', {
+    const answer = yield share.ask('next', {
       key: entry.key, older_key: entry.older && keyOf(entry.older), summary: shown,
       words: tables.length ? [] : words, writes: databasesOf(share.run).writes,
       is_live: share.isLive, is_inside: share.isOpen, is_query: isQuery, ensures: ensures ? words : [],
@@ -285,130 +377,150 @@ class Link {
     share.database.replays = answer.replays;
     share.onlyEnsures &&= !answer.sees_later_writes;
     if (share.held && share.continues) share.goLive();
-    else if (share.held) await this.#catchUp(share);
+    else if (share.held) yield this.#catchUp(share);
     return false;
   }
 
   /** Goes on live in a transaction that began as a replay, if its reads still give the same rows. */
-  async #catchUp(share) {
+  *#catchUp(share) {
     if (share.held) share.goLive();
     for (const { operation, statement, result } of share.entries.filter((each) => each.operation)) {
       const isRead = (statement.kind === 'read' || share.continues) && result.startsWith('{"result"');
-      if (isRead && stored(await operation.send()) === result) continue;
-      if (share.continues) await share.ask('stale', { summary: statement.shown });
-      await giveUp(share, OTHER_PATH);
+      if (isRead && stored(yield operation.send()) === result) continue;
+      if (share.continues) yield share.ask('stale', { summary: statement.shown });
+      yield giveUp(share, OTHER_PATH);
     }
     share.continues = '';
   }
 
-  async #replay(share, entry, isOpen) {
+  *#replay(share, entry, isOpen) {
     const { kind } = entry.statement;
     let outcome = JSON.parse(entry.result);
     share.add(entry);
     if (kind === 'rollback to' || kind === 'try lock') {
-      outcome = await entry.operation.send();
+      outcome = yield entry.operation.send();
       const isOther = kind === 'try lock' && stored(outcome) !== entry.result;
-      if (isOther) await giveUp(share, 'a lock that an earlier run tried has another owner now');
-    } else if (!outcome.raised) await this.#bringBack(share, entry);
-    else if (isOpen) await this.driver.send('SELECT 1/0'); // the server must refuse what follows, as it did
-    if (isOpen) return outcome;
+      if (isOther) yield giveUp(share, 'a lock that an earlier run tried has another owner now');
+    } else if (!outcome.raised) yield this.#bringBack(share, entry);
+    else if (isOpen && !this.isFile) yield this.driver.send('SELECT 1/0'); // the server must refuse what follows, as it did
+    if (isOpen && !outcome.ends) return outcome;
     this.#shares.set(share.run, share);
-    const committed = await this.#end(async () => ({}), true);
+    const committed = yield this.#end(() => (isOpen ? this.driver.send('ROLLBACK') : {}), !outcome.ends);
+    if (!isOpen) this.#shares.clear();
     return committed.raised ? committed : outcome;
   }
 
   /** Does to the connection what a replayed statement did, or notes what it lacks. */
-  async #bringBack(share, { statement, ids, operation }) {
+  *#bringBack(share, { statement, ids, operation }) {
     const { kind, words, tables, local } = statement;
-    for (const text of statement.settings) await this.driver.query(text);
-    for (const each of kind === 'read' ? [] : LAST_IDS) this.#lost.add(each);
+    for (const text of statement.settings) yield this.driver.query(text);
+    if (this.isFile) this.driver.noteReplayed(statement, operation);
+    for (const each of kind === 'read' ? [] : LAST_IDS[this.dialect]) this.#lost.add(each);
     for (const each of kind === 'read' ? [] : ids) if (share.run.texts.has(each)) databasesOf(share.run).replacedIds.add(each);
     const temporary = tables.filter((each) => this.#temporary.has(each));
-    const listing = 'SELECT lower(relname) FROM pg_class WHERE relnamespace = pg_my_temp_schema()';
-    if (!temporary.length || !(statement.makes_temporary || hasAny((await this.driver.query(listing)).flat(), temporary))) return;
+    const listing = TEMPORARY[this.dialect];
+    if (!temporary.length || !(statement.makes_temporary || hasAny((yield this.driver.query(listing)).flat(), temporary))) return;
     const readsOthers = hasAny(words, ['select', 'using', 'join']) || (words.includes('update') && words.includes('from'));
-    const isBack = !readsOthers && local && !this.#lost.has(local) && !(await operation.send()).raised;
+    const isBack = !readsOthers && local && !this.#lost.has(local) && !(yield operation.send()).raised;
     for (const each of isBack ? [] : temporary) this.#lost.add(each);
   }
 
   // --- the end of a transaction ------------------------------------------------------------------------------------
 
   /** Ends the open transaction. `act` is the agent's own way. After a refusal, the transaction is rolled back. */
-  async #end(act, commits) {
+  *#end(act, commits) {
     const channels = [];
     try {
-      await this.#addPassed();
+      yield this.#addPassed();
       const shares = [...this.#shares.values()];
       this.#shares.clear();
-      const [writers, xid] = await this.#writers(shares, commits);
-      return await this.#commit(act, writers, xid, channels);
+      const [writers, xid] = yield this.#writers(shares, commits);
+      const outcome = yield this.#commit(act, writers, xid, channels);
+      // SQLite leaves a transaction open if it cannot end it, as when the file is busy. The agent may try again.
+      const isLeftOpen = this.isFile && outcome.raised && this.driver.isOpen;
+      for (const share of isLeftOpen ? shares : []) if (share.writes) this.#shares.set(share.run, share);
+      return outcome;
     } catch (error) {
-      for (const each of channels) each.frames.send('', { unsent: true }), each.frames.close();
+      for (const each of channels) each.abandon();
       this.#shares.clear();
-      if (this.driver.isOpen) await this.driver.send('ROLLBACK');
+      if (this.driver.isOpen) yield this.driver.send('ROLLBACK');
       throw error;
     }
   }
 
   /** Notes the shares that have only read. Returns the others, and the server's id of the transaction. */
-  async #writers(shares, commits) {
+  *#writers(shares, commits) {
     const live = shares.filter((each) => !each.held && commits && (each.writes || each.mayWrite));
     const when = live.some((each) => each.writes) ? ALWAYS : IF_ASSIGNED;
-    const onlyEnsure = live.every((each) => each.onlyEnsures && each.isWhole);
-    const xid = live.length ? await this.#transactionId(onlyEnsure ? IF_CHANGED : when) : undefined;
-    const writers = xid ? live : [];
+    const onlyEnsure = live.every((each) => each.onlyEnsures && each.isWhole && !each.hasChanged);
+    const xid = live.length && !this.isFile ? yield this.#transactionId(onlyEnsure ? IF_CHANGED : when) : undefined;
+    const writers = xid || (this.isFile && !onlyEnsure) ? live : [];
+    if (writers.some((each) => each.hasChanged)) this.#countCommit(writers); // a change of the schema counts by itself
     for (const share of shares) {
-      if (share.held) {
-        const { is, keys } = await share.ask('end', { commits });
+      if (share.replayedKeys) { // its first commit has failed
+        if (commits) writers.push(share);
+      } else if (share.held) {
+        const { is, keys } = yield share.ask('end', { commits });
         [share.replayedKeys, share.isOpen] = [keys, false];
         if (is === 'write') writers.push(share);
-        if (!is && commits && !share.continues && (share.writes || share.mayWrite)) await giveUp(share, OTHER_PATH);
+        if (!is && commits && !share.continues && (share.writes || share.mayWrite)) yield giveUp(share, OTHER_PATH);
       } else if (!writers.includes(share) && share.entries.length) share.noteRead(commits);
     }
     return [writers, xid];
   }
 
   /** Returns the open transaction's `xid`, `wal` and `recovered`, unless it has not written, or has failed. */
-  async #transactionId(when) {
+  *#transactionId(when) {
     const text = `SELECT CASE WHEN NOT pg_is_in_recovery() THEN (${when})::text END, ${STARTED}, ${this.#wal}`;
-    const [[xid, started, positions]] = await this.driver.query(text).catch((error) => (error.code === '25P02' ? [[]] : Promise.reject(error)));
+    const [[xid, started, positions]] = yield this.driver.query(text).catch((error) => (error.code === '25P02' ? [[]] : Promise.reject(error)));
     const [wal, recovered] = (positions ?? '').split(';');
     return xid ? { xid: `${xid}@${started}`, wal, recovered } : undefined;
   }
 
   /** Commits after the intent of each live share is durable, and returns after their outcomes are. */
-  async #commit(act, shares, xid, going) {
-    let [isDone, failure] = [false, undefined];
+  *#commit(act, shares, xid, going) {
+    let [isDone, failure, staysOpen] = [false, undefined, false];
     for (const share of shares) {
-      const channel = await Channel.take();
+      const channel = yield channelsOf(this.target).take();
       const request = share.held ? share.commitRequest('replayed') : share.commitRequest('live', xid);
-      const answer = await channel.ask({ ...request, sharers: shares.map((each) => each.token) });
+      const answer = yield channel.ask({ ...request, sharers: shares.map((each) => each.token) });
       if (answer.go) going.push(channel);
       else {
         channel.release();
         isDone ||= !share.held;
-        failure ??= JSON.parse(answer.outcome || '{}').raised;
+        const recorded = JSON.parse(answer.outcome || '{}');
+        failure ??= recorded.raised;
+        staysOpen ||= recorded.stays_open;
       }
     }
     if (going.length && (isDone || failure)) {
       throw frames.refused({ code: 'diverged', message: 'tasks share this transaction, and one has already committed' });
     }
     // This undoes the live statements, and leaves the agent an empty transaction to end.
-    if ((isDone || failure) && this.driver.isOpen) await this.driver.query('ROLLBACK; BEGIN');
-    const outcome = await act();
-    for (const channel of going.splice(0)) await reportOutcome(channel, outcome.raised ? outcome : {}).then(() => channel.release());
+    const begin = this.#savepoints.length ? `SAVEPOINT "${this.#savepoints[0]}"` : 'BEGIN';
+    if ((isDone || failure) && this.driver.isOpen) yield this.driver.query(`ROLLBACK; ${begin}`);
+    const outcome = staysOpen ? {} : yield act();
+    const failed = { ...outcome, stays_open: (this.isFile && this.driver.isOpen) || undefined };
+    for (const channel of going.splice(0)) {
+      yield reportOutcome(channel, outcome.raised ? failed : {});
+      channel.release();
+    }
     for (const share of shares) databasesOf(share.run).writes += 1;
     return failure ? { raised: failure } : outcome;
   }
 }
 
-async function giveUp(share, reason) {
-  await share.ask('hold', { reason, summary: share.entries.at(-1).statement.shown, cannot_go_on: true });
+function* giveUp(share, reason) {
+  yield share.ask('hold', { reason, summary: share.entries.at(-1).statement.shown, cannot_go_on: true });
   throw frames.refused({ code: 'diverged', message: reason });
 }
 
-/** If the sidecar is gone, it has happened all the same, and a re-run finds that out. */
-const reportOutcome = (channel, outcome) =>
-  channel.ask({ outcome: JSON.stringify({ ...outcome, size: undefined }), failed: 'raised' in outcome }).catch(ignore);
+function* reportOutcome(channel, outcome) {
+  try {
+    yield channel.ask({ outcome: JSON.stringify({ ...outcome, size: undefined }), failed: 'raised' in outcome });
+  } catch {
+    // If the sidecar is gone, it has happened all the same, and a re-run finds that out.
+  }
+}
 
 module.exports = { Link };

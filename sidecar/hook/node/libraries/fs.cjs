@@ -19,9 +19,8 @@ const FUNCTIONS = {
 const { O_WRONLY, O_RDWR, O_CREAT, O_TRUNC, O_APPEND, O_EXCL } = fs.constants;
 const TEMPORARY_MAX = 4096;
 const { existsSync, statSync } = fs;
+const { temporary, temporaryRoot } = reports;
 
-/** @type {Set<string>} The directories from mkdtemp(), which a re-run does not find. */
-const temporary = new Set();
 /** @type {Set<string>} */
 const locks = new Set();
 
@@ -39,15 +38,6 @@ function isLock(file, name, flags) {
   const isHeld = has(/[a+]/, O_APPEND | O_RDWR) && !has(/x/, O_EXCL);
   if (isHeld && locks.size < TEMPORARY_MAX) locks.add(file);
   return isHeld;
-}
-
-/**
- * Returns the directory from mkdtemp() that a path is or is in, if any.
- * @param {string} file
- */
-function temporaryRoot(file) {
-  for (let each = file; each !== path.dirname(each); each = path.dirname(each)) if (temporary.has(each)) return each;
-  return undefined;
 }
 
 /**

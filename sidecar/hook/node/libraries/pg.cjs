@@ -3,6 +3,7 @@
 
 const { AsyncResource } = require('node:async_hooks');
 const background = require('../core/background.cjs');
+const { awaited } = require('../kinds/channels.cjs');
 const { announce } = require('../kinds/databases.cjs');
 const frames = require('../core/frames.cjs');
 const { adapt, guarded, need, onImport, onLoad, wrap } = require('../core/patching.cjs');
@@ -144,7 +145,7 @@ class Connection {
     query._result._types ??= this.client._types;
     this.inTurn(async () => {
       try {
-        const outcome = await this.link.execute({ text: asSent(text), values: described, run, token: await token, send, mayPoll });
+        const outcome = await awaited(this.link.execute({ text: asSent(text), values: described, run, token: await token, send, mayPoll }));
         nextTick(() => this.deliver(query, outcome)); // the agent's callback may throw
       } catch (error) {
         nextTick(() => query.handleError(error, NO_CONNECTION));
@@ -167,7 +168,7 @@ class Connection {
     if (!this.waiting && !writes) return send();
     this.inTurn(async () => {
       try {
-        if (writes) await this.link.noteBypass({ run, token, text });
+        if (writes) await awaited(this.link.noteBypass({ run, token, text }));
         send();
       } catch (error) {
         guarded('a cursor', () => args[0].handleError(error, NO_CONNECTION));

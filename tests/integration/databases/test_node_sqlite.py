@@ -1,0 +1,254 @@
+"""Node's drivers for SQLite in a real agent that is killed."""
+
+import json
+import shutil
+import sqlite3
+import subprocess
+from contextlib import closing
+
+import pytest
+
+from bridge.a2a.turns.repeats import unrecorded_uses
+from bridge.calls.stored.ledger import NODE_SQLITE_FORMAT
+from sidecar.testing.processes import wait_for
+from tests import runtimes
+from tests.frameworks.environments import node_modules
+from tests.integration.databases.conftest import HERE, Database
+from tests.integration.local.conftest import SLOW_S, Local
+from tests.integration.support import commands
+from tests.matrix import matrix
+
+DRIVERS = ["better-sqlite3", "node:sqlite", "libsql"]
+HEAD = """
+    const open = (address) => new (require('./with_node_sqlite.cjs').classOf(DRIVER))(address);
+    const db = open(ADDRESS);
+    db.exec('PRAGMA busy_timeout = 600000');
+    const one = (text, ...values) => Object.values(db.prepare(text).all(...values)[0] ?? {})[0];
+    const order = (item) => one('INSERT INTO orders (item) VALUES (?) RETURNING id', item);
+    const balance = () => one("SELECT balance FROM accounts WHERE name = 'ann'");
+"""
+each_driver = pytest.mark.parametrize("driver", matrix(DRIVERS))
+
+
+@pytest.fixture
+def driver():
+    return DRIVERS[0]
+
+
+@pytest.fixture
+def agent(tasks):
+    """The agent's command, on a Node that has all three drivers."""
+    directory = tasks.stage.directory
+    (directory / "node_modules").symlink_to(node_modules(HERE / "node_sqlite"))
+    shutil.copy(HERE / "programs" / "with_node_sqlite.cjs", directory)
+    return [runtimes.node(22), shutil.copy(HERE.with_name("local") / "agent.cjs", directory)]
+
+
+@pytest.fixture
+def program(file, driver):
+    return lambda *code: "\n".join([f"const [ADDRESS, DRIVER] = {[file.address, driver]!r};", *code])
+
+
+@pytest.fixture
+async def run(tasks, agent, program):
+    """Starts the agent, and returns a function that sends it a program."""
+    await Local.start(tasks, agent)
+    return lambda *code: tasks.send(program(*code))
+
+
+async def uses(tasks, seen):
+    return {name for _, name in unrecorded_uses((await tasks.handoff(seen)).calls, (), is_hooked=True)}
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+async def test_a_program_sees_the_same_alone_live_and_replayed(tasks, file, agent, run, driver):
+    other = Database(tasks.stage.directory / "alone.db")
+    script = "require('./with_node_sqlite.cjs')(...process.argv.slice(1)).then(JSON.stringify).then(console.log)"
+    command = [agent[0], "-e", script, driver, other.address]
+    alone = json.loads(subprocess.check_output(command, cwd=tasks.stage.directory))
+
+    seen = run("note('seen', await require('./with_node_sqlite.cjs')(DRIVER, ADDRESS)); await hold();")
+    await tasks.holding(seen)
+    assert tasks.noted("seen")[0] == alone
+    assert file.rows == other.rows
+    tasks.kill()
+    assert await tasks.result(seen) == "None"
+    assert tasks.noted("seen")[1] == alone
+    assert file.rows == other.rows
+    assert await uses(tasks, seen) == set()
+    assert NODE_SQLITE_FORMAT in (await tasks.handoff(seen)).calls.further_formats
+
+
+@each_driver
+async def test_a_committed_transaction_is_replayed_and_an_open_one_runs_again(tasks, file, run):
+    seen = run(HEAD, """
+        const result = [balance(), order('tea')];
+        db.exec("UPDATE accounts SET balance = 7");
+        db.exec('BEGIN');
+        result.push(balance(), order('cake'));
+        await hold();
+        db.exec('COMMIT');
+        return result;
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), file.items) == ("[100,1,7,2]", ["tea", "cake"])
+
+
+@pytest.mark.matrix
+async def test_tasks_that_share_a_connection_and_a_statement_each_get_their_own_rows(tasks, file, run):
+    program = """
+        globalThis.insert ??= db.prepare('INSERT INTO orders (item) VALUES (?)');
+        note(NAME, [1, 2, 3].map((at) => insert.run(NAME + at).lastInsertRowid));
+        await hold();
+    """
+    started = [run(HEAD, f"const NAME = {name!r};", program) for name in "abcd"]
+    await tasks.kill_agent(*started)
+    assert [await tasks.result(each) for each in started] == ["None"] * 4
+    assert [tasks.noted(name)[0] for name in "abcd"] == [tasks.noted(name)[1] for name in "abcd"]
+    assert len(file.items) == 12
+
+
+@pytest.mark.parametrize("decision", matrix(["--not-done", "--done"]))
+async def test_an_unanswered_commit_needs_a_review(tasks, file, run, decision):
+    with closing(sqlite3.connect(file.address, isolation_level=None)) as reader:
+        reader.execute("BEGIN").execute("SELECT * FROM orders").fetchall()
+        seen = run(HEAD, "return order('tea');")
+        await tasks.sent(seen, 1)
+        tasks.kill()
+        effect = await tasks.review(seen)
+
+    assert (effect["reason"], effect["call"][:22]) == ("unknown_effect", "SQL INSERT INTO orders")
+    await tasks.resolve(seen, decision, effect["step"])
+    assert (await tasks.result(seen), file.items) == ("1", ["tea"] * (decision == "--not-done"))
+
+
+@each_driver
+async def test_a_commit_that_was_busy_and_was_tried_again_is_replayed(tasks, file, run):
+    seen = run(HEAD, """
+        const reader = open(ADDRESS);
+        db.exec('PRAGMA busy_timeout = 0');
+        reader.exec('BEGIN');
+        reader.prepare('SELECT * FROM accounts').all();
+        db.exec('BEGIN');
+        const result = [order('tea')];
+        try { db.exec('COMMIT'); } catch (error) { result.push(error.message); }
+        reader.exec('ROLLBACK');
+        db.exec('COMMIT');
+        await hold();
+        return result;
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), file.items) == ('[1,"database is locked"]', ["tea"])
+
+
+@each_driver
+@pytest.mark.parametrize("mode", ["delete", "wal"])
+async def test_a_file_that_has_lost_a_write_gets_no_replay(tasks, file, run, mode):
+    file.query(f"PRAGMA journal_mode = {mode}")
+    sample = shutil.copy(file.address, tasks.stage.directory / "sample.db")
+    seen = run(HEAD, "order('tea'); db.exec('PRAGMA wal_checkpoint(TRUNCATE)'); await hold();")
+    await tasks.holding(seen)
+    shutil.copyfile(sample, file.address)
+    tasks.kill()
+    assert ("write is missing" in (await tasks.review(seen))["use"], file.items) == (True, [])
+
+
+@pytest.mark.matrix
+async def test_whatever_is_unsure_needs_a_review(tasks, file, run):
+    file.query("CREATE TABLE old AS SELECT 1 AS a")
+    file.query("CREATE TABLE wide AS SELECT 1 AS a")
+    programs = [
+        "order(`other ${IS_RESTARTED}`); await hold();",
+        "if (IS_RESTARTED) one('SELECT count(*) FROM orders'); order('cold'); await hold();",
+        "order('last'); await hold(); one('SELECT last_insert_rowid()');",
+        "one('SELECT a FROM old'); db.exec('DROP TABLE old'); await hold();",
+        "db.exec('CREATE TEMP TABLE copy AS SELECT * FROM accounts'); await hold(); one('SELECT * FROM copy');",
+        """const all = db.prepare('SELECT * FROM wide');
+        note('wide', [all.columns(), all.raw().all()]);
+        db.exec('ALTER TABLE wide RENAME a TO b');
+        await hold();""",
+    ]
+    started = [run(HEAD, each) for each in programs]
+    await tasks.kill_agent(*started)
+    for each in started:
+        await tasks.review(each)
+    assert len(file.items) == 3
+
+
+@pytest.mark.parametrize(("driver", "code", "use"), matrix([
+    ("better-sqlite3", "db.function('ask', () => 1); one('SELECT ask()');", "sql:"),
+    ("better-sqlite3", "for (const _ of db.prepare(ENDLESS).iterate()) break;", "sql:"),
+    ("better-sqlite3", "db.exec(`BEGIN; DELETE FROM orders`); db.exec('COMMIT');", "sql:"),
+    ("better-sqlite3", "await db.backup(`${ADDRESS}.copy`);", "the driver better-sqlite3"),
+    ("better-sqlite3", "open(':memory:').exec(`ATTACH '${ADDRESS}' AS shop`);", "the driver better-sqlite3"),
+    ("better-sqlite3", "await once(new Worker(WRITER, { eval: true }), 'exit');", "sql:"),
+    ("node:sqlite", "db.applyChangeset(new Uint8Array());", "the driver node:sqlite"),
+    ("libsql", "await new (require('libsql/promise'))(ADDRESS).exec('DELETE FROM orders');", "the driver @libsql"),
+    ("libsql", "db.authorizer({ orders: 0 }); order('tea');", "sql:"),
+]))  # fmt: skip
+async def test_what_cannot_be_recorded_works_and_is_reported(tasks, run, code, use):
+    seen = run(HEAD, """
+        const [{ once }, { Worker }] = [require('node:events'), require('node:worker_threads')];
+        const ENDLESS = 'WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n';
+        const WRITER = `require('${require.resolve(DRIVER)}')('${ADDRESS}').exec('DELETE FROM accounts')`;
+    """, code)  # fmt: skip
+    assert await tasks.result(seen) == "None"
+    assert [each for each in await uses(tasks, seen) if each.startswith(use)]
+
+
+@pytest.mark.matrix
+async def test_a_task_that_has_used_a_driver_only_unrecorded_goes_on_so(tasks, file, run):
+    seen = run("""
+        await new (require(DRIVER))(':memory:').backup(`${ADDRESS}.copy`);
+    """, HEAD, "order(`${IS_RESTARTED}`); await hold();")  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), file.items) == ("None", ["false", "true"])
+
+
+@each_driver
+async def test_a_database_in_memory_in_the_workspace_or_left_out_is_no_step(tasks, agent, program, tmp_path):
+    (tmp_path / "files").mkdir()
+    inside, excepted = Database(tmp_path / "files" / "a.db"), Database(tmp_path / "b.db")
+    await Local.start(tasks, agent, "--workspace", tmp_path / "files", "--record-except", excepted.address)
+    seen = tasks.send(program(HEAD, f"""
+        const scratch = `${{fs.mkdtempSync('/tmp/dhp-test-')}}/scratch.db`;
+        for (const each of [{inside.address!r}, ':memory:', {excepted.address!r}, scratch].map(open)) {{
+          each.exec('CREATE TABLE IF NOT EXISTS orders (amount)');
+          each.exec('INSERT INTO orders (amount) VALUES (1)');
+          each.close();
+        }}
+        fs.rmSync(require('node:path').dirname(scratch), {{ recursive: true }});
+        await hold();
+    """))  # fmt: skip
+    await tasks.kill_agent(seen)
+
+    assert (await tasks.result(seen), len(inside.items), len(excepted.items)) == ("None", 1, 2)
+    assert (await tasks.handoff(seen)).calls.sent == 0
+    assert await uses(tasks, seen) - {"a.db"} == {f"sql:{excepted.address}"}  # libsql leaves its files open
+
+
+@each_driver
+async def test_an_earlier_turn_is_given_back_and_writes_nothing_twice(tasks, file, run, program):
+    turn = program(HEAD, "(globalThis.made ??= []).push(order(`item ${made.length}`)); return made;")
+    await tasks.result(tasks.stage.send(tasks.sidecar, turn, contextId="c"))
+    tasks.kill()
+    await wait_for(lambda: len(tasks.sidecar.logged("the agent answers")) == 2, SLOW_S)
+    assert await tasks.result(tasks.stage.send(tasks.sidecar, turn, contextId="c")) == "[1,2]"
+    assert file.items == ["item 0", "item 1"]
+
+
+@each_driver
+async def test_a_test_makes_the_tables_that_its_copy_lacks_and_writes_nothing(
+    tasks, agent, run, driver, monkeypatch
+):
+    directory = tasks.stage.directory
+    seen = tasks.send(f"const [ADDRESS, DRIVER] = [`${{__dirname}}/new.db`, {driver!r}];", HEAD, """
+        db.exec('CREATE TABLE IF NOT EXISTS orders (id integer PRIMARY KEY, item text)');
+        return [order('tea'), one('SELECT count(*) FROM orders')];
+    """)  # fmt: skip
+    assert await tasks.result(seen) == "[1,1]"
+    (export := directory / "task.jsonl").write_text(await tasks.command("export", seen.task_id))
+    (directory / "new.db").unlink()
+    monkeypatch.setattr(commands, "ROOT", directory)  # the directory that the test copies
+    done = await commands.command("test", export, "--", *agent, directory)
+    assert ("the same result" in done.out, (directory / "new.db").exists()) == (True, False), done
