@@ -108,6 +108,14 @@ async def test_tasks_that_share_a_connection_and_a_statement_each_get_their_own_
     assert len(file.items) == 12
 
 
+@pytest.mark.parametrize(("table", "is_replayed"), matrix([("accounts", True), ("orders", False)]))
+async def test_a_new_process_may_clean_up_a_table_if_that_changes_no_row(tasks, file, run, table, is_replayed):
+    seen = run(HEAD, f"if (IS_RESTARTED) db.exec('DELETE FROM {table} WHERE 0'); order('tea'); await hold();")
+    await tasks.kill_agent(seen)
+    await (tasks.result if is_replayed else tasks.review)(seen)  # in orders, it would see a later write
+    assert file.items == ["tea"]
+
+
 @pytest.mark.parametrize("decision", matrix(["--not-done", "--done"]))
 async def test_an_unanswered_commit_needs_a_review(tasks, file, run, decision):
     with closing(sqlite3.connect(file.address, isolation_level=None)) as reader:

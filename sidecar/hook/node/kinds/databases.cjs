@@ -30,6 +30,8 @@ function* parse(text, target) {
   const key = `${isFile(target)} ${text}`;
   if (parsed.has(key)) return parsed.get(key);
   const statement = yield channelsOf(target).ask({ op: 'parse', token: '', text, is_sqlite: isFile(target) });
+  // SQLite says for certain whether rows have changed. A library may clean up once in each process, and find none.
+  statement.ensures ||= isFile(target) && statement.kind === 'write' && /^(update|delete|drop index if exists) /i.test(statement.shown);
   if (parsed.size >= PARSED_MAX) parsed.clear();
   if (text.length <= PARSED_BYTES_MAX) parsed.set(key, statement);
   return statement;

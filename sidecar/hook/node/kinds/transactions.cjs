@@ -366,7 +366,7 @@ class Link {
     const { tables, words, shown, is_query: isQuery, ensures } = entry.statement;
     const answer = yield share.ask('next', {
       key: entry.key, older_key: entry.older && keyOf(entry.older), summary: shown,
-      words: tables.length ? [] : words, writes: databasesOf(share.run).writes,
+      words: tables.length || /^create [^;]*$/i.test(shown) ? [] : words, writes: databasesOf(share.run).writes,
       is_live: share.isLive, is_inside: share.isOpen, is_query: isQuery, ensures: ensures ? words : [],
     });
     if (answer.aside) return false;
