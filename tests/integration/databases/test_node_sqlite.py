@@ -116,6 +116,20 @@ async def test_a_new_process_may_clean_up_a_table_if_that_changes_no_row(tasks, 
     assert file.items == ["tea"]
 
 
+async def test_a_library_that_keeps_its_stamps_in_order_writes_the_same_time_again(tasks, file, run):
+    (library := tasks.stage.directory / "lib/node_modules/stamps.js").parent.mkdir(parents=True)
+    library.write_text("let last = 0; exports.next = () => new Date((last = Math.max(new Date(), last + 1)));")
+    seen = run(HEAD, """
+        const { next } = require('./lib/node_modules/stamps.js');
+        next();
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5); // so that the next one is a reading
+        order(next().toISOString());
+        await hold();
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), len(file.items)) == ("None", 1)
+
+
 @pytest.mark.parametrize("decision", matrix(["--not-done", "--done"]))
 async def test_an_unanswered_commit_needs_a_review(tasks, file, run, decision):
     with closing(sqlite3.connect(file.address, isolation_level=None)) as reader:

@@ -158,7 +158,9 @@ class Share {
     const texts = entries.flatMap((each) => [each.text, ...each.ids]).join('\n');
     this.isOpen = false;
     // pg writes a time field by field. The hook knows a reading by its milliseconds.
-    const text = Buffer.from([texts, ...[...texts.matchAll(TIME)].map(millisecondsOf)].join('\n'));
+    const times = [...texts.matchAll(TIME)].map(millisecondsOf);
+    const text = Buffer.from([texts, ...times].join('\n'));
+    this.run.draws?.noteDatesBefore(times);
     return this.request('commit', {
       mode, id: this.#id, xid: '', ...identifier, statements: entries.map(shownOf), replayed_keys: this.replayedKeys,
       rows: mode === 'live' && this.isWhole ? entries.map(rowOf) : null, ids: idsOf(entries),

@@ -30,11 +30,13 @@ const NONCE_BYTES_MIN = 8;
 /** How many of the libraries' newest ids a call is searched for. */
 const UNSENT_IDS_MAX = 256;
 const UNSENT_READINGS_MAX = 256;
+const LINE_DATES_MAX = 32;
 const UNSTABLE = /[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d[\d:.]*|\d{10}[\d.]*|\/tmp\/\S+/gi;
 
 const { now } = Date;
 const { bigint: nanoseconds } = process.hrtime;
 const lineOf = (frame) => `${frame.getFileName()}:${frame.getPosition()}`;
+const withoutCount = (key) => key.slice(0, key.lastIndexOf('-'));
 const digest = (value) => createHash('sha256').update(JSON.stringify(value)).digest('hex').slice(0, 12);
 
 /** Returns the file of a frame's code, or its module in a bundle; undefined if a bundle does not say. */
@@ -98,6 +100,8 @@ class Draws {
   #waiters = new Set();
   /** The newest readings of the other modules, each with its module, by key. */
   #unsentReadings = new Map();
+  /** By a library's line, the newest dates that it has made and that are not recorded, each as key and value. */
+  #unsentDates = new Map();
   /** How the draws begin that no earlier run has had, in hex. */
   #newBytes = new Map();
   #ciphertexts = 0;
@@ -275,13 +279,28 @@ class Draws {
   }
 
   /** Returns the value of a library's draw. Only one that has occurred somewhere has been recorded. */
-  ofLibrary(frames, kind, value) {
+  ofLibrary(frames, kind, value, isForDate = false) {
     const key = this.lineKey(frames, kind);
     const draw = this.earlier(key) ?? [key, value];
     this.#run.remember(this.sources, draw[1], [...(this.sources.get(draw[1]) ?? []).slice(-7), draw]);
     if (typeof value === 'string' && draw[1] === value) this.#run.remember(this.#unsentIds, value, key);
     if (kind === 'now' && draw[1] === value) this.noteLibrarysReading(frames, key, value);
+    if (isForDate && draw[1] === value) {
+      const line = withoutCount(key);
+      this.#unsentDates.set(line, [...(this.#unsentDates.get(line) ?? []).slice(1 - LINE_DATES_MAX), draw]);
+    }
     return draw[1];
+  }
+
+  /**
+   * Records the earlier dates of the lines that have made the times in a row. A library may keep its stamps in order,
+   * and would not accept a replayed time after a real one.
+   */
+  noteDatesBefore(times) {
+    for (const [key] of times.flatMap((each) => this.sources.get(each) ?? [])) {
+      for (const draw of this.#unsentDates.get(withoutCount(key)) ?? []) this.note(...draw, this.clocks);
+      this.#unsentDates.delete(withoutCount(key));
+    }
   }
 
   /**

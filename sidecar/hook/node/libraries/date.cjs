@@ -34,7 +34,7 @@ function stamp(draws, key, taken) {
 }
 
 /** Returns the reading that the calling code gets: an earlier run's, or the one that was just taken. */
-function read(taken) {
+function read(taken, isForDate = false) {
   if (observer() === start.notes) start.noteIfOwn(read, taken);
   const chosen = withDraws((draws, run) => {
     if (draws.isBusy('clock') && run.milliseconds.has(taken)) return taken;
@@ -42,7 +42,7 @@ function read(taken) {
     let now = taken;
     if (isOwn && !draws.isRepeated(frames)) now = draws.own(frames, 'now', taken, draws.clocks);
     else if (writesFiles && !draws.isRepeated(frames)) now = stamp(draws, draws.lineKey(frames, 'now'), taken);
-    else if (frames && !isOwn) now = draws.ofLibrary(frames, 'now', taken);
+    else if (frames && !isOwn) now = draws.ofLibrary(frames, 'now', taken, isForDate);
     if (isOwn && isLoading) start.note(now);
     if (run.milliseconds.get(now) !== false) run.remember(run.milliseconds, now, !isOwn);
     return now;
@@ -94,7 +94,7 @@ function install() {
       const date = target === Watched ? new Original(...args) : Reflect.construct(Original, args, target);
       const run = observer();
       if (!run || args.length > 1) return date;
-      if (!args.length) setTime.call(date, read(getTime.call(date)));
+      if (!args.length) setTime.call(date, read(getTime.call(date), true));
       if (!args.length || run.milliseconds.get(args[0]) === false) readings.set(date, { run, value: getTime.call(date) });
       return date;
     },
