@@ -15,8 +15,6 @@ from tests.published import in_image
 
 WITHOUT = (*EVENTS, *REDIS, "transaction", "later")
 """The image has no network, so no server. With ``later``, a trial with a kill has no conversation."""
-WITHOUT_IN_NODE = ("insert", "select")
-"""Its SQL goes to Postgres."""
 WITHOUT_SERVER = {"database": "sqlite", "transport": "stdio", "lazy": False}
 STEPS = [name for name, word in WORDS.items() if word.call or name in ("command", "select")]
 KILL = [{"do": "kill", "whom": "agent"}]
@@ -24,8 +22,7 @@ KILL = [{"do": "kill", "whom": "agent"}]
 
 def conversations(language, seed):
     """Yields programs that have one conversation, of two generated tasks that both have steps."""
-    without = [*WITHOUT, *(WITHOUT_IN_NODE if language == "node" else ())]
-    drawn = (each for number in itertools.count() for each in generate(f"{seed}/{language}/{number}", 20, without))
+    drawn = (each for number in itertools.count() for each in generate(f"{seed}/{language}/{number}", 20, WITHOUT))
     tasks = (program["conversations"][-1]["tasks"][-1] for program in drawn)
     tasks = (each for each in tasks if uses(each, *STEPS))
     for pair in zip(tasks, tasks, strict=False):

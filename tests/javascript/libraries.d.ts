@@ -3,6 +3,7 @@ declare module '@a2a-js/*';
 declare module '@modelcontextprotocol/*';
 declare module '@prisma/*';
 declare module 'express';
+declare module 'libsql';
 declare module 'nodemailer';
 declare module 'pg';
 declare module '*/generated/client.mts';

@@ -36,5 +36,5 @@ def test_the_advised_options_remove_an_agents_faults(tmp_path, name):
     AGENTS[name].install(name)
     row = isolation.output_of(agents.__name__, name, "--json", "--advised", "--keep", tmp_path)
     assert (row["faults"], row["kills"] >= 5) == ([], True)
-    assert row["test_kill"] == bool(row["forgotten"])  # no turn is replayed into a native driver's database
+    assert (row["test_kill"], row["forgotten"]) == (0, 0)
     assert not is_too_hopeful(row)

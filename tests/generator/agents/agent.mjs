@@ -1,5 +1,5 @@
 // @ts-check
-// The interpreter in Node, on the A2A SDK. agent.py is its twin, and describes both. All SQL goes to Postgres.
+// The interpreter in Node, on the A2A SDK. agent.py is its twin, and describes both.
 import { execFile, execFileSync } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 import { existsSync, mkdirSync, openSync, readFileSync, writeSync } from 'node:fs';
@@ -19,6 +19,7 @@ import { ElicitRequestSchema } from '@modelcontextprotocol/sdk/types.js';
 import express from 'express';
 // @ts-expect-error: the checker has no types for it
 import { Redis } from 'ioredis';
+import Database from 'libsql';
 import pg from 'pg';
 
 /** @typedef {Record<string, any>} Word */
@@ -88,6 +89,21 @@ async function connected(work) {
 
 /** @param {string} statement @param {string[]} parameters */
 const sql = (statement, ...parameters) => connected(async (client) => (await client.query(statement, parameters)).rows[0]?.answer);
+
+/** @type {any} All tasks share this connection. The first of them opens it, and cleans up. */
+let file;
+
+/** @param {Word} word @param {string} statement @param {string[]} parameters */
+async function sqlOf(word, statement, ...parameters) {
+  if (word.database === 'postgres') return await sql(statement, ...parameters);
+  if (!file) {
+    file = new Database(settings.sqlite, { timeout: 600_000 });
+    file.exec("DELETE FROM audit WHERE path = 'stale'");
+    file.exec('CREATE INDEX IF NOT EXISTS by_label ON orders (label)');
+  }
+  const text = statement.replace('md5(random()::text)', 'hex(randomblob(8))').replace(/\$\d/g, '?');
+  return file.prepare(text).all(parameters)[0]?.answer;
+}
 
 /** @param {any} transport */
 async function mcpClient(transport) {
@@ -213,10 +229,10 @@ const WORDS = {
       const exists = await sql('SELECT tablename AS answer FROM pg_catalog.pg_tables WHERE tablename = $1', table);
       if (!exists) await sql(`CREATE TABLE ${table} (name text)`).catch((error) => error.code === '42P07' || Promise.reject(error));
     }
-    return sql('INSERT INTO orders VALUES ($1, $2, md5(random()::text)) RETURNING answer', word.at, JSON.stringify(seen));
+    return sqlOf(word, 'INSERT INTO orders VALUES ($1, $2, md5(random()::text)) RETURNING answer', word.at, JSON.stringify(seen));
   },
   select: (word, seen, job) =>
-    sql('SELECT md5(random()::text) AS answer FROM one WHERE name NOT IN ($1, $2)', word.at, job.ids?.contextId ?? ''),
+    sqlOf(word, 'SELECT md5(random()::text) AS answer FROM one WHERE name NOT IN ($1, $2)', word.at, job.ids?.contextId ?? ''),
   transaction: (word, seen, job) =>
     connected(async (client) => {
       await client.query('BEGIN');

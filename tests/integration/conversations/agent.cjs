@@ -32,7 +32,7 @@ async function act(word, history) {
   if (verb === 'http') await (await fetch(word, { method: 'POST', body: JSON.stringify({ model: 'm', messages: history }) })).text();
   if (verb === 'hold' && !IS_RESTARTED) await new Promise(() => note('hold'));
   if (verb === 'write' || (verb === 'rewrite' && IS_RESTARTED)) await fs.promises.appendFile(`${DIRECTORY}/${argument}`, 'line\n');
-  if (verb === 'import') require(`node:${argument}`);
+  if (verb === 'import') new (require(`node:${argument}`).DatabaseSync)(':memory:').exec("ATTACH '' AS other");
   if (verb === 'mail' || (verb === 'remail' && IS_RESTARTED)) {
     await new Promise((resolve, reject) => net.connect(argument, '127.0.0.1').on('data', resolve).on('error', reject).write('mail\n'));
   }

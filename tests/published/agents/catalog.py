@@ -11,11 +11,6 @@ from tests.frameworks.environments import node_modules, python_of
 from tests.published.pythons import PINS
 
 PROGRAMS = Path(__file__).parent / "programs"
-NATIVE = (
-    "its native SQLite driver is not recorded, and a kill leaves spare rows; "
-    "once that is declared, only the flag remains"
-)
-LIBSQL = "the driver @libsql"
 UNRECORDED = "its history file is not protected without `--workspace`; with that it passes"
 SESSION_FILES = (
     "its one history for all conversations is rebuilt only if its session files are declared repeatable"
@@ -87,13 +82,7 @@ AGENTS = {
     "beeai": Agent("beeai_agent.py", "beeai-framework"),
     "strands_js": Agent("strands_agent.mjs", "@strands-agents/sdk"),
     "voltagent": Agent("voltagent_agent.mjs", "@voltagent/core", card="/.well-known/clerk/agent-card.json"),
-    "mastra": Agent(
-        "mastra_agent.mjs",
-        "@mastra/core",
-        card="/api/.well-known/clerk/agent-card.json",
-        faults=(NATIVE,),
-        advised=("--record-repeatable", f"{LIBSQL},*/mastra.db*"),
-    ),
+    "mastra": Agent("mastra_agent.mjs", "@mastra/core", card="/api/.well-known/clerk/agent-card.json"),
     "praisonai": Agent("praisonai_agent.py", "praisonaiagents", card="/.well-known/agent.json"),
     "smolagents": Agent("smolagents_agent.py", "smolagents"),
     "adk_js": Agent("adk_agent.mjs", "@google/adk"),

@@ -12,7 +12,7 @@ import psutil
 
 from sidecar.ops.readonly import open_journals
 from sidecar.testing.processes import CARD_PATH
-from tests.published.agents.catalog import AGENTS, NATIVE, NO_TELEMETRY, SESSION_FILES, UNRECORDED
+from tests.published.agents.catalog import AGENTS, NO_TELEMETRY, SESSION_FILES, UNRECORDED
 from tests.published.agents.client import Client
 from tests.published.agents.world import Conversation, Till
 from tests.published.coding_agents.models import Model
@@ -212,8 +212,6 @@ def with_verdict(row, output):
     """Returns a row's faults, given the output of ``test --kill``, which also kills during SQL steps."""
     faults, kills = row["faults"], re.findall(r"^(?:call-\d|the pause).*", output, re.MULTILINE)
     is_costly = any(each.split()[-4:] != ["0", "0", "0", "same"] for each in kills)
-    if kills and "cause: the agent used the driver" in output:
-        return [*faults, NATIVE]
     if not kills or is_costly != any(row[cost] for cost in COSTS):
         return [*faults, "test --kill disagrees with the real kills"]
     if row["reviews"] and "keeps one history" in output:
