@@ -380,7 +380,8 @@ class DatabaseSession:
     async def _answer(self, request: Json) -> Json:
         operation, token = request["op"], request["token"]
         if operation == "parse":
-            return await asyncio.to_thread(hook.parse_sql, request["text"], is_postgres=not request.get("is_sqlite"))
+            is_postgres = not request.get("is_sqlite")
+            return await asyncio.to_thread(hook.parse_sql, request["text"], is_postgres=is_postgres)
         if operation == "open":
             return await self._open(request)
         if operation == "commit" and not token.endswith("?"):

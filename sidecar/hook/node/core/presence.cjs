@@ -20,7 +20,7 @@ let listed = 0;
 /** By run, the drivers that have been reported. */
 const reported = new WeakMap();
 let isAnnounced = false;
-/** The functions that record a driver, which then needs no report. Each gets its name and exports, and says if it has. */
+/** Each of these gets an addon's name and exports, and returns whether it has covered them. */
 const adapters = [];
 /** Whether an adapter has loaded `node:sqlite`, and reports what it cannot record. */
 const builtin = { isCovered: false };

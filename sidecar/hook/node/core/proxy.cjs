@@ -77,7 +77,7 @@ function ask(path, token, body) {
 
 let thread;
 
-/** Starts the thread that works for `callNow`. It gets none of the program's options, and keeps no process alive. */
+/** Starts the thread for `callNow`. It gets none of the program's options, and keeps no process alive. */
 function startThread() {
   const { MessageChannel, Worker, receiveMessageOnPort } = require('node:worker_threads');
   const [{ port1, port2 }, signal] = [new MessageChannel(), new Int32Array(new SharedArrayBuffer(4))];
@@ -96,8 +96,8 @@ function startThread() {
 }
 
 /**
- * For code that cannot wait for a promise: has another thread call an async function, given as its file, its name and
- * its arguments. Returns undefined if that fails.
+ * For code that cannot wait for a promise: has another thread call an async function, given as its file,
+ * its name and its arguments. Returns undefined if that fails.
  */
 function callNow(...args) {
   const { worker, port, signal, receive } = (thread ??= startThread());

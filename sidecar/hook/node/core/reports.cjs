@@ -65,7 +65,9 @@ function resolved(file) {
  * @param {string} file
  */
 function temporaryRoot(file) {
-  for (let each = file; each !== path.dirname(each); each = path.dirname(each)) if (temporary.has(each)) return each;
+  for (let each = file; each !== path.dirname(each); each = path.dirname(each)) {
+    if (temporary.has(each)) return each;
+  }
   return undefined;
 }
 

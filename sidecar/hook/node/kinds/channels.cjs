@@ -1,8 +1,9 @@
 // @ts-check
 // The connections on which the hook asks the sidecar about databases.
 //
-// A conversation is written once, as a generator that yields where it would await. It yields another such generator, or
-// the result of a call. `awaited` runs it for a driver whose calls return promises, and `blocking` for any other.
+// A conversation is written once, as a generator that yields where it would await. It yields another such
+// generator, or the result of a call. `awaited` runs it for a driver whose calls return promises, and `blocking`
+// for any other.
 'use strict';
 
 const frames = require('../core/frames.cjs');
@@ -106,8 +107,8 @@ class BlockingChannel {
   /** @param {object} request */
   ask(request) {
     const answer = proxy.callNow(__filename, 'relay', this.number, 'ask', request);
-    if (!answer || 'refused' in answer) throw frames.refused(answer && { code: answer.code, message: answer.refused });
-    return answer;
+    if (answer && !('refused' in answer)) return answer;
+    throw frames.refused(answer && { code: answer.code, message: answer.refused });
   }
 
   release() {

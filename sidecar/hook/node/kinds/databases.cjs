@@ -14,6 +14,8 @@ const BATCH_BYTES_MAX = 1 << 20;
 const [SHOWN_MAX, PARSED_MAX, PARSED_BYTES_MAX] = [2000, 2048, 4096];
 const TIME = /\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d{3})?( ?[+-]\d\d:\d\d)?/g;
 const WRITES = ['write', 'script', 'stream in'];
+/** A library may clean up once in each process, and find nothing. SQLite says whether rows have changed. */
+const MAY_CHANGE_NOTHING = /^(update|delete|drop index if exists) /i;
 const VERBS = ['alter', 'create', 'drop', 'truncate'];
 const PROCESS = require('node:crypto').randomBytes(6).toString('hex');
 
@@ -30,8 +32,7 @@ function* parse(text, target) {
   const key = `${isFile(target)} ${text}`;
   if (parsed.has(key)) return parsed.get(key);
   const statement = yield channelsOf(target).ask({ op: 'parse', token: '', text, is_sqlite: isFile(target) });
-  // SQLite says for certain whether rows have changed. A library may clean up once in each process, and find none.
-  statement.ensures ||= isFile(target) && statement.kind === 'write' && /^(update|delete|drop index if exists) /i.test(statement.shown);
+  statement.ensures ||= isFile(target) && statement.kind === 'write' && MAY_CHANGE_NOTHING.test(statement.shown);
   if (parsed.size >= PARSED_MAX) parsed.clear();
   if (text.length <= PARSED_BYTES_MAX) parsed.set(key, statement);
   return statement;
@@ -207,4 +208,6 @@ class Share {
   }
 }
 
-module.exports = { PROCESS, ROWS_BYTES_MAX, Share, parse, report, announce, channelsOf, databasesOf, entryOf, isFile, keyOf };
+module.exports = {
+  PROCESS, ROWS_BYTES_MAX, Share, parse, report, announce, channelsOf, databasesOf, entryOf, isFile, keyOf,
+};

@@ -293,8 +293,8 @@ class Draws {
   }
 
   /**
-   * Records the earlier dates of the lines that have made the times in a row. A library may keep its stamps in order,
-   * and would not accept a replayed time after a real one.
+   * Records the earlier dates of the lines that have made the times in a row. A library may keep its stamps in
+   * order, and would not accept a replayed time after a real one.
    */
   noteDatesBefore(times) {
     for (const [key] of times.flatMap((each) => this.sources.get(each) ?? [])) {

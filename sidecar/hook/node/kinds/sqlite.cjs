@@ -1,5 +1,5 @@
 // @ts-check
-// Records one connection to SQLite, for any driver that blocks. An outcome has the value that the driver has returned.
+// Records one connection to SQLite, for any driver that blocks. An outcome has the driver's own value.
 'use strict';
 
 const { statSync } = require('node:fs');
@@ -33,7 +33,7 @@ const { Link } = require('./transactions.cjs');
  * @property {boolean} [isOpaque] It cannot be recorded.
  * @property {(value: any) => unknown} [kept] Returns its value without what differs each time.
  * @property {(value: any) => Iterator<unknown>} [rowsIn] Returns the rows in its value, if that is an iterator.
- * @property {(rows: Iterator<unknown>, own?: any) => unknown} [iteratorOf] Returns an iterator of the driver's for rows.
+ * @property {(rows: Iterator<unknown>, own?: any) => unknown} [iteratorOf] Returns the driver's iterator.
  */
 /** @typedef {{ result?: any, raised?: any, size?: number, live?: () => any }} Outcome */
 
@@ -41,9 +41,11 @@ const WRITES = ['write', 'script', 'stream in'];
 const MAY_WRITE = /\b(insert|update|delete|replace)\b/i;
 const SETS_KEY = /^\s*pragma\s+(\w+\.)?\w*key\s*[=(]/i;
 const MAKES_SCHEMA = /^(create|alter table \S+ add) /i;
+const HAS_ROWS = /^(SELECT|PRAGMA (database_list|main\.\w+)$)/;
+const WRITES_NOTHING = /^\s*(select\b|(begin|commit|rollback)\b[^;]*;?\s*$)/i;
 const NOT_WRITTEN = /database is locked|readonly database/;
 /** Such code is sent no messages, but the agent may give it a task's work. A worker of `cluster` is sent them. */
-const IS_HELPER = !isMainThread || Boolean(process.send && !(/** @type {any} */ (require('node:cluster')).isWorker));
+const IS_HELPER = !isMainThread || (process.send && !Reflect.get(require('node:cluster'), 'isWorker'));
 
 /**
  * Returns a value as JSON. A list is always tagged, by its first item.
@@ -54,8 +56,9 @@ const IS_HELPER = !isMainThread || Boolean(process.send && !(/** @type {any} */ 
 function written(value, total = { size: -Infinity }) {
   total.size += 8 + (typeof value === 'string' ? value.length : ((value?.byteLength ?? 0) * 4) / 3);
   if (total.size > ROWS_BYTES_MAX) return null;
-  if (value === null || typeof value === 'string' || (Number.isFinite(value) && !Object.is(value, -0))) return value;
-  if (typeof value !== 'object') return [typeof value, Object.is(value, -0) ? '-0' : String(value)];
+  if (Object.is(value, -0)) return ['number', '-0'];
+  if (value === null || typeof value === 'string' || Number.isFinite(value)) return value;
+  if (typeof value !== 'object') return [typeof value, String(value)];
   if (Array.isArray(value)) return ['list', value.map((each) => written(each, total))];
   if (value instanceof ArrayBuffer) return ['ArrayBuffer', Buffer.from(value).toString('base64')];
   if (ArrayBuffer.isView(value)) {
@@ -66,6 +69,9 @@ function written(value, total = { size: -Infinity }) {
   return Object.getPrototypeOf(value) ? members : ['bare', members];
 }
 
+/** @type {(text: string) => Uint8Array} They own their memory, since libsql's client takes all of that. */
+const bytesOf = (text) => new Uint8Array(Buffer.from(text, 'base64'));
+
 /** @type {Record<string, (data: any) => unknown>} */
 const READERS = {
   undefined: () => undefined,
@@ -73,9 +79,9 @@ const READERS = {
   bigint: BigInt,
   list: (items) => items.map(read),
   bare: (members) => Object.setPrototypeOf(read(members), null),
-  Uint8Array: (text) => new Uint8Array(Buffer.from(text, 'base64')),
-  ArrayBuffer: (text) => new Uint8Array(Buffer.from(text, 'base64')).buffer,
-  Buffer: (text) => Buffer.from(new Uint8Array(Buffer.from(text, 'base64')).buffer), // libsql's client takes its whole memory
+  Uint8Array: bytesOf,
+  ArrayBuffer: (text) => bytesOf(text).buffer,
+  Buffer: (text) => Buffer.from(bytesOf(text).buffer),
 };
 
 /**
@@ -85,7 +91,8 @@ const READERS = {
  */
 function read(data) {
   if (Array.isArray(data)) return READERS[data[0]](data[1]);
-  return Object(data) === data ? Object.fromEntries(Object.entries(data).map(([name, each]) => [name, read(each)])) : data;
+  if (Object(data) !== data) return data;
+  return Object.fromEntries(Object.entries(data).map(([name, each]) => [name, read(each)]));
 }
 
 /**
@@ -93,12 +100,12 @@ function read(data) {
  * @param {Call} call
  */
 function parametersOf({ text, parameters = [] }) {
-  const isBytes = (/** @type {any} */ value) => ArrayBuffer.isView(value) || value instanceof ArrayBuffer;
-  const scalar = (/** @type {any} */ value) => (Object(value) !== value || isBytes(value) ? written(value) : ['object']);
+  /** @type {(value: unknown) => boolean} */
+  const isScalar = (value) => Object(value) !== value || ArrayBuffer.isView(value) || value instanceof ArrayBuffer;
   return parameters.flat().map((/** @type {any} */ each) => {
-    if (Object(each) !== each || isBytes(each)) return scalar(each);
+    if (isScalar(each)) return written(each);
     const names = Object.getOwnPropertyNames(each).filter((name) => text.includes(name) || /^\d+$/.test(name));
-    return Object.fromEntries(names.sort().map((name) => [name, scalar(each[name])]));
+    return Object.fromEntries(names.sort().map((name) => [name, isScalar(each[name]) && written(each[name])]));
   });
 }
 
@@ -133,7 +140,9 @@ function outcomeOf({ text, act, kept = (value) => value, rowsIn, iteratorOf }) {
   let source;
   try {
     const value = act();
-    if (!(rowsIn && iteratorOf)) return { result: written(kept(value), total), size: total.size, live: () => value };
+    if (!(rowsIn && iteratorOf)) {
+      return { result: written(kept(value), total), size: total.size, live: () => value };
+    }
     source = rowsIn(value);
     for (let step; !(step = source.next()).done; ) {
       rows.push(step.value);
@@ -167,6 +176,7 @@ class Connection {
   #link;
   /** @type {string | undefined} */
   #temporaryRoot;
+  /** Whether a statement is running, so that another comes from one of the agent's functions. */
   #isBusy = false;
   #hasServed = false;
 
@@ -191,7 +201,7 @@ class Connection {
   query(text) {
     this.isOwn = true;
     try {
-      if (/^(SELECT|PRAGMA (database_list|main\.\w+)$)/.test(text)) return this.native.all(text).map(Object.values);
+      if (HAS_ROWS.test(text)) return this.native.all(text).map(Object.values);
       this.native.exec(text);
       return [];
     } finally {
@@ -221,9 +231,10 @@ class Connection {
     const isScript = !this.isOpen;
     try {
       if (this.query('PRAGMA main.journal_mode')[0][0] !== 'wal') return true;
-      const mayCross = !tables.length || this.query("SELECT 1 FROM sqlite_temp_master WHERE type = 'trigger'").length;
-      const names = mayCross ? [] : this.query('SELECT lower(name) FROM main.sqlite_master').join().split(/[^\w$]/);
-      if (!mayCross && !tables.some((each) => names.includes(each))) return true;
+      if (tables.length && !this.query("SELECT 1 FROM sqlite_temp_master WHERE type = 'trigger'").length) {
+        const names = this.query('SELECT lower(name) FROM main.sqlite_master').join().split(/[^\w$]/);
+        if (!tables.some((each) => names.includes(each))) return true;
+      }
       if (isScript) this.query('BEGIN IMMEDIATE');
       this.query(`PRAGMA main.user_version = ${this.query('PRAGMA main.user_version')[0][0]}`);
       if (isScript) this.query('COMMIT');
@@ -285,7 +296,7 @@ class Connection {
     const [{ text, act }, run] = [call, runs.current()];
     const link = this.isClosed ? null : this.#linkNow();
     this.isOpaque ||= SETS_KEY.test(text); // the rows of an encrypted file must not be stored in clear
-    if (this.#isBusy || (!link && /\battach\b/i.test(text))) presence.noteDriver(this.name); // busy: in an agent's function
+    if (this.#isBusy || (!link && /\battach\b/i.test(text))) presence.noteDriver(this.name);
     const root = this.#temporaryRoot;
     if (root) reports.report(run, 'wrote', root, [isInTemporaryDirectory(root) ? 'temporary' : 'scratch']);
     if (!link || this.#isBusy) return act();
@@ -327,7 +338,7 @@ class Connection {
    */
   #noteWithoutRun(target, text) {
     const isHelper = IS_HELPER && !runs.hasServed();
-    if (!(isHelper || reports.answersOf(null)) || /^\s*(select\b|(begin|commit|rollback)\b[^;]*;?\s*$)/i.test(text)) return;
+    if (!(isHelper || reports.answersOf(null)) || WRITES_NOTHING.test(text)) return;
     let kind = 'write';
     try {
       ({ kind } = blocking(parse(text, target)));

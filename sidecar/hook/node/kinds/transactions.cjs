@@ -5,8 +5,9 @@
 // sent. But BEGIN, COMMIT, savepoints, settings and session locks always are, so the next transaction can be a live one.
 //
 // An outcome is JSON: a `result`, or what was `raised`. One that `is_cut` is not the server's last word. An operation
-// has the agent's `text` and `values`, its `run` and `token`, and `send()`, which returns the live outcome. It may have
-// `pass()`, for an outcome that is not kept. Its `form` is part of its key. One that `isOpaque` cannot be recorded.
+// has the agent's `text` and `values`, its `run` and `token`, and `send()`, which returns the live outcome. It may
+// have `pass()`, for an outcome that is not kept, and a `form`, which is part of its key.
+// One that `isOpaque` cannot be recorded.
 'use strict';
 
 const {
@@ -82,14 +83,15 @@ class Link {
   /** Whether a statement that no run has asked for must be seen all the same. */
   concerns(text) {
     const empties = !runs.hasServed() && /\b(drop|truncate|delete)\b/i.test(text);
-    if (this.isFile && (runs.hasServed() ? /\b(attach|savepoint|release)\b/i : /\battach\b/i).test(text)) return true;
+    const changesState = runs.hasServed() ? /\b(attach|savepoint|release)\b/i : /\battach\b/i;
+    if (this.isFile && changesState.test(text)) return true;
     return empties || this.#shares.size + this.#passed.length > 0 || /(^|;|\*\/)\s*((re)?set|discard)\b|set_config|\btemp/i.test(text);
   }
 
   /** Runs or replays a statement, and returns its outcome. */
   *execute(operation) {
     if (operation.mayPoll) return yield this.#poll(operation);
-    if (!(operation.run || this.concerns(operation.text))) return yield pass(operation); // it has only waited for its turn
+    if (!(operation.run || this.concerns(operation.text))) return yield pass(operation); // it has only waited
     const [statement, { isOpen }, { run }] = [yield parse(operation.text, this.target), this.driver, operation];
     const { kind, tables, words } = statement;
     const isReleased = this.isFile && this.#noteSavepoint(statement, isOpen);
@@ -112,7 +114,8 @@ class Link {
     const share = isOpen ? this.#share(operation, database) : new Share(run, operation.token, database);
     const entry = this.#entry(statement, operation);
     if (statement.bare && run.rerun) entry.older = this.#entry({ ...statement, bare: '' }, operation).text;
-    if ((database.replays || share.held) && (yield this.#find(share, entry))) return yield this.#replay(share, entry, isOpen);
+    const isRecorded = (database.replays || share.held) && (yield this.#find(share, entry));
+    if (isRecorded) return yield this.#replay(share, entry, isOpen);
     yield this.#checkState(share, entry);
     if (share.continues && !share.held) {
       // Where a query sees the newest commits anyway, it may follow rows of any age.
@@ -123,8 +126,8 @@ class Link {
   }
 
   /**
-   * Compiles a statement for SQLite. That depends on the schema, which an earlier run may have changed further on. So
-   * a failure is a read, which is valid only after as many writes. It is no part of the open transaction.
+   * Compiles a statement for SQLite. That depends on the schema, which an earlier run may have changed further on.
+   * So a failure is a read, which is valid only after as many writes. It is no part of the open transaction.
    */
   *prepare(operation) {
     const { run, token, text } = operation;
@@ -132,8 +135,8 @@ class Link {
     if (!database) return operation.send();
     const share = new Share(run, token, database);
     const key = JSON.stringify({ prepared: text, writes: databasesOf(run).writes });
-    const entryFor = (members) => entryOf({ kind: 'read', shown: 'PREPARE', tables: [], words: [], ...members }, key);
-    let entry = entryFor();
+    const entryFor = (words) => entryOf({ kind: 'read', shown: 'PREPARE', tables: [], words }, key);
+    let entry = entryFor([]);
     if (database.replays && (yield this.#find(share, entry))) {
       yield share.ask('end', { commits: true });
       return JSON.parse(entry.result);
@@ -141,7 +144,7 @@ class Link {
     const outcome = operation.send();
     if (!outcome.raised) return outcome;
     if (this.#shares.get(run)?.held) yield giveUp(this.#shares.get(run), OTHER_PATH); // it may have made the table
-    entry = entryFor({ words: (yield parse(text, this.target)).words });
+    entry = entryFor((yield parse(text, this.target)).words);
     yield this.#checkState(share, entry);
     if (database.replays) yield this.#find(share, entry); // the sidecar objects if a later write names its tables
     share.add(Object.assign(entry, { result: stored(outcome) }));
@@ -189,7 +192,8 @@ class Link {
     try {
       const { kind, words, shown } = yield parse(text, this.target);
       if (kind === 'stream' || kind === 'read' || hasAny(words, [...this.#temporary])) return;
-      yield new Share(run, token, { target: this.target, identity: '' }).ask('bypass', { words, summary: shown, is_new: this.#isNewTo(run) });
+      const share = new Share(run, token, { target: this.target, identity: '' });
+      yield share.ask('bypass', { words, summary: shown, is_new: this.#isNewTo(run) });
     } catch (error) {
       if (run.rerun) throw error; // a first run must work without the sidecar
     }
@@ -250,7 +254,8 @@ class Link {
     if (statement.kind === 'rollback to') return entryOf({ ...statement, shown: 'ROLLBACK TO a_savepoint' }, '"undo"', [], operation);
     const settings = Object.entries({ ...this.#settings, ...this.#localSettings }).sort();
     const emptiedBy = hasAny(statement.words, emptied.get(this.target) ?? []) ? PROCESS : undefined;
-    const text = JSON.stringify({ text: statement.bare || operation.text, parameters: operation.values, settings, emptiedBy, form: operation.form });
+    const { values: parameters, form } = operation;
+    const text = JSON.stringify({ text: statement.bare || operation.text, parameters, settings, emptiedBy, form });
     const ids = (text.match(UUID) ?? []).filter((each) => operation.run.texts.has(each) || databasesOf(operation.run).ids.has(each));
     return entryOf(statement, ids.reduce((all, each) => all.replaceAll(each, '?'), text), ids, operation);
   }
@@ -263,7 +268,7 @@ class Link {
   *#open({ run, token }) {
     const [{ opened }, key] = [databasesOf(run), `${this.target} ${this.#identity}`];
     if (!(this.#identity || this.isFile)) return announce(run, this.target);
-    if (this.#isNewTo(run) && !this.#hasOpened) opened.delete(key); // the run may have used a file that this replaces
+    if (this.#isNewTo(run) && !this.#hasOpened) opened.delete(key); // it may replace a file that the run has used
     if (opened.has(key)) return opened.get(key);
     const database = { target: this.target, identity: this.#identity };
     const share = new Share(run, token, database);
@@ -288,7 +293,8 @@ class Link {
     const outcome = yield entry.operation.send();
     if (changes !== undefined) share.hasChanged = this.driver.changes() !== changes;
     // Some errors of SQLite roll the transaction back.
-    if (this.isFile && outcome.raised && !this.driver.isOpen && this.#shares.delete(share.run)) outcome.ends = true;
+    const isRolledBack = this.isFile && outcome.raised && !this.driver.isOpen;
+    if (isRolledBack && this.#shares.delete(share.run)) outcome.ends = true;
     entry.operation = undefined;
     if (share.isOpen && kind === 'may write' && !outcome.raised) this.#hasLocks ||= Boolean(yield this.#transactionId(IF_ASSIGNED));
     share.onlyEnsures &&= isQuery || ensures;
@@ -342,8 +348,10 @@ class Link {
 
   /** Has a file count a commit. If that fails, its loss cannot be noticed, so it is an unrecorded use. */
   #countCommit(shares) {
-    const written = shares.flatMap((each) => each.entries).map((each) => each.statement).filter((each) => !['read', 'rollback to'].includes(each.kind));
-    const areKnown = written.every((each) => each.tables.length) && shares.every((each) => each.size <= ROWS_BYTES_MAX);
+    const statements = shares.flatMap((share) => share.entries.map((each) => each.statement));
+    const written = statements.filter(({ kind }) => kind !== 'read' && kind !== 'rollback to');
+    const areListed = shares.every((each) => each.size <= ROWS_BYTES_MAX);
+    const areKnown = areListed && written.every((each) => each.tables.length);
     const mayBeElsewhere = areKnown && this.#temporary.size + Object.keys(this.#settings).length > 0;
     if (this.driver.countCommit(mayBeElsewhere ? written.flatMap((each) => each.tables) : [])) return;
     for (const share of shares) report(share.run, this.target);
@@ -402,7 +410,7 @@ class Link {
       const isOther = kind === 'try lock' && stored(outcome) !== entry.result;
       if (isOther) yield giveUp(share, 'a lock that an earlier run tried has another owner now');
     } else if (!outcome.raised) yield this.#bringBack(share, entry);
-    else if (isOpen && !this.isFile) yield this.driver.send('SELECT 1/0'); // the server must refuse what follows, as it did
+    else if (isOpen && !this.isFile) yield this.driver.send('SELECT 1/0'); // the server must refuse what follows
     if (isOpen && !outcome.ends) return outcome;
     this.#shares.set(share.run, share);
     const committed = yield this.#end(() => (isOpen ? this.driver.send('ROLLBACK') : {}), !outcome.ends);
@@ -453,9 +461,10 @@ class Link {
     const live = shares.filter((each) => !each.held && commits && (each.writes || each.mayWrite));
     const when = live.some((each) => each.writes) ? ALWAYS : IF_ASSIGNED;
     const onlyEnsure = live.every((each) => each.onlyEnsures && each.isWhole && !each.hasChanged);
-    const xid = live.length && !this.isFile ? yield this.#transactionId(onlyEnsure ? IF_CHANGED : when) : undefined;
+    const hasId = live.length && !this.isFile;
+    const xid = hasId ? yield this.#transactionId(onlyEnsure ? IF_CHANGED : when) : undefined;
     const writers = xid || (this.isFile && !onlyEnsure) ? live : [];
-    if (writers.some((each) => each.hasChanged)) this.#countCommit(writers); // a change of the schema counts by itself
+    if (writers.some((each) => each.hasChanged)) this.#countCommit(writers); // a new schema counts by itself
     for (const share of shares) {
       if (share.replayedKeys) { // its first commit has failed
         if (commits) writers.push(share);

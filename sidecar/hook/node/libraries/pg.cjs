@@ -145,7 +145,8 @@ class Connection {
     query._result._types ??= this.client._types;
     this.inTurn(async () => {
       try {
-        const outcome = await awaited(this.link.execute({ text: asSent(text), values: described, run, token: await token, send, mayPoll }));
+        const operation = { text: asSent(text), values: described, run, token: await token, send, mayPoll };
+        const outcome = await awaited(this.link.execute(operation));
         nextTick(() => this.deliver(query, outcome)); // the agent's callback may throw
       } catch (error) {
         nextTick(() => query.handleError(error, NO_CONNECTION));

@@ -68,7 +68,8 @@ function coverer(driver, connectionOf) {
       if (!prepared) return unrecorded(original, this, args);
       const { connection, text, modes, bound } = prepared;
       const form = [name, ...Object.entries(modes).filter(([, value]) => value).sort()].join();
-      return connection.execute({ text, act, form, parameters: [...(bound ?? []), ...args], ...more?.(act, this) });
+      const parameters = [...(bound ?? []), ...args];
+      return connection.execute({ text, act, form, parameters, ...more?.(act, this) });
     },
   };
 }
@@ -90,7 +91,12 @@ function after(owner, names, note) {
 }
 
 /** @type {(statement: object, args: unknown[], name: string) => void} */
-const noteMode = (statement, [isOn = true], name) => void Object.assign(statements.get(statement)?.modes ?? {}, { [name]: isOn });
+function noteMode(statement, [isOn = true], name) {
+  Object.assign(statements.get(statement)?.modes ?? {}, { [name]: isOn });
+}
+
+/** @type {(database: object) => void} */
+const noteOpaque = (database) => void Object.assign(connections.get(database) ?? {}, { isOpaque: true });
 
 /**
  * The names come from the present schema, so rows that were recorded with others must not be replayed.
@@ -102,8 +108,8 @@ const noteColumns = (statement, _, name, columns) => noteMode(statement, [column
 const noteImpure = (connection, name) => void connection?.impure.push(String(name).toLowerCase());
 
 /**
- * Returns the members of a call of `iterate`. The agent gets one of the driver's iterators, which keeps its statement
- * busy as it does alone, but gives rows that were read ahead.
+ * Returns the members of a call of `iterate`. The agent gets one of the driver's iterators, which keeps its
+ * statement busy as it does alone, but gives rows that were read ahead.
  * @param {() => any} act
  * @returns {Partial<Call>}
  */
@@ -166,15 +172,20 @@ function muted(callback, database) {
 function coverBetterSqlite(driver, addon) {
   if (!(addon.StatementIterator && addon.Backup)) return false;
   const [database, statement] = [addon.Database.prototype, addon.Statement.prototype];
-  const { covers, connectionOf } = coverClasses(driver, database, statement, (self) => self.inTransaction, (self) => [self, false, false]);
+  const { covers, connectionOf } = coverClasses(
+    driver, database, statement, (self) => self.inTransaction, (self) => [self, false, false],
+  );
   cover(database, 'backup', covers.unrecorded);
-  after(database, ['function'], (self, [, name, , , isDeterministic]) => isDeterministic || noteImpure(connectionOf(self), name));
-  after(database, ['aggregate', 'table'], (self, args) => noteImpure(connectionOf(self), args.findLast((each) => typeof each === 'string')));
-  after(database, ['key', 'rekey'], (self) => Object.assign(connectionOf(self) ?? {}, { isOpaque: true })); // in forks with ciphers
+  after(database, ['function'], (self, [, name, , , isPure]) => isPure || noteImpure(connectionOf(self), name));
+  after(database, ['aggregate', 'table'], (self, args) => {
+    noteImpure(connectionOf(self), args.findLast((each) => typeof each === 'string'));
+  });
+  after(database, ['key', 'rekey'], (self) => connectionOf(self) && noteOpaque(self)); // in forks with ciphers
   after(statement, ['bind'], (self, args) => Object.assign(statements.get(self) ?? {}, { bound: args }));
   after(statement, ['safeIntegers'], noteMode);
+  // These exclude each other.
   after(statement, ['pluck', 'expand', 'raw'], (self, [isOn = true], name) => {
-    if (isOn || statements.get(self)?.modes.shape === name) noteMode(self, [isOn && name], 'shape'); // they exclude each other
+    if (isOn || statements.get(self)?.modes.shape === name) noteMode(self, [isOn && name], 'shape');
   });
   replace(addon, 'Database', new Proxy(addon.Database, {
     construct(Original, args) {
@@ -192,8 +203,10 @@ function coverBetterSqlite(driver, addon) {
  */
 function coverLibsql(driver, addon) {
   if (!addon.databaseOpen) return false;
-  need(addon, 'databaseInTransaction', 'statementIsReader', 'databaseLoadExtension'); // before that one, there were no batches
-  const { databaseExecSync, databaseInTransaction, databasePrepareSync, rowsNext, statementIsReader, statementRowsSync } = addon;
+  need(addon, 'databaseInTransaction', 'statementIsReader');
+  need(addon, 'databaseLoadExtension'); // versions without it may give single rows
+  const { databaseExecSync, databaseInTransaction, databasePrepareSync } = addon;
+  const { rowsNext, statementIsReader, statementRowsSync } = addon;
   /** @type {WeakMap<object, Iterator<unknown>>} */
   const readAhead = new WeakMap();
   function* rowsIn(/** @type {object} */ handle) {
@@ -216,8 +229,10 @@ function coverLibsql(driver, addon) {
   cover(addon, 'databaseExecSync', covers.exec);
   cover(addon, 'databasePrepareSync', covers.prepare);
   cover(addon, 'databaseClose', covers.close);
-  for (const name of ['databaseOpenWithSync', 'databaseExecAsync', 'databasePrepareAsync']) cover(addon, name, covers.unrecorded);
-  after(addon, ['databaseAuthorizer'], (handle) => Object.assign(connections.get(handle) ?? {}, { isOpaque: true })); // it denies BEGIN
+  for (const name of ['databaseOpenWithSync', 'databaseExecAsync', 'databasePrepareAsync']) {
+    cover(addon, name, covers.unrecorded);
+  }
+  after(addon, ['databaseAuthorizer'], noteOpaque); // it denies BEGIN
   after(addon, ['statementRaw', 'statementSafeIntegers'], noteMode);
   after(addon, ['statementColumns'], noteColumns);
   /** @type {(name: string, more: (statement: any) => Partial<Call>) => void} */
@@ -226,9 +241,17 @@ function coverLibsql(driver, addon) {
     return more(self);
   }));
   // `run` leaves a statement with rows unfinished, so its write is not committed.
-  coverStatement('statementRun', (self) => ({ isOpaque: statementIsReader.call(self), kept: (info) => ({ ...info, duration: 0 }) }));
-  coverStatement('statementGet', () => ({ kept: (row) => (row?._metadata ? { ...row, _metadata: { duration: 0 } } : row) }));
-  coverStatement('statementRowsSync', () => ({ rowsIn, iteratorOf: (rows, handle = {}) => readAhead.set(handle, rows) && handle }));
+  coverStatement('statementRun', (self) => ({
+    isOpaque: statementIsReader.call(self),
+    kept: (info) => ({ ...info, duration: 0 }),
+  }));
+  coverStatement('statementGet', () => ({
+    kept: (row) => (row?._metadata ? { ...row, _metadata: { duration: 0 } } : row),
+  }));
+  coverStatement('statementRowsSync', () => ({
+    rowsIn,
+    iteratorOf: (rows, handle = {}) => readAhead.set(handle, rows) && handle,
+  }));
   cover(addon, 'rowsNext', function (original, args) {
     const rows = readAhead.get(this);
     if (!rows) return apply(original, this, args);
@@ -238,7 +261,7 @@ function coverLibsql(driver, addon) {
   return true;
 }
 
-/** Loads `node:sqlite`, because no hook sees its import. The program must not get the warning that it is experimental. */
+/** Loads `node:sqlite`, because no hook sees its import. The program must not get a warning for that. */
 function loadBuiltin() {
   const { emitWarning } = process;
   process.emitWarning = () => {};
@@ -256,11 +279,17 @@ function coverBuiltin(sqlite) {
     for (const name of ['exec', 'prepare']) cover(database, name, coverer(driver, () => undefined).unrecorded);
     return true;
   }
-  const { covers, connectionOf } = coverClasses(driver, database, statement, (self) => self.isOpen && self.isTransaction, () => []);
-  for (const name of ['applyChangeset', 'createSession', 'createTagStore', 'deserialize']) if (database[name]) cover(database, name, covers.unrecorded);
+  const { covers, connectionOf } = coverClasses(
+    driver, database, statement, (self) => self.isOpen && self.isTransaction, () => [],
+  );
+  for (const name of ['applyChangeset', 'createSession', 'createTagStore', 'deserialize']) {
+    if (database[name]) cover(database, name, covers.unrecorded);
+  }
   cover(sqlite, 'backup', covers.unrecorded);
   after(database, ['open'], (self) => connections.delete(self));
-  after(database, ['function', 'aggregate'], (self, [name, options]) => options?.deterministic || noteImpure(connectionOf(self), name));
+  after(database, ['function', 'aggregate'], (self, [name, options]) => {
+    if (!options?.deterministic) noteImpure(connectionOf(self), name);
+  });
   after(statement, ['setReadBigInts', 'setReturnArrays'], noteMode);
   if (Symbol.dispose in database) cover(database, /** @type {any} */ (Symbol.dispose), covers.close);
   if (!database.setAuthorizer) return true;
