@@ -339,6 +339,7 @@ def test_an_older_recording_matches_with_its_comments_and_a_replayed_one_by_its_
     assert identified(values=["a -- b"]).masked_key in identified(older_values=["a -- b"]).other_keys
     assert identified(replayed_keys=["k", "m"]).key == "k"
     assert [loaded(each)[0].has_older(TARGET) for each in (write(1), write(1, verbs=[]))] == [True, False]
+    assert [loaded(write(1))[0].has_had(each) for each in (TARGET, "sql:/other.db")] == [True, False]
 
 
 def test_the_ids_that_keys_leave_out_are_known_from_rows_and_from_entries():
