@@ -198,3 +198,50 @@ async def test_a_pollers_write_counts_for_a_task_only_if_it_changes_a_row(tasks,
 
     assert (uses, tasks.noted("claimed")) == ([0, 1], [[], [["ann"]]])
     assert server.rows[1] == [("ann", 0), ("bob", 100)]
+
+
+DETACHED = {
+    "python": """
+        import threading
+        def look():
+            for _ in range(1):
+                with connect(autocommit=True) as other: other.execute("SELECT 1 FROM accounts")
+        db = connect(autocommit=True)
+        if not IS_FIRST: db.execute("SELECT 2")
+        vars(sys).setdefault("both", threading.Barrier(2)).wait()
+        with vars(sys).setdefault("turn", threading.Lock()):
+            (worker := threading.Thread(target=look)).start(), worker.join()
+        sys.both.wait()
+        db.execute("INSERT INTO orders (item) VALUES (%s)", [NAME])
+        hold()
+    """,
+    "node": """
+        const meet = (name) => new Promise((go) => (global[name] ? go(global[name]()) : (global[name] = go)));
+        if (!IS_FIRST) await one('SELECT 2');
+        await meet('before');
+        await new Promise((resolve) => setTimeout(() => balance().then(resolve)));
+        await meet('after');
+        await order(NAME);
+        await hold();
+    """,
+}
+
+
+@pytest.mark.parametrize("is_first", [0, 1])
+@pytest.mark.parametrize("language", DETACHED)
+async def test_a_background_query_beside_another_task_does_not_end_the_replay(tasks, server, language, is_first):
+    directory, seen = tasks.stage.directory, []
+    (directory / "node_modules").symlink_to(node_modules(LOCAL / "node_drivers"))
+    in_node = ["node", shutil.copy(LOCAL / "agent.cjs", directory)]
+    await Local.start(tasks, AGENT if language == "python" else in_node)
+    for name in ("rice", "tea"):
+        code = DETACHED[language].replace("NAME", repr(name)).replace("IS_FIRST", str(is_first))
+        if language == "python":
+            seen.append(tasks.run(server, code))
+        else:
+            seen.append(tasks.send(f"const ADDRESS = {server.address!r};", HEAD, code))
+    await tasks.kill_agent(*seen)
+    for each in seen:
+        await tasks.result(each)
+
+    assert sorted(server.items) == ["rice", "tea"]

@@ -200,6 +200,7 @@ class Link {
     let answer = await share.ask('open', { is_new: false });
     for (const each of answer.ids ?? []) databasesOf(run).ids.add(each);
     while (answer.query) answer = await share.ask('checked', { found: await this.#valueOf(answer.query), facts: answer.facts });
+    if (run.rerun && !(answer.passes || 'replays' in answer)) return database; // as in `#find`, so the run asks again
     if (!opened.has(key)) opened.set(key, answer.passes ? null : Object.assign(database, { replays: answer.replays }));
     return opened.get(key);
   }
@@ -282,7 +283,7 @@ class Link {
       [share.held, share.continues, entry.result] = [answer.held, answer.open, answer.result];
       return true;
     }
-    share.database.replays = answer.replays;
+    share.database.replays = answer.replays ?? share.database.replays; // a doubtful token is told nothing about its run
     share.onlyEnsures &&= !answer.sees_later_writes;
     if (share.held && share.continues) share.goLive();
     else if (share.held) await this.#catchUp(share);

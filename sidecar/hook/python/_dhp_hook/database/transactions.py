@@ -363,6 +363,8 @@ class Link:
         while "query" in answer:
             found = await postgres.value_of(driver, answer["query"])
             answer = await share.ask(driver, "checked", found=found, facts=answer["facts"])
+        if run.rerun and "replays" not in answer:  # as in ``_find``, so the run asks again
+            return database
         database.replays = answer.get("replays", False)
         if self._maker:  # the run's later connections are to this file too
             opened[self._target, ""] = database
@@ -511,7 +513,8 @@ class Link:
             for own, alias in zip(entry.ids, ids):
                 share.run.databases.aliases[own] = _aliases[own] = alias
             return True
-        share.database.replays = answer.get("replays", False)
+        # A doubtful token is told nothing about its run.
+        share.database.replays = answer.get("replays", share.database.replays)
         share.only_ensures &= not answer.get("sees_later_writes")
         if share.held and share.continues:
             share.go_live()
