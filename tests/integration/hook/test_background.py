@@ -336,6 +336,23 @@ def test_a_job_that_a_worker_in_node_finds_at_its_first_wake_up_is_in_doubt(node
     assert proxy.runs() == {"job": "a1?"}
 
 
+@pytest.mark.parametrize(
+    ("start", "token"),
+    [
+        ("(async function proxy(body, request, reply) { BODY })()", "a1"),
+        ("({ setRequestHandler: (_, handle) => handle() })\n.setRequestHandler(URL, async () => { BODY })", "a1"),
+        ("(async function work(job, request) { BODY })()", "a1?"),
+    ],
+)
+def test_a_function_in_node_that_answers_a_request_keeps_its_run_although_no_frame_awaits_it(
+    node, proxy, start, token
+):
+    body = "await null; await post('own'); done();"
+    node("a1", f"await new Promise((done) => {{ {start.replace('BODY', body)}; }});")
+
+    assert proxy.runs() == {"own": token}
+
+
 @pytest.mark.parametrize("name", ["execute", "steps"])
 def test_a_loop_in_node_keeps_its_run_once_two_tasks_run_it_at_once(node, proxy, name):
     code = """

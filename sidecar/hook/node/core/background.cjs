@@ -48,12 +48,15 @@ function remember(table, key, value) {
 const headOf = (frame) => sources.around(frame, frame.getEnclosingLineNumber(), frame.getEnclosingColumnNumber());
 const returnsItsCall = (frame) => /(\breturn\s+|=>\s*)[\w$.#]*$/.test(sources.around(frame, frame.getLineNumber(), frame.getColumnNumber())[0]);
 
-/** Whether a function serves one request: an executor, a server's handler, or the reader of a request's body. */
+/**
+ * Whether a function serves one request: an executor, a server's handler, or the reader of a request's body. A handler
+ * that returns its helper's promise leaves no frame, so a helper that is given the request and the response counts too.
+ */
 function isHandler(frame, isRoot) {
   const [before, head] = headOf(frame);
-  if (/^[^(]*\(_?(req|request)\b[^,)]*,\s*_?(res|response|reply)\b/.test(head)) return true;
+  if (/^[^(]*\(([\w$]+,\s*)*_?(req|request)\b[^,)]*,\s*_?(res|response|reply)\b/.test(head)) return true;
   if (runs.isInMiddleware() && /^[^(]*\([^)]*,\s*next\s*\)/.test(head)) return true; // a queue's worker may have a `next` too
-  const listens = /(\b(req|request)\.on(ce)?\(['"]end['"],|\.on\(['"](request|stream)['"],|\bcreate\w*Server\()\s*$/;
+  const listens = /(\b(req|request)\.on(ce)?\(['"]end['"],|\.on\(['"](request|stream)['"],|\bcreate\w*Server\(|\.setRequestHandler\([\w$.]+,)\s*$/;
   return isRoot && (frame.getFunctionName() === 'execute' || listens.test(before));
 }
 
