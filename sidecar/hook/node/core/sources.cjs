@@ -9,8 +9,8 @@ const BLOCK_BYTES = 1 << 16;
 const [BEFORE, AFTER] = [80, 200];
 const NEAR_BYTES = 512;
 const LARGE_BYTES = 1 << 20;
-/** esbuild and Bun put such a line before each module of a bundle. */
-const MODULE = /^\/\/ (\S+\.[cm]?[jt]sx?)$/gm;
+/** esbuild, Bun and Rolldown put such a line before each module of a bundle. */
+const MODULE = /^\/\/(?:#region)? (\S+\.[cm]?[jt]sx?)$/gm;
 const STARTED_MS = Date.now() - process.uptime() * 1000;
 
 class Source {

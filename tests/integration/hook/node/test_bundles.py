@@ -96,6 +96,17 @@ def test_ids_in_a_large_script_survive_an_edit_elsewhere_and_an_upgrade(run, pro
 
 
 @pytest.mark.parametrize("major", [24])
+@pytest.mark.parametrize(("module", "is_own"), [("src/shop.ts", True), ("node_modules/a/index.js", False)])
+def test_rolldowns_comments_tell_whose_draws_a_large_bundle_has(run, project, proxy, module, is_own):
+    call = "fetch(`https://shop.test/${Math.random() * 2}`);"
+    (project / "large.cjs").write_text(f"//#region {module}\n{call}\n//#endregion\n// {'.' * (1 << 20)}\n")
+    for rerun in (0, 1):
+        run("large.cjs", DHP_HOOK_RUN=f"a1.{rerun}.own..")
+
+    assert (proxy.seen[0].target == proxy.seen[1].target) == is_own
+
+
+@pytest.mark.parametrize("major", [24])
 @pytest.mark.parametrize("minify", matrix([True, False], ci=[True]))
 def test_the_ai_sdks_stream_keeps_its_run_in_a_bundle_and_a_worker_does_not(run, script, project, proxy, minify):
     bundle(project, script(STREAM), "stream.cjs", minify=minify)
