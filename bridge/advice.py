@@ -28,6 +28,10 @@ Mark = Mapping[str, Any]
 PROGRAM: Final = "dhp-sidecar"
 SERVER_ARGUMENTS, ENVIRONMENT, CREDENTIALS = "(server arguments)", "(environment)", "(credentials)"
 """The places at which a call differs if its ``caller_keys`` do: of an MCP server, a command, and any other."""
+OWN_QUEUE: Final = (
+    "it has put a job into a queue that a worker in the agent's own process serves, so the job may have died with "
+    "that process, or may be delivered again"
+)
 _PLACES: Final = {
     SERVER_ARGUMENTS: "the arguments, directory or variables with which the MCP server was started",
     ENVIRONMENT: "the environment variables that the agent sets for the command",
@@ -177,6 +181,23 @@ CASES: Final[Mapping[str, Case]] = {
         ),
         "If it does no harm to run this command twice, {declaration}.",
         subject="the command {call}",
+    ),
+    "unknown_effect/queue": Case(
+        MAY_RUN,
+        "The task has queued a job, or was about to, and cannot go on without knowing what has become of it.",
+        "Find out from the queue and the agent's log whether a worker has taken the job since the agent's restart.",
+        (
+            Choice(
+                "not_done", "The job has died with the agent's process, or was never added",
+                "It is added again. The steps that were recorded for it are replayed.",
+            ),
+            Choice(
+                "done", "The job is still queued, or a worker has taken it since",
+                f"It is not added again. {_GETS_RESULT}", takes_result=True,
+            ),
+        ),
+        "Have the agent keep its queue in memory.",
+        subject="the job of {call}",
     ),
     "unknown_effect/sql": Case(
         HAPPENED,
@@ -546,6 +567,7 @@ def case_of(review: Mark, mark: Mark) -> Case:
         "sql_statement": is_sql and "use" in mark,
         "sql_replay": is_sql and "use" in mark,
         "sql": is_sql,
+        "queue": OWN_QUEUE in mark.get("because", ()),
         "redis": kind_of_entry(mark) is StepKind.REDIS and "use" in mark,
         "ended": "status" in mark,
         "command": "use" in mark or kind_of_entry(mark) is StepKind.COMMAND,

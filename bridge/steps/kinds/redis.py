@@ -30,10 +30,6 @@ IN_DOUBT, NOT_DONE = 500, 503
 """The statuses of the outcomes that are no answers; see ``kinds.http``."""
 KEYS_MAX: Final = 64
 """How many keys of one write are noted."""
-OWN_QUEUE: Final = (
-    "it has put a job into a queue that a worker in the agent's own process serves, so the job may have died with "
-    "that process, or may be delivered again"
-)
 LOST_WRITE: Final = "Redis may have restarted, and lost what an earlier run wrote"
 LATER_WRITE: Final = "a read that has no recording would see a write which this run has yet to repeat"
 LAPSED_LOCK: Final = "a lock that an earlier run took in Redis no longer holds its token, so others may hold it"

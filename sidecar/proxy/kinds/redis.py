@@ -27,6 +27,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from bridge.advice import OWN_QUEUE
 from bridge.calls.identity.keys import Call, CallRules, Effect, is_declared
 from bridge.calls.stored.ledger import DIVERGED, REDIS_FORMAT, CallPhase, content_of
 from bridge.jsontext import object_at, write
@@ -145,7 +146,7 @@ class RedisCall(FunctionCall):
         if step.run.secrets.finds_in(redis.named_values(self._asked["commands"])):
             step.call = replace(step.call, private=("commands",))
         if self._asked.get("queue"):
-            step.held_members["because"] = redis.OWN_QUEUE
+            step.held_members["because"] = OWN_QUEUE
         if not (self._is_repeatable or step.env.config.offline or history.is_allowed(step.call.target)):
             if (writes := server.writes.get(self._asked["db"])) is None:
                 if await self._has_lost(writes := await self._earlier_writes(step), step.env.clock.wall_ms()):
@@ -194,7 +195,7 @@ class RedisCall(FunctionCall):
         """See ``Performer.load``. No job is replayed that the agent's own process would have to take."""
         outcome = object_at(json.loads(content_of(step.stored))) if "headers" in step.stored else {}
         if outcome.get("queue") and not recording.result:
-            step.held_members["because"] = redis.OWN_QUEUE
+            step.held_members["because"] = OWN_QUEUE
             return None
         if step.call.effect.guarded and step.driver.facts.policy.sends:
             locks, commands, last_ms = step.driver.locks, self._asked["commands"], step.driver.history.last_ms

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from bridge.advice import OWN_QUEUE
 from bridge.steps.kinds import redis as rules
 from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import node_modules
@@ -245,7 +246,7 @@ async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(lo
     await local.kill_agent(lock, queue, flight)
 
     assert (await local.review(lock))["because"] == [rules.LAPSED_LOCK]
-    assert (await local.review(queue))["because"] == [rules.OWN_QUEUE]
+    assert (await local.review(queue))["because"] == [OWN_QUEUE]
     assert (await local.review(flight))["call"] == f"REDIS 127.0.0.1:{server.port}#BRPOP"
     assert not shop.seen
     await local.resolve(flight, "--yes", "--result", '["reply", "7"]')

@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 
+from bridge.advice import OWN_QUEUE
 from bridge.steps.kinds import redis as rules
 from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import python_of
@@ -161,11 +162,11 @@ async def test_a_lapsed_lock_an_own_queue_and_a_write_in_flight_need_a_review(lo
     await local.kill_agent(lock, queue, flight)
 
     assert (await local.review(lock))["because"] == [rules.LAPSED_LOCK]
-    assert (await local.review(queue))["because"] == [rules.OWN_QUEUE]
+    assert (await local.review(queue))["because"] == [OWN_QUEUE]
     assert (await local.review(flight))["call"] == f"REDIS 127.0.0.1:{server.port}#BRPOP"
     assert (await local.review(early))["use"] == rules.LATER_WRITE
     assert not shop.seen
-    await local.resolve(queue, "--no")
+    await local.resolve(queue, "--yes")
     await local.resolve(flight, "--yes", "--result", '["reply", "7"]')
     assert (await local.result(queue), await local.result(flight)) == ("None", "(b'reply', b'7')")
 
@@ -270,6 +271,36 @@ async def test_a_limiter_that_has_turned_a_queued_task_away_is_asked_again(local
     await local.kill_agent()
     await local.result(queued)
     assert (server("GET", "n"), payments(shop)) == ("1", ["queued"])
+
+
+WITH_WORKER = """
+import redis, runpy, sys, threading
+def work():
+    client = redis.Redis.from_url(%r, socket_timeout=None)
+    while True: sys.jobs[client.blpop("jobs")[1].decode()]()
+sys.jobs, sys.argv = {}, sys.argv[1:]
+threading.Thread(target=work, daemon=True).start()
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+OWN_JOB = """
+    import threading
+    done, replies = threading.Event(), []
+    sys.jobs[CASE] = lambda: (replies.append(r.incr(CASE)), pay(), CASE == "killed" and hold(), done.set())
+    r.rpush("jobs", CASE); done.wait()
+    result = replies
+"""
+
+
+async def test_a_worker_in_the_agents_process_does_each_job_for_the_task_that_queued_it(local, server, shop):
+    await local.start([python_of("redis"), "-c", WITH_WORKER % server.url, AGENT[1]])
+    await wait_for(lambda: "cmd=blpop" in server("CLIENT", "LIST"), SLOW_S)
+    assert await local.result(send(local, server, shop, "first", OWN_JOB)) == "[1]"
+    await local.kill_agent(task := send(local, server, shop, "killed", OWN_JOB))
+    assert (await local.review(task))["because"] == [OWN_QUEUE]
+    await local.resolve(task, "--yes")
+
+    assert (await local.result(task), server("GET", "killed")) == ("[1]", "1")
+    assert payments(shop) == ["first", "killed"]
 
 
 JOBS = """

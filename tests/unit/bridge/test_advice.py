@@ -10,7 +10,7 @@ import pytest
 
 import bridge
 from bridge.a2a.turns import repeats
-from bridge.advice import CASES, QUESTIONS, SERVER_ARGUMENTS, advice, case_of, quoted, repeatable_option, replied
+from bridge.advice import CASES, OWN_QUEUE, QUESTIONS, SERVER_ARGUMENTS, advice, case_of, quoted, repeatable_option, replied
 from bridge.calls.identity.keys import FUNCTIONS, CallRules, Effect, describe
 from bridge.calls.stored.ledger import CallLedger
 from bridge.review import resolution
@@ -29,6 +29,7 @@ REVIEWS = {
     "unknown_effect/receipt": {"reason": "unknown_effect", "effects": [{"step": "-pay it", "key": "k"}]},
     "unknown_effect/command": review("unknown_effect", "RUN git push", use="it connects"),
     "unknown_effect/ended": review("unknown_effect", "RUN git push", use="its input differs", status=0),
+    "unknown_effect/queue": review("unknown_effect", "REDIS cache:6379#RPUSH", because=[OWN_QUEUE]),
     "unknown_effect/sql": review("unknown_effect", INSERT, database="/a.db"),
     "unknown_effect/sql_replay": review("unknown_effect", INSERT, use="it is lost", statement="INSERT …"),
     "diverged": review("diverged", differs=[SERVER_ARGUMENTS], skipped=["call-1"]),

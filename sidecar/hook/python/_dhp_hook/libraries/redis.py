@@ -34,6 +34,7 @@ class _State:
         replies: those that the client has yet to read.
         watched: between WATCH and EXEC, the commands and replies that have been replayed; otherwise None.
         is_in_multi: the client sends a transaction's commands one by one, so they are no steps.
+        take: is given the next reply, if that is a worker's job.
         users: the last runs that have sent a step and a message. Their uses of the socket have been reported.
     """
 
@@ -42,6 +43,7 @@ class _State:
         self.replies: deque[Any] = deque()
         self.watched: list[Any] | None = None
         self.is_in_multi = False
+        self.take: Function | None = None
         self.users: dict[str, object] = {}
 
     def sending(self, way: str) -> Any:
@@ -221,12 +223,20 @@ def patch(module: Any) -> None:
     async def send(
         original: Function, connection: Any, data: bytes, commands: Any, *args: Any, **kwargs: Any
     ) -> None:
+        take = redis.before_take(commands)
         role, names = redis.role_of(commands), [each[0].upper() for each in commands]
         is_whole = not _state_of(connection).is_in_multi and names.count(b"MULTI") == names.count(b"EXEC")
         if not (is_whole and role == redis.STEP and await client.record(connection, data, commands)):
             with runs.inside_store() if role == redis.OF_CONNECTION else nullcontext():
                 await result(original(connection, [data], *args, **kwargs))
         _state_of(connection).note_sent(names)
+        _state_of(connection).take = take
+
+    async def taken_job(original: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
+        state: Any = _state_of(connection)
+        take, state.take = state.take, None
+        take(reply := await result(original(connection, *args, **kwargs)))
+        return reply
 
     async def kept_reply(connection: Any, *args: Any, **kwargs: Any) -> Any:
         decode = bytes if (args[0] if args else kwargs.get("disable_decoding")) else connection.encoder.decode
@@ -248,6 +258,8 @@ def patch(module: Any) -> None:
     def read_response(original: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
         if _state_of(connection).replies:
             return run(kept_reply(connection, *args, **kwargs))
+        if _state_of(connection).take:
+            return run(taken_job(original, connection, *args, **kwargs))
         return original(connection, *args, **kwargs)
 
     @wrap(kind, "disconnect", finishing)

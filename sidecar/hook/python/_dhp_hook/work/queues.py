@@ -1,7 +1,7 @@
 """Carries the run with the items of queues: a worker takes the run of its item's producer.
 
 Queues also serve as pools of connections and as channels for replies, and taking from those must not change the
-run. ``_Channel`` tells these uses apart. Where it cannot, the consumer has no run rather than a wrong one.
+run. ``Channel`` tells these uses apart. Where it cannot, the consumer has no run rather than a wrong one.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class _Entry:
         self.run, self.starts, self.request = producer.run, producer.starts, producer.request
 
 
-class _Channel:
+class Channel:
     """What the hook knows about one queue. The items themselves are not changed."""
 
     def __init__(self, creator: runs.Run | None) -> None:
@@ -54,7 +54,7 @@ class _Channel:
         self._used = False
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _Channel, (None,)
+        return Channel, (None,)
 
     def put(self, item: object) -> None:
         """Notes an item before it is put."""
@@ -146,11 +146,11 @@ def _with(marks: tuple[object, ...], mark: object) -> tuple[object, ...]:
     return marks if mark in marks else (*marks[1 - QUEUES_MAX :], mark)
 
 
-def channel_of(queue: Any, creator: runs.Run | None = None) -> _Channel:
+def channel_of(queue: Any, creator: runs.Run | None = None) -> Channel:
     members = getattr(queue, "__dict__", {})
     shared = members.get("_state")  # by both ends of an anyio stream
     holder = getattr(shared, "__dict__", members) if type(shared).__module__.startswith("anyio.") else members
-    return holder.get("_dhp_channel") or holder.setdefault("_dhp_channel", _Channel(creator))  # type: ignore[no-any-return]
+    return holder.get("_dhp_channel") or holder.setdefault("_dhp_channel", Channel(creator))  # type: ignore[no-any-return]
 
 
 def note_creator(kind: Any, method: str = "__init__") -> None:
