@@ -210,7 +210,7 @@ class Forks:
             StoreError: the outcome is unknown.
         """
         old, credentials = handoff.dispatched, {HEADERS: sealed} if sealed else {}
-        key, context = fork_key(old), context or old.get("context") or str(uuid4())
+        key, known = fork_key(old), context or old.get("context")
         link = {"task": handoff.task_id, "began": old.get(FORK, {}).get("began", first.at), **link}
         start = max(await self._generations(old), default=-1) + 1
         intent, intent_id, number = old["intent"], old["handoff"], FORK_FORMAT
@@ -219,6 +219,8 @@ class Forks:
             intent_id = await asyncio.to_thread(handoff_id, intent)
         for generation in generations or range(start, start + BEGIN_TRIES):
             task = task_id(key, generation)
+            # An agent may accept only contexts that it has made. The task's id stands for none, as in a review.
+            context = known or (task if link.get("test") else str(uuid4()))
             named = {**old["key"], "task": key.task, "messageId": key.message_id, "generation": generation}
             body = self._claimer.dispatched_body(task, intent, intent_id, named)
             body |= {name: old[name] for name in _FROM_ORIGINAL if name in old} | credentials

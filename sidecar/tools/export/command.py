@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cache
 
-from bridge.a2a.cards.source import split
 from bridge.advice import quoted
 from bridge.calls.stored.ledger import CallPhase, step_of
 from bridge.errors import BridgeError
@@ -25,11 +24,10 @@ from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import verify
 from sidecar.push.vault import Vault
 from sidecar.records import Json
-from sidecar.runtime.agent_state.cards import group_card_key
 from sidecar.store.backends import postgres_backend
 from sidecar.tools.export.for_test import HIDES_REPLY, marked, with_values
 from sidecar.tools.export.redaction import Redaction
-from sidecar.tools.regression.cases import mcp_lists, with_earlier
+from sidecar.tools.regression.cases import card_path, mcp_lists, with_earlier
 from sidecar.util.command_line import visible
 
 Journals = dict[str, Sequence[Entry]]
@@ -58,7 +56,7 @@ def run(screen: CommandOutput, config: Config, prefix: str, *, redact: bool, for
             redaction, journals = _rewritten(reader, task, journals, unseal, redact=redact, for_test=for_test)
             facts = {"seed": "", "card": ""}
             if for_test and not redact:  # a path may hold a key
-                facts = {"seed": _hash_seed(config), "card": _card_path(reader, journals[task][0])}
+                facts = {"seed": _hash_seed(config), "card": card_path(reader, journals[task][0])}
             lists = {"lists": mcp_lists(reader, task, journals[task])} if for_test and not redact else {}
             for name in journals if for_test else ():
                 more = {**facts, **(lists if name == task else {})}
@@ -167,12 +165,6 @@ def _hash_seed(config: Config) -> str:
     except (SecretUnreadable, ConfigError):
         return ""
     return hook.hash_seed({}, key)["PYTHONHASHSEED"]
-
-
-def _card_path(reader: JournalReader, dispatched: Entry) -> str:
-    """Returns the path of the card of a task's agent, or "" if none is stored."""
-    card = reader.value(group_card_key(parse_stored(dispatched.body or b"{}").get("group", "")))
-    return split(parse_stored(card.encode()))[1].path if card else ""
 
 
 def _unsealer(config: Config) -> Callable[[str], Json]:

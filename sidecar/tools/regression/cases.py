@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
+from bridge.a2a.cards.source import split
 from bridge.a2a.protocol.dialect import ENDS_STREAM
 from bridge.a2a.turns.shared_history import PREFIX, Served
 from bridge.forks.copies import Original
@@ -25,6 +26,7 @@ from sidecar.ops.inspect import JournalReader, read_journal, resolve
 from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import export_lines, read_export, verify
 from sidecar.proxy.http.mcp_lists import lists_key
+from sidecar.runtime.agent_state.cards import group_card_key
 from sidecar.runtime.agent_state.lookups import has_ended
 
 _ENDED = (*FINAL, State.SUSPENDED)
@@ -44,6 +46,7 @@ class Case:
         calls: the number of calls that matched.
         is_background: it is of another conversation, and runs only because the agent remembers it.
         lists: see ``mcp_lists``.
+        card: see ``card_path``.
     """
 
     entries: Sequence[Entry]
@@ -53,6 +56,7 @@ class Case:
     calls: int = 0
     is_background: bool = False
     lists: Json = field(default_factory=dict)
+    card: str = ""
 
 
 def cases_of(source: str, config: Config) -> list[Case]:
@@ -66,7 +70,16 @@ def cases_of(source: str, config: Config) -> list[Case]:
     with open_journals(config.store.url) as reader:
         journals, background = with_earlier(reader, task := resolve(reader, source))
         lists, cases = mcp_lists(reader, task, journals[task]), _cases(source, journals)
-    return [replace(each, is_background=each.handoff.task_id in background, lists=lists) for each in cases]
+        card = card_path(reader, journals[task][0])
+    return [
+        replace(each, is_background=each.handoff.task_id in background, lists=lists, card=card) for each in cases
+    ]
+
+
+def card_path(reader: JournalReader, dispatched: Entry) -> str:
+    """Returns the path of the card of a task's agent, or "" if none is stored."""
+    card = reader.value(group_card_key(parse_stored(dispatched.body or b"{}").get("group", "")))
+    return split(parse_stored(card.encode()))[1].path if card else ""
 
 
 def mcp_lists(reader: JournalReader, task: str, entries: Sequence[Entry]) -> Json:
@@ -128,6 +141,8 @@ def _cases(file: str, journals: Mapping[str, Sequence[Entry]]) -> list[Case]:
         if handoff.state not in _ENDED:
             raise ConfigError(f"{file}: task {task} had not ended (state: {handoff.state})", "export it again")
         facts = handoff.dispatched.get(FOR_TEST, {})
-        is_background, lists = bool(facts.get("background")), facts.get("lists", {})
-        cases.append(Case(entries, handoff, Original(entries), is_background=is_background, lists=lists))
+        is_background, lists, card = bool(facts.get("background")), facts.get("lists", {}), facts.get("card", "")
+        cases.append(
+            Case(entries, handoff, Original(entries), is_background=is_background, lists=lists, card=card)
+        )
     return sorted(cases, key=lambda each: each.entries[0].at)

@@ -115,8 +115,8 @@ class Trial:
     async def _run(self, case: Case, sidecar: Sidecar, recorder: OfflineRecorder) -> list[str]:
         while not (sidecar.link.ready and sidecar.lease.group):
             if isinstance(sidecar.link, LaunchedLink):
-                path = case.handoff.dispatched.get(FOR_TEST, {}).get("card", "")
-                await sidecar.link.look_for_card(path, StoredHeaders(sidecar.credentials, case.handoff).headers())
+                headers = StoredHeaders(sidecar.credentials, case.handoff).headers()
+                await sidecar.link.look_for_card(case.card, headers)
             await asyncio.sleep(POLL_S)
         async with recorder.comparing:
             comparison = recorder.comparison = await self._begin(case, sidecar)

@@ -203,6 +203,8 @@ class Handler(BaseHTTPRequestHandler):
             task = TASKS.get(rpc["params"].get("id"))
             return self.answer(frame | ({"result": task} if task else {"error": {"code": -32001, "message": "?"}}))
         message = rpc["params"]["message"]
+        if "OWN_CONTEXTS" in os.environ and message.get("contextId"):
+            return self.answer(frame | {"error": {"code": -32602, "message": "no such context"}})
         task = {
             "id": message.get("taskId") or str(uuid.uuid4()),
             "contextId": message.get("contextId") or str(uuid.uuid4()),

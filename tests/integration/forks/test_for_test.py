@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from bridge.journal import NO_FENCE, Entry, Kind
+from sidecar.ops.readonly import open_journals
 from sidecar.ops.verify import read_export
 from sidecar.tools.export.for_test import with_values
 from tests.frameworks.environments import python_of
@@ -89,6 +90,21 @@ async def test_a_card_that_only_clients_may_read_is_found_by_the_sidecar_and_the
     assert (await stage.web.get(card, headers={"x-api-key": "wrong"})).status_code == 401
     key = stage.store_url.removeprefix("sqlite:///") + "-key"
     status, out = await killed(project, export, "--kills", "1", "--secret-key-file", key)
+    assert (status, "none cost anything" in out) == (0, True), out
+
+
+async def test_a_stored_tasks_card_is_found_and_its_message_gets_no_context_that_it_lacked(start, stage):
+    project = await start(CARD_BELOW="/flows/7", OWN_CONTEXTS="1")
+    project.edit(brief=1, replies=1)
+    await stage.rpc(project.sidecar, "SendMessage", message("One."), 60)
+    project.sent()
+
+    def only_task():
+        with open_journals(stage.store_url) as reader:
+            return reader.find("")[0]
+
+    task = await asyncio.to_thread(only_task)
+    status, out = await killed(project, task, "--kills", "1", "--timeout", "30", "--store", stage.store_url)
     assert (status, "none cost anything" in out) == (0, True), out
 
 
