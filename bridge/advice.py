@@ -28,6 +28,7 @@ Mark = Mapping[str, Any]
 PROGRAM: Final = "dhp-sidecar"
 SERVER_ARGUMENTS, ENVIRONMENT, CREDENTIALS = "(server arguments)", "(environment)", "(credentials)"
 """The places at which a call differs if its ``caller_keys`` do: of an MCP server, a command, and any other."""
+COLLIDES: Final = "the database has refused a write as a duplicate, and an earlier run made a similar write"
 OWN_QUEUE: Final = (
     "it has put a job into a queue that a worker in the agent's own process serves, so the job may have died with "
     "that process, or may be delivered again"
@@ -295,6 +296,23 @@ CASES: Final[Mapping[str, Case]] = {
         ),
         "If it does no harm that a re-run repeats all of this database's writes, {declaration}.",
         subject="{call}, to the database as it is now",
+    ),
+    "diverged/sql_collision": Case(
+        HAPPENED,
+        "A re-run has stopped, because {use}. The two differ in a value, such as the name of the agent's process.",
+        "Compare the earlier run's row with what the agent's log says of this one. If the row names the dead "
+        "process, make sure that the agent has not handed its work to another.",
+        (
+            Choice(
+                "done", "The earlier run's row will do for it",
+                "The agent goes on as if it had written that row, which keeps its values.",
+            ),
+            Choice(
+                "not_done", "It is another row",
+                "The agent gets the database's error, and its new transactions commit without asking.",
+            ),
+        ),
+        "Have the agent write the same values in each run, and so not the id of its process.",
     ),
     "diverged/redis": Case(
         MAY_SEND,
@@ -564,6 +582,7 @@ def case_of(review: Mark, mark: Mark) -> Case:
     is_sql = kind_of_entry(mark) is StepKind.SQL
     variants = {
         "unused": "happened" in mark,
+        "sql_collision": mark.get("use") == COLLIDES,
         "sql_statement": is_sql and "use" in mark,
         "sql_replay": is_sql and "use" in mark,
         "sql": is_sql,

@@ -544,6 +544,33 @@ class Transactions:
 
         The database lacks the replayed rows, so the statement could fail there. See ``bridge.forks.kills``.
         """
+        for each, at in self._resembling(statement, held, summary):
+            if self._history.unused[each.call].is_copied:
+                return self._stand_for(statement, each, at)
+        return None
+
+    def resembled(self, statement: Statement, held: Transaction | None, summary: str) -> str:
+        """Returns the key of the review for a new write that may collide with a recorded one's row, or "".
+
+        If an operator has answered that review with ``done``, the recorded write now stands for the statement.
+        """
+        for each, at in self._resembling(statement, held, summary):
+            key = f"collides:{each.call}"
+            if any(one.key == key and one.outcome is Outcome.ANSWERED for one in self._history.unused.values()):
+                self._stand_for(statement, each, at)
+            return key
+        return ""
+
+    def _stand_for(self, statement: Statement, found: Transaction, at: int) -> Transaction:
+        assert found.rows is not None
+        found.rows[at] = statement.keys[0], found.rows[at][1]
+        self._by_first.setdefault((found.target, found.rows[0][0]), {})[found] = None
+        return found
+
+    def _resembling(
+        self, statement: Statement, held: Transaction | None, summary: str
+    ) -> Iterator[tuple[Transaction, int]]:
+        """Yields the unused writes that have a statement like this one next, each with its index."""
         starts = {each: at for each, _, at in self._alike(statement, held, skips=False)}
         for each, recording in self._unused_writes(statement.target):
             is_alike = (
@@ -552,11 +579,8 @@ class Transactions:
                 else recording.label == label_of(summary)
             )
             rows, at = each.rows or [], starts.get(each) if held else None if each.is_held else 0
-            if recording.is_copied and is_alike and at is not None and rows[at:] and not _is_query(rows[at]):
-                rows[at] = statement.keys[0], rows[at][1]
-                self._by_first.setdefault((each.target, rows[0][0]), {})[each] = None
-                return each
-        return None
+            if is_alike and at is not None and rows[at:] and not _is_query(rows[at]):
+                yield each, at
 
     def end(self, held: Transaction, *, commits: bool) -> Transaction | None:
         """Returns the transaction that ends as the agent's does, and uses it up. An open one fits any end."""

@@ -14,6 +14,7 @@ JSON. A request has an ``op``, the run's ``token``, the database's ``target`` an
 | ``stale`` | the ``open`` transaction whose rows have changed, ``summary`` | a refusal; see ``run_again`` |
 | ``bypass`` | ``words``, ``summary`` and ``is_new`` of a write that cannot be recorded | |
 | ``hold`` | ``reason``, ``summary`` | nothing, if an operator has allowed it |
+| ``collided`` | ``key`` and ``summary`` of a live write that was refused as a duplicate | as for ``hold`` |
 | ``parse`` | a ``text`` for Postgres, without a run or a target | the hook's ``sql.Statement``, for Node |
 | ``commit`` | see ``_Commit`` | the recorded ``outcome``, or ``go`` |
 
@@ -36,6 +37,7 @@ from math import inf
 from pathlib import Path
 from uuid import uuid4
 
+from bridge.advice import COLLIDES
 from bridge.calls.content.answers import operator_answer
 from bridge.calls.identity.fresh import Fresh
 from bridge.calls.identity.keys import DATABASES, Effect
@@ -86,6 +88,7 @@ class RunTransactions:
         self._config, self._journal, self._driver, self._run = config, journal, driver, journal.run
         self.recorded = Transactions(driver.history, sends=not (self._run.journal is None or config.offline))
         self.held: dict[int, Transaction] = {}
+        self._resembled: dict[str, str] = {}  # by the key of a new write, the result of ``Transactions.resembled``
         self._loading, self._is_loaded = asyncio.Lock(), False
 
     @classmethod
@@ -231,6 +234,9 @@ class RunTransactions:
         if may_adopt and (adopted := recorded.adopt(statement, held, request["summary"])) is not None:
             self._steps.adopted[self._run.task, adopted.call] = {"rows": adopted.rows, "secret_rows": None}
             found = recorded.next(statement, held)
+        if not (found or is_live or words) and (key := recorded.resembled(statement, held, request["summary"])):
+            self._resembled[request["key"]] = key
+            found = recorded.next(statement, held)
         if found is None and held is not None:
             if request.get("is_query") and not (held.is_caught_up or recorded.conflict(target, database, words)):
                 return {"aside": True}
@@ -301,7 +307,13 @@ class RunTransactions:
         """Notes that a new write is about to be sent."""
         self._append(self.recorded.drop_reads())
 
-    async def hold(self, request: Json) -> None:
+    async def collided(self, request: Json) -> None:
+        """Answers ``collided``. The agent must not act on an error that its own earlier run may have caused."""
+        if key := self._resembled.get(request["key"]):
+            # With the write's own label, the operator's word would answer a later commit too.
+            await self.hold(request | {"reason": COLLIDES, "summary": f"duplicate: {request['summary']}"}, key)
+
+    async def hold(self, request: Json, key: str = "") -> None:
         """Puts the task in review for a statement that is not sent, unless an operator has let it pass."""
         run, journal, history = self._run, self._journal, self._driver.history
         target, reason, label = request["target"], request["reason"], transaction.label_of(request["summary"])
@@ -312,7 +324,8 @@ class RunTransactions:
                 run.rehearsal.note_miss(f"{label}: {reason}")
             raise CallRefused("not_recorded", reason)
         journal.require_format(STORES_FORMAT)
-        step = Step(target, label, Effect.NONE, key := f"held:{journal.next_position}", key, kind=StepKind.SQL)
+        key = key or f"held:{journal.next_position}"
+        step = Step(target, label, Effect.NONE, key, key, kind=StepKind.SQL)
         intent = history.intent(run.task, journal.next_position, step, "", None)
         intent |= transaction.statement_member(request["summary"])
         journal.append(intent | {"phase": CallPhase.HELD, "reason": DIVERGED, "use": reason, "outline": {}})
@@ -391,7 +404,7 @@ class DatabaseSession:
             return {}
         answerers: dict[str, Callable[[Json], Awaitable[Json | None]]] = {
             "checked": sql.check, "next": sql.next, "reads": sql.note_reads, "stale": sql.run_again,
-            "bypass": sql.note_bypass, "hold": sql.hold,
+            "bypass": sql.note_bypass, "hold": sql.hold, "collided": sql.collided,
         }  # fmt: skip
         return sql.end(request) if operation == "end" else await answerers[operation](request) or {}
 

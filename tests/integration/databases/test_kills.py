@@ -10,6 +10,7 @@ import httpx
 import psycopg
 import pytest
 
+from bridge.advice import COLLIDES
 from bridge.calls.stored.ledger import STORES_FORMAT
 from sidecar.testing.processes import wait_for
 from tests.integration.databases.conftest import Database
@@ -217,6 +218,28 @@ async def test_a_review_names_the_column_that_differs_and_its_command_can_be_pas
     assert "not committed" in (await commands.command(*shlex.split(keep)[1:])).out
     await tasks.result(seen)
     assert file.items == ["tea"]
+
+
+@pytest.mark.parametrize("database", ["file", "server"])
+@pytest.mark.parametrize("answer", ["--yes", "--no"])
+async def test_a_write_that_collides_with_the_earlier_runs_row_waits_for_a_review(tasks, request, database, answer):
+    database = request.getfixturevalue(database)
+    await tasks.start()
+    seen = tasks.run(database, """
+        import os
+        def claim(item):
+            with connect() as db:
+                db.execute(f"INSERT INTO orders (item, amount) VALUES ('{item}', {os.getpid()})")
+        try: result = claim("job")
+        except driver.IntegrityError: result = "taken"
+        hold(); claim("next")
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert (await tasks.review(seen))["use"] == COLLIDES
+    await tasks.resolve(seen, answer)
+
+    assert await tasks.result(seen) == repr(None if answer == "--yes" else "taken")
+    assert database.items == ["job", "next"]
 
 
 async def test_settings_locks_and_temporary_tables_are_brought_back(tasks, server):

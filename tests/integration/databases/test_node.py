@@ -8,6 +8,7 @@ import subprocess
 import psycopg
 import pytest
 
+from bridge.advice import COLLIDES
 from sidecar.testing.processes import wait_for
 from tests.frameworks.environments import node_modules
 from tests.integration.databases.conftest import HERE
@@ -241,3 +242,13 @@ async def test_a_cursors_write_does_not_run_again_after_a_replayed_truncate(task
     """)  # fmt: skip
     await tasks.kill_agent(seen)
     assert ("TRUNCATE" in (await tasks.review(seen))["use"], len(server.items)) == (True, 1)
+
+
+async def test_a_write_that_collides_with_the_earlier_runs_row_waits_for_a_review(tasks, server, run):
+    claim = "one('INSERT INTO orders (item, amount) VALUES ($1, $2) RETURNING id', ['job', process.pid])"
+    await tasks.kill_agent(seen := run(HEAD, f"note('id', await {claim}.catch(String)); await hold();"))
+    assert (await tasks.review(seen))["use"] == COLLIDES
+    await tasks.resolve(seen, "--yes")
+    await tasks.result(seen)
+
+    assert (tasks.noted("id")[-1], server.items) == (1, ["job"])

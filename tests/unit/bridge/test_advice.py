@@ -10,7 +10,7 @@ import pytest
 
 import bridge
 from bridge.a2a.turns import repeats
-from bridge.advice import CASES, OWN_QUEUE, QUESTIONS, SERVER_ARGUMENTS, advice, case_of, quoted, repeatable_option, replied
+from bridge.advice import CASES, COLLIDES, OWN_QUEUE, QUESTIONS, SERVER_ARGUMENTS, advice, case_of, quoted, repeatable_option, replied
 from bridge.calls.identity.keys import FUNCTIONS, CallRules, Effect, describe
 from bridge.calls.stored.ledger import CallLedger
 from bridge.review import resolution
@@ -36,6 +36,7 @@ REVIEWS = {
     "diverged/fork": review("diverged", "SMTP mail:25#send") | {"fork": True},
     "diverged/unused": review("diverged", f"POST {FUNCTIONS}#pay", happened=True),
     "diverged/sql": review("diverged", INSERT, differs=["$.values"], because=["a value differs"]),
+    "diverged/sql_collision": review("diverged", INSERT, use=COLLIDES),
     "diverged/sql_statement": review("diverged", INSERT, use="it is lost"),
     "diverged/redis": review("diverged", "REDIS cache:6379#GET", kind="redis", use="it is lost"),
     "unrecorded": {"reason": "unrecorded", "use": "used a:1", "places": ["a:1"]},

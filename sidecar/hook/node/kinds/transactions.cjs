@@ -16,6 +16,7 @@ const runs = require('../core/runs.cjs');
 const UUID = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/g;
 const ALWAYS_SENT = ['begin', 'savepoint', 'release', 'set'];
 const LAST_IDS = ['lastval', 'currval'];
+const UNIQUE_VIOLATION = '"23505"';
 const OTHER_PATH = 'a transaction began like a recorded one, and then went on differently';
 const STARTED = 'extract(epoch FROM pg_postmaster_start_time())::text';
 const WAL = "CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) || ' ' || pg_current_wal_insert_lsn()" +
@@ -93,7 +94,9 @@ class Link {
       const isolation = statement.is_query && (await this.#valueOf('SHOW transaction_isolation'));
       if (isolation !== 'read committed') await this.#catchUp(share);
     }
-    return isOpen ? this.#live(share, entry) : this.#liveAlone(share, entry);
+    const outcome = await (isOpen ? this.#live(share, entry) : this.#liveAlone(share, entry));
+    if (database.replays && outcome.raised && entry.result.includes(UNIQUE_VIOLATION)) await share.ask('collided', { key: entry.key, summary: statement.shown });
+    return outcome;
   }
 
   /** Runs a background loop's statement. It counts for the tasks at work only if it changes a row, and before its commit. */

@@ -72,6 +72,19 @@ def results(recorded, key, database="A"):
     return found
 
 
+@pytest.mark.parametrize("is_done", [False, True])
+def test_a_recorded_write_stands_for_one_with_other_values_only_after_an_operators_word(is_done):
+    [(_, intent), _] = group = write(1, "insert")
+    intent["label"] = "SQL INSERT INTO orders"
+    review = intent | {"call": 3, "key": "collides:1", "label": "SQL duplicate"}
+    recorded, _ = loaded(group, [(3, review), (4, {"phase": "answer", "call": 3, "status": 200})] * is_done)
+    statement = Statement(TARGET, "A", ["new"], is_inside=True)
+
+    assert recorded.resembled(statement, None, "INSERT INTO others") == ""
+    assert recorded.resembled(statement, None, "INSERT INTO orders") == "collides:1"
+    assert (ask(recorded, "new") is not None) == is_done
+
+
 def test_a_tests_copy_of_a_write_stands_for_the_same_statements_with_other_values():
     groups = [write(call, "insert", "q", "update") for call in (1, 3)]
     for group in groups:

@@ -178,9 +178,12 @@ class Link:
             return await self._replay(share, entry, operation, is_open=is_open)
         await self._check_state(share, entry, operation)
         await self._check_replayed_rows(share, statement, operation)
-        if is_open:
-            return await self._live(share, entry, operation)
-        return await self._live_alone(share, entry, operation)
+        try:
+            return await (self._live if is_open else self._live_alone)(share, entry, operation)
+        except Exception:
+            if database.replays and entry.result.startswith('{"raised"') and "unique" in entry.result.lower():
+                await share.ask(operation, "collided", key=entry.key, summary=statement.shown)
+            raise
 
     def _live_database(self, run: runs.Run, statement: sql.Statement) -> Database | None:
         """Returns the database if no replay has a bearing on a query, which then needs none of the checks."""
