@@ -13,6 +13,7 @@ import re
 import shutil
 from collections import Counter, defaultdict
 
+from bridge.advice import COLLIDES, OWN_QUEUE
 from tests.generator.keys import KEY, STEPS
 from tests.generator.programs import LONG_WAIT_S, REDIS, WORDS, uses
 
@@ -278,7 +279,13 @@ def doubted_words(trial, task, review, requests):
         named = re.findall(rf"{trial.run}[.\w]+(?![.\w~!])", requests.get(mark["step"], ""))
         words = [trial.words[at] for at in named[:1] if at in trial.words]
         words = words or [own[at] for at in among if _fits(own[at], mark.get("call", ""))]
-        if reason == "unknown_effect" and mark.get("call", "").startswith("REDIS"):
+        if OWN_QUEUE in mark.get("because", ()):
+            is_allowed = words and words[0].get("queued") and trial.questions[task.at, reason] < len(trial.kills)
+            words = [words[0] | {"do": "draw"}] if words else []  # the job has died, whatever it has paid
+        elif mark.get("use") == COLLIDES:
+            words = [each for each in words if each.get("claims")]
+            is_allowed = trial.kills and trial.questions[task.at, reason] < len(words)
+        elif reason == "unknown_effect" and mark.get("call", "").startswith("REDIS"):
             words = _cut_writes(trial, own, *_command_of(mark, requests))
             asked = words and (words[-1]["at"], words[-1]["doubted"])
             is_allowed = words and trial.questions[asked] < words.count(words[-1])

@@ -19,6 +19,7 @@ from tests.integration.redis.conftest import Server
 
 SCHEMA = (
     "CREATE TABLE orders (label text, seen text, answer text)",
+    "CREATE TABLE claims (label text PRIMARY KEY, owner text)",
     "CREATE TABLE one (name text)",
     "CREATE TABLE audit (path text)",
     "CREATE TABLE tasks (id text PRIMARY KEY, task text, writer int)",

@@ -113,9 +113,18 @@ async function tool(word, seen) {
   }
 }
 
+/** No frame awaits it, as when a route returns its promise. @param {Word} word @param {string[]} request @param {Function} reply */
+async function answerRequest(word, request, reply) {
+  await null;
+  reply(JSON.parse(await http(word, `/pay/${word.at}`, bodyOf(word, request))));
+}
+
 /** @type {Record<string, (word: Word, seen: string[], job: Job) => unknown>} */
 const WORDS = {
-  pay: async (word, seen) => JSON.parse(await http(word, `/pay/${word.at}${word.keyed ? `?key=${newId()}` : ''}`, bodyOf(word, seen))),
+  async pay(word, seen) {
+    if (word.in_helper) return new Promise((reply) => void answerRequest(word, seen, reply));
+    return JSON.parse(await http(word, `/pay/${word.at}${word.keyed ? `?key=${newId()}` : ''}`, bodyOf(word, seen)));
+  },
   pay_pid: async (word, seen) =>
     JSON.parse(await http(word, `/pay/${word.at}?pid=${process.pid}`, bodyOf(word, seen))),
   get: async (word) => JSON.parse(await (word.introspects ? http(word, '/introspect', { token: word.at }) : http(word, `/get/${word.at}`))),
@@ -213,10 +222,13 @@ const WORDS = {
       const exists = await sql('SELECT tablename AS answer FROM pg_catalog.pg_tables WHERE tablename = $1', table);
       if (!exists) await sql(`CREATE TABLE ${table} (name text)`).catch((error) => error.code === '42P07' || Promise.reject(error));
     }
+    if (word.claims) await sql('INSERT INTO claims VALUES ($1, $2)', word.at, `worker:${process.pid}`);
     return sql('INSERT INTO orders VALUES ($1, $2, md5(random()::text)) RETURNING answer', word.at, JSON.stringify(seen));
   },
-  select: (word, seen, job) =>
-    sql('SELECT md5(random()::text) AS answer FROM one WHERE name NOT IN ($1, $2)', word.at, job.ids?.contextId ?? ''),
+  select(word, seen, job) {
+    if (word.detached) return new Promise((resolve) => setTimeout(() => sql('SELECT name FROM one').then(resolve)));
+    return sql('SELECT md5(random()::text) AS answer FROM one WHERE name NOT IN ($1, $2)', word.at, job.ids?.contextId ?? '');
+  },
   transaction: (word, seen, job) =>
     connected(async (client) => {
       await client.query('BEGIN');

@@ -60,6 +60,7 @@ web = httpx.AsyncClient(timeout=None, limits=httpx.Limits(max_connections=None))
 cache = "redis" in SETTINGS and redis.asyncio.from_url(SETTINGS["redis"], socket_timeout=None)
 shared, memory, jobs, askers, late = {}, {}, {}, {}, set()
 tables, polls, bucket = set(), Counter(), {"tokens": BURST, "at": time.monotonic()}
+queued, QUEUE = {}, f"jobs-{SETTINGS['port']}"
 sys.path.append(str(Path("site-packages").absolute()))
 library = importlib.import_module("library")
 
@@ -118,6 +119,17 @@ async def sql(word, statement, *parameters):
             return (connection.execute(text, parameters).fetchall() or [[None]])[0][0]
 
     return await asyncio.to_thread(call)
+
+
+async def look_around():
+    for _ in range(2):
+        await sql(POSTGRES, "SELECT name FROM one")
+
+
+async def serve_queue():
+    while cache:
+        job, done = queued.pop((await cache.blpop(QUEUE))[1].decode())
+        done.set_result(await job)
 
 
 async def elicited(_, params):
@@ -201,6 +213,10 @@ class Job:
         return None
 
     async def do_pay(self, word, seen):
+        if word.get("queued"):
+            queued[word["at"]] = self.do_pay(word | {"queued": False}, seen), (done := asyncio.Future())
+            await cache.rpush(QUEUE, word["at"])
+            return await done
         query = f"?key={library.new_id()}" if word.get("keyed") else ""
         return json.loads(await http(word, f"/pay/{word['at']}{query}", body_of(word, seen)))
 
@@ -330,10 +346,17 @@ class Job:
             if not await sql(POSTGRES, "SELECT tablename FROM pg_catalog.pg_tables WHERE tablename = %s", table):
                 with suppress(psycopg.errors.DuplicateTable):
                     await sql(POSTGRES, f"CREATE TABLE {table} (name text)")
+        if word.get("claims"):
+            await sql(word, "INSERT INTO claims VALUES (%s, %s)", word["at"], f"worker:{os.getpid()}")
         statement = "INSERT INTO orders VALUES (%s, %s, {noise}) RETURNING answer"
         return await sql(word, statement, word["at"], json.dumps(seen))
 
     async def do_select(self, word, seen):
+        if word.get("detached"):
+            done = asyncio.Event()
+            look = asyncio.create_task(look_around())
+            look.add_done_callback(lambda _: done.set())
+            return await done.wait() and None
         context = self.updater.context_id if self.updater else ""
         return await sql(word, "SELECT {noise} FROM one WHERE name NOT IN (%s, %s)", word["at"], context)
 
@@ -511,6 +534,7 @@ async def lifespan(_):
     async with Client(server, elicitation_callback=elicited) as shared["mcp"]:
         await shared["mcp"].list_tools()
         late.add(asyncio.create_task(claim_jobs()))
+        late.add(asyncio.create_task(serve_queue()))
         note("start")
         yield
 
