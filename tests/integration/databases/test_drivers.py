@@ -83,6 +83,24 @@ async def test_the_rows_have_one_id_of_a_task_and_each_run_sees_its_own(tasks, r
     assert await tasks.result(later) == repr([(second,)])
 
 
+async def test_a_tasks_id_is_translated_inside_psycopgs_json(tasks, server):
+    await tasks.start()
+    seen = tasks.run(server, """
+        from a2a.server.id_generator import UUIDGenerator
+        from psycopg.types.json import Jsonb
+        (_, task), db = [UUIDGenerator().generate(None) for _ in range(2)], connect(autocommit=True)
+        note("task", value=task)
+        db.execute("INSERT INTO orders (item) VALUES (%s)", [task])
+        hold()
+        db.execute("INSERT INTO orders (item) VALUES ('in ' || (%s ->> 'task'))", [Jsonb({"task": task})])
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    await tasks.result(seen)
+
+    first, second = tasks.noted("task")
+    assert (server.items, first != second) == ([first, f"in {first}"], True)
+
+
 @pytest.mark.parametrize("name", matrix(["test.test_sqlite3", "aiosqlite.tests.smoke"], ci=[]))
 @both_loops()
 async def test_a_drivers_own_suite_has_the_same_results_inside_a_task(tasks, file, tmp_path, name):

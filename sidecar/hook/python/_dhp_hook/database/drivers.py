@@ -158,6 +158,8 @@ def swapped(value: Any, own: str, alias: str) -> Any:
         return {name: swapped(each, own, alias) for name, each in value.items()}
     if kind.__name__ == "UUID" and str(value) == own:
         return kind(alias)
+    if kind.__module__ == "psycopg.types.json":
+        return kind(swapped(value.obj, own, alias), value.dumps)
     return value.replace(own, alias) if kind is str else value
 
 
