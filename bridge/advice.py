@@ -186,7 +186,7 @@ CASES: Final[Mapping[str, Case]] = {
     "unknown_effect/queue": Case(
         MAY_RUN,
         "The task has queued a job, or was about to, and cannot go on without knowing what has become of it.",
-        "Find out from the queue and the agent's log whether a worker has taken the job since the agent's restart.",
+        "Find out from the queue and the agent's log whether a worker has taken the job since the restart.",
         (
             Choice(
                 "not_done", "The job has died with the agent's process, or was never added",

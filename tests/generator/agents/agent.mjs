@@ -115,7 +115,7 @@ async function tool(word, seen) {
 
 /** No frame awaits it, as when a route returns its promise. @param {Word} word @param {string[]} request @param {Function} reply */
 async function answerRequest(word, request, reply) {
-  await null;
+  await Promise.resolve();
   reply(JSON.parse(await http(word, `/pay/${word.at}`, bodyOf(word, request))));
 }
 

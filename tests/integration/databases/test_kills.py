@@ -222,7 +222,9 @@ async def test_a_review_names_the_column_that_differs_and_its_command_can_be_pas
 
 @pytest.mark.parametrize("database", ["file", "server"])
 @pytest.mark.parametrize("answer", ["--yes", "--no"])
-async def test_a_write_that_collides_with_the_earlier_runs_row_waits_for_a_review(tasks, request, database, answer):
+async def test_a_write_that_collides_with_the_earlier_runs_row_waits_for_a_review(
+    tasks, request, database, answer
+):
     database = request.getfixturevalue(database)
     await tasks.start()
     seen = tasks.run(database, """

@@ -10,7 +10,18 @@ import pytest
 
 import bridge
 from bridge.a2a.turns import repeats
-from bridge.advice import CASES, COLLIDES, OWN_QUEUE, QUESTIONS, SERVER_ARGUMENTS, advice, case_of, quoted, repeatable_option, replied
+from bridge.advice import (
+    CASES,
+    COLLIDES,
+    OWN_QUEUE,
+    QUESTIONS,
+    SERVER_ARGUMENTS,
+    advice,
+    case_of,
+    quoted,
+    repeatable_option,
+    replied,
+)
 from bridge.calls.identity.keys import FUNCTIONS, CallRules, Effect, describe
 from bridge.calls.stored.ledger import CallLedger
 from bridge.review import resolution

@@ -155,6 +155,17 @@ class _Client:
         if runs.current() is not None:
             state.users["message"] = runs.current()
 
+    async def reply(self, read: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
+        """Returns a reply that was kept, or reads a worker's job."""
+        if take := (state := _state_of(connection)).take:
+            state.take = None
+            take(job := await self.result(read(connection, *args, **kwargs)))
+            return job
+        decode = bytes if (args[0] if args else kwargs.get("disable_decoding")) else connection.encoder.decode
+        if isinstance(reply := _read(state.replies.popleft(), decode, self.errors), Exception):
+            raise reply
+        return reply
+
     async def record(self, connection: Any, data: bytes, commands: list[list[bytes]]) -> bool:
         """Records commands, and keeps their replies. Returns False if they are to be sent unrecorded."""
         state, failures = _state_of(connection), list[Exception]()
@@ -232,18 +243,6 @@ def patch(module: Any) -> None:
         _state_of(connection).note_sent(names)
         _state_of(connection).take = take
 
-    async def taken_job(original: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
-        state: Any = _state_of(connection)
-        take, state.take = state.take, None
-        take(reply := await result(original(connection, *args, **kwargs)))
-        return reply
-
-    async def kept_reply(connection: Any, *args: Any, **kwargs: Any) -> Any:
-        decode = bytes if (args[0] if args else kwargs.get("disable_decoding")) else connection.encoder.decode
-        if isinstance(reply := _read(_state_of(connection).replies.popleft(), decode, client.errors), Exception):
-            raise reply
-        return reply
-
     # These two are no coroutines, so that a command which passes costs little.
     @wrap(kind, "send_packed_command")
     def send_packed_command(original: Function, connection: Any, command: Any, *args: Any, **kwargs: Any) -> Any:
@@ -256,10 +255,8 @@ def patch(module: Any) -> None:
 
     @wrap(kind, "read_response")
     def read_response(original: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
-        if _state_of(connection).replies:
-            return run(kept_reply(connection, *args, **kwargs))
-        if _state_of(connection).take:
-            return run(taken_job(original, connection, *args, **kwargs))
+        if (state := _state_of(connection)).replies or state.take:
+            return run(client.reply(original, connection, *args, **kwargs))
         return original(connection, *args, **kwargs)
 
     @wrap(kind, "disconnect", finishing)
