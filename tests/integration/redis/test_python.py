@@ -303,6 +303,27 @@ async def test_a_worker_in_the_agents_process_does_each_job_for_the_task_that_qu
     assert payments(shop) == ["first", "killed"]
 
 
+async def test_such_a_worker_may_note_the_end_of_a_canceled_tasks_job(local, server, shop):
+    await local.start([python_of("redis"), "-c", WITH_WORKER % server.url, AGENT[1]], arguments=["--cancels"])
+    await wait_for(lambda: "cmd=blpop" in server("CLIENT", "LIST"), SLOW_S)
+    canceled = send(local, server, shop, "canceled", """
+        import sqlite3
+        def job():
+            note("hold")
+            while not (DIRECTORY / "go").exists(): time.sleep(0.01)
+            with sqlite3.connect(DIRECTORY / "jobs.db") as db: db.execute("CREATE TABLE ended AS SELECT 1")
+            r.incr("ended")
+        sys.jobs[CASE] = job
+        r.rpush("jobs", CASE); time.sleep(600)
+    """)  # fmt: skip
+    await local.holding(canceled)
+    await local.command("cancel", canceled.task_id, "--control-port", str(local.sidecar.control_port))
+    await canceled.ended(SLOW_S)
+    (local.stage.directory / "go").touch()
+
+    assert (await local.result(send(local, server, shop, "next", OWN_JOB)), server("GET", "ended")) == ("[1]", "1")
+
+
 JOBS = """
 import celery, redis
 app = celery.Celery("jobs", broker=URL, backend=URL)

@@ -42,10 +42,8 @@ _PRIORITY_MARK = b"\x06\x16"
 _queues: dict[bytes, None] = {}
 """The arguments with which this process's workers take jobs."""
 _WAITING_FOR_JOB = (b"BLPOP", b"BRPOP", b"BLMOVE", b"BRPOPLPUSH")
-_jobs = queues.Channel(None)
-"""Carries a run with each job that it adds to a list, to a worker in this process."""
 _digests: dict[bytes, bytes] = {}
-"""Those of the jobs. The channel knows an item by its identity."""
+"""Those of ``queues.redis_jobs``, which knows an item by its identity."""
 
 
 def commands_in(data: bytes) -> list[list[bytes]]:
@@ -105,9 +103,9 @@ def _note_jobs(commands: list[list[bytes]]) -> None:
     pushes = [each for each in commands if each[0].upper() in (b"LPUSH", b"RPUSH") and each[2:]]
     for digest in [sha256(job).digest() for each in pushes if each[1] in _queues for job in each[2:]]:
         with runs.lock:
-            _jobs.put(_digests.setdefault(digest, digest))
+            queues.redis_jobs.put(_digests.setdefault(digest, digest))
             if len(_digests) > JOBS_MAX:
-                _jobs.remove(_digests.pop(next(iter(_digests))))
+                queues.redis_jobs.remove(_digests.pop(next(iter(_digests))))
 
 
 def before_take(commands: list[list[bytes]]) -> Callable[[Any], None] | None:
@@ -115,9 +113,9 @@ def before_take(commands: list[list[bytes]]) -> Callable[[Any], None] | None:
     command, work = commands[0], runs.work.get()
     if commands[1:] or command[0].upper() not in _WAITING_FOR_JOB or work.request is not None:
         return None
-    if work.run is not None and not (_jobs.mark in work.serves and b"".join(command[1:2]) in _queues):
+    if work.run is not None and not (queues.redis_jobs.mark in work.serves and b"".join(command[1:2]) in _queues):
         return None
-    got = _jobs.before_get(waits=True)
+    got = queues.redis_jobs.before_get(waits=True)
     runs.work.get().run = None
 
     def take(reply: Any) -> None:
@@ -130,6 +128,7 @@ def before_take(commands: list[list[bytes]]) -> Callable[[Any], None] | None:
 
 def role_of(commands: list[list[bytes]]) -> str:
     """Returns how the commands that the calling code sends together are treated."""
+    queues.leave_closed_job()
     names, run = [each[0].upper() for each in commands], runs.current()
     inner = [each for each, name in zip(commands, names) if name not in (b"MULTI", b"EXEC")]
     roles = {*map(_role, inner)}

@@ -9,11 +9,12 @@ from __future__ import annotations
 import functools
 import sys
 from _thread import get_ident
+from contextlib import suppress
 from contextvars import Context
 from types import BuiltinMethodType, MethodType
 from weakref import WeakSet, WeakValueDictionary
 
-from .. import runs
+from .. import proxy, runs
 from ..lazy import Any, Callable, Function
 from ..patching import Harmless, caller, like, replace, without_own_frames, wrap
 
@@ -136,6 +137,20 @@ class Channel:
             work.suspended, work.starts = (self.mark if is_handler else None, None), starts
         elif producer is not None:
             work.run, work.suspended = None, (self.mark, own)
+
+
+redis_jobs = Channel(None)
+"""Carries a run with each job that it adds to a Redis list, to a worker in this process."""
+
+
+def leave_closed_job() -> None:
+    """Lets such a worker use its stores for no run if its job's task is canceled. It blocks.
+
+    The worker goes on to note how the job has ended. A refusal of that could end its loop, for all other tasks.
+    """
+    if redis_jobs.mark in (work := runs.work.get()).serves and work.run is not None:
+        with suppress(OSError):
+            work.run = None if b"true" in proxy.fetch("/.dhp/closed", work.run.token) else work.run
 
 
 def _is_mcp_message(item: object) -> bool:
