@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 
 from bridge.a2a.turns.repeats import unrecorded_uses
+from bridge.advice import COLLIDES
 from bridge.calls.stored.ledger import NODE_SQLITE_FORMAT
 from sidecar.testing.processes import wait_for
 from tests import runtimes
@@ -274,3 +275,13 @@ async def test_a_test_makes_the_tables_that_its_copy_lacks_and_writes_nothing(
     monkeypatch.setattr(commands, "ROOT", directory)  # the directory that the test copies
     done = await commands.command("test", export, "--", *agent, directory)
     assert ("the same result" in done.out, (directory / "new.db").exists()) == (True, False), done
+
+
+@each_driver
+async def test_a_write_that_collides_with_the_earlier_runs_row_waits_for_a_review(tasks, file, run):
+    claim = "one('INSERT INTO orders (item, amount) VALUES (?, ?) RETURNING id', 'job', process.pid)"
+    await tasks.kill_agent(seen := run(HEAD, f"const id = {claim}; await hold(); return id;"))
+    assert (await tasks.review(seen))["use"] == COLLIDES
+    await tasks.resolve(seen, "--yes")
+
+    assert (await tasks.result(seen), file.items) == ("1", ["job"])

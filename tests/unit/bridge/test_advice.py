@@ -10,7 +10,18 @@ import pytest
 
 import bridge
 from bridge.a2a.turns import repeats
-from bridge.advice import CASES, QUESTIONS, SERVER_ARGUMENTS, advice, case_of, quoted, repeatable_option, replied
+from bridge.advice import (
+    CASES,
+    COLLIDES,
+    OWN_QUEUE,
+    QUESTIONS,
+    SERVER_ARGUMENTS,
+    advice,
+    case_of,
+    quoted,
+    repeatable_option,
+    replied,
+)
 from bridge.calls.identity.keys import FUNCTIONS, CallRules, Effect, describe
 from bridge.calls.stored.ledger import CallLedger
 from bridge.review import resolution
@@ -29,12 +40,14 @@ REVIEWS = {
     "unknown_effect/receipt": {"reason": "unknown_effect", "effects": [{"step": "-pay it", "key": "k"}]},
     "unknown_effect/command": review("unknown_effect", "RUN git push", use="it connects"),
     "unknown_effect/ended": review("unknown_effect", "RUN git push", use="its input differs", status=0),
+    "unknown_effect/queue": review("unknown_effect", "REDIS cache:6379#RPUSH", because=[OWN_QUEUE]),
     "unknown_effect/sql": review("unknown_effect", INSERT, database="/a.db"),
     "unknown_effect/sql_replay": review("unknown_effect", INSERT, use="it is lost", statement="INSERT …"),
     "diverged": review("diverged", differs=[SERVER_ARGUMENTS], skipped=["call-1"]),
     "diverged/fork": review("diverged", "SMTP mail:25#send") | {"fork": True},
     "diverged/unused": review("diverged", f"POST {FUNCTIONS}#pay", happened=True),
     "diverged/sql": review("diverged", INSERT, differs=["$.values"], because=["a value differs"]),
+    "diverged/sql_collision": review("diverged", INSERT, use=COLLIDES),
     "diverged/sql_statement": review("diverged", INSERT, use="it is lost"),
     "diverged/redis": review("diverged", "REDIS cache:6379#GET", kind="redis", use="it is lost"),
     "unrecorded": {"reason": "unrecorded", "use": "used a:1", "places": ["a:1"]},

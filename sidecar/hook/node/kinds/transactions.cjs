@@ -25,6 +25,7 @@ const TEMPORARY = {
   postgres: 'SELECT lower(relname) FROM pg_class WHERE relnamespace = pg_my_temp_schema()',
   sqlite: 'SELECT lower(name) FROM sqlite_temp_master',
 };
+const UNIQUE_VIOLATION = /"23505"|UNIQUE constraint failed/;
 const OTHER_PATH = 'a transaction began like a recorded one, and then went on differently';
 const STARTED = 'extract(epoch FROM pg_postmaster_start_time())::text';
 const WAL = "CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) || ' ' || pg_current_wal_insert_lsn()" +
@@ -122,7 +123,10 @@ class Link {
       const isolation = statement.is_query && !this.isFile && (yield this.#valueOf('SHOW transaction_isolation'));
       if (isolation !== 'read committed') yield this.#catchUp(share);
     }
-    return yield isOpen ? this.#live(share, entry) : this.#liveAlone(share, entry);
+    const outcome = yield isOpen ? this.#live(share, entry) : this.#liveAlone(share, entry);
+    const hasCollided = database.replays && outcome.raised && UNIQUE_VIOLATION.test(entry.result);
+    if (hasCollided) yield share.ask('collided', { key: entry.key, summary: statement.shown });
+    return outcome;
   }
 
   /**
@@ -276,6 +280,7 @@ class Link {
     [database.identity, this.#hasOpened] = [answer.database, true];
     for (const each of answer.ids ?? []) databasesOf(run).ids.add(each);
     while (answer.query) answer = yield share.ask('checked', { found: yield this.#valueOf(answer.query), facts: answer.facts });
+    if (run.rerun && !(answer.passes || 'replays' in answer)) return database; // as in `#find`, so the run asks again
     if (!opened.has(key)) opened.set(key, answer.passes ? null : Object.assign(database, { replays: answer.replays }));
     return opened.get(key);
   }
@@ -382,7 +387,7 @@ class Link {
       [share.held, share.continues, entry.result] = [answer.held, answer.open, answer.result];
       return true;
     }
-    share.database.replays = answer.replays;
+    share.database.replays = answer.replays ?? share.database.replays; // a doubtful token is told nothing about its run
     share.onlyEnsures &&= !answer.sees_later_writes;
     if (share.held && share.continues) share.goLive();
     else if (share.held) yield this.#catchUp(share);

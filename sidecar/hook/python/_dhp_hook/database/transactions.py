@@ -40,9 +40,10 @@ from .statements import Entry, Share, key_of
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from ..work import background
+    from ..work import background, queues
 else:
     background = Lazy("work.background")
+    queues = Lazy("work.queues")
 
 SHARES_MAX = 64
 opens_cache = ContextVar("dhp_opens_cache", default=False)
@@ -130,6 +131,8 @@ class Link:
 
     async def execute(self, operation: Operation) -> Any:
         """Runs or replays a statement, and returns what the agent gets."""
+        if runs.work.get().serves:
+            queues.leave_closed_job()
         statement, is_open = sql.parse(operation.text, self._is_postgres), operation.in_transaction()
         kind, run = statement.kind, current_run()
         if not is_open:
@@ -178,9 +181,12 @@ class Link:
             return await self._replay(share, entry, operation, is_open=is_open)
         await self._check_state(share, entry, operation)
         await self._check_replayed_rows(share, statement, operation)
-        if is_open:
-            return await self._live(share, entry, operation)
-        return await self._live_alone(share, entry, operation)
+        try:
+            return await (self._live if is_open else self._live_alone)(share, entry, operation)
+        except Exception:
+            if database.replays and entry.result.startswith('{"raised"') and "unique" in entry.result.lower():
+                await share.ask(operation, "collided", key=entry.key, summary=statement.shown)
+            raise
 
     def _live_database(self, run: runs.Run, statement: sql.Statement) -> Database | None:
         """Returns the database if no replay has a bearing on a query, which then needs none of the checks."""
@@ -363,6 +369,8 @@ class Link:
         while "query" in answer:
             found = await postgres.value_of(driver, answer["query"])
             answer = await share.ask(driver, "checked", found=found, facts=answer["facts"])
+        if run.rerun and "replays" not in answer:  # as in ``_find``, so the run asks again
+            return database
         database.replays = answer.get("replays", False)
         if self._maker:  # the run's later connections are to this file too
             opened[self._target, ""] = database
@@ -511,7 +519,8 @@ class Link:
             for own, alias in zip(entry.ids, ids):
                 share.run.databases.aliases[own] = _aliases[own] = alias
             return True
-        share.database.replays = answer.get("replays", False)
+        # A doubtful token is told nothing about its run.
+        share.database.replays = answer.get("replays", share.database.replays)
         share.only_ensures &= not answer.get("sees_later_writes")
         if share.held and share.continues:
             share.go_live()
