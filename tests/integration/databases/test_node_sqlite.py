@@ -279,9 +279,15 @@ async def test_a_test_makes_the_tables_that_its_copy_lacks_and_writes_nothing(
 
 @each_driver
 async def test_a_write_that_collides_with_the_earlier_runs_row_waits_for_a_review(tasks, file, run):
-    claim = "one('INSERT INTO orders (item, amount) VALUES (?, ?) RETURNING id', 'job', process.pid)"
-    await tasks.kill_agent(seen := run(HEAD, f"const id = {claim}; await hold(); return id;"))
+    seen = run(HEAD, """
+        db.exec('BEGIN');
+        try { one('INSERT INTO orders (item, amount) VALUES (?, ?) RETURNING id', 'job', process.pid); }
+        catch (error) { db.exec('ROLLBACK'); throw error; }
+        db.exec('COMMIT');
+        await hold();
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
     assert (await tasks.review(seen))["use"] == COLLIDES
     await tasks.resolve(seen, "--yes")
 
-    assert (await tasks.result(seen), file.items) == ("1", ["job"])
+    assert (await tasks.result(seen), file.items) == ("None", ["job"])
