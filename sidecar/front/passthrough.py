@@ -48,6 +48,7 @@ _UNAVAILABLE_STATUSES = frozenset({502, 503, 504})
 _OPERATION = re.compile(f"(?:{ANY_PATH})/?\\Z")
 _JSONRPC = b'"jsonrpc"'
 _OLDEST_SEND = re.compile(rb'"method":\s*"tasks/send(?:Subscribe)?"')
+_SEND = re.compile(rb'"method":\s*"(?:message/(?:send|stream)|Send(?:Streaming)?Message)"')
 _WITH_URLS = frozenset({b"location", b"content-location", b"link", b"refresh", b"www-authenticate"})
 #: Would make the agent answer with less than the whole card in plain text.
 _PARTIAL = frozenset({b"accept-encoding", b"if-none-match", b"if-modified-since", b"range", b"if-range"})
@@ -63,10 +64,8 @@ _IGNORED = b"\0 \t\r\n"  # without the zero bytes, ASCII text in UTF-16 and UTF-
 
 
 @cache
-def _warn_of_oldest_version() -> None:
-    logging.getLogger(__name__).warning(
-        "tasks of A2A 0.1 (tasks/send) pass through unprotected; upgrade the agent and its clients to 0.3 or 1.0"
-    )
+def _warn_unprotected(what: str, advice: str) -> None:
+    logging.getLogger(__name__).warning("%s pass through unprotected; %s", what, advice)
 
 
 class ReverseProxy:
@@ -185,7 +184,11 @@ class _Exchange:
                 seen = tail + message.get("body", b"")
                 self._call, tail = _JSONRPC in seen, seen[-len(_JSONRPC) :]
             if self._call and _OLDEST_SEND.search(message.get("body", b"")):
-                _warn_of_oldest_version()
+                _warn_unprotected(
+                    "tasks of A2A 0.1 (tasks/send)", "upgrade the agent and its clients to 0.3 or 1.0"
+                )
+            elif self._call and self._marks and _SEND.search(message.get("body", b"")):
+                _warn_unprotected("some messages", _WRONG_ADDRESS)
             return message
 
         async def response(message: Message) -> None:

@@ -184,6 +184,16 @@ async def test_other_requests_at_the_json_rpc_path_are_proxied(stage: Stage) -> 
         assert await stage.task_ids() == []
 
 
+async def test_a_message_to_a_path_that_the_card_lacks_is_logged_once(stage: Stage) -> None:
+    server = Server("/")
+    async with running(server) as agent:
+        server.routes = {f"GET {CARD}": reply(server.card("one")), "POST /other": failing(200, b"{}")}
+        [at] = await ready(stage, stage.sidecar(agent.url))
+        for _ in range(2):
+            assert (await stage.web.post(f"{at.url}/other", json=call())).headers["dhp-unjournalled"] == "?1"
+        assert at.log.read_text().count("some messages pass through unprotected") == 1
+
+
 async def test_the_card_keeps_the_loopback_name_unless_a_public_url_is_given(stage: Stage) -> None:
     server = Server()
     async with running(server) as agent:
