@@ -78,7 +78,8 @@ function inspect(run, name, args) {
   const file = path.resolve(given instanceof URL ? require('node:url').fileURLToPath(given) : String(given));
   if (action === 'read') return run?.watched.includes(file) ? reports.report(run, action, file) : undefined;
   const changesNothing = file === '/dev/null' || (name === 'mkdir' && existsSync(file));
-  if (changesNothing || answers.covered.some((each) => file.startsWith(each))) return undefined;
+  const hasMode = name === 'chmod' && existsSync(file) && (statSync(file).mode & 0o7777) === args[1];
+  if (changesNothing || hasMode || answers.covered.some((each) => file.startsWith(each))) return undefined;
   const root = temporaryRoot(file);
   if (root && isInTemporaryDirectory(root)) return reports.report(run, 'wrote', root, ['temporary']);
   const callers = reports.callers();

@@ -69,7 +69,7 @@ def _inspect(answers: reports.Answers, event: str, arguments: tuple[Any, ...]) -
         is_reported = variables.HOOK["DHP_COMMANDS"] or runs.starter.get()
         if run is not None or not (is_reported or "relay.py" in str(arguments[1:2])):
             note_program("sh" if event == "os.system" else arguments[_PROGRAMS[event]])
-    elif isinstance(name := arguments[_FILES[event]], int):
+    elif isinstance(name := arguments[_FILES[event]], int) or (event == "os.chmod" and _has_mode(*arguments)):
         pass
     elif event != "open" or arguments[2] & _WRITES:
         _note_change(answers, event, os.path.abspath(os.fsdecode(name)), arguments[2] if event == "open" else 0)
@@ -96,6 +96,11 @@ def _note_change(answers: reports.Answers, event: str, path: str, flags: int) ->
     appends = flags & (os.O_APPEND | os.O_RDWR | os.O_TRUNC) == os.O_APPEND
     action = "appended" if appends else "created" if event == "os.mkdir" else "wrote"
     reports.report(action, path, [name for name, holds in facts.items() if holds], callers)
+
+
+def _has_mode(path: Any, mode: int, directory: int) -> bool:
+    """Whether a ``chmod`` would change nothing."""
+    return directory < 0 and os.path.exists(path) and os.stat(path).st_mode & 0o7777 == mode
 
 
 def _may_exist() -> bool:
