@@ -18,6 +18,8 @@ COMMAND, RUN = "DHP_HOOK_COMMAND", "DHP_HOOK_RUN"
 """The hook sets ``COMMAND`` for each program that a task starts, and ``RUN`` unless that can get work later."""
 CODING_AGENT = "DHP_HOOK_PART"  # released hooks know it by this name
 """Marks the processes of a coding agent that the agent has started, with the token of the run that did."""
+FRESH = "DHP_HOOK_FRESH"
+"""In those processes, the ``DHP-Fresh`` header for the coding agent's arguments."""
 
 
 class Program(NamedTuple):

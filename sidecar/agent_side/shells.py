@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from sidecar import hook
-from sidecar.agent_side.processes import CODING_AGENT
+from sidecar.agent_side.processes import CODING_AGENT, FRESH
 from sidecar.errors import ConfigError
 from sidecar.hook.commands.channel import SOCKET
 from sidecar.system.processes import read_proc
@@ -160,7 +160,7 @@ class Shells(NamedTuple):
 
     def plain(self, env: Mapping[str, str]) -> dict[str, str | None]:
         """Returns the changes that give a command its own variables back. None removes one."""
-        found = dict[str, str | None].fromkeys([DIRECTORY, CODING_AGENT, CHILD, _PASSED])
+        found = dict[str, str | None].fromkeys([DIRECTORY, CODING_AGENT, FRESH, CHILD, _PASSED])
         for name in ("SHELL", "BASH_ENV"):
             found[f"{_USERS}_{name}"] = None
             if env.get(name, "").startswith(self.directory):

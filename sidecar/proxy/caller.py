@@ -8,9 +8,10 @@ from dataclasses import replace
 from functools import partial
 
 from bridge.calls.identity.attribution import is_run_token
+from bridge.calls.identity.fresh import FRESH_HEADER
 from bridge.calls.spend import leads_to_model
 from sidecar.agent_side.commands import all_alive
-from sidecar.agent_side.processes import CODING_AGENT, COMMAND, RUN
+from sidecar.agent_side.processes import CODING_AGENT, COMMAND, FRESH, RUN
 from sidecar.agent_side.shells import DIRECTORY
 from sidecar.config.options import authority, is_loopback
 from sidecar.proxy.commands.session import CommandSession
@@ -74,8 +75,15 @@ class Caller:
         ):
             if len(runs := self._recorder.runs_of(env[CODING_AGENT])) == 1:
                 await commands.coding_agents.note_work(env, runs[0])
-            return with_header(request, "dhp-run", f"{env[CODING_AGENT]}?")
+            return self._of_coding_agent(request, server, env)
         return request
+
+    def _of_coding_agent(self, request: Request, server: Origin, env: Mapping[str, str]) -> Request:
+        """Adds the run that has started it, and for that run's prompts the fresh values in its arguments."""
+        token, is_prompt = env[CODING_AGENT], leads_to_model(server.host, request.path.partition("?")[0])
+        if FRESH in env and is_prompt and token in self._active_tokens():  # no later task must get those ids
+            request = with_header(request, FRESH_HEADER, env[FRESH])
+        return with_header(request, "dhp-run", f"{token}?")
 
     def _active_tokens(self) -> list[str]:
         return [each.token for each in self._recorder.runs_of("")]

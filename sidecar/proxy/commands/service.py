@@ -22,7 +22,7 @@ from sidecar.agent_side import files, leftovers
 from sidecar.agent_side.client import AgentSideClient, KeeperLost
 from sidecar.agent_side.coding_agents import has_hooks, lineage_of, programs_of
 from sidecar.agent_side.commands import Ancestry, all_alive, ancestry_of, is_published_agent, runner_with_socket
-from sidecar.agent_side.processes import CODING_AGENT
+from sidecar.agent_side.processes import CODING_AGENT, FRESH
 from sidecar.agent_side.shells import CHILD, DIRECTORY, Shells
 from sidecar.config import Config
 from sidecar.errors import StoreError
@@ -256,6 +256,7 @@ class Commands:
                 if starter is not None and self._config.saves_files:
                     await saved_sessions.prepare(steps.journal(starter), start, self.side)
             own = {CODING_AGENT: hint or "0", DIRECTORY: shells.directory}
+            own |= {FRESH: start.fresh} if start.fresh else {}
             return await ask(shells.intercepting, env, is_coding_agent=True) | own
         is_over = not orders and await recorder.attribution.is_over(start.token or hint)
         if not (orders or (start.token and not is_of_coder)):

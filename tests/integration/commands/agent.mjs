@@ -1,5 +1,6 @@
 // Like agent.py, with Node's ways to start a command.
 import { exec, execSync, spawn, spawnSync } from 'node:child_process';
+import { randomUUID } from 'node:crypto';
 import { appendFileSync, existsSync, readFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { connect } from 'node:net';
@@ -86,12 +87,13 @@ const server = createServer(async (request, response) => {
     response.writeHead(200, { 'content-type': 'application/json' });
     return response.end(JSON.stringify({ jsonrpc: '2.0', id, error: { code: -32001, message: 'no task' } }));
   }
-  const [taskId, contextId] = [`task-${process.hrtime.bigint()}`, params.message.contextId ?? 'context'];
+  const isNamed = params.message.parts[0].text.includes('{task}');
+  const [taskId, contextId] = [isNamed ? randomUUID() : `task-${process.hrtime.bigint()}`, params.message.contextId ?? 'context'];
   const send = (result) => response.write(`data: ${JSON.stringify({ jsonrpc: '2.0', id, result })}\n\n`);
   response.writeHead(200, { 'content-type': 'text/event-stream' });
   send({ task: { id: taskId, contextId, status: { state: 'TASK_STATE_WORKING' } } });
   await sleep(0); // the event must leave before a command blocks the loop
-  await work(params.message.parts[0].text);
+  await work(params.message.parts[0].text.replaceAll('{task}', taskId));
   send({ statusUpdate: { taskId, contextId, status: { state: 'TASK_STATE_COMPLETED' } } });
   return response.end();
 });

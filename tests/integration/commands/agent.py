@@ -113,6 +113,12 @@ def unwaited(words, cwd):
     return texts(None, process.stdout.read())
 
 
+def piped(words, cwd):
+    """Starts a program that could be given more work."""
+    with subprocess.Popen(words, cwd=cwd, stdin=subprocess.PIPE, **PIPES) as process:
+        return texts(None, *process.communicate())
+
+
 def with_loop(words, cwd, kills=False, loop=asyncio):
     async def start():
         process = await asyncio.create_subprocess_exec(*words, cwd=cwd, **PIPES)
@@ -268,7 +274,7 @@ class Agent(BaseHTTPRequestHandler):
         task, context = str(uuid.uuid4()), message.get("contextId") or str(uuid.uuid4())
         self.event(envelope, task={"id": task, "contextId": context, "status": {"state": "TASK_STATE_WORKING"}})
         steps = message["parts"][0]["text"].splitlines()[-1]  # a transcript may precede them
-        work(steps, os.environ["WORK"].replace("{context}", context))
+        work(steps.replace("{task}", task), os.environ["WORK"].replace("{context}", context))
         ids = {"taskId": task, "contextId": context}
         self.event(envelope, statusUpdate=ids | {"status": {"state": "TASK_STATE_COMPLETED"}})
 

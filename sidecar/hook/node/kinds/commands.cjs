@@ -9,6 +9,7 @@ const background = require('../core/background.cjs');
 const proxy = require('../core/proxy.cjs');
 const reports = require('../core/reports.cjs');
 const runs = require('../core/runs.cjs');
+const fresh = require('./fresh.cjs');
 
 const { DHP_COMMANDS: DIRECTORY, DHP_HOOK_CHILD: CHILD, DHP_RELAY_PYTHON: PYTHON } = process.env;
 const STAND_IN = path.join(__dirname, '..', '..', 'commands', '__main__.py');
@@ -58,6 +59,19 @@ function changed(env) {
   return own.length ? createHash('sha256').update(JSON.stringify(own.sort())).digest('hex') : '';
 }
 
+/** A child's directory may be named by an id, like its arguments. */
+function ownDirectory() {
+  try {
+    return process.cwd();
+  } catch {
+    return ''; // it has been deleted
+  }
+}
+
+/** Returns `DHP-Fresh` for a child's arguments and directory. */
+const valuesIn = (run, words, directory) =>
+  fresh.header(run, '', Buffer.from([...words, directory, ownDirectory()].join('\0')), '', false);
+
 /**
  * Returns the command line of a program's stand-in, or undefined if the program is started as it is. So is one that
  * cannot be executed: the agent must get that error from Node. `words` has the program's name first.
@@ -75,9 +89,11 @@ function throughStandIn(program, words, env, directory) {
   const isTooLong = process.platform === 'linux' && words.some((each) => Buffer.byteLength(String(each)) > WORD_BYTES_MAX);
   // The stand-in could fail in another way than the program.
   if (!words[0] || isTooLong || format !== formatOf('/bin/sh', '/')) return void noteUnrecorded(file);
+  // A program that may get other work later lacks the variable.
+  const values = env.DHP_HOOK_RUN?.split('.').pop() ?? (run && valuesIn(run, words, directory));
   run?.draws?.flush(); // the command may depend on them
   const token = run ? run.token + (background.isInDoubt() ? '?' : '') : '';
-  const about = { token, fresh: (env.DHP_HOOK_RUN ?? '').split('.').pop(), changed: changed(env) };
+  const about = { token, fresh: values ?? '', changed: changed(env) };
   return [PYTHON, '-I', '-S', STAND_IN, DIRECTORY, JSON.stringify(about), file, ...words];
 }
 
@@ -119,4 +135,7 @@ function noteOutputs(words) {
 /** Whether `noteOutputs` has noted a file for a run. */
 const isOutput = (run, file) => outputs.get(run)?.has(file);
 
-module.exports = { isEnabled: Boolean(DIRECTORY), isInTemporaryDirectory, isOutput, noteOutputs, noteProgram, noteUnrecorded, throughStandIn };
+module.exports = {
+  isEnabled: Boolean(DIRECTORY), isInTemporaryDirectory, isOutput, noteOutputs, noteProgram, noteUnrecorded,
+  throughStandIn, valuesIn,
+};

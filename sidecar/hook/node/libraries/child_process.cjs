@@ -32,15 +32,6 @@ function inherit() {
   background.inherit(trust);
 }
 
-/** A child's directory may be named by an id, like its arguments. */
-function ownDirectory() {
-  try {
-    return process.cwd();
-  } catch {
-    return ''; // it has been deleted
-  }
-}
-
 /** Returns a child's environment. `trust` is 'own' or 'background', or undefined if the child gets no run. */
 function environmentOf(given, trust, words, directory) {
   if (given.DHP_PROXY !== proxy.URL_TEXT) {
@@ -53,7 +44,7 @@ function environmentOf(given, trust, words, directory) {
   if (!run) Object.assign(env, variables.forEngine(env));
   if (!run) return trust && background.foreignToken() && runs.request().hasClient ? runs.request().lend(env) : env;
   if (!trust || env[VARIABLE]) return env;
-  const values = fresh.header(run, '', Buffer.from([...words, directory, ownDirectory()].join('\0')), '', false);
+  const values = commands.valuesIn(run, words, directory);
   if (values || !proxy.COMMAND) run.draws?.flush(); // the child's calls may depend on them
   const description = [
     run.token,

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 
 from .. import runs, variables
 from ..lazy import TYPE_CHECKING, Any, Lazy
 
 if TYPE_CHECKING:
     from .. import proxy
+    from ..drawn import fresh
     from ..uses import changes
     from ..work import background
 else:
     background = Lazy("work.background")
     changes = Lazy("uses.changes")
+    fresh = Lazy("drawn.fresh")
     proxy = Lazy("proxy")
 
 _DIRECTORY, _CHILD = variables.HOOK["DHP_COMMANDS"], variables.HOOK["DHP_HOOK_CHILD"]
@@ -46,6 +49,22 @@ def note_unrecorded(program: Any) -> None:
     """Tells the sidecar that a run starts a program which cannot be recorded."""
     if not _CHILD and (run := token()) and not run.startswith(_NO_STEPS):
         proxy.notify("unrecorded", "program", os.path.basename(os.fsdecode(program)), run)
+
+
+def values_in(run: runs.Run, arguments: object, directory: Any) -> str:
+    """Returns ``DHP-Fresh`` for a child's arguments and its directory, which may be named by an id."""
+    text = repr(_simple((directory,))) + repr(_simple(arguments))
+    with suppress(OSError):
+        text += os.getcwd()
+    return fresh.header(run, "", text.encode(errors="replace"), is_call=False)
+
+
+def _simple(value: Any, depth: int = 2) -> object:
+    """Returns the plain values in a child's arguments. It runs none of the agent's code."""
+    if depth and type(value) in (list, tuple):
+        return [_simple(each, depth - 1) for each in value[:1000]]
+    is_plain = type(value) in (str, bytes, int, float) or type(value).__module__.startswith(("uuid", "pathlib"))
+    return value if is_plain else None
 
 
 def through_stand_in(program: Any, arguments: Any, env: Any, directory: Any = None) -> list[str] | None:
@@ -82,8 +101,11 @@ def through_stand_in(program: Any, arguments: Any, env: Any, directory: Any = No
         return None
     import json
 
-    fresh = own.get(runs.VARIABLE, "").rpartition(".")[2]
-    about = json.dumps({"token": run, "fresh": fresh, "changed": _changed(own)})
+    values = own.get(runs.VARIABLE, "").rpartition(".")[2]
+    starter = runs.current() or next((each for each in runs.known() if each.token == run.removesuffix("?")), None)
+    if runs.VARIABLE not in own and starter is not None:  # the program may get other work later
+        values = values_in(starter, words, directory)
+    about = json.dumps({"token": run, "fresh": values, "changed": _changed(own)})
     changes.note_outputs(words)
     report_draws()
     return [variables.HOOK["DHP_RELAY_PYTHON"], "-I", "-S", _STAND_IN, _DIRECTORY, about, path, *words]

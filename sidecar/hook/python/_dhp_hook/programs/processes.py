@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
 
 from .. import runs, variables
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
 from ..patching import Harmless, Refused, caller, log_once
 
 if TYPE_CHECKING:
-    from ..drawn import fresh, keys
+    from ..drawn import keys
     from ..uses import changes
     from ..work import background
     from . import children, commands
@@ -26,7 +25,6 @@ else:
     changes = Lazy("uses.changes")
     children = Lazy("programs.children")
     commands = Lazy("programs.commands")
-    fresh = Lazy("drawn.fresh")
     keys = Lazy("drawn.keys")
 
 _DIRECTORY = os.path.abspath(f"{__file__}/../../..")
@@ -41,21 +39,10 @@ harmless = Harmless("a child process may not be protected")
 
 def description_of(run: runs.Run, arguments: object, *, waits: bool = True, directory: Any = None) -> str:
     trust = "doubtful" if background.is_in_doubt() else "own" if waits else "background"
-    text = repr(_simple((directory,))) + repr(_simple(arguments))  # a directory may be named by an id
-    with suppress(OSError):
-        text += os.getcwd()
-    values = fresh.header(run, "", text.encode(errors="replace"), is_call=False)
+    values = commands.values_in(run, arguments, directory)
     if run.drawn is not None and (values or not runs.IS_COMMAND):  # the child's calls may depend on them
         run.drawn.flush()
     return f"{run.token}.{int(run.rerun)}.{trust}.{keys.next_scope(run)}.{values}"
-
-
-def _simple(value: Any, depth: int = 2) -> object:
-    """Returns the plain values in a child's arguments. It runs none of the agent's code."""
-    if depth and type(value) in (list, tuple):
-        return [_simple(each, depth - 1) for each in value[:1000]]
-    is_plain = type(value) in (str, bytes, int, float) or type(value).__module__.startswith(("uuid", "pathlib"))
-    return value if is_plain else None
 
 
 def _added(env: Any, arguments: object, *, serves: bool, waits: bool, directory: Any = None) -> dict[str, str]:
