@@ -22,6 +22,8 @@ Read = Callable[[str, Node], bytes | None]
 
 BYTES_MAX: Final = 4 << 20
 COUNT_GAP_MAX: Final = 1000
+LOCK_SUFFIXES: Final = (".lock", ".pid")
+_PID_BYTES_MAX: Final = 8
 GIT_OBJECT: Final = re.compile(r"(?<=objects/)[0-9a-f]{2}(?:/[0-9a-f]{38,})?\Z")
 
 _DRAWN: Final = re.compile(
@@ -43,9 +45,19 @@ def _masked(data: bytes) -> bytes:
     return _DRAWN.sub(b"#", data)
 
 
+def is_pid_file(path: str, size: int) -> bool:
+    """Returns whether a file is a lock that is too small to hold more than a process id."""
+    return path.endswith(LOCK_SUFFIXES) and size <= _PID_BYTES_MAX
+
+
+def masked_name(path: str) -> bytes:
+    """Returns a path without its drawn values."""
+    return _masked(GIT_OBJECT.sub("#", path).encode(errors="surrogateescape"))
+
+
 def likeness(read: Read, path: str, node: Node) -> Hashable:
     """Returns a value that two nodes share if their paths and contents differ only in drawn values."""
-    name = _masked(GIT_OBJECT.sub("#", path).encode(errors="surrogateescape"))
+    name = masked_name(path)
     if not S_ISREG(node.mode):
         return name, node.mode, _masked(node.content.encode(errors="surrogateescape"))
     if (data := read(path, node)) is None:

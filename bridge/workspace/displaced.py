@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from bridge.jsontext import Json
 from bridge.workspace.authors import is_work, wait_of_edit
-from bridge.workspace.content import Read, contains_change, likeness
+from bridge.workspace.content import Read, contains_change, is_pid_file, likeness, masked_name
 from bridge.workspace.excluded import has_parent
 from bridge.workspace.git import PINS
 from bridge.workspace.history import History
@@ -52,10 +52,22 @@ class Displaced(NamedTuple):
 def undone(read: Read, base: Tree, current: Tree, target: Tree) -> list[Change]:
     """Returns the changes from ``base`` to ``current`` that ``target`` lacks."""
     found = (Change(path, base.get(path), current.get(path)) for path in differing(current, target))
-    return [
+    lacking = [
         each
         for each in found
         if is_work(*each) and not same(each.base, each.node) and not _has(read, each, target.get(each.path))
+    ]
+    return _without_renamed(read, lacking, target.items())
+
+
+def _without_renamed(read: Read, changes: Sequence[Change], others: Iterable[tuple[str, Node]]) -> list[Change]:
+    """Leaves out the new files that one of some others is like. Each run may draw another name for a file."""
+    names = {masked_name(each.path) for each in changes if each.base is None}
+    made = {likeness(read, path, node) for path, node in others if masked_name(path) in names} if names else ()
+    return [
+        each
+        for each in changes
+        if each.base or not (made and each.node and likeness(read, each.path, each.node) in made)
     ]
 
 
@@ -65,7 +77,8 @@ def _has(read: Read, change: Change, version: Node | None) -> bool:
         return True
     if version is None or change.node is None or same(version, change.base):
         return False
-    return contains_change(read, change.path, change.base, change.node, version)
+    is_lock = is_pid_file(change.path, max(version.size, change.node.size))
+    return is_lock or contains_change(read, change.path, change.base, change.node, version)
 
 
 def not_made_again(read: Read, history: History, displaced: Displaced) -> list[Change]:
@@ -77,14 +90,9 @@ def not_made_again(read: Read, history: History, displaced: Displaced) -> list[C
         if not is_below(change.path, history.left_out)
         if not any(change.path in each.changes and _has(read, change, each.changes[change.path]) for each in later)
     ]
-    if any(each.base is None for each in left):  # the re-run may have drawn another name for a new file
-        sizes, old = {each.node.size for each in left if each.node}, history.tree(displaced.since)
-        new = (item for each in later for item in each.changes.items() if item[0] not in old)
-        made = {likeness(read, path, node) for path, node in new if node and node.size in sizes}
-        left = [
-            each for each in left if each.base or not each.node or likeness(read, each.path, each.node) not in made
-        ]
-    return left
+    old = history.tree(displaced.since) if left else {}
+    new = ((path, node) for each in later for path, node in each.changes.items() if node and path not in old)
+    return _without_renamed(read, left, new)
 
 
 def left_alone(history: History, displaced: Displaced, current: Tree, run: int) -> dict[str, Node]:

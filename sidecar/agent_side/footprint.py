@@ -17,11 +17,11 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from bridge.calls.services.coding_agents import is_coding_agent
+from bridge.workspace.content import is_pid_file
 from sidecar.agent_side.directories import Directories, Stamp, stamp_of
 from sidecar.agent_side.processes import COMMAND
 from sidecar.agent_side.sockets import Traffic
 from sidecar.agent_side.tree import RELAY, ProcessTree
-from sidecar.agent_side.writers import LOCK_SUFFIXES
 from sidecar.hook import STAND_IN
 from sidecar.system.processes import (
     Descriptor,
@@ -39,7 +39,6 @@ FOUND_MAX = 256
 OTHER_WRITER_S = 60.0
 """For how long another program's change of a file explains its next ones."""
 _LIST_EVERY_S = 2.0
-_PID_BYTES_MAX = 8
 _TAIL_BYTES = _BLOCK_BYTES = 512
 _LIBRARY = re.compile(rb" (/.*\.(?:so|node))$", re.MULTILINE)
 """The system's own libraries end in a version."""
@@ -184,9 +183,7 @@ class Footprint:
         writes = [each._replace(path=_printable(each.path)) for each in writes]
         is_visible = any(pid in self._counters for pid, _ in servers)
         open_files = tuple(
-            _printable(path)
-            for path, file in self._open.items()
-            if not (path.endswith(LOCK_SUFFIXES) and file.stamp.size <= _PID_BYTES_MAX)
+            _printable(path) for path, file in self._open.items() if not is_pid_file(path, file.stamp.size)
         )
         return Findings(writes, addresses, self._directory * is_visible, time.thread_time() - began, open_files)
 

@@ -31,7 +31,6 @@ from sidecar.system.sockets import listening_ports
 
 START_TICK_S = 0.05
 """The start of a process is known no better than this."""
-LOCK_SUFFIXES = (".lock", ".pid")
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh", "fish"})
 _SHARED_MAP = re.compile(rb"s [0-9a-f]+ [0-9a-f]+:[0-9a-f]+ (\d+) ")
 

@@ -33,19 +33,21 @@ class Restorer:
         tokens: the tokens of that task's lost runs.
         wait_s: how long their processes may go on.
         run_at_work: returns why the agent may still be working on one of them, or "".
+        is_after_replay: their programs have been waited for. Newer ones are those of replayed turns, and stay.
     """
 
     def __init__(
         self, files: TaskFiles, task: FileSource, tokens: Collection[str], wait_s: float,
-        run_at_work: Callable[[], Awaitable[str]] = _has_ended,
+        run_at_work: Callable[[], Awaitable[str]] = _has_ended, *, is_after_replay: bool = False,
     ) -> None:  # fmt: skip
         self._files, self._task, self._tokens = files, task, tokens
-        self._wait_s, self._run_at_work = wait_s, run_at_work
+        self._wait_s, self._run_at_work, self._is_after_replay = wait_s, run_at_work, is_after_replay
 
     async def await_writers(self, paths: Collection[str] = ()) -> None:
         """Waits until a lost run has stopped, its programs have ended, and none of some paths is being written."""
         files, deadline = self._files, time.monotonic() + self._wait_s
-        began_s = None if files.marker.state in ("idle", "restored") else files.marker.began
+        has_no_programs = self._is_after_replay or files.marker.state in ("idle", "restored")
+        began_s = None if has_no_programs else files.marker.began
 
         def find_writer() -> tuple[str, bool]:
             if pids := files.inspector.leftovers(began_s, self._tokens):

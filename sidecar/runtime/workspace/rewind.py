@@ -8,9 +8,10 @@ from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, closing
 from functools import partial
 
+from bridge.admission import has_log_name
 from bridge.workspace import ignored
 from bridge.workspace.history import FIRST_TURN, History
-from bridge.workspace.tree import Changes, Tree, changed, changes, without_parent
+from bridge.workspace.tree import Changes, Tree, changed, changes, same, without_parent
 from bridge.workspace.turns import changes_at, edits_of, has_writing_command
 from sidecar.errors import WorkspaceError
 from sidecar.runtime.agent_state.runs import Run
@@ -18,6 +19,7 @@ from sidecar.runtime.workspace.files import FileSource, TaskFiles, read_history
 from sidecar.runtime.workspace.restores import PROCESS_POLL_S
 
 REOPEN_S = 10.0
+QUIET_S, QUIET_TRIES = 0.25, 8
 
 
 class Rewind:
@@ -55,6 +57,7 @@ class Rewind:
             else:
                 await self._take_back_edits(tasks)
             yield
+            await self._await_quiet()
         finally:
             if self._paths is None or self._paths:
                 await asyncio.shield(self._put_back())
@@ -65,10 +68,12 @@ class Rewind:
             history = await read_history(self._task.store, task)
             if history.unprotected or not (starts := history.starts(FIRST_TURN)):
                 raise WorkspaceError("its files were not saved")
+            if self._replayed is not None:
+                await self._await_quiet()
             async with self._lock:
-                self._end_task()
+                self._end_task(current := await self._files.scan())
                 self._replayed = history
-                await self._apply(history, changes(await self._files.scan(), history.tree(starts[-1].position)))
+                await self._apply(history, changes(current, history.tree(starts[-1].position)))
 
     async def before_step(self, run: Run, call: int) -> None:
         """Brings the files forward to the answer of one of that task's calls, or fails its replay."""
@@ -79,10 +84,21 @@ class Rewind:
             except WorkspaceError:
                 run.rehearsal.note_miss("its files cannot be brought forward")
 
-    def _end_task(self) -> None:
+    async def _await_quiet(self) -> None:
+        """Waits until no file changes. An agent may store its answer just after it has sent that."""
+        before = await self._files.scan()
+        for _ in range(QUIET_TRIES):
+            await asyncio.sleep(QUIET_S)
+            if all(map(has_log_name, changes(before, current := await self._files.scan()))):
+                return
+            before = current
+
+    def _end_task(self, current: Tree) -> None:
+        """Expects those of the replayed task's last changes that its replay has made again."""
         if (history := self._replayed) is not None:
             final = changes(self._expected, history.tree(max(history.snapshots)))
-            self._expected, self._replayed = changed(self._expected, self._in_scope(final)), None
+            made = {path: node for path, node in final.items() if same(current.get(path), node)}
+            self._expected, self._replayed = changed(self._expected, self._in_scope(made)), None
 
     async def _take_back_edits(self, tasks: Sequence[str]) -> None:
         """Sets back the paths that a replay brings to today's state. Those of commands need each step's files."""
@@ -101,7 +117,6 @@ class Rewind:
             return
         self._paths, self._follows_steps = paths if has_commands else paths - others, has_commands
         await self._apply(history, {path: tree.get(path) for path in paths})
-        self._expected = self._expected if has_commands else self._today
 
     def _in_scope(self, found: Changes) -> Changes:
         paths = found.keys() if self._paths is None else found.keys() & self._paths
@@ -125,13 +140,13 @@ class Rewind:
         self._expected = changed(self._expected, found)
 
     async def _set_to_today(self, files: TaskFiles) -> None:
-        await self._set(files, self._in_scope(changes(await files.scan(), self._today)), "running")
+        async with self._lock:
+            self._end_task(current := await files.scan())
+            await self._set(files, self._in_scope(changes(current, self._today)), "running")
         await files.mark(state="running")
 
     async def _put_back(self) -> None:
         task = self._task
-        async with self._lock:
-            self._end_task()
         try:
             await self._set_to_today(self._files)
         except WorkspaceError:  # a canceled task has let go at once

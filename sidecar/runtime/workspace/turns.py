@@ -16,7 +16,7 @@ from bridge.admission import has_log_name
 from bridge.jsontext import parse_stored
 from bridge.lifecycle.states import State
 from bridge.review import DONE
-from bridge.workspace import content, git
+from bridge.workspace import content, git, ignored
 from bridge.workspace.contexts import directory_name
 from bridge.workspace.displaced import Displaced, left_alone, not_made_again, notice
 from bridge.workspace.history import FIRST_TURN, History, Snapshot
@@ -165,8 +165,8 @@ class TaskWorkspace:
                 await self._begin_turn(files, answer)
             elif files.marker.state == "restored" and files.marker.task == history.task:
                 await self._keep_changes(files)
-            elif may_rehearse and (user := await self._last_user(files)):
-                # The tools of a rehearsal would hide who has changed the files.
+            elif may_rehearse:  # its tools would hide who has changed the files, and whose programs are at work
+                user = await self._last_user(files)
                 await self._restorer(files).check(user, history.tree(history.starts(FIRST_TURN)[-1].position))
                 files.pulse.begin()
 
@@ -213,17 +213,15 @@ class TaskWorkspace:
                 self._journal.doubt("the run resumes from a checkpoint, and the files have changed around it")
             if history.unprotected and not history.decision:
                 self._journal.doubt(f"its files are not protected: {history.unprotected}")
+            is_new_fork = bool(self._owned.handoff.fork) and self._owned.handoff.attempts <= 1
+            kept = await _in_use(files, history.tree(position)) if was_rehearsed or is_new_fork else []
             if not (was_rehearsed or files.was_restored):
-                files = await self._relaunch_if_needed(files, position)
+                files = await self._relaunch_if_needed(files, position, kept)
                 history = self._journal.history
             if was_rehearsed or not files.was_restored or position != files.marker.position:
                 last_user = None if was_rehearsed else await self._last_user(files)
-                held = await files.run(files.inspector.open_for_writing) if was_rehearsed else {}
-                # A restart would close these, and lose the conversation. A replaced lock would exclude nobody.
-                kept = [each for each in held if has_log_name(each) or each.endswith(writers.LOCK_SUFFIXES)]
-                if was_rehearsed:  # a replay may have moved the agent, which would fail in a deleted directory
-                    kept += await files.run(files.inspector.working_directories) - history.tree(position).keys()
-                await self._restorer(files).restore(history, position, last_user, starts[-1].begins, spared=kept)
+                restorer = self._restorer(files, is_after_replay=was_rehearsed)
+                await restorer.restore(history, position, last_user, starts[-1].begins, spared=kept)
             files.was_restored, current = False, await files.scan()
             files.commit(position, history.tree(position), {}, restored=turn, **await files.checkouts(current))
             await files.mark(state="running")
@@ -231,15 +229,13 @@ class TaskWorkspace:
             self.calls.follow(files, position, extra, from_checkpoint=from_checkpoint)
             self.on_displaced(await files.run(partial(displaced_notice, files, history)))
 
-    async def _relaunch_if_needed(self, files: TaskFiles, position: int) -> TaskFiles:
+    async def _relaunch_if_needed(self, files: TaskFiles, position: int, kept: Sequence[str]) -> TaskFiles:
         """Has a keeper's agent started again on the restored files, if it holds one of them open."""
         if self._side.channel is None or self._options.per_context:
             return files
         target = (restorer := self._restorer(files)).target(self._journal.history, position)
-        paths, held = (
-            differing(await files.scan(), target),
-            await files.run(files.inspector.open_for_writing),
-        )
+        paths = [path for path in differing(await files.scan(), target) if path not in kept]
+        held = await files.run(files.inspector.open_for_writing)
         if not (
             own := await self._side.ask_or([], writers.launched, {held[path] for path in paths if path in held})
         ):
@@ -265,10 +261,13 @@ class TaskWorkspace:
             return None
         return own if files.marker.task in ("", own.task) else await read_history(self._store, files.marker.task)
 
-    def _restorer(self, files: TaskFiles) -> Restorer:
+    def _restorer(self, files: TaskFiles, *, is_after_replay: bool = False) -> Restorer:
         handoff = self._owned.handoff
         tokens = {token_of_run(handoff.task_id, each) for each in range(1, handoff.attempts)}
-        return Restorer(files, self._journal, tokens, self._options.wait_s, self._lost_run_at_work)
+        return Restorer(
+            files, self._journal, tokens, self._options.wait_s, self._lost_run_at_work,
+            is_after_replay=is_after_replay,
+        )  # fmt: skip
 
     def _obstacle_to_rerun(self, files: TaskFiles) -> str:
         history, marker = self._journal.history, files.marker
@@ -555,6 +554,18 @@ class TaskWorkspace:
                 yield
             except WorkspaceError as error:
                 journal.doubt(error.message)
+
+
+async def _in_use(files: TaskFiles, target: Tree) -> list[str]:
+    """Returns the paths that earlier turns have left in the agent's use, and that a restore must spare.
+
+    A restart would close them, and lose the conversation. A replaced lock would exclude nobody, and the agent
+    would fail in a deleted directory.
+    """
+    held = await files.run(files.inspector.open_for_writing)
+    kept = [each for each in held if has_log_name(each) or each.endswith(content.LOCK_SUFFIXES)]
+    directories = await files.run(files.inspector.working_directories) | ignored.parents_of(kept)
+    return [*kept, *directories - target.keys()]
 
 
 def drop_spare_pins(files: TaskFiles, history: History) -> None:

@@ -1,14 +1,22 @@
 """A coding agent's earlier turns are replayed on their own files, and leave today's as they are."""
 
+import sys
+
 import pytest
 
 from bridge.a2a.protocol.extension import DISPLACED_FILES, RESTORED
 from bridge.protection import Protection
+from tests.integration.commands.conftest import NODE, PYTHON
 
 CLI = """\
 #!/bin/sh
 # @anthropic-ai/claude-code
 cat notes readme; echo "$1" >> notes
+"""
+PROMPTER = """\
+import json, sys, urllib.request
+body = {"model": "m", "messages": [{"role": "system", "content": f"Your session is {sys.argv[2]}."}]}
+urllib.request.urlopen(urllib.request.Request(sys.argv[1], json.dumps(body).encode(), {"X-Request-Id": "0"}))
 """
 pytestmark = pytest.mark.matrix
 
@@ -54,3 +62,37 @@ async def test_a_turn_is_not_replayed_if_its_cli_has_hooks(bench):
     verdict, notices = await converse(bench)
 
     assert (verdict, RESTORED in notices) == ("protected_except", False)
+
+
+def cli_of(bench, text):
+    (cli := bench.stage.directory / "claude").write_text(text)
+    return str(cli)
+
+
+async def kill_second_turn(bench, step):
+    """Returns the notices of that turn."""
+    await bench.send(step, contextId="one")
+    await bench.results()
+    await bench.send(step, "hold", contextId="one")
+    bench.kill_agent()
+    await bench.results()
+    return (await bench.stage.task(bench.sidecar, bench.task))["metadata"]
+
+
+@pytest.mark.parametrize(("agent", "how"), [(PYTHON, "piped"), (NODE, "spawn")], ids=["python", "node"])
+async def test_a_cli_may_show_its_model_the_task_id_from_its_arguments(bench, agent, how):
+    cli = cli_of(bench, f"#!{sys.executable} -I\n# @anthropic-ai/claude-code\n{PROMPTER}")
+    await bench.start("--record-repeatable", bench.stage.directory / "notes.log", agent=agent)
+    notices = await kill_second_turn(bench, {"sh": [cli, bench.model, "{task}"], "how": how})
+
+    assert (RESTORED in notices, len(bench.calls)) == (True, 2)
+
+
+async def test_a_cli_that_outlives_its_replayed_turn_is_not_the_lost_runs(bench):
+    cli = cli_of(
+        bench, f"#!/bin/sh\n# @anthropic-ai/claude-code\ncd {bench.files}; while read a; do echo $a; done\n"
+    )
+    bench.before = ["DHP_SIDECAR_WORKSPACE__WAIT_S=3"]
+    await bench.start()
+
+    assert RESTORED in await kill_second_turn(bench, {"sh": cli, "how": "kept", "line": "hello"})

@@ -232,6 +232,19 @@ def test_a_restore_that_replaces_a_file_by_its_like_undoes_nothing():
     assert [each.path for each in displaced.undone(read, {}, ours, theirs)] == ["b"]
 
 
+def test_a_new_file_that_the_target_has_under_another_id_is_not_undone():
+    target = {"0123456789a": "at 10:00:01", "0123456789b.txt": "old"}
+    current = target | {"9876543210a": "at 10:00:02", "9876543210b.txt": "new"}
+    assert [each.path for each in displaced.undone(read, tree(target), tree(current), tree(target))] == [
+        "9876543210b.txt"
+    ]
+
+
+def test_another_process_id_in_a_lock_undoes_nothing():
+    ours, theirs = (tree({"a.pid": each, "b": each, "uv.lock": f"version = {each}"}) for each in ("18", "75"))
+    assert [each.path for each in displaced.undone(read, {}, ours, theirs)] == ["b", "uv.lock"]
+
+
 def test_the_notice_is_bounded_and_absent_without_changes():
     many = [Change(f"{each}", None, node("")) for each in range(displaced.PATHS_MAX + 2)]
     assert (displaced.notice([Displaced("", 0, many)])["more"], displaced.notice([Displaced("", 0)])) == (2, None)
