@@ -58,7 +58,7 @@ class Deployment:
 
     def __init__(self, directory, language, settings, sidecar=(), variables=(), store=None):
         self.store, self.gates, self.is_alone = store, directory / "gates", not sidecar
-        self.agent, self.history = None, []
+        self.language, self.agent, self.history = language, None, []
         self._stops, self._outages, self._read = Counter(), 0, 0
         self._store_lock = asyncio.Lock()
         self.gates.mkdir(parents=True)
@@ -75,10 +75,15 @@ class Deployment:
         self.is_polled = bool({"own_stream", "poll_limit"} & {*self.traits})
         self.headers, mount = KEY if "private_card" in self.traits else {}, MOUNT * ("mounted" in self.traits)
         (files := directory / "files").mkdir()
+        (claude := directory / "agent" / "claude").write_text(
+            f"#!{sys.executable} -I\n# @anthropic-ai/claude-code\n{(HERE / 'agents' / 'coder.py').read_text()}"
+        )
+        claude.chmod(0o755)
         settings = {
             **settings, "port": port, "mount": mount, "gates": str(self.gates), "files": str(files),
             "mcp_command": [sys.executable, "tools.py", settings["services"]],
             "coder": [sys.executable, "-I", str(directory / "agent" / "coder.py"), settings["services"]],
+            "known_coder": [str(claude), settings["services"]],
         }  # fmt: skip
         command = [sys.executable, "agent.py"] if language == "python" else ["node", "agent.mjs"]
         command.append(json.dumps(settings))

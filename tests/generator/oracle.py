@@ -46,7 +46,7 @@ def judge(trial, alone):
         return trial.faults
     checks = (
         _results, _visits, _calls, _keys, _outcomes, _outputs,
-        _preambles, _waits, _beats, _values, _runs, _clients,
+        _preambles, _waits, _beats, _values, _runs, _clients, _files,
     )  # fmt: skip
     return [fault for check in checks for fault in check(trial, alone)]
 
@@ -171,6 +171,17 @@ def _outputs(trial, _):
         is_changed = any(call.seen[-1] != found[(*call.seen[:-1],)] for call in trial.calls if call.at == at)
         if is_changed and not _is_unrecorded(trial, at, trial.crowded):
             yield Fault("repeated command", f"the command of {at} has run again")
+
+
+def _files(trial, _):
+    """No person edits the workspace, so a task that has repeated its work has undone nobody's changes.
+
+    A restore does not recognise a nanoid in a file's name, so in Node it may name the files of a replay.
+    """
+    for task in trial.tasks.values() if trial.deployment.language == "python" else ():
+        is_undone = any(key.endswith("/displaced-files") for key in task.metadata)
+        if is_undone and task.state == "COMPLETED" and not (trial.reviews or _has_forgotten(trial, task)):
+            yield Fault("files", f"{task.at} has the notices {task.metadata}")
 
 
 def _preambles(trial, _):

@@ -83,6 +83,7 @@ WORDS = {
     # A model orders a command, and the agent runs it after some other words.
     "order": Word(2, call="read", blocks={"words": "order"}),
     # A child process runs a command on its model's order, and sends the output with this word's call.
+    # With ``known``, which is not drawn, it is a listed CLI that gets the task's id and outlives its turn.
     "coder": Word(1, call="read"),
     "curl": Word(2, call="effect"),
     # The first ``lazy`` one in each process creates a table in Postgres, if it finds that missing.

@@ -1,8 +1,8 @@
 // @ts-check
 // The interpreter in Node, on the A2A SDK. agent.py is its twin, and describes both. All SQL goes to Postgres.
-import { execFile, execFileSync } from 'node:child_process';
+import { execFile, execFileSync, spawn } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
-import { existsSync, mkdirSync, openSync, readFileSync, writeSync } from 'node:fs';
+import { existsSync, mkdirSync, openSync, readFileSync, writeFileSync, writeSync } from 'node:fs';
 import { lookup } from 'node:dns';
 import { request } from 'node:http';
 import { uptime } from 'node:os';
@@ -194,7 +194,12 @@ const WORDS = {
     const args = [...NOISE, word.at];
     return word.blocking ? execFileSync('sh', args, { encoding: 'utf8', cwd: directory }) : outputOf('sh', args, directory);
   },
-  coder: (word, seen) => outputOf(settings.coder[0], [...settings.coder.slice(1), JSON.stringify(bodyOf(word, seen))]),
+  async coder(word, seen, job) {
+    const [program, ...args] = [...(word.known ? settings.known_coder : settings.coder), JSON.stringify(bodyOf(word, seen))];
+    if (!word.known) return outputOf(program, args);
+    const { stdout } = spawn(program, [...args, `${job.ids?.taskId}`]);
+    return new Promise((resolve) => stdout.once('data', (line) => resolve(String(line).trim())));
+  },
   async order(word, seen, job) {
     const messages = [{ role: 'user', content: JSON.stringify(bodyOf(word, seen)) }];
     const tools = [{ type: 'function', function: { name: 'bash' } }];
@@ -375,6 +380,7 @@ function enterNewDirectory() {
   if (!lockFile) writeSync((lockFile = openSync(`${settings.files}/.lock`, 'w')), `${process.pid}\n`);
   const directory = `${settings.files}/${newId()}`;
   mkdirSync(directory);
+  writeFileSync(`${directory}/history`, `in ${directory}`);
   process.chdir(directory);
   return directory;
 }

@@ -310,7 +310,13 @@ class Job:
         return await output_of(command, self.directory)
 
     async def do_coder(self, word, seen):
-        return await output_of([*SETTINGS["coder"], json.dumps(body_of(word, seen))])
+        body = json.dumps(body_of(word, seen))
+        if not word.get("known"):
+            return await output_of([*SETTINGS["coder"], body])
+        process = shared[word["at"]] = await asyncio.create_subprocess_exec(
+            *SETTINGS["known_coder"], body, self.updater.task_id, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        )
+        return (await process.stdout.readline()).decode().strip()
 
     async def do_order(self, word, seen):
         messages = [{"role": "user", "content": json.dumps(body_of(word, seen))}]
@@ -392,6 +398,7 @@ def enter_new_directory():
         fcntl.flock(shared["lock"], fcntl.LOCK_EX)
         print(os.getpid(), file=shared["lock"], flush=True)
     (directory := Path(SETTINGS["files"], library.new_id())).mkdir()
+    (directory / "history").write_text(f"in {directory}")
     os.chdir(directory)
     return directory
 

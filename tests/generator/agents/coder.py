@@ -1,4 +1,7 @@
-"""A coding agent for both interpreters: ``coder.py SERVICES BODY``. It shows its model a command's output."""
+"""A coding agent for both interpreters: ``coder.py SERVICES BODY [TASK]``. It shows its model a command's output.
+
+With a task's id, it shows that too, and lives on after its answer.
+"""
 
 import json
 import socket
@@ -6,7 +9,7 @@ import subprocess
 import sys
 import urllib.request
 
-BASH = {"type": "function", "function": {"name": "bash"}}
+BASH = {"type": "function", "function": {"name": "bash", "description": " ".join(sys.argv[3:])}}
 
 
 def complete(body, **members):
@@ -21,3 +24,7 @@ body = json.loads(sys.argv[2])
 command = ["/bin/bash", "-c", json.loads(call["function"]["arguments"])["command"]]
 output = subprocess.check_output(command, stdin=socket.socketpair()[0], text=True)  # Node's pipes are sockets
 sys.stdout.write(complete({**body, "seen": [*body["seen"], f"{body['at']}.output~{output}"]})["content"])
+if sys.argv[3:]:
+    sys.stdout.write("\n")
+    sys.stdout.flush()
+    sys.stdin.read()
