@@ -230,7 +230,8 @@ CASES: Final[Mapping[str, Case]] = {
             ),
             Choice(
                 "not_done", "It is needed in addition to what the earlier run did, or you have undone that",
-                "The next run sends it, and its other new calls to that target. Nothing earlier is undone.",
+                "The next run sends it, and its other new calls to that target, unless one may repeat an effect "
+                "of the stopped run. Nothing earlier is undone.",
             ),
         ),
         _SAME_REQUEST,

@@ -373,6 +373,10 @@ class Machine:
             return False
         if self._objection(request, facts):
             return True
+        if earlier is None and history.is_allowed(step.target):
+            # The operator has accepted the stopped run's path. The effects that it made on the way still count.
+            unused = history.unused_effects(from_turn=facts.from_turn)
+            return history.diverges(step) or any(each.has_operation_of(step) for each in unused)
         if earlier is None:
             is_escalation = request.escalates is not None
             return history.diverges(step) or is_behind(history, step, facts, is_escalation=is_escalation)

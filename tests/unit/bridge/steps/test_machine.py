@@ -358,6 +358,16 @@ def test_effects_that_differ_in_every_run_are_each_sent_only_on_an_operators_wor
     assert (run(), task.end_turn()) == (["Replay", "Send"], "Close")
 
 
+@pytest.mark.parametrize(("operation", "verdict"), [("shop/pay", "Hold"), ("shop/ship", "Send")])
+def test_a_word_for_one_call_does_not_let_the_stopped_runs_effect_be_repeated(task, operation, verdict):
+    task.rerun()
+    assert task.make(PAY) == "Send"
+    task.facts = {"owes_question": True}
+    assert task.make(effect("shop/refund")) == "Hold"
+    task.resolve("not_done")
+    assert task.make(effect(operation)._replace(key="another", masked_key="another")) == verdict
+
+
 def test_an_open_try_is_completed_although_a_later_effect_is_unused(task):
     task.send(KEYED)
     task.make(MAIL)
