@@ -730,7 +730,7 @@ class History:
             return False
         if recording.effect.guarded or recording.is_withheld:
             return True
-        is_current = recording.run >= self._superseded_before
+        is_current = recording.run >= self._superseded_before and not recording.is_overruled
         return recording.outcome is Outcome.ANSWERED and is_current and not recording.is_late
 
     # --- what a run inherits from the recordings that it takes ------------------------------------------------

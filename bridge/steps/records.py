@@ -55,7 +55,7 @@ class Recording:
         is_owed: as such, it is an effect that a run must not leave unused, because the task is a retry.
         first_sent_ms: as such, the wall-clock time of the original's intent, or 0.
         is_withheld: as such, it is an effect that is neither replayed nor sent again without an operator.
-        is_overruled: an operator has let another call be sent in its place.
+        is_overruled: an operator has put another call in its place.
         failed_at: the position of the entry that says that it has no answer to replay.
         server_failed: the agent got a server error, which the target may have stored under the idempotency key.
         asked_ms, ended_ms: the wall-clock times of its intent and of its outcome; 0 if it has none.
