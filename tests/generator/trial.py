@@ -240,12 +240,13 @@ class Trial:
     async def _called(self, call):
         self._log(f"service: {call.at} gets {call.answer}")
         self.calls.append(call)
+        kills = len(self.kills)
         await self._events_of(call.at)
         word = self.words[call.at]
         if word["do"] in ANSWER_S:
             await asyncio.sleep(ANSWER_S[word["do"]])
         elif word.get("gives_up"):
-            await self._hold(word)
+            await self._hold(word, kills)
 
     async def _relayed(self, key, step, has_landed):
         """Holds a Redis command or its reply back for its word's events. Returns whether they have killed."""
@@ -260,14 +261,14 @@ class Trial:
                 return len(self.kills) > kills and uses(word.get("during"), "kill")
         return False
 
-    async def _hold(self, word):
+    async def _hold(self, word, kills):
         """Keeps an answer back until the agent has paid for giving up.
 
         A re-run and a review both wait for open calls. So a kill lets it go too, as does a payment that hangs.
         """
         self._read_notes()  # an earlier process may have given up, and this one not yet
         at, end = word["at"], time.monotonic() + HOLD_S
-        while not (at in self._given_up or self.was_cut(at) or self._ending.is_set()):
+        while not (at in self._given_up or self.was_cut(at) or len(self.kills) > kills or self._ending.is_set()):
             if time.monotonic() > end and word["payment"]["at"] in self._running:
                 return
             await asyncio.sleep(0.01)
