@@ -18,7 +18,7 @@ from importlib import import_module
 from typing import Any
 
 from bridge.a2a.cards.labels import JSONRPC
-from bridge.a2a.protocol.dialect import V03
+from bridge.a2a.protocol.dialect import COMPLETED, V03, state_of
 from bridge.a2a.protocol.faults import refusal_object
 from bridge.a2a.protocol.push_config import of_agent
 from bridge.a2a.reconciliation.shown import history_contains
@@ -189,6 +189,7 @@ def _is_refused(end: RunEnd) -> bool:
 FROZEN_S = 30.0
 """A keeper that is as silent as its agent for this long is in a paused container."""
 _NOT_CANCELABLE = -32002
+_INT32_MAX = 2**31 - 1
 _NO_ROUTE = {405, 501}
 _INVALID_REQUEST = {-32700, -32600, -32602, -32005, -32008, -32009}
 _NOT_IMPLEMENTED = re.compile(r"(?i)not ?implemented")
@@ -326,7 +327,13 @@ class HttpAgentLink(AgentMonitor):
             AgentError: any other failure.
         """
         params = _task_params(agent_task, tenant) | ({} if history else {"historyLength": 0})
-        return await self._call("GetTask", params, headers, {TASK_NOT_FOUND})
+        task = await self._call("GetTask", params, headers, {TASK_NOT_FOUND})
+        lacks_history = history and task and not task.get("history") and state_of({"task": task}) == COMPLETED
+        if lacks_history and (view := await self._present()) is not None and view.interface.version == V03:
+            # The JavaScript SDK 0.3 shows a history only if it is given a length. Other servers limit that.
+            whole = await self.call("GetTask", params | {"historyLength": _INT32_MAX}, headers)
+            return task if isinstance(whole, RunEnd) else whole
+        return task
 
     async def cancel(
         self,

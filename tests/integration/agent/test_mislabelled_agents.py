@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from aiohttp import web
 
 from tests.integration.support.labelled_agent import (
     OLD,
@@ -64,6 +65,37 @@ async def test_clients_of_the_named_and_of_the_working_interface_are_served(stag
         assert "agent.invalid" not in served.text
         assert "x-dhp-source" not in served.text
     await stage.verify()
+
+
+class HidesHistory(LabelledAgent):
+    """As on the JavaScript SDK 0.3, only a read with a length shows the history. It may refuse a large one."""
+
+    length_max = 0
+
+    def _rpc(self, asked, versions):
+        length, frame = asked["params"].get("historyLength"), {"jsonrpc": "2.0", "id": asked["id"]}
+        if asked["method"] == "message/stream":
+            task = self._run(RPC_03, asked["params"])
+            ids = {"taskId": task["id"], "contextId": task["contextId"]}
+            end = {"kind": "status-update", **ids, "status": task["status"], "final": True}
+            events = (frame | {"result": each} for each in (task | {"status": {"state": "working"}}, end))
+            text = "".join(f"data: {json.dumps(each)}\n\n" for each in events)
+            return web.Response(text=text, content_type="text/event-stream")
+        if not (length and (task := self._tasks.get(asked["params"].get("id")))):
+            return super()._rpc(asked, versions)
+        if length > self.length_max:
+            return web.json_response(frame | {"error": {"code": -32602, "message": "too long"}})
+        return web.json_response(frame | {"result": task | {"history": [self.runs[-1]["message"]]}})
+
+
+@pytest.mark.parametrize(("length_max", "expected"), [(2**31, ["m"]), (10, [])])
+async def test_a_history_that_only_a_read_with_a_length_shows_is_kept(stage: Stage, length_max, expected):
+    async with HidesHistory(old_card()) as agent:
+        agent.length_max = length_max
+        sidecar = stage.sidecar(agent.url)
+        await stage.ready()
+        task = await send(stage, f"{sidecar.url}/a2a", RPC_03)
+        assert [each["messageId"] for each in task.get("history", ())] == expected
 
 
 async def test_a_0_3_client_gets_the_refusal_of_an_agent_that_has_only_1_0(stage: Stage):
