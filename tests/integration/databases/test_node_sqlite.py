@@ -291,3 +291,9 @@ async def test_a_write_that_collides_with_the_earlier_runs_row_waits_for_a_revie
     await tasks.resolve(seen, "--yes")
 
     assert (await tasks.result(seen), file.items) == ("None", ["job"])
+
+
+async def test_a_text_that_was_cut_inside_a_character_is_written_once(tasks, file, run):
+    seen = run(HEAD, r"const id = order('tea \u{1f375}'.slice(0, 5)); await hold(); return id;")
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), file.query("SELECT count(*) FROM orders")) == ("1", [(1,)])

@@ -91,7 +91,9 @@ function sendReads(token, reads) {
 const databasesOf = (run) => (run.databases ??= new RunDatabases(run.token));
 
 const keyOf = (text) => require('node:crypto').createHash('sha256').update(text).digest('hex').slice(0, 32);
-const valueOf = (text) => (text.length <= SHOWN_MAX ? JSON.parse(text) : keyOf(text));
+/** The sidecar takes no half of a surrogate pair, which `slice` may leave of an emoji. */
+const wellFormed = (_, value) => (typeof value === 'string' ? Buffer.from(value).toString() : value);
+const valueOf = (text) => (text.length <= SHOWN_MAX ? JSON.parse(text, wellFormed) : keyOf(text));
 const isQuery = ({ statement, result }) => statement.is_query && result.startsWith('{"result"');
 const rowOf = (entry) => [entry.key, entry.result, ...(isQuery(entry) ? ['query'] : [])];
 const idsOf = (entries) => [...new Set(entries.flatMap((each) => each.ids))];
