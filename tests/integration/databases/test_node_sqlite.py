@@ -297,3 +297,15 @@ async def test_a_text_that_was_cut_inside_a_character_is_written_once(tasks, fil
     seen = run(HEAD, r"const id = order('tea \u{1f375}'.slice(0, 5)); await hold(); return id;")
     await tasks.kill_agent(seen)
     assert (await tasks.result(seen), file.query("SELECT count(*) FROM orders")) == ("1", [(1,)])
+
+
+async def test_a_late_notice_of_the_last_answer_is_not_taken_for_the_next(tasks, file, run):
+    seen = run(HEAD, """
+        const { wait } = Atomics;
+        Atomics.wait = () => { // as if the hook's thread had been paused between its store and its notify
+          Atomics.wait = wait;
+          return 'ok';
+        };
+        return [order('tea'), balance()];
+    """)  # fmt: skip
+    assert (await tasks.result(seen), file.items) == ("[1,100]", ["tea"])

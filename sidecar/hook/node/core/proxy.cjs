@@ -103,7 +103,9 @@ function callNow(...args) {
   const { worker, port, signal, receive } = (thread ??= startThread());
   Atomics.store(signal, 0, 0);
   port.postMessage(args);
-  if (Atomics.wait(signal, 0, 0, TIMEOUT_MS + 30_000) !== 'timed-out') return receive();
+  while (Atomics.wait(signal, 0, 0, TIMEOUT_MS + 30_000) !== 'timed-out') {
+    if (Atomics.load(signal, 0)) return receive(); // or else the notice was for the previous answer
+  }
   thread = undefined; // its answer would be taken for the next one
   worker.terminate();
   return undefined;
