@@ -309,3 +309,27 @@ async def test_a_late_notice_of_the_last_answer_is_not_taken_for_the_next(tasks,
         return [order('tea'), balance()];
     """)  # fmt: skip
     assert (await tasks.result(seen), file.items) == ("[1,100]", ["tea"])
+
+
+UNREACHABLE = """
+    const proxy = Object.values(require.cache).find(({ id }) => id.endsWith('core/proxy.cjs')).exports;
+    const withoutSidecar = (action) => {
+      const { callNow } = proxy;
+      proxy.callNow = () => undefined;
+      try { return action(); } catch (error) { return error.code; } finally { proxy.callNow = callNow; }
+    };
+"""
+
+
+async def test_a_transaction_is_rolled_back_without_the_sidecar(tasks, file, run):
+    seen = run(HEAD, UNREACHABLE, """
+        db.exec('BEGIN');
+        order('undone');
+        withoutSidecar(() => db.exec('ROLLBACK'));
+        db.exec('BEGIN');
+        order('refused');
+        const code = withoutSidecar(() => db.exec('COMMIT'));
+        db.transaction(order)('tea');
+        return code;
+    """)  # fmt: skip
+    assert (await tasks.result(seen), file.items) == ('"sidecar_unavailable"', ["tea"])

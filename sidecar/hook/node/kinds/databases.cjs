@@ -29,6 +29,9 @@ const parsed = new Map();
 
 /** Returns what a text does, as `_dhp_hook/database/sql.py` describes it. */
 function* parse(text, target) {
+  // This needs no sidecar, so that its absence leaves no transaction open for the next task's writes.
+  const end = /^\s*(commit|rollback)[\s;]*$/i.exec(text)?.[1];
+  if (end) return { kind: end.toLowerCase(), shown: end, words: [end.toLowerCase()], tables: [] };
   const key = `${isFile(target)} ${text}`;
   if (parsed.has(key)) return parsed.get(key);
   const statement = yield channelsOf(target).ask({ op: 'parse', token: '', text, is_sqlite: isFile(target) });
