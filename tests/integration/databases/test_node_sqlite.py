@@ -333,3 +333,11 @@ async def test_a_transaction_is_rolled_back_without_the_sidecar(tasks, file, run
         return code;
     """)  # fmt: skip
     assert (await tasks.result(seen), file.items) == ('"sidecar_unavailable"', ["tea"])
+
+
+async def test_work_outside_a_task_needs_no_sidecar(tasks, file, run):
+    seen = run(HEAD, UNREACHABLE, """
+        const runs = Object.values(require.cache).find(({ id }) => id.endsWith('core/runs.cjs')).exports;
+        return runs.using(false, () => withoutSidecar(() => one('SELECT 20 AS temperature')));
+    """)  # fmt: skip
+    assert await tasks.result(seen) == "20"

@@ -25,6 +25,7 @@ const TEMPORARY = {
   postgres: 'SELECT lower(relname) FROM pg_class WHERE relnamespace = pg_my_temp_schema()',
   sqlite: 'SELECT lower(name) FROM sqlite_temp_master',
 };
+const SETS_OR_IS_TEMPORARY = /(^|;|\*\/)\s*((re)?set|discard)\b|set_config|\btemp(orary)?\b/i;
 const UNIQUE_VIOLATION = /"23505"|UNIQUE constraint failed/;
 const OTHER_PATH = 'a transaction began like a recorded one, and then went on differently';
 const STARTED = 'extract(epoch FROM pg_postmaster_start_time())::text';
@@ -86,7 +87,7 @@ class Link {
     const empties = !runs.hasServed() && /\b(drop|truncate|delete)\b/i.test(text);
     const changesState = runs.hasServed() ? /\b(attach|savepoint|release)\b/i : /\battach\b/i;
     if (this.isFile && changesState.test(text)) return true;
-    return empties || this.#shares.size + this.#passed.length > 0 || /(^|;|\*\/)\s*((re)?set|discard)\b|set_config|\btemp/i.test(text);
+    return empties || this.#shares.size + this.#passed.length > 0 || SETS_OR_IS_TEMPORARY.test(text);
   }
 
   /** Runs or replays a statement, and returns its outcome. */
