@@ -153,12 +153,14 @@ class RunTransactions:
         """Answers ``open``, which may have a file's ``restored_ms``, and Node's ``driver`` for it.
 
         A file that ``is_new`` was made by this run, so nothing in it can be repeated. A task that has used its
-        driver only unrecorded, as under an older release, goes on so.
+        driver only unrecorded, as under an older release, goes on so. With ``is_noted`` the report is this hook's
+        own, as after a backup, and says nothing about the task's transactions.
         """
         target, database = request["target"], request["database"]
         if "driver" in request and self._run.journal is not None:
             uses = unrecorded_uses(self._journal.ledger, (), is_hooked=True)
-            if ("used", DRIVER + request["driver"]) in uses and not self.recorded.has_had(target):
+            was_unrecorded = ("used", DRIVER + request["driver"]) in uses and not request.get("is_noted")
+            if was_unrecorded and not self.recorded.has_had(target):
                 return {"passes": True}
             self._journal.require_format(NODE_SQLITE_FORMAT)
         if request["is_new"]:

@@ -28,6 +28,15 @@ HEAD = """
     const order = (item) => one('INSERT INTO orders (item) VALUES (?) RETURNING id', item);
     const balance = () => one("SELECT balance FROM accounts WHERE name = 'ann'");
 """
+HOOK = """
+    const partOf = (name) => Object.values(require.cache).find(({ id }) => id.endsWith(`core/${name}.cjs`));
+    const [proxy, runs] = ['proxy', 'runs'].map((name) => partOf(name).exports);
+    const withoutSidecar = (action) => {
+      const { callNow } = proxy;
+      proxy.callNow = () => undefined;
+      try { return action(); } catch (error) { return error.code; } finally { proxy.callNow = callNow; }
+    };
+"""
 each_driver = pytest.mark.parametrize("driver", matrix(DRIVERS))
 
 
@@ -221,8 +230,9 @@ async def test_what_cannot_be_recorded_works_and_is_reported(tasks, run, code, u
 
 @pytest.mark.matrix
 async def test_a_task_that_has_used_a_driver_only_unrecorded_goes_on_so(tasks, file, run):
-    seen = run("""
-        await new (require(DRIVER))(':memory:').backup(`${ADDRESS}.copy`);
+    seen = run(HOOK, """
+        // The hook of 0.5.0 reports this as soon as the driver is loaded.
+        proxy.askNow(`/.dhp/local?used=the+driver+${DRIVER}`, runs.current().token);
     """, HEAD, "order(`${IS_RESTARTED}`); await hold();")  # fmt: skip
     await tasks.kill_agent(seen)
     assert (await tasks.result(seen), file.items) == ("None", ["false", "true"])
@@ -311,18 +321,8 @@ async def test_a_late_notice_of_the_last_answer_is_not_taken_for_the_next(tasks,
     assert (await tasks.result(seen), file.items) == ("[1,100]", ["tea"])
 
 
-UNREACHABLE = """
-    const proxy = Object.values(require.cache).find(({ id }) => id.endsWith('core/proxy.cjs')).exports;
-    const withoutSidecar = (action) => {
-      const { callNow } = proxy;
-      proxy.callNow = () => undefined;
-      try { return action(); } catch (error) { return error.code; } finally { proxy.callNow = callNow; }
-    };
-"""
-
-
 async def test_a_transaction_is_rolled_back_without_the_sidecar(tasks, file, run):
-    seen = run(HEAD, UNREACHABLE, """
+    seen = run(HEAD, HOOK, """
         db.exec('BEGIN');
         order('undone');
         withoutSidecar(() => db.exec('ROLLBACK'));
@@ -336,8 +336,14 @@ async def test_a_transaction_is_rolled_back_without_the_sidecar(tasks, file, run
 
 
 async def test_work_outside_a_task_needs_no_sidecar(tasks, file, run):
-    seen = run(HEAD, UNREACHABLE, """
-        const runs = Object.values(require.cache).find(({ id }) => id.endsWith('core/runs.cjs')).exports;
+    seen = run(HEAD, HOOK, """
         return runs.using(false, () => withoutSidecar(() => one('SELECT 20 AS temperature')));
     """)  # fmt: skip
     assert await tasks.result(seen) == "20"
+
+
+async def test_a_backup_leaves_later_tasks_recorded(tasks, file, run):
+    await tasks.result(run(HEAD, "await db.backup(`${ADDRESS}.copy`);"))
+    seen = run(HEAD, "db.exec('INSERT INTO orders (amount) VALUES (1)'); await hold();")
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), len(file.items)) == ("None", 1)

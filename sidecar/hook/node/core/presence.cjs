@@ -82,6 +82,9 @@ function noteDriver(name) {
   guarded('a driver', onAdded);
 }
 
+/** Whether this process reports a driver for each run, whatever that run does. */
+const isNoted = (name) => drivers.has(name);
+
 function install() {
   unsupported.onAdded = onAdded;
   wrap(process, 'dlopen', function (original, args) {
@@ -94,4 +97,4 @@ function install() {
   });
 }
 
-module.exports = { adapters, builtin, install, noteDriver, noteDrivers, onMessage };
+module.exports = { adapters, builtin, install, isNoted, noteDriver, noteDrivers, onMessage };
