@@ -347,3 +347,15 @@ async def test_a_backup_leaves_later_tasks_recorded(tasks, file, run):
     seen = run(HEAD, "db.exec('INSERT INTO orders (amount) VALUES (1)'); await hold();")
     await tasks.kill_agent(seen)
     assert (await tasks.result(seen), len(file.items)) == ("None", 1)
+
+
+async def test_a_script_that_failed_inside_its_transaction_needs_a_review(tasks, file, run):
+    seen = run(HEAD, """
+        try { db.exec("BEGIN; INSERT INTO orders (item) VALUES ('tea'), ('tea'); COMMIT"); }
+        catch { db.exec('ROLLBACK'); }
+        await hold();
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert "left its transaction open" in (await tasks.review(seen))["use"]
+    await tasks.resolve(seen, "--yes")
+    assert (await tasks.result(seen), file.items) == ("None", [])

@@ -29,6 +29,7 @@ const TEMPORARY = {
 const SETS_OR_IS_TEMPORARY = /(^|;|\*\/)\s*((re)?set|discard)\b|set_config|\btemp(orary)?\b/i;
 const UNIQUE_VIOLATION = /"23505"|UNIQUE constraint failed/;
 const OTHER_PATH = 'a transaction began like a recorded one, and then went on differently';
+const LEFT_OPEN = 'a script failed in an earlier run and left its transaction open, which a replay finds empty';
 const STARTED = 'extract(epoch FROM pg_postmaster_start_time())::text';
 const WAL = "CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) || ' ' || pg_current_wal_insert_lsn()" +
   " || ';' || coalesce(pg_last_wal_replay_lsn(), '0/0') END";
@@ -347,8 +348,13 @@ class Link {
     const changes = this.isFile && this.driver.changes();
     const outcome = answer.go ? yield entry.operation.send() : JSON.parse(answer.outcome || '{}');
     if (this.isFile && !outcome.raised && this.driver.changes() !== changes) this.#countCommit([share]);
-    if (answer.go) yield reportOutcome(channel, outcome);
+    const staysOpen = (this.isFile && this.driver.isOpen) || undefined;
+    if (answer.go) yield reportOutcome(channel, { ...outcome, stays_open: staysOpen });
     channel.release();
+    if (outcome.stays_open) { // the agent may roll it back, or commit writes that the replay has not made
+      yield share.ask('hold', { reason: LEFT_OPEN, summary: entry.statement.shown });
+      yield this.driver.query('BEGIN');
+    }
     if (!answer.go) yield this.#bringBack(share, entry);
     databasesOf(share.run).writes += 1;
     return outcome;
