@@ -359,3 +359,15 @@ async def test_a_script_that_failed_inside_its_transaction_needs_a_review(tasks,
     assert "left its transaction open" in (await tasks.review(seen))["use"]
     await tasks.resolve(seen, "--yes")
     assert (await tasks.result(seen), file.items) == ("None", [])
+
+
+async def test_a_query_that_calls_replace_is_not_read_to_its_end(tasks, run):
+    seen = run(HEAD, """
+        let last;
+        db.function('wide', { deterministic: true }, (at) => { last = at; return 'x'.repeat(1 << 20); });
+        const rows = db.prepare(`WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20)
+          SELECT replace(wide(i), 'a', 'b') FROM n`);
+        for (const _ of rows.iterate()) break;
+        return last;
+    """)  # fmt: skip
+    assert await tasks.result(seen) == "4"

@@ -38,7 +38,7 @@ const { Link } = require('./transactions.cjs');
 /** @typedef {{ result?: any, raised?: any, size?: number, live?: () => any }} Outcome */
 
 const WRITES = ['write', 'script', 'stream in'];
-const MAY_WRITE = /\b(insert|update|delete|replace)\b/i;
+const MAY_WRITE = /\b(insert|update|delete|replace(?!\s*\())\b/i;
 const SETS_KEY = /^\s*pragma\s+(\w+\.)?\w*key\s*[=(]/i;
 const MAKES_SCHEMA = /^(create|alter table \S+ add) /i;
 const HAS_ROWS = /^(SELECT|PRAGMA (database_list|main\.\w+)$)/;
