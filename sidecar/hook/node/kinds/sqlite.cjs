@@ -44,7 +44,7 @@ const MAKES_SCHEMA = /^(create|alter table \S+ add) /i;
 const HAS_ROWS = /^(SELECT|PRAGMA (database_list|main\.\w+)$)/;
 const WRITES_NOTHING = /^\s*(select\b|(begin|commit|rollback)\b[^;]*;?\s*$)/i;
 const NOT_WRITTEN = /database is locked|readonly database/;
-/** Such code is sent no messages, but the agent may give it a task's work. A worker of `cluster` is sent them. */
+/** Whether this is a worker thread or a child outside `cluster`. It gets no messages, but may do a task's work. */
 const IS_HELPER = !isMainThread || (process.send && !Reflect.get(require('node:cluster'), 'isWorker'));
 
 /**
@@ -69,7 +69,7 @@ function written(value, total = { size: -Infinity }) {
   return Object.getPrototypeOf(value) ? members : ['bare', members];
 }
 
-/** @type {(text: string) => Uint8Array} They own their memory, since libsql's client takes all of that. */
+/** @type {(text: string) => Uint8Array} Leaves Node's pool, since libsql's client uses the whole `buffer`. */
 const bytesOf = (text) => new Uint8Array(Buffer.from(text, 'base64'));
 
 /** @type {Record<string, (data: any) => unknown>} */
@@ -165,7 +165,7 @@ function outcomeOf({ text, act, kept = (value) => value, rowsIn, iteratorOf }) {
 class Connection {
   /** @type {string[]} The agent's own functions and tables. A query that uses one is not recorded. */
   impure = [];
-  /** @type {unknown} The run that has found the file empty. */
+  /** @type {unknown} The run that has found the file empty, and so counts as having made it. */
   maker;
   /** Whether none of its statements can be recorded. */
   isOpaque = false;
@@ -178,7 +178,8 @@ class Connection {
   #temporaryRoot;
   /** Whether a statement is running, so that another comes from one of the agent's functions. */
   #isBusy = false;
-  #hasServed = false;
+  /** Whether it has dropped the pages that it had cached before its first run. */
+  #hasDroppedCache = false;
 
   /**
    * @param {string} name The driver's, as `presence` would report it.
@@ -303,7 +304,7 @@ class Connection {
     if (!run) this.#noteWithoutRun(link.target, text);
     if (!(run || link.concerns(text))) return act();
     // In WAL mode a connection raises the change counter only once for each time that it reads the first page.
-    if (run && !this.#hasServed) this.#hasServed = Boolean(this.send('PRAGMA shrink_memory'));
+    if (run && !this.#hasDroppedCache) this.#hasDroppedCache = Boolean(this.send('PRAGMA shrink_memory'));
     const operation = {
       text, run, token: run && background.tokenOf(run), values: parametersOf(call), form: call.form,
       isOpaque: this.isOpaque || call.isOpaque, send: () => outcomeOf(call), pass: () => passed(act),
