@@ -190,7 +190,8 @@ CASES: Final[Mapping[str, Case]] = {
         (
             Choice(
                 "not_done", "The job has died with the agent's process, or was never added",
-                "It is added again. The steps that were recorded for it are replayed.",
+                "It is added again. Its HTTP calls are replayed or reviewed, but its SQL and Redis commands may "
+                "be repeated.",
             ),
             Choice(
                 "done", "The job is still queued, or a worker has taken it since",

@@ -34,7 +34,7 @@ READS_BYTES_MAX = 16 << 20
 
 _STEPS = ("/.dhp/stdio", "/.dhp/function", "/.dhp/database", "/.dhp/mail", "/.dhp/redis")
 """Each of these takes the connection over, and speaks the protocol of its module in ``kinds``."""
-_QUESTIONS = ("/.dhp/closed", "/.dhp/foreign", "/.dhp/ids", "/.dhp/next")
+_QUESTIONS = ("/.dhp/foreign", "/.dhp/ids", "/.dhp/next")
 _REPORTS = (
     "/.dhp/direct", "/.dhp/ended", "/.dhp/hook", "/.dhp/issued", "/.dhp/local", "/.dhp/note",
     "/.dhp/unreachable", "/.dhp/unrecorded",
@@ -107,8 +107,6 @@ class Endpoints:
         if path == "/.dhp/next":
             return {"label": await self._recorder.connections.next_on(token, query.get("target", ""))}
         token = token.strip().lower()
-        if path == "/.dhp/closed":
-            return {"closed": self._recorder.attribution.is_closed(token)}
         answer: Json = {"ids": await self._recorder.recorded_ids(token)}
         run = self._recorder.attribution.active(token)
         return answer | ({"watched": run.uses.watched_files} if run and run.uses.watched_files else {})

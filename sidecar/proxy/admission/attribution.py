@@ -357,12 +357,6 @@ class Attribution:
             raise CallRefused("ambiguous", "it may come from a run that has been given up")
         return True
 
-    def is_closed(self, token: str) -> bool:
-        """Returns whether a token's run was stopped, and its task will never run again."""
-        run = self.active(token)
-        is_stopping = run and not run.is_wanted and run.journal and run.journal.handoff.cancel
-        return bool(is_stopping) or (token in self._runs.closed and not self._runs.ended.get(token))
-
     def waiting(self, token: str) -> Run | None:
         """Returns the run with a token if it has ended a turn, and its task waits for the client."""
         return self._runs.waiting.get(token)

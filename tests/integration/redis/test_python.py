@@ -273,57 +273,6 @@ async def test_a_limiter_that_has_turned_a_queued_task_away_is_asked_again(local
     assert (server("GET", "n"), payments(shop)) == ("1", ["queued"])
 
 
-WITH_WORKER = """
-import redis, runpy, sys, threading
-def work():
-    client = redis.Redis.from_url(%r, socket_timeout=None)
-    while True: sys.jobs[client.blpop("jobs")[1].decode()]()
-sys.jobs, sys.argv = {}, sys.argv[1:]
-threading.Thread(target=work, daemon=True).start()
-runpy.run_path(sys.argv[0], run_name="__main__")
-"""
-OWN_JOB = """
-    import threading
-    done, replies = threading.Event(), []
-    sys.jobs[CASE] = lambda: (replies.append(r.incr(CASE)), pay(), CASE == "killed" and hold(), done.set())
-    r.rpush("jobs", CASE); done.wait()
-    result = replies
-"""
-
-
-async def test_a_worker_in_the_agents_process_does_each_job_for_the_task_that_queued_it(local, server, shop):
-    await local.start([python_of("redis"), "-c", WITH_WORKER % server.url, AGENT[1]])
-    await wait_for(lambda: "cmd=blpop" in server("CLIENT", "LIST"), SLOW_S)
-    assert await local.result(send(local, server, shop, "first", OWN_JOB)) == "[1]"
-    await local.kill_agent(task := send(local, server, shop, "killed", OWN_JOB))
-    assert (await local.review(task))["because"] == [OWN_QUEUE]
-    await local.resolve(task, "--yes")
-
-    assert (await local.result(task), server("GET", "killed")) == ("[1]", "1")
-    assert payments(shop) == ["first", "killed"]
-
-
-async def test_such_a_worker_may_note_the_end_of_a_canceled_tasks_job(local, server, shop):
-    await local.start([python_of("redis"), "-c", WITH_WORKER % server.url, AGENT[1]], arguments=["--cancels"])
-    await wait_for(lambda: "cmd=blpop" in server("CLIENT", "LIST"), SLOW_S)
-    canceled = send(local, server, shop, "canceled", """
-        import sqlite3
-        def job():
-            note("hold")
-            while not (DIRECTORY / "go").exists(): time.sleep(0.01)
-            with sqlite3.connect(DIRECTORY / "jobs.db") as db: db.execute("CREATE TABLE ended AS SELECT 1")
-            r.incr("ended")
-        sys.jobs[CASE] = job
-        r.rpush("jobs", CASE); time.sleep(600)
-    """)  # fmt: skip
-    await local.holding(canceled)
-    await local.command("cancel", canceled.task_id, "--control-port", str(local.sidecar.control_port))
-    await canceled.ended(SLOW_S)
-    (local.stage.directory / "go").touch()
-
-    assert (await local.result(send(local, server, shop, "next", OWN_JOB)), server("GET", "ended")) == ("[1]", "1")
-
-
 JOBS = """
 import celery, redis
 app = celery.Celery("jobs", broker=URL, backend=URL)

@@ -7,21 +7,19 @@ import re
 from base64 import b64decode, b64encode
 from contextlib import closing, suppress
 from hashlib import sha256
-from typing import Any, Callable
+from typing import Any
 
 from . import loops, runs
 from .drawn import draws, fresh
 from .functions import PAUSE_S, Conversation
 from .uses import reports
-from .work import background, queues
+from .work import background
 
 STEP, OF_CONNECTION, UNRECORDED = "step", "of the connection", "unrecorded"
 REPLY_BYTES_MAX = 16 << 10
 """A read with a longer reply is made again as a step, and so are the run's further ones of its name."""
 NAMES_MAX = 10
 """How many words of a read are kept with its reply."""
-JOBS_MAX = 1024
-"""How many queued jobs are remembered. Another process may take them."""
 
 _OF_CONNECTION = frozenset(
     (
@@ -41,9 +39,6 @@ _PRIORITY_MARK = b"\x06\x16"
 """It is in the names of the lists that Celery measures when it declares a queue."""
 _queues: dict[bytes, None] = {}
 """The arguments with which this process's workers take jobs."""
-_WAITING_FOR_JOB = (b"BLPOP", b"BRPOP", b"BLMOVE", b"BRPOPLPUSH")
-_digests: dict[bytes, bytes] = {}
-"""Those of ``queues.redis_jobs``, which knows an item by its identity."""
 
 
 def commands_in(data: bytes) -> list[list[bytes]]:
@@ -98,37 +93,8 @@ def _role(command: list[bytes]) -> str:
     return UNRECORDED if _OF_CHANNELS.fullmatch(name) else STEP
 
 
-def _note_jobs(commands: list[list[bytes]]) -> None:
-    """Notes the jobs that the calling code is about to add to its own process's queues."""
-    pushes = [each for each in commands if each[0].upper() in (b"LPUSH", b"RPUSH") and each[2:]]
-    for digest in [sha256(job).digest() for each in pushes if each[1] in _queues for job in each[2:]]:
-        with runs.lock:
-            queues.redis_jobs.put(_digests.setdefault(digest, digest))
-            if len(_digests) > JOBS_MAX:
-                queues.redis_jobs.remove(_digests.pop(next(iter(_digests))))
-
-
-def before_take(commands: list[list[bytes]]) -> Callable[[Any], None] | None:
-    """If a worker is about to wait for its next job, ends its last one. Returns the function for the reply."""
-    command, work = commands[0], runs.work.get()
-    if commands[1:] or command[0].upper() not in _WAITING_FOR_JOB or work.request is not None:
-        return None
-    if work.run is not None and not (queues.redis_jobs.mark in work.serves and b"".join(command[1:2]) in _queues):
-        return None
-    got = queues.redis_jobs.before_get(waits=True)
-    runs.work.get().run = None
-
-    def take(reply: Any) -> None:
-        job = reply[-1] if isinstance(reply, list) and reply else reply
-        data = job.encode(errors="replace") if isinstance(job, str) else job
-        got(_digests.get(sha256(data).digest()) if isinstance(data, bytes) else None)
-
-    return take
-
-
 def role_of(commands: list[list[bytes]]) -> str:
     """Returns how the commands that the calling code sends together are treated."""
-    queues.leave_closed_job()
     names, run = [each[0].upper() for each in commands], runs.current()
     inner = [each for each, name in zip(commands, names) if name not in (b"MULTI", b"EXEC")]
     roles = {*map(_role, inner)}
@@ -257,7 +223,6 @@ class Exchange(Conversation):
 
     async def _send_own(self, send: Any) -> Any:
         self._has_begun = True
-        _note_jobs(self._commands)
         try:
             return await send(None)
         except BaseException:  # cancelled or exiting, at an unknown point

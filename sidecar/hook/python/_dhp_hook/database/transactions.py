@@ -40,10 +40,9 @@ from .statements import Entry, Share, key_of
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from ..work import background, queues
+    from ..work import background
 else:
     background = Lazy("work.background")
-    queues = Lazy("work.queues")
 
 SHARES_MAX = 64
 opens_cache = ContextVar("dhp_opens_cache", default=False)
@@ -131,8 +130,6 @@ class Link:
 
     async def execute(self, operation: Operation) -> Any:
         """Runs or replays a statement, and returns what the agent gets."""
-        if runs.work.get().serves:
-            queues.leave_closed_job()
         statement, is_open = sql.parse(operation.text, self._is_postgres), operation.in_transaction()
         kind, run = statement.kind, current_run()
         if not is_open:

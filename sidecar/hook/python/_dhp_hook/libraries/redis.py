@@ -34,7 +34,6 @@ class _State:
         replies: those that the client has yet to read.
         watched: between WATCH and EXEC, the commands and replies that have been replayed; otherwise None.
         is_in_multi: the client sends a transaction's commands one by one, so they are no steps.
-        take: is given the next reply, if that is a worker's job.
         users: the last runs that have sent a step and a message. Their uses of the socket have been reported.
     """
 
@@ -43,7 +42,6 @@ class _State:
         self.replies: deque[Any] = deque()
         self.watched: list[Any] | None = None
         self.is_in_multi = False
-        self.take: Function | None = None
         self.users: dict[str, object] = {}
 
     def sending(self, way: str) -> Any:
@@ -155,17 +153,6 @@ class _Client:
         if runs.current() is not None:
             state.users["message"] = runs.current()
 
-    async def reply(self, read: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
-        """Returns a reply that was kept, or reads a worker's job."""
-        if take := (state := _state_of(connection)).take:
-            state.take = None
-            take(job := await self.result(read(connection, *args, **kwargs)))
-            return job
-        decode = bytes if (args[0] if args else kwargs.get("disable_decoding")) else connection.encoder.decode
-        if isinstance(reply := _read(state.replies.popleft(), decode, self.errors), Exception):
-            raise reply
-        return reply
-
     async def record(self, connection: Any, data: bytes, commands: list[list[bytes]]) -> bool:
         """Records commands, and keeps their replies. Returns False if they are to be sent unrecorded."""
         state, failures = _state_of(connection), list[Exception]()
@@ -234,14 +221,18 @@ def patch(module: Any) -> None:
     async def send(
         original: Function, connection: Any, data: bytes, commands: Any, *args: Any, **kwargs: Any
     ) -> None:
-        take = redis.before_take(commands)
         role, names = redis.role_of(commands), [each[0].upper() for each in commands]
         is_whole = not _state_of(connection).is_in_multi and names.count(b"MULTI") == names.count(b"EXEC")
         if not (is_whole and role == redis.STEP and await client.record(connection, data, commands)):
             with runs.inside_store() if role == redis.OF_CONNECTION else nullcontext():
                 await result(original(connection, [data], *args, **kwargs))
         _state_of(connection).note_sent(names)
-        _state_of(connection).take = take
+
+    async def kept_reply(connection: Any, *args: Any, **kwargs: Any) -> Any:
+        decode = bytes if (args[0] if args else kwargs.get("disable_decoding")) else connection.encoder.decode
+        if isinstance(reply := _read(_state_of(connection).replies.popleft(), decode, client.errors), Exception):
+            raise reply
+        return reply
 
     # These two are no coroutines, so that a command which passes costs little.
     @wrap(kind, "send_packed_command")
@@ -255,8 +246,8 @@ def patch(module: Any) -> None:
 
     @wrap(kind, "read_response")
     def read_response(original: Function, connection: Any, *args: Any, **kwargs: Any) -> Any:
-        if (state := _state_of(connection)).replies or state.take:
-            return run(client.reply(original, connection, *args, **kwargs))
+        if _state_of(connection).replies:
+            return run(kept_reply(connection, *args, **kwargs))
         return original(connection, *args, **kwargs)
 
     @wrap(kind, "disconnect", finishing)

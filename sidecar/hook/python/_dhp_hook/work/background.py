@@ -1,6 +1,6 @@
 """Carries a run into the threads and tasks that it starts, and tells whether one is a worker for other runs too.
 
-Such a worker inherits its starter's run, and the hook does not see every queue: a ``deque``, a stream, a table.
+Such a worker inherits its starter's run, and the hook does not see every queue: a ``deque``, Redis, a table.
 So the inherited run is in doubt while the code is inside a loop or on a timer. The doubt ends when two runs have
 each started that function with inputs of their own, since it then runs once per task. There is none while the run
 awaits the asyncio task that it has started.

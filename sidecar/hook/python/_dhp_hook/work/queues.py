@@ -1,7 +1,7 @@
 """Carries the run with the items of queues: a worker takes the run of its item's producer.
 
 Queues also serve as pools of connections and as channels for replies, and taking from those must not change the
-run. ``Channel`` tells these uses apart. Where it cannot, the consumer has no run rather than a wrong one.
+run. ``_Channel`` tells these uses apart. Where it cannot, the consumer has no run rather than a wrong one.
 """
 
 from __future__ import annotations
@@ -9,12 +9,11 @@ from __future__ import annotations
 import functools
 import sys
 from _thread import get_ident
-from contextlib import suppress
 from contextvars import Context
 from types import BuiltinMethodType, MethodType
 from weakref import WeakSet, WeakValueDictionary
 
-from .. import proxy, runs
+from .. import runs
 from ..lazy import Any, Callable, Function
 from ..patching import Harmless, caller, like, replace, without_own_frames, wrap
 
@@ -42,7 +41,7 @@ class _Entry:
         self.run, self.starts, self.request = producer.run, producer.starts, producer.request
 
 
-class Channel:
+class _Channel:
     """What the hook knows about one queue. The items themselves are not changed."""
 
     def __init__(self, creator: runs.Run | None) -> None:
@@ -55,7 +54,7 @@ class Channel:
         self._used = False
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Channel, (None,)
+        return _Channel, (None,)
 
     def put(self, item: object) -> None:
         """Notes an item before it is put."""
@@ -139,20 +138,6 @@ class Channel:
             work.run, work.suspended = None, (self.mark, own)
 
 
-redis_jobs = Channel(None)
-"""Carries a run with each job that it adds to a Redis list, to a worker in this process."""
-
-
-def leave_closed_job() -> None:
-    """Lets such a worker use its stores for no run if its job's task is canceled. It blocks.
-
-    The worker goes on to note how the job has ended. A refusal of that could end its loop, for all other tasks.
-    """
-    if redis_jobs.mark in (work := runs.work.get()).serves and work.run is not None:
-        with suppress(OSError):
-            work.run = None if b"true" in proxy.fetch("/.dhp/closed", work.run.token) else work.run
-
-
 def _is_mcp_message(item: object) -> bool:
     return type(item).__name__ in ("SessionMessage", "RequestResponder")
 
@@ -161,11 +146,11 @@ def _with(marks: tuple[object, ...], mark: object) -> tuple[object, ...]:
     return marks if mark in marks else (*marks[1 - QUEUES_MAX :], mark)
 
 
-def channel_of(queue: Any, creator: runs.Run | None = None) -> Channel:
+def channel_of(queue: Any, creator: runs.Run | None = None) -> _Channel:
     members = getattr(queue, "__dict__", {})
     shared = members.get("_state")  # by both ends of an anyio stream
     holder = getattr(shared, "__dict__", members) if type(shared).__module__.startswith("anyio.") else members
-    return holder.get("_dhp_channel") or holder.setdefault("_dhp_channel", Channel(creator))  # type: ignore[no-any-return]
+    return holder.get("_dhp_channel") or holder.setdefault("_dhp_channel", _Channel(creator))  # type: ignore[no-any-return]
 
 
 def note_creator(kind: Any, method: str = "__init__") -> None:
