@@ -28,6 +28,15 @@ HEAD = """
     const order = (item) => one('INSERT INTO orders (item) VALUES (?) RETURNING id', item);
     const balance = () => one("SELECT balance FROM accounts WHERE name = 'ann'");
 """
+HOOK = """
+    const partOf = (name) => Object.values(require.cache).find(({ id }) => id.endsWith(`core/${name}.cjs`));
+    const [proxy, runs] = ['proxy', 'runs'].map((name) => partOf(name).exports);
+    const withoutSidecar = (action) => {
+      const { callNow } = proxy;
+      proxy.callNow = () => undefined;
+      try { return action(); } catch (error) { return error.code; } finally { proxy.callNow = callNow; }
+    };
+"""
 each_driver = pytest.mark.parametrize("driver", matrix(DRIVERS))
 
 
@@ -221,8 +230,9 @@ async def test_what_cannot_be_recorded_works_and_is_reported(tasks, run, code, u
 
 @pytest.mark.matrix
 async def test_a_task_that_has_used_a_driver_only_unrecorded_goes_on_so(tasks, file, run):
-    seen = run("""
-        await new (require(DRIVER))(':memory:').backup(`${ADDRESS}.copy`);
+    seen = run(HOOK, """
+        // The hook of 0.5.0 reports this as soon as the driver is loaded.
+        proxy.askNow(`/.dhp/local?used=the+driver+${DRIVER}`, runs.current().token);
     """, HEAD, "order(`${IS_RESTARTED}`); await hold();")  # fmt: skip
     await tasks.kill_agent(seen)
     assert (await tasks.result(seen), file.items) == ("None", ["false", "true"])
@@ -291,3 +301,73 @@ async def test_a_write_that_collides_with_the_earlier_runs_row_waits_for_a_revie
     await tasks.resolve(seen, "--yes")
 
     assert (await tasks.result(seen), file.items) == ("None", ["job"])
+
+
+async def test_a_text_that_was_cut_inside_a_character_is_written_once(tasks, file, run):
+    seen = run(HEAD, r"const id = order('tea \u{1f375}'.slice(0, 5)); await hold(); return id;")
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), file.query("SELECT count(*) FROM orders")) == ("1", [(1,)])
+
+
+async def test_a_late_notice_of_the_last_answer_is_not_taken_for_the_next(tasks, file, run):
+    seen = run(HEAD, """
+        const { wait } = Atomics;
+        Atomics.wait = () => { // as if the hook's thread had been paused between its store and its notify
+          Atomics.wait = wait;
+          return 'ok';
+        };
+        return [order('tea'), balance()];
+    """)  # fmt: skip
+    assert (await tasks.result(seen), file.items) == ("[1,100]", ["tea"])
+
+
+async def test_a_transaction_is_rolled_back_without_the_sidecar(tasks, file, run):
+    seen = run(HEAD, HOOK, """
+        db.exec('BEGIN');
+        order('undone');
+        withoutSidecar(() => db.exec('ROLLBACK'));
+        db.exec('BEGIN');
+        order('refused');
+        const code = withoutSidecar(() => db.exec('COMMIT'));
+        db.transaction(order)('tea');
+        return code;
+    """)  # fmt: skip
+    assert (await tasks.result(seen), file.items) == ('"sidecar_unavailable"', ["tea"])
+
+
+async def test_work_outside_a_task_needs_no_sidecar(tasks, file, run):
+    seen = run(HEAD, HOOK, """
+        return runs.using(false, () => withoutSidecar(() => one('SELECT 20 AS temperature')));
+    """)  # fmt: skip
+    assert await tasks.result(seen) == "20"
+
+
+async def test_a_backup_leaves_later_tasks_recorded(tasks, file, run):
+    await tasks.result(run(HEAD, "await db.backup(`${ADDRESS}.copy`);"))
+    seen = run(HEAD, "db.exec('INSERT INTO orders (amount) VALUES (1)'); await hold();")
+    await tasks.kill_agent(seen)
+    assert (await tasks.result(seen), len(file.items)) == ("None", 1)
+
+
+async def test_a_script_that_failed_inside_its_transaction_needs_a_review(tasks, file, run):
+    seen = run(HEAD, """
+        try { db.exec("BEGIN; INSERT INTO orders (item) VALUES ('tea'), ('tea'); COMMIT"); }
+        catch { db.exec('ROLLBACK'); }
+        await hold();
+    """)  # fmt: skip
+    await tasks.kill_agent(seen)
+    assert "left its transaction open" in (await tasks.review(seen))["use"]
+    await tasks.resolve(seen, "--yes")
+    assert (await tasks.result(seen), file.items) == ("None", [])
+
+
+async def test_a_query_that_calls_replace_is_not_read_to_its_end(tasks, run):
+    seen = run(HEAD, """
+        let last;
+        db.function('wide', { deterministic: true }, (at) => { last = at; return 'x'.repeat(1 << 20); });
+        const rows = db.prepare(`WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20)
+          SELECT replace(wide(i), 'a', 'b') FROM n`);
+        for (const _ of rows.iterate()) break;
+        return last;
+    """)  # fmt: skip
+    assert await tasks.result(seen) == "4"

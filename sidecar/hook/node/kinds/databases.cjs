@@ -29,6 +29,9 @@ const parsed = new Map();
 
 /** Returns what a text does, as `_dhp_hook/database/sql.py` describes it. */
 function* parse(text, target) {
+  // This needs no sidecar, so that its absence leaves no transaction open for the next task's writes.
+  const end = /^\s*(commit|rollback)[\s;]*$/i.exec(text)?.[1];
+  if (end) return { kind: end.toLowerCase(), shown: end, words: [end.toLowerCase()], tables: [] };
   const key = `${isFile(target)} ${text}`;
   if (parsed.has(key)) return parsed.get(key);
   const statement = yield channelsOf(target).ask({ op: 'parse', token: '', text, is_sqlite: isFile(target) });
@@ -91,7 +94,9 @@ function sendReads(token, reads) {
 const databasesOf = (run) => (run.databases ??= new RunDatabases(run.token));
 
 const keyOf = (text) => require('node:crypto').createHash('sha256').update(text).digest('hex').slice(0, 32);
-const valueOf = (text) => (text.length <= SHOWN_MAX ? JSON.parse(text) : keyOf(text));
+/** The sidecar takes no half of a surrogate pair, which `slice` may leave of an emoji. */
+const wellFormed = (_, value) => (typeof value === 'string' ? Buffer.from(value).toString() : value);
+const valueOf = (text) => (text.length <= SHOWN_MAX ? JSON.parse(text, wellFormed) : keyOf(text));
 const isQuery = ({ statement, result }) => statement.is_query && result.startsWith('{"result"');
 const rowOf = (entry) => [entry.key, entry.result, ...(isQuery(entry) ? ['query'] : [])];
 const idsOf = (entries) => [...new Set(entries.flatMap((each) => each.ids))];

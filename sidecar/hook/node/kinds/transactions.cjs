@@ -14,6 +14,7 @@ const {
   PROCESS, Share, ROWS_BYTES_MAX, announce, channelsOf, databasesOf, entryOf, isFile, keyOf, parse, report,
 } = require('./databases.cjs');
 const frames = require('../core/frames.cjs');
+const { isNoted } = require('../core/presence.cjs');
 const { note } = require('../core/proxy.cjs');
 const { answersOf, beforeUse } = require('../core/reports.cjs');
 const runs = require('../core/runs.cjs');
@@ -25,8 +26,10 @@ const TEMPORARY = {
   postgres: 'SELECT lower(relname) FROM pg_class WHERE relnamespace = pg_my_temp_schema()',
   sqlite: 'SELECT lower(name) FROM sqlite_temp_master',
 };
+const SETS_OR_IS_TEMPORARY = /(^|;|\*\/)\s*((re)?set|discard)\b|set_config|\btemp(orary)?\b/i;
 const UNIQUE_VIOLATION = /"23505"|UNIQUE constraint failed/;
 const OTHER_PATH = 'a transaction began like a recorded one, and then went on differently';
+const LEFT_OPEN = 'a script failed in an earlier run and left its transaction open, which a replay finds empty';
 const STARTED = 'extract(epoch FROM pg_postmaster_start_time())::text';
 const WAL = "CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) || ' ' || pg_current_wal_insert_lsn()" +
   " || ';' || coalesce(pg_last_wal_replay_lsn(), '0/0') END";
@@ -86,7 +89,7 @@ class Link {
     const empties = !runs.hasServed() && /\b(drop|truncate|delete)\b/i.test(text);
     const changesState = runs.hasServed() ? /\b(attach|savepoint|release)\b/i : /\battach\b/i;
     if (this.isFile && changesState.test(text)) return true;
-    return empties || this.#shares.size + this.#passed.length > 0 || /(^|;|\*\/)\s*((re)?set|discard)\b|set_config|\btemp/i.test(text);
+    return empties || this.#shares.size + this.#passed.length > 0 || SETS_OR_IS_TEMPORARY.test(text);
   }
 
   /** Runs or replays a statement, and returns its outcome. */
@@ -276,7 +279,8 @@ class Link {
     if (opened.has(key)) return opened.get(key);
     const database = { target: this.target, identity: this.#identity };
     const share = new Share(run, token, database);
-    let answer = yield share.ask('open', { is_new: this.#isNewTo(run), driver: this.driver.name });
+    const driver = this.driver.name;
+    let answer = yield share.ask('open', { is_new: this.#isNewTo(run), driver, is_noted: isNoted(driver) });
     [database.identity, this.#hasOpened] = [answer.database, true];
     for (const each of answer.ids ?? []) databasesOf(run).ids.add(each);
     while (answer.query) answer = yield share.ask('checked', { found: yield this.#valueOf(answer.query), facts: answer.facts });
@@ -344,8 +348,13 @@ class Link {
     const changes = this.isFile && this.driver.changes();
     const outcome = answer.go ? yield entry.operation.send() : JSON.parse(answer.outcome || '{}');
     if (this.isFile && !outcome.raised && this.driver.changes() !== changes) this.#countCommit([share]);
-    if (answer.go) yield reportOutcome(channel, outcome);
+    const staysOpen = (this.isFile && this.driver.isOpen) || undefined;
+    if (answer.go) yield reportOutcome(channel, { ...outcome, stays_open: staysOpen });
     channel.release();
+    if (outcome.stays_open) { // the agent may roll it back, or commit writes that the replay has not made
+      yield share.ask('hold', { reason: LEFT_OPEN, summary: entry.statement.shown });
+      yield this.driver.query('BEGIN');
+    }
     if (!answer.go) yield this.#bringBack(share, entry);
     databasesOf(share.run).writes += 1;
     return outcome;
