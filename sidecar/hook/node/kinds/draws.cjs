@@ -31,6 +31,8 @@ const NONCE_BYTES_MIN = 8;
 const UNSENT_IDS_MAX = 256;
 const UNSENT_READINGS_MAX = 256;
 const LINE_DATES_MAX = 32;
+/** How many draws of one value are kept. It exceeds the readings that fit into a millisecond, each with its stack. */
+const SOURCES_MAX = 256;
 const UNSTABLE = /[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d[\d:.]*|\d{10}[\d.]*|\/tmp\/\S+/gi;
 
 const { now } = Date;
@@ -282,7 +284,7 @@ class Draws {
   ofLibrary(frames, kind, value, isForDate = false) {
     const key = this.lineKey(frames, kind);
     const draw = this.earlier(key) ?? [key, value];
-    this.#run.remember(this.sources, draw[1], [...(this.sources.get(draw[1]) ?? []).slice(-7), draw]);
+    this.#run.remember(this.sources, draw[1], [...(this.sources.get(draw[1]) ?? []).slice(1 - SOURCES_MAX), draw]);
     if (typeof value === 'string' && draw[1] === value) this.#run.remember(this.#unsentIds, value, key);
     if (kind === 'now' && draw[1] === value) this.noteLibrarysReading(frames, key, value);
     if (isForDate && draw[1] === value) {
