@@ -10,6 +10,7 @@ They are ``call`` entries that belong to no call, with these phases:
   One with ``kept`` has the changes that were made between a restore and its re-run, and lists those of them that
   were open for writing. ``excluded`` has the changes of ``excluded.Places``, and ``git`` the outer repositories.
   ``times`` has the changed times of directories and links. So has an ``intent``, against its snapshot.
+  One that ``begins`` a turn may have ``late_ms`` and ``late`` (see ``History``).
 - ``ignored``: the git-ignored ``paths`` that a ``run`` leaves out from here on, and of the earlier snapshots too.
   A tool that was at work then lists in its ``answer`` what it has ``left`` in them.
 - ``unprotected``: no further snapshot is taken, for the given ``reason``.
@@ -233,6 +234,8 @@ class History:
         agent_files: the paths in ``kept`` that the agent holds open.
         checkouts: by turn, the directory in which it was last begun, and its outer repositories by their paths.
         tool_committed: a recorded tool has changed an outer repository, and would not do so again.
+        late_ms: how long the agent went on writing files after the turns that came before this task's.
+        late_paths: the files that the conversation's previous task has written after its end.
     """
 
     def __init__(self, task: str) -> None:
@@ -240,7 +243,7 @@ class History:
         self.snapshots: dict[int, Snapshot] = {}
         self.chunks: dict[str, int] = {}
         self.points: dict[int, CallPoint] = {}
-        self.valid_from = self.stored_bytes = self.at = 0
+        self.valid_from = self.stored_bytes = self.at = self.late_ms = 0
         self.exclude: Sequence[str] | None = None
         self.left_out: dict[str, None] = {}
         self.half_written: set[int] = set()
@@ -252,6 +255,7 @@ class History:
         self.agent_files: Sequence[str] = ()
         self.checkouts: dict[str, tuple[str, dict[str, Checkout]]] = {}
         self.tool_committed = False
+        self.late_paths: Sequence[str] = ()
         self._rows: list[Sequence[Any]] = []
         self._times: dict[str, int] = {}
         self._dropped: dict[int, dict[str, Node | None]] = {}  # by snapshot, its changes in ``left_out``
@@ -340,6 +344,9 @@ class History:
                 self.checkouts[turn] = body["directory"], states
         self.unsaved_turn = ""
         self.exclude = body.get("exclude", self.exclude)
+        self.late_ms = max(self.late_ms, body.get("late_ms", 0))
+        if body.get("begins") == FIRST_TURN and "late" in body:
+            self.late_paths = [*map(unescaped, body["late"])]
 
     def _apply_call(self, position: int, body: Json, at: int) -> None:
         phase, point, files = body["phase"], self.points.get(body["call"]), body.get("files")

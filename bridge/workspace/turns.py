@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from bridge.admission import has_log_name
 from bridge.step_kinds import StepKind, kind_of_target
@@ -51,16 +51,18 @@ def common_state(directory: str, earlier: Sequence[tuple[History, Snapshot]], ex
     return _files(oldest, seen[-1] if seen else next(iter(oldest.snapshots.values())), exclusions)
 
 
-def edits_of(task: History, after: Tree) -> tuple[Tree, set[str], set[str]] | None:
+def edits_of(task: History, after: Tree, late: Collection[str] = ()) -> tuple[Tree, set[str], set[str]] | None:
     """Returns a task's first files, the paths that it has changed, and those that no replay brings to ``after``.
 
-    A replay makes only the edits of the agent's own code again. The result is None if snapshots are missing.
+    A replay makes only the edits of the agent's own code again, those to the paths in ``late`` after its end.
+    The result is None if snapshots are missing.
     """
     if task.unprotected or task.valid_from or not (starts := task.starts(FIRST_TURN)):
         return None
     before, final = task.tree(starts[-1].position), task.tree(max(task.snapshots))
     edited = {path for path in differing(before, final) if not (is_git_data(path) or has_log_name(path))}
-    others, local = {*differing(final, after)}, (StepKind.COMMAND, StepKind.FUNCTION)
+    edited.update(path for path in late if not is_git_data(path))
+    others, local = {*differing(final, after)}.difference(late), (StepKind.COMMAND, StepKind.FUNCTION)
     if not starts[-1].directory:  # in a test, the next task has its recorded files, with other ids and times
         others -= {path for path in final.keys() & after.keys() if final[path].size == after[path].size}
     tools = [each for each in task.points.values() if each.role == TOOL or kind_of_target(each.target) in local]

@@ -142,6 +142,7 @@ class AgentSideClient:
         container: names the agent's container, whose files end with it; "" if it is the sidecar's.
         is_unattached: the agent should have a keeper, but serves without one.
         stop_began_at: the monotonic time at which the last planned stop began, or 0.
+        started_ns: the Unix time at which the agent was last started or attached, or 0.
     """
 
     def __init__(self, user: User = SIDECAR) -> None:
@@ -150,7 +151,7 @@ class AgentSideClient:
         self.tree, self.pid = ProcessTree(), 0
         self.home = self.directory = self.container = ""
         self.is_unattached, self.outputs = False, list[str]()
-        self.stop_began_at = 0.0
+        self.stop_began_at, self.started_ns = 0.0, 0
 
     def use_keeper(self, channel: Channel, tree: ProcessTree) -> None:
         """Sends all later calls to a new keeper."""

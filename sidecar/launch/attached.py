@@ -223,7 +223,7 @@ class AttachListener:
     async def _supervise(self, channel: Channel, hello: Hello, attachment: Attachment) -> int:
         side, seat = self._side, f"{listener_name(self._config.host, self._config.port)}-attached/"
         process = AgentProcess(side, channel, hello, seat + attachment.id)
-        side.pid, side.uid = attachment.pid, attachment.uid
+        side.pid, side.uid, side.started_ns = attachment.pid, attachment.uid, time.time_ns()
         side.home, side.directory, side.outputs = attachment.home, attachment.directory, attachment.outputs
         side.container = "" if attachment.mounts == host.mounts_id() else f"/{attachment.id}"
         await check_shared_workspace(self._config, side)

@@ -169,6 +169,7 @@ class AgentProcess:
     async def start(self, program: Program) -> Exit | None:
         """Starts the command. Returns None, or the reason why it cannot be executed."""
         side, env = self._side, {name: value for name, value in program.env.items() if name != RELAY}
+        side.started_ns = time.time_ns()
         side.pid = 0  # the new process may call before its id is known
         self._channel.send(
             "start", command=[*program.command], env=env, user=side.user.process_options, mark=side.tree.mark,

@@ -11,6 +11,7 @@ import json
 import os
 import secrets
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from hashlib import sha256
@@ -34,6 +35,8 @@ class Marker:
         state: ``idle`` once that task's turn has ended; ``restored`` if no run has worked since a restore.
         position: in the states ``restoring`` and ``restored``, the snapshot of that restore.
         began: when that task opened it, in seconds since 1970 UTC.
+        ended_ns: when a turn's last snapshot was last taken, in nanoseconds since 1970 UTC; or 0.
+        late: the members of ``LateWrites``.
     """
 
     inode: int
@@ -42,6 +45,8 @@ class Marker:
     state: Literal["idle", "restoring", "restored", "running"] = "idle"
     position: int = 0
     began: float = 0
+    ended_ns: int = 0
+    late: Sequence[Any] = field(default_factory=lambda: (0, {}))
 
     def renamed(self) -> Marker:
         """Returns it with a new id."""

@@ -427,6 +427,15 @@ class Attribution:
             with suppress(StoreError):
                 await self._store.put_value(self._agent.late_use_key, str(self._env.clock.wall_ms()))
 
+    def note_saved_write(self, token: str, path: str) -> None:
+        """Warns if a replayed turn writes to the workspace too late to be undone.
+
+        It is not refused, because the same thread or timer may write for the tasks at work too.
+        """
+        if task := self._runs.put_back.get(token):
+            text = "task %s: its replay writes %r after the files were put back; check that nothing is in it twice"
+            log.warning(text, task, path, extra={"task": task, "fence": 0})
+
     async def note_refusal(self, token: str) -> None:
         """Notes that a run's call is refused because its task is not owned here."""
         await save_refusal(self._agent, self._store, token)

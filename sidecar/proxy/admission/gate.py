@@ -7,6 +7,7 @@ agent's ``function`` that uses it. The answer may have:
 - ``refused``: the operation fails.
 - ``rule``: the exemption.
 - ``any``: the answer holds for any target with the same facts and callers.
+- ``again``: the answer holds only this once.
 - ``within``: the run's files in this directory need no report; with "", none does.
 - ``more``: a hook of 0.4.0 goes on to report the run's files.
 - ``idle``: no run is at work, so code without a run reports nothing until the next message.
@@ -220,6 +221,8 @@ class Gate:
             if is_reported:
                 self.system.note_report(use._replace(target=real or use.target), token)
             if root := await self._workspace_of(run, use.target, real):
+                if not has_log_name(use.target):
+                    self._attribution.note_saved_write(token, use.target)
                 return await self._note_saved(token, run, root)
         answer = admit(use, self._policy(run))
         if run is not None and (not isinstance(answer, Exempt) or answer.keeps_state):
@@ -242,6 +245,7 @@ class Gate:
         reply = await self.note(token, Use(Verb.WROTE, root, [Fact.SAVED])) | _MORE
         if run is not None:
             run.uses.files_reported += 1
+            reply |= {"again": True} if run.journal is None else {}  # for ``note_saved_write``
         return reply | ({"within": root} if run is not None and run.uses.files_reported > FILES_MAX else {})
 
     async def _workspace_of(self, run: Run | None, path: str, real: str) -> str:

@@ -596,6 +596,7 @@ class Runs:
         closed: those of them whose tasks have ended or are canceled, and so never run again.
         finished: those of them that finished by themselves, oldest first, without rehearsals.
         waiting: those of them that have ended a turn, and whose tasks may therefore run again.
+        put_back: the rehearsals among them whose changes to a workspace have been undone, each with its task.
         between_turns: by task, those of them that still have open calls.
         drained: the runs that a drain hands over. The next run would repeat their further unrecorded work.
         lost_at: the monotonic time at which a run last ended unfinished, or 0.
@@ -619,6 +620,7 @@ class Runs:
         self.closed = BoundedDict[str, None](ENDED_MAX)
         self.finished = BoundedDict[str, Finished](ENDED_MAX)
         self.waiting = BoundedDict[str, Run](ENDED_MAX)
+        self.put_back = BoundedDict[str, str](ENDED_MAX)
         self.between_turns: dict[str, Run] = {}
         self.drained = BoundedDict[str, None](ENDED_MAX)
         self.lost_at = 0.0

@@ -415,6 +415,9 @@ class ConversationRestorer:
                 tries[context], failure = tries[context] - 1, ""
                 raise
             finally:
+                for each in tasks if self._rewind else ():
+                    if token := process.tokens.get(each.task_id):
+                        self._runs.put_back[token] = each.task_id
                 self._rewind = None
                 if failure and process.id:
                     process.failures[context] = failure, next_context

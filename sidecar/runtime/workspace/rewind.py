@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, closing
 from functools import partial
 
 from bridge.admission import has_log_name
-from bridge.workspace import ignored
+from bridge.workspace import ignored, late
 from bridge.workspace.history import FIRST_TURN, History
 from bridge.workspace.tree import Changes, Tree, changed, changes, same, without_parent
 from bridge.workspace.turns import changes_at, edits_of, has_writing_command
@@ -20,6 +20,7 @@ from sidecar.runtime.workspace.restores import PROCESS_POLL_S
 
 REOPEN_S = 10.0
 QUIET_S, QUIET_TRIES = 0.25, 8
+LATE_POLL_S = 0.05
 
 
 class Rewind:
@@ -57,35 +58,55 @@ class Rewind:
             else:
                 await self._take_back_edits(tasks)
             yield
-            await self._await_quiet()
+            await self._await_last_task(tasks[-1])
         finally:
             if self._paths is None or self._paths:
                 await asyncio.shield(self._put_back())
 
     async def before_task(self, task: str) -> None:
         """Gives a task the files with which it began."""
-        if self._follows_steps:
-            history = await read_history(self._task.store, task)
-            if history.unprotected or not (starts := history.starts(FIRST_TURN)):
-                raise WorkspaceError("its files were not saved")
-            if self._replayed is not None:
-                await self._await_quiet()
-            async with self._lock:
+        if self._paths is not None and not self._paths:
+            return
+        history = await read_history(self._task.store, task)
+        if history.unprotected or not (starts := history.starts(FIRST_TURN)):
+            raise WorkspaceError("its files were not saved")
+        if self._replayed is not None and history.late_paths:
+            await self._await_late_writes(history)
+        if self._replayed is not None and self._follows_steps:
+            await self._await_quiet()
+        async with self._lock:
+            if self._follows_steps or history.late_paths:  # one of those may be a person's edit
                 self._end_task(current := await self._files.scan())
-                self._replayed = history
-                await self._apply(history, changes(current, history.tree(starts[-1].position)))
+                found = changes(current, history.tree(starts[-1].position))
+                paths = found.keys() if self._follows_steps else found.keys() & history.late_paths
+                await self._apply(history, {path: found[path] for path in paths})
+            self._replayed = history
 
     async def before_step(self, run: Run, call: int) -> None:
         """Brings the files forward to the answer of one of that task's calls, or fails its replay."""
         async with self._lock:
             try:
-                if (history := self._replayed) is not None and history.task == run.task:
+                if self._follows_steps and (history := self._replayed) is not None and history.task == run.task:
                     await self._apply(history, changes_at(history, call, await self._files.scan()))
             except WorkspaceError:
                 run.rehearsal.note_miss("its files cannot be brought forward")
 
+    async def _await_last_task(self, task: str) -> None:
+        own = self._task.history
+        if own.late_paths or (own.late_ms and late.has_followed(await read_history(self._task.store, task), own)):
+            await self._await_late_writes(own)
+        await self._await_quiet()
+
+    async def _await_late_writes(self, following: History) -> None:
+        """Waits until the replay has made the late writes of the task before this one, or may never do so."""
+        deadline = time.monotonic() + late.longest_wait_s(following)
+        while not late.are_made(following, await self._files.scan()):
+            if time.monotonic() > deadline:
+                return
+            await asyncio.sleep(LATE_POLL_S)
+
     async def _await_quiet(self) -> None:
-        """Waits until no file changes. An agent may store its answer just after it has sent that."""
+        """Waits until no file changes."""
         before = await self._files.scan()
         for _ in range(QUIET_TRIES):
             await asyncio.sleep(QUIET_S)
@@ -107,8 +128,8 @@ class Rewind:
         tree: Tree = self._today
         try:
             for each in reversed(tasks):
-                history = await read_history(self._task.store, each)
-                if (found := await self._files.run(partial(edits_of, history, tree))) is None:
+                late_paths, history = history.late_paths, await read_history(self._task.store, each)
+                if (found := await self._files.run(partial(edits_of, history, tree, late_paths))) is None:
                     return
                 tree, paths, others = found[0], paths | found[1], others | found[2]
                 has_commands |= has_writing_command(history)

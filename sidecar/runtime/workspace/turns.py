@@ -7,6 +7,7 @@ import logging
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -20,6 +21,7 @@ from bridge.workspace import content, git, ignored
 from bridge.workspace.contexts import directory_name
 from bridge.workspace.displaced import Displaced, left_alone, not_made_again, notice
 from bridge.workspace.history import FIRST_TURN, History, Snapshot
+from bridge.workspace.late import LateWrites
 from bridge.workspace.replay import Unused
 from bridge.workspace.times import Times
 from bridge.workspace.tree import Node, Tree, differing, escaped, listed
@@ -338,6 +340,7 @@ class TaskWorkspace:
             is_on_course = calls is not None and calls.replayed and not (calls.missed or history.unprotected)
             if is_on_course and not any(map(unused, history.points)):
                 await put_back_edits(files, self._journal)
+            ended_ns = time.time_ns()
             await self.calls.save_boundary(files, replay, unused, ends=history.turn)
             if notice := await files.run(partial(displaced_notice, files, history)):
                 names = [each["path"] for each in notice["paths"]] + [each["ref"] for each in notice["commits"]]
@@ -345,7 +348,7 @@ class TaskWorkspace:
                 self._journal.log(logging.WARNING, "restores have undone changes that it lacks: %s", shown)
             self.on_displaced(notice)
             with suppress(WorkspaceError):  # without the note, the next turn reads this task's journal
-                await files.mark(state="idle")
+                await files.mark(state="idle", ended_ns=ended_ns)
 
     async def _begin_turn(self, files: TaskFiles, turn: str, *, reset: bool = False) -> None:
         """Saves the files with which a turn begins: the conversation's, with the edits that were made here."""
@@ -355,7 +358,7 @@ class TaskWorkspace:
             await self._clear_lost_run(files, is_decided=is_decided)
         earlier = [] if reset else await self._earlier(files.marker.id)
         if not earlier or (earlier[0][1].directory == files.marker.id and not await files.is_empty()):
-            await self._save_start(files, turn, reset=reset)
+            await self._save_start(files, turn, previous=earlier[0][0].task if earlier else "", reset=reset)
         else:
             await files.inherit_left_out([each for each, _ in earlier])
             await files.make_room()
@@ -375,7 +378,7 @@ class TaskWorkspace:
 
     async def _save_start(
         self, files: TaskFiles, turn: str, merged: tuple[History, Tree, Times] | None = None, *,
-        reset: bool = False,
+        previous: str = "", reset: bool = False,
     ) -> bool:  # fmt: skip
         """Commits a turn's first snapshot: the current files, or their merge with those of an earlier task.
 
@@ -387,10 +390,11 @@ class TaskWorkspace:
             return False
         try:
             tree, times = await files.save(), files.directory.times
+            more = self._late_writes(files, tree).members(previous, tree)
             if merged is not None:
                 source, tree, times = *merged[:2], {**times, **merged[2]}
                 await files.copy_content(source, tree)
-            more: Json = {"reset": True} if reset else {}
+            more |= {"reset": True} if reset else {}
             more |= await files.checkouts(tree)
             more["place"] = self._options.place  # ``dhp-sidecar test`` puts the files where the agent looks
             more["place"] |= {"cwd": self._side.directory} if self._side.directory else {}
@@ -399,6 +403,16 @@ class TaskWorkspace:
             self._journal.unprotect(error.message, reset=reset)
             return False
         return True
+
+    def _late_writes(self, files: TaskFiles, tree: Tree) -> LateWrites:
+        """Returns the directory's late writes at the start of a turn. Its next marker keeps them."""
+        marker, started_ns = files.marker, self._side.started_ns
+        late = LateWrites(*marker.late)
+        if marker.state == "idle" and marker.ended_ns:
+            until_ns = started_ns if started_ns > marker.ended_ns else time.time_ns()
+            late = late.after_pause(marker.task, tree, marker.ended_ns, until_ns)
+            files.marker = replace(marker, ended_ns=0, late=[*late])
+        return late
 
     async def _merged(
         self, files: TaskFiles, current: Tree, earlier: Sequence[tuple[History, Snapshot]], *, is_decided: bool

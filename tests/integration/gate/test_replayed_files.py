@@ -41,6 +41,14 @@ STORE_LATE = """
     sys.store = threading.Thread(target=store); sys.store.start()
     if not IS_RESTARTED: sys.store.join()
 """
+STORE_AFTER = """
+    import sys, threading
+    def store(file=file, sleep=threading.Event().wait):
+        {}
+        with file.open("a") as out: out.write("!")
+    sys.store = threading.Thread(target=store); sys.store.start()
+"""
+AWAIT_STORE = "\n    import sys; sys.store.join()"
 PAUSE = """
     if IS_RESTARTED and not (DIRECTORY / "go").exists(): note("replay"); time.sleep(600)
 """
@@ -124,6 +132,60 @@ async def test_an_answer_that_a_replayed_turn_stores_just_after_its_end_is_not_s
     notices = await notices_of(gated, turn(gated, "a", 2, after="sys.store.join()", before="\n    import sys"))
 
     assert (notices[RESTORED]["turns"], histories(gated)) == (1, {"a": f"1{'!' * 20}2"})
+
+
+@pytest.mark.parametrize("is_idle", matrix([False, True]))
+async def test_a_replay_waits_for_the_writes_that_have_come_long_after_the_answers(gated, is_idle):
+    await gated.start(gated.agent(), "--workspace", gated.files)
+    for context, text in ("a1", "b1", "a2"):
+        await gated.result(turn(gated, context, text, after=STORE_AFTER.format("sleep(1)")))
+        await wait_for(lambda: all(each.endswith("!") for each in histories(gated).values()), SLOW_S)
+    if is_idle:
+        await gated.restart_agent()
+    seen = turn(gated, "a", 3, before=AWAIT_STORE, after="hold()")
+    if not is_idle:
+        await gated.kill_agent(seen)
+    notices = await notices_of(gated, seen)
+
+    assert (notices[RESTORED]["turns"], notices.get(DISPLACED_FILES)) == (2, None)
+    assert histories(gated) == {"a": "1!2!3", "b": "1!"}
+
+
+async def test_a_replay_gets_a_persons_edit_that_looks_like_a_late_write(gated):
+    await gated.start(gated.agent(), "--workspace", gated.files)
+    for text in "12":
+        await gated.result(turn(gated, "a", text))
+        with (gated.files / "chats/a/history").open("a") as file:
+            file.write("?")
+    await gated.kill_agent(seen := turn(gated, "a", 3, after="hold()"))
+    notices = await notices_of(gated, seen)
+
+    assert (notices[RESTORED]["turns"], notices.get(DISPLACED_FILES)) == (2, None)
+    assert histories(gated) == {"a": "1?2?3"}
+
+
+async def test_a_late_write_that_has_come_during_the_killed_turn_is_made_once(gated):
+    await gated.start(gated.agent(), "--workspace", gated.files)
+    await gated.result(turn(gated, "a", 1, after=STORE_AFTER.format("sleep(2)")))
+    await wait_for(lambda: histories(gated) == {"a": "1!"}, SLOW_S)
+    await gated.result(turn(gated, "a", 2, after=STORE_AFTER.format("while not hasattr(sys, 'go'): sleep(0.01)")))
+    seen = turn(gated, "a", 3, before="\n    import sys; sys.go = True; sys.store.join()", after="hold()")
+    await gated.kill_agent(seen)
+
+    assert (await notices_of(gated, seen))[RESTORED]["turns"] == 2
+    assert histories(gated) == {"a": "1!2!3"}
+
+
+async def test_a_replays_write_after_the_files_are_put_back_is_named(gated):
+    await gated.start(gated.agent(), "--workspace", gated.files)
+    is_late = "while IS_RESTARTED and not hasattr(sys, 'go'): sleep(0.01)"
+    first = turn(gated, "a", 1, after=STORE_AFTER.format(is_late) + "    IS_RESTARTED or sys.store.join()\n")
+    await gated.result(first)
+    await gated.restart_agent()
+    await gated.result(turn(gated, "a", 2, before="\n    import sys; sys.go = True; sys.store.join()"))
+
+    [warning] = gated.sidecar.logged("after the files were put back")
+    assert re.match(f"task {first.task_id}: its replay writes .*/chats/a/history", warning["message"])
 
 
 async def test_a_fork_leaves_the_agent_the_locks_of_earlier_turns(gated):

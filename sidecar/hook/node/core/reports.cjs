@@ -11,7 +11,7 @@ const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 
 /** @typedef {{ token: string, isInherited: boolean, watched: string[], noteCall(): void }} Run */
-/** @typedef {{ error?: Error, any?: true, idle?: true, within?: string }} Answer */
+/** @typedef {{ error?: Error, again?: true, any?: true, idle?: true, within?: string }} Answer */
 /**
  * The gate's answers for one run, or for the code without a run since the last message.
  * @typedef {object} Answers
@@ -92,7 +92,7 @@ function report(run, action, target, facts = [], packages = []) {
   if (answer?.error) return run ? answer.error : undefined;
   if (!answer && action === 'started') run?.noteCall(); // the program's calls will not reach the sidecar either
   if (answers.known.size >= REMEMBERED_MAX) answers.known.clear();
-  if (answer || action === 'address') answers.known.add(answer?.any ? general : exact); // or each write would try again
+  if (answer ? !answer.again : action === 'address') answers.known.add(answer?.any ? general : exact); // or each write would try again
   if (answer?.idle) withoutRun = undefined;
   else if (isFile && answer?.within !== undefined) answers.covered.push(`${answer.within}/`);
   return undefined;

@@ -86,7 +86,8 @@ def report(action: str, target: str, facts: Sequence[str] = (), callers: Sequenc
         elif action == "started":  # the program's calls will not reach the sidecar either
             runs.note_call()
         return {}
-    remember(answers.known, general if "any" in answer else exact, answer)
+    if "again" not in answer:
+        remember(answers.known, general if "any" in answer else exact, answer)
     if "idle" in answer:
         try:  # noqa: SIM105
             _without_run.remove(answers)
