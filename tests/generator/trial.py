@@ -105,7 +105,8 @@ class Trial:
         self._open, self._fired, self._needed = set(), {}, []
         self._lingering, self._running, self._in_turn, self.crowded = set(), set(), set(), set()
         # After work that has outlasted any task, no earlier turn is replayed: docs/internals/conversations.md.
-        self._shares_contexts = not (uses(program, "later") and uses(program, "kill"))
+        self._stores_answers = any(each.get("stores") for each in self.words.values())
+        self._shares_contexts = self._stores_answers or not (uses(program, "later") and uses(program, "kill"))
         self.questions, self.unanswered, self._doubted = Counter(), {}, {}
         self.keys, self._redis = {}, services.redis if uses(program, *REDIS) else None
         assert self._redis or not uses(program, *REDIS), keys.NO_REDIS
@@ -382,6 +383,9 @@ class Trial:
     async def _talk(self, tasks):
         context = {} if len(tasks) > 1 else {"contextId": secrets.token_hex(8)}  # the server makes the former's
         for task in tasks:
+            self._read_notes()
+            while self._stores_answers and self._is_lingering():  # the client reads the answer
+                await asyncio.sleep(0.01)
             context = context if self._shares_contexts else {"contextId": secrets.token_hex(8)}
             said, answered = {"at": task.at, "words": _for_the_agent(task.words)}, []
             for turn in itertools.count(1):

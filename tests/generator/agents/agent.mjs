@@ -285,7 +285,10 @@ const WORDS = {
     seen.push(...branches.flatMap((each) => each.slice(seen.length)));
   },
   background: (word, seen, job) => void job.children.push(job.run(word.words, seen.slice(-1))),
-  later: (word, _seen, job) => void job.afterwards.push(word),
+  later: (word, seen, job) => {
+    job.afterwards.push(word);
+    if (word.stores && existsSync(`${settings.files}/answers`)) seen.push(readFileSync(`${settings.files}/answers`, 'utf8'));
+  },
 };
 
 /** The state of one task, or of one request to /chat. */
@@ -388,6 +391,7 @@ class Job {
   async linger(word) {
     await sleep(50);
     await this.run(word.words, this.seen.slice(-1));
+    if (word.stores) await sleep(600).then(() => writeFileSync(`${settings.files}/answers`, 'stored ', { flag: 'a' }));
     note('settled', word.at);
   }
 

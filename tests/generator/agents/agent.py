@@ -16,6 +16,7 @@ import re
 import sqlite3
 import subprocess
 import sys
+import threading
 import time
 import urllib.request
 import uuid
@@ -408,10 +409,16 @@ class Job:
 
     async def do_later(self, word, seen):
         self.afterwards.append(word)
+        if word.get("stores") and (file := Path(SETTINGS["files"], "answers")).exists():  # only in an example
+            seen.append(file.read_text())
 
     async def linger(self, word):
         await asyncio.sleep(0.05)
         await self.run(word["words"], self.seen[-1:])
+        if word.get("stores"):
+            await asyncio.to_thread(threading.Event().wait, 0.6)
+            with Path(SETTINGS["files"], "answers").open("a") as file:
+                file.write("stored ")
         note("settled", word["at"])
 
 
