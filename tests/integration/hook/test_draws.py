@@ -1,6 +1,7 @@
 """A re-run is given what the agent's own code has drawn, and nothing else."""
 
 import sys
+import time
 from textwrap import dedent
 
 import pytest
@@ -171,6 +172,30 @@ def test_a_library_gets_again_only_a_sent_reading_and_the_ids_of_a_question(agen
 
     assert again["parts"] == first["parts"]
     assert differ(first["noise"], again["noise"])
+
+
+STAMPS = {
+    "python": (
+        "import datetime\ndef stamps(): return [datetime.datetime.now().strftime('%F %T') for _ in range(20)]",
+        "import sys\nsys.path.insert(0, 'site-packages')\nimport tools\npost('a', result := tools.stamps())",
+    ),
+    "node": (
+        "exports.stamps = () => Array.from(Array(20), () => new Date().toISOString())",
+        "const stamps = require('tools').stamps(); await post('a', JSON.stringify(stamps)); return stamps",
+    ),
+}
+
+
+@pytest.mark.parametrize("language", STAMPS)
+def test_a_librarys_many_equal_stamps_are_all_given_again(agent_of, tmp_path, language):
+    (file := tmp_path / LIBRARY[language][0]).parent.mkdir(parents=True)
+    source, code = STAMPS[language]
+    file.write_text(source)
+    agent = agent_of(language)
+    first = agent("a1", code)
+    time.sleep(1)  # for another stamp
+
+    assert agent("b2", code, rerun=True) == first
 
 
 def test_an_id_that_only_names_a_message_is_not_recorded(python, node, proxy):

@@ -15,6 +15,9 @@ else:
     askers = Lazy("drawn.askers")
     draws = Lazy("drawn.draws")
 
+SOURCES_MAX = 256
+"""How many readings are kept behind one rendering."""
+
 _originals: "list[tuple[dict[str, Any], str, object]]" = []
 work, _getframe = runs.work.get, sys._getframe
 
@@ -35,7 +38,7 @@ def _inherit(run: runs.Run, value: Any, reading: Any) -> None:
     """Notes that a value is made from a reading, in case that is a library's."""
     if run.drawn is not None and (behind := (sources := run.drawn.sources).get(handle(reading))):
         others = sources.get(handle(value), ()) if type(value) is str else ()  # readings within one second
-        run.remember(sources, handle(value), (*others[-3:], *behind))
+        run.remember(sources, handle(value), (*others[1 - SOURCES_MAX :], *behind))
 
 
 def _drawn(run: runs.Run, frame: Any, name: str, value: Any) -> Any:
