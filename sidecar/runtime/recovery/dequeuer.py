@@ -103,7 +103,7 @@ class Dequeuer:
             return
         await self._count()
         if self._is_able and (self._slots.is_limited or self._backlog.size.length):
-            await self._survivors.count()
+            await self._survivors.count(self._peers)
             self._warn_of_wait()
             await self._fill_slots()
             self._has_filled_slots = True

@@ -32,7 +32,7 @@ from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.journals.credentials import ClientCredentials
 from sidecar.runtime.journals.journal import entries_of
 from sidecar.runtime.scheduling.scheduler import AgentSlots
-from sidecar.runtime.sessions import OwnLease
+from sidecar.runtime.sessions import OwnLease, PeerDirectory
 from sidecar.util.background import fair_timeout
 
 log = logging.getLogger(__name__)
@@ -107,7 +107,7 @@ class Survivors:
         now_ms, kept = self._env.clock.wall_ms(), opening if opening.is_kept else None
         self._hold(_Survivor(handoff, opening.agent_task, None, now_ms, opening=kept, process=process))
 
-    async def count(self) -> None:
+    async def count(self, peers: PeerDirectory) -> None:
         """Finds the runs at the first call, and later frees the slots of those that are over.
 
         Raises:
@@ -118,9 +118,10 @@ class Survivors:
             with suppress(StoreUnavailable):  # a host whose peer stays away must still take that one's tasks over
                 await self._store.wait_started()  # in a pair, the other host stores this one's tasks
             self._stored = parse((await self._store.get_value(self._value_name) or "[]").encode())
+            living = {each.session for each in await peers.live_sessions()}
             for row in await self._store.handoffs_at_work():
                 with suppress(BridgeError):  # the sweep reports a journal that cannot be read
-                    await self._find(row)
+                    await self._find(row, is_orphan=row.released or row.owner not in living)
             await self._load_given_up()
             self._slots.finish_count()
         elif now - self._checked_at >= CHECK_S:
@@ -144,7 +145,7 @@ class Survivors:
     def _outlives_sidecar(self) -> bool:
         return bool(self._env.config.agent.url or not self._env.config.has_keeper)
 
-    async def _find(self, row: HandoffRow) -> None:
+    async def _find(self, row: HandoffRow, *, is_orphan: bool) -> None:
         handoff, found = Handoff.absent(row.task), None
         if row.owner == self._lease.session and not row.released:
             return
@@ -157,7 +158,7 @@ class Survivors:
                 found = None  # it was never sent
         if handoff.dispatched.get("group") != self._lease.group or handoff.terminal is not None:
             return
-        if handoff.attempts and (row.released or (found and found.fence and row.owner == found.fence.session)):
+        if handoff.attempts and (is_orphan or (found and found.fence and row.owner == found.fence.session)):
             self._slots.keep_for(row.task, handoff.context)
         if found is None or not self._outlives_sidecar:
             return

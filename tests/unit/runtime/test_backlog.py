@@ -81,7 +81,7 @@ async def test_a_limited_sidecar_is_starting_until_a_new_task_can_pass_the_queue
     backlog, parts.lease.group = parts.ownership.backlog, "g"
     backlog.slots = AgentSlots(1)
 
-    async def count():
+    async def count(_):
         counting.set()
         await counted.wait()
         backlog.slots.is_counted = True
