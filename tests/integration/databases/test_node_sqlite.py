@@ -342,6 +342,15 @@ async def test_work_outside_a_task_needs_no_sidecar(tasks, file, run):
     assert await tasks.result(seen) == "20"
 
 
+async def test_a_temporary_table_outside_a_task_needs_no_sidecar_and_ends_the_recording(tasks, file, run):
+    seen = run(HEAD, HOOK, """
+        const failure = runs.using(false, () => withoutSidecar(() => void db.exec('CREATE TEMP TABLE notes (text)')));
+        return failure ?? one('SELECT count(*) FROM notes');
+    """)  # fmt: skip
+    assert await tasks.result(seen) == "0"
+    assert [each for each in await uses(tasks, seen) if each.startswith("sql:")]
+
+
 async def test_a_backup_leaves_later_tasks_recorded(tasks, file, run):
     await tasks.result(run(HEAD, "await db.backup(`${ADDRESS}.copy`);"))
     seen = run(HEAD, "db.exec('INSERT INTO orders (amount) VALUES (1)'); await hold();")

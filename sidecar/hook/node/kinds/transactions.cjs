@@ -40,6 +40,8 @@ const IF_CHANGED = `CASE WHEN EXISTS (SELECT 1 FROM pg_foreign_table) THEN ${ALW
 
 /** By target, the tables that this process has emptied before its first run. They lack the recorded writes. */
 const emptied = new Map();
+/** The targets whose state is not known, since code without a run has changed it while the sidecar was away. */
+const unfollowed = new Set();
 
 const stored = (outcome) => (outcome.is_cut || outcome.size > ROWS_BYTES_MAX ? '' : JSON.stringify({ ...outcome, size: undefined }));
 const hasAny = (words, names) => names.some((each) => words.includes(each));
@@ -96,7 +98,13 @@ class Link {
   *execute(operation) {
     if (operation.mayPoll) return yield this.#poll(operation);
     if (!(operation.run || this.concerns(operation.text))) return yield pass(operation); // it has only waited
-    const [statement, { isOpen }, { run }] = [yield parse(operation.text, this.target), this.driver, operation];
+    const [parsing, { run }] = [parse(operation.text, this.target), operation];
+    const statement = yield run || this.#shares.size ? parsing : orElse(parsing, undefined);
+    if (!statement) {
+      unfollowed.add(this.target);
+      return yield pass(operation);
+    }
+    const { isOpen } = this.driver;
     const { kind, tables, words } = statement;
     const isReleased = this.isFile && this.#noteSavepoint(statement, isOpen);
     const ends = kind === 'commit' || kind === 'rollback' || isReleased;
@@ -110,7 +118,7 @@ class Link {
     const database = run && !ALWAYS_SENT.includes(kind) && (yield this.#open(operation));
     if (!database) return yield pass(operation);
     const isOpaque = operation.isOpaque || (kind === 'read' && hasAny(words, this.driver.impure ?? []));
-    if (isOpaque || kind.startsWith('stream') || (kind === 'script' && isOpen && words.includes('begin'))) {
+    if (isOpaque || unfollowed.has(this.target) || kind.startsWith('stream') || (kind === 'script' && isOpen && words.includes('begin'))) {
       this.noteUnrecorded(operation, statement.shown, kind !== 'stream' && kind !== 'read');
       yield this.noteBypass(operation);
       return yield pass(operation);
