@@ -50,6 +50,7 @@ class Fact(StrEnum):
     UNORDERED = auto()  # such an agent starts the program, and its model has not ordered that
     ENGINE = auto()  # the program calls a model with tools, and may outlive the turn with its conversation
     OWN_EFFECT = auto()  # the command calls a model, and has had an effect outside the steps inside it
+    FOLLOWED = auto()  # the calling process serves the request itself, and its hook gives the handler the run
     SEEN = auto()  # only the system shows the use
     TEXT = auto()  # the file ends in text
     DURING_STEP = auto()  # a recorded function was running when the system showed the use
@@ -322,6 +323,7 @@ RULES: Final = (
     Exempt("system-probe", _PROVED, lambda use, _: _is_called_by(use, *_PROBES), ignores_target=True),
     Exempt("store", _PROVED, _has(Fact.STORE)),
     Exempt("workspace", _PROVED, _has(Fact.SAVED)),
+    Exempt("own-handler", _PROVED, _has(Fact.FOLLOWED)),
     Exempt("left-open", _PROVED, _has(Fact.LEFT_OPEN), FORGETS, keeps_state=True),
     Exempt("lost-run", _PROVED, _has(Fact.NO_EFFECT), _SENT_AGAIN),
     Exempt("background-process", _PROVED, _has(Fact.LEFT_RUNNING), _NEEDS_REVIEW),

@@ -59,6 +59,8 @@ class GroupLink:
         on_change: called when the card or the URL changes.
     """
 
+    port = None
+
     endpoint = ""
     durable = False
     ready = False

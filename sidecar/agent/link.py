@@ -350,12 +350,12 @@ class HttpAgentLink(AgentMonitor):
     async def listeners(self, min_age_s: float = 0) -> frozenset[object]:
         """Returns the processes that listen at the agent's port; see ``ports.AgentLink``."""
         born_before = process_clock() - min_age_s if min_age_s else None  # now: the thread may start late
-        return await self.side.ask_or(frozenset(), listener_ids, loopback_port(self._served_at), born_before)
+        return await self.side.ask_or(frozenset(), listener_ids, self.port, born_before)
 
     async def runs_command(self, max_age_s: float) -> bool:
         """Returns whether the agent has started a command that still runs; see ``ports.AgentLink``."""
         age_s = min(max_age_s, time.monotonic() - self._read_at)  # it has served its card beside an older one
-        port, born_after = loopback_port(self._served_at), process_clock() - age_s
+        port, born_after = self.port, process_clock() - age_s
         with suppress(TimeoutError):
             async with fair_timeout(FROZEN_S):
                 return await self.side.ask_or(False, has_young_child, port, born_after)
@@ -365,14 +365,16 @@ class HttpAgentLink(AgentMonitor):
         """Returns the agent's CPU time, and whether it sleeps; see ``ports.AgentLink``."""
         with suppress(TimeoutError):
             async with fair_timeout(FROZEN_S):
-                return await self.side.ask_or(Effort(), effort_of, [*pids], loopback_port(self._served_at))
+                return await self.side.ask_or(Effort(), effort_of, [*pids], self.port)
         return Effort()
 
     @property
-    def _served_at(self) -> str:
+    def port(self) -> int | None:
+        """The agent's port on this machine."""
         address, view = self._http.address, self._view
         over_grpc = view is not None and view.interface.binding.upper() == "GRPC"
-        return address.host_with_port_of(view.interface.url) if view and over_grpc else address.origin
+        url = address.host_with_port_of(view.interface.url) if view and over_grpc else address.origin
+        return loopback_port(url)
 
     async def receivers(self, agent_task: str, headers: Mapping[str, str], *, tenant: str = "") -> dict[str, Json]:
         """Returns the agent's own webhooks for a task, by id, without secrets. Raises the errors of ``get``."""

@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Mapping
 
 from sidecar.agent import AgentSettings, HttpAgentLink
-from sidecar.agent.address import loopback_port
 from sidecar.agent.card import CardSearch
 from sidecar.agent_side import workers
 from sidecar.agent_side.client import AgentSideClient
@@ -53,11 +52,6 @@ class LaunchedLink(HttpAgentLink):
     def endpoint(self) -> str:
         """The agent's name in journals. It outlasts a restart, as the agent's own storage may."""
         return self._name
-
-    @property
-    def port(self) -> int | None:
-        """The agent's port on this machine."""
-        return loopback_port(self._served_at)
 
     async def start(
         self,

@@ -141,6 +141,11 @@ class AgentLink(Protocol):
     reason: str
     refused_at: int
 
+    @property
+    def port(self) -> int | None:
+        """The agent's port, if it is on this machine."""
+        ...
+
     async def start(
         self, params: Json, headers: Mapping[str, str], unary: Json | None = None, *, probes: bool = False
     ) -> AgentRun:

@@ -7,9 +7,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
+from bridge.admission import Fact
 from bridge.calls.identity.attribution import is_run_token
 from bridge.calls.identity.fresh import FRESH_HEADER
 from bridge.calls.spend import leads_to_model
+from sidecar.agent_side import workers
 from sidecar.agent_side.commands import all_alive
 from sidecar.agent_side.processes import CODING_AGENT, COMMAND, FRESH, RUN
 from sidecar.agent_side.shells import DIRECTORY
@@ -169,11 +171,26 @@ class Caller:
                 if listener not in OWN_SERVERS:
                     self._recorder.attribution.note_passed(address)
             elif listener is ServerOwner.AGENT:
-                answer = await self._recorder.gate.note_own_server(token, address, may_store=False)
+                answer = await self._note_own_server(token, server, is_plain=bool(path) and not is_upgrade)
             elif listener not in OWN_SERVERS:
                 answer = await self._recorder.gate.note_connection(token, address)
             if answer:
                 raise Refusal(409, "call_refused", answer["refused"])
+
+    async def _note_own_server(self, token: str, server: Origin, *, is_plain: bool) -> Json:
+        """Journals a call to one of the agent's processes. It ``is_plain`` if the proxy reads it as HTTP."""
+        is_followed = is_plain and self._recorder.attribution.active(token) and await self._calls_itself(server)
+        if not is_followed:
+            self._proxy.unprotected.note(server, "the server is one of the agent's own processes")
+        facts, address = [Fact.FOLLOWED] if is_followed else [], authority(server.host, server.port)
+        return await self._recorder.gate.note_own_server(token, address, *facts, may_store=False)
+
+    async def _calls_itself(self, server: Origin) -> bool:
+        """Whether the caller serves A2A at that port. Only there is its hook known to take a request's run."""
+        side, port = self._proxy.side, self._recorder.link.port
+        if server.port != port:
+            return False
+        return await self.process_id() in await side.ask_or(set[int](), workers.holders, side.tree, port)
 
     async def _note_model(
         self, server: Origin, headers: Mapping[str, str], path: str, *, is_upgrade: bool

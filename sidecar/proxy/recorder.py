@@ -79,7 +79,7 @@ class Recorder:
         self, env: Environment, lease: OwnLease, link: AgentLink, store: RecorderStore, attribution: Attribution,
         *, steps: StepDrivers, journal_of: OwnedJournalOf, sender: PushSender, digest_keys: Sequence[bytes],
     ) -> None:  # fmt: skip
-        self._env, self._lease = env, lease
+        self._env, self._lease, self.link = env, lease, link
         self.attribution, self.steps, self.runs_of = attribution, steps, attribution.runs_of
         self._shared = SharedHttpState(
             link, Children(env.config.children, sender.cancel_child), env.config.record.cap

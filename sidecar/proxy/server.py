@@ -255,11 +255,6 @@ class _Session:
             raise Refusal(403, "proxy_foreign_host", text)
         return replace(destination, recorded=False) if self._client.is_proven else destination
 
-    async def _listener(self, origin: Origin, *, is_open: bool = False) -> ServerOwner:
-        if (found := await self._client.listener(origin, is_open=is_open)) is ServerOwner.AGENT:
-            self._proxy.unprotected.note(origin, "the server is one of the agent's own processes")
-        return found
-
     def _is_closed(self, origin: Origin, listener: ServerOwner | None, label: str) -> bool:
         is_local = listener is ServerOwner.FOREIGN and is_loopback(origin.host)
         return is_local and self._recorder.refuses_local_port(origin.authority, label)
@@ -282,7 +277,7 @@ class _Session:
         tunnels = self._proxy.tunnels
         if recorded and self._client.admitted and "dhp-tunnel" in headers:
             self._proxy.unprotected.note(origin, "their client has its own certificate, CAs or pins")
-        elif recorded and await self._listener(origin) not in OWN_SERVERS:
+        elif recorded and await self._client.listener(origin) not in OWN_SERVERS:
             ticket = self._proxy.jvms.new_ticket() if self._client.jvm else None
             self._tunnel = await tunnels.intercept(
                 self._connection,
@@ -322,14 +317,14 @@ class _Session:
             raise Refusal(
                 504 if failure.timed_out else 503, "proxy_not_connected", "an earlier run could not connect"
             )
-        listener = await self._listener(origin)
+        listener = await self._client.listener(origin)
         if self._is_closed(origin, listener, f"CONNECT {origin.authority}"):
             raise Refusal(503, "proxy_not_connected", "none of the agent's servers listens there")
         if listener is not ServerOwner.SAME_COMMAND and not (
             proxy.config.offline or await self._recorder.connections.may_replay(settings.run, origin.authority)
         ):
             await self._dial(dialer, origin, settings)
-            listener = await self._listener(origin, is_open=True)
+            listener = await self._client.listener(origin, is_open=True)
         if listener is ServerOwner.SAME_COMMAND:
             raise Refusal(421, "proxy_connect_directly", "the server belongs to the client's own command")
         await connection.accept_tunnel(handshake.connected(self._upstream.certificate() if settings.tls else b""))
@@ -373,7 +368,8 @@ class _Session:
             client_port=connection.client_port,
         )  # fmt: skip
         send: Send = partial(self._upstream.send, envelope=envelope, dialer=dialer)
-        listener = await self._listener(origin) if destination.recorded and not self._client.direct else None
+        may_record = destination.recorded and not self._client.direct
+        listener = await self._client.listener(origin) if may_record else None
         label = f"{method} {origin.authority}{urlsplit(destination.url).path}"
         if not destination.local_root and self._is_closed(origin, listener, label):
             raise ConnectionResetError("none of the agent's servers listens there")
@@ -428,7 +424,7 @@ class _Session:
         if listener is ServerOwner.OTHER_COMMAND:
             response = replace(response, headers=without(response.headers, OMITTED_HEADER))
         elif listener is ServerOwner.FOREIGN and envelope.is_answered:
-            await self._listener(to.origin, is_open=True)  # later connections need no lookup
+            await self._client.listener(to.origin, is_open=True)  # later connections need no lookup
         if self._is_hooked and response.header("dhp-replayed"):  # the client must connect again, to fail there
             envelope.closes = await self._recorder.connections.fails_next(
                 envelope.by_name.get("dhp-run", ""), to.target

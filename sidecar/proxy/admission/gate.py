@@ -131,9 +131,9 @@ class Gate:
         self.system.note_report(use, token)
         return await self._note_address(token, use, function)
 
-    async def note_own_server(self, token: str, address: str, *, may_store: bool) -> Json:
+    async def note_own_server(self, token: str, address: str, *facts: Fact, may_store: bool) -> Json:
         """Like ``note_connection``, for a server that is one of the agent's processes."""
-        use = Use(Verb.OWN_SERVER, address)
+        use = Use(Verb.OWN_SERVER, address, facts)
         return await self.note(token.removesuffix("?"), use, may_store=may_store) if token else {}
 
     async def note_program(self, token: str, name: str) -> None:

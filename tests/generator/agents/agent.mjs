@@ -49,7 +49,8 @@ const outputOf = async (file, args, cwd) => (await promisify(execFile)(file, arg
 
 /** @param {Word} word @param {string} path @param {object} [json] */
 async function http(word, path, json) {
-  const [url, body] = [settings.services + path, json && JSON.stringify(json)];
+  const base = word.relayed ? `http://127.0.0.1:${settings.port}${settings.mount}/relay` : settings.services;
+  const [url, body] = [base + path, json && JSON.stringify(json)];
   const options = { method: body ? 'POST' : 'GET', headers: { 'content-type': 'application/json' } };
   let status, text;
   if (word.client === 'usual') {
@@ -457,6 +458,12 @@ const tableStore = {
   },
 };
 
+/** @param {string} context */
+async function conversationRow(context) {
+  if (context) return await sql('SELECT label AS answer FROM claims WHERE label = $1', context);
+  return await sql("INSERT INTO claims VALUES (gen_random_uuid(), 'client') RETURNING label AS answer");
+}
+
 class Handler extends /** @type {new (...args: unknown[]) => any} */ (DefaultRequestHandler) {
   /** @param {any} params @param {any} context */
   async getTask(params, context) {
@@ -471,6 +478,8 @@ class Handler extends /** @type {new (...args: unknown[]) => any} */ (DefaultReq
 
   /** @param {any} params @param {any} context @returns {AsyncGenerator<any, void, undefined>} */
   async *sendMessageStream(params, context) {
+    const { message } = params;
+    if (message.parts[0].content.value.includes('"opens": true')) message.contextId = await conversationRow(message.contextId);
     if (!traits.has('own_stream')) yield* super.sendMessageStream(params, context);
     else yield { payload: { $case: 'task', value: Task.fromJSON({ id: 'stream', status: { state: 'TASK_STATE_FAILED' } }) } };
   }
@@ -525,5 +534,8 @@ const routes = express
   .use('/rpc', jsonRpcHandler({ requestHandler, userBuilder: UserBuilder.noAuthentication }))
   .post('/chat', express.json(), async (/** @type {any} */ { body }, /** @type {any} */ response) => {
     response.json(await new Job([]).run(body, []));
+  })
+  .use('/relay', express.json(), async (/** @type {any} */ req, /** @type {any} */ res) => {
+    res.send(await http({ client: 'usual' }, req.path, req.body));
   });
 express().use(middleware).use(settings.mount || '/', routes).listen(settings.port, '127.0.0.1');

@@ -37,7 +37,7 @@ from a2a.utils.errors import InternalError, TaskNotFoundError
 from mcp import Client, StdioServerParameters
 from mcp.types import ElicitResult
 from starlette.applications import Starlette
-from starlette.responses import JSONResponse
+from starlette.responses import JSONResponse, Response
 from starlette.routing import Mount, Route
 
 SETTINGS = json.loads(sys.argv[1])
@@ -76,7 +76,8 @@ def body_of(word, seen):
 
 
 async def http(word, path, body=None):
-    url, data = f"{SERVICES}{path}", body and json.dumps(body).encode()
+    base = f"http://127.0.0.1:{SETTINGS['port']}{SETTINGS['mount']}/relay" if word.get("relayed") else SERVICES
+    url, data = f"{base}{path}", body and json.dumps(body).encode()
     headers = {"content-type": "application/json"}
     if word["client"] == "usual":
         answer = await web.request("POST" if data else "GET", url, content=data, headers=headers)
@@ -473,6 +474,12 @@ class TableStore(TaskStore):
     list = delete = None
 
 
+async def conversation_row(context):
+    if context:
+        return await sql(POSTGRES, "SELECT label FROM claims WHERE label = %s", context)
+    return await sql(POSTGRES, "INSERT INTO claims VALUES (gen_random_uuid(), 'client') RETURNING label")
+
+
 class Handler(DefaultRequestHandler):
     async def on_get_task(self, params, context):
         try:
@@ -490,6 +497,8 @@ class Handler(DefaultRequestHandler):
         if "own_stream" in TRAITS:
             yield Task(id="stream", status=TaskStatus(state=TaskState.TASK_STATE_FAILED))
             return
+        if '"opens": true' in params.message.parts[0].text:
+            params.message.context_id = await conversation_row(params.message.context_id)
         async for event in super().on_message_send_stream(params, context):
             yield event
 
@@ -534,6 +543,10 @@ async def chat(request):
     return JSONResponse(await Job([]).run(await request.json(), []))
 
 
+async def relay(request):
+    return Response(await http({"client": "usual"}, f"/{request.path_params['path']}", await request.json()))
+
+
 @asynccontextmanager
 async def lifespan(_):
     command, *arguments = SETTINGS["mcp_command"]
@@ -557,5 +570,6 @@ card = AgentCard(
 store = TableStore() if "task_store" in TRAITS else InMemoryTaskStore()
 handler = Handler(agent_executor=Interpreter(), task_store=store, agent_card=card)
 routes = [*create_jsonrpc_routes(handler, "/rpc"), *create_agent_card_routes(card)]
+routes.append(Route("/relay/{path:path}", relay, methods=["POST"]))
 mount = Mount(SETTINGS["mount"], routes=[*routes, Route("/chat", chat, methods=["POST"])])
 uvicorn.run(middleware(Starlette(routes=[mount], lifespan=lifespan)), port=SETTINGS["port"], log_level="warning")
