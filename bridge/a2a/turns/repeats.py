@@ -88,6 +88,8 @@ class TaskRecord:
         is_asking: its agent's last word is a question.
         was_stopped: a client or the sidecar has ended it while its agent was at work.
         names_context: one of its recorded calls has the context's id.
+        opened_context: the context's id if the first message had none, and the agent has made one and stored it
+            in a recorded transaction; or else "". A replay of that transaction gives it the same id again.
         answered: ``calls`` as far as they are not recorded, at the client's last answer; None without one.
         decision: an operator's word on ``OPEN_QUESTION`` for the run that is about to begin, or "".
         left: its ``values`` entries that have the draws of the task before it.
@@ -111,6 +113,7 @@ class TaskRecord:
     is_asking: bool = False
     was_stopped: bool = False
     names_context: bool = False
+    opened_context: str = ""
     answered: CallLedger | None = None
     decision: str = ""
     left: list[Json] = field(default_factory=list)
@@ -118,6 +121,7 @@ class TaskRecord:
     may_forget: bool = False
     has_secrets: bool = False
     unseen: set[int] = field(default_factory=set)
+    _may_open_context: bool = False
 
     @property
     def is_hooked(self) -> bool:
@@ -153,6 +157,7 @@ class TaskRecord:
     def _call(self, data: bytes) -> None:
         self.names_context |= _names(data.decode(errors="replace"), self.context)
         body = parse_stored(data)
+        self._note_opening(body)
         self.doubts_history |= body.get("of") == "history"
         self.has_secrets |= body.get("phase") == CallPhase.VALUES and "secret" in body
         if body.get("phase") == CallPhase.FAILED:
@@ -163,10 +168,18 @@ class TaskRecord:
         except FormatNewer:
             self.is_readable = False
 
+    def _note_opening(self, body: Json) -> None:
+        # The id that an A2A SDK makes is not always given again, and neither is one that varies.
+        self._may_open_context &= not _names(repr([body.get("server_ids"), body.get("varying")]), self.context)
+        is_write = self._may_open_context and "transaction" in body
+        if is_write and _names(repr([body.get("rows"), body.get("ids")]), self.context):
+            self.opened_context, self._may_open_context = self.context, False
+
     def _apply(self, kind: Kind, body: Json, at_ms: int) -> None:
         if kind is Kind.DISPATCHED:
             self.began_ms, self.is_fork = at_ms, "fork" in body and "test" not in body["fork"]
-            self._message(message_of(body) or {}, at_ms)
+            self._message(message := message_of(body) or {}, at_ms)
+            self._may_open_context = not (self.is_fork or message.get("contextId"))
         elif kind is Kind.INPUT:
             self._message(body["message"], at_ms)
             if self.is_asking:

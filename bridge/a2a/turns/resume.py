@@ -101,6 +101,16 @@ def followup_message(entry: Json, ids: IdMap, attempt: Attempt, progress: Progre
     return params
 
 
+def as_opening(params: Json, context: str) -> Json:
+    """Returns a first message without its context's id, if that is ``TaskRecord.opened_context``.
+
+    An agent that is sent the id would look that conversation up, and not repeat the steps that have opened it.
+    """
+    if params["message"].get("contextId") != context:
+        return params
+    return {**params, "message": without_members(params["message"], "contextId")}
+
+
 PROBED = "probed"
 """The ``unary`` member of a dispatch whose agent is probed before a stream stands in for the client's call.
 

@@ -24,7 +24,7 @@ from bridge.a2a.protocol.dialect import (
 from bridge.a2a.reconciliation.aliases import PartIds
 from bridge.a2a.task.ids import IdMap
 from bridge.a2a.turns.conversation import TaskTurns
-from bridge.a2a.turns.resume import Attempt, followup_message, unary_message
+from bridge.a2a.turns.resume import Attempt, as_opening, followup_message, unary_message
 from bridge.a2a.turns.turn_end import TurnEnd
 from bridge.calls.identity.attribution import tagged
 from bridge.jsontext import object_at
@@ -74,10 +74,11 @@ class Rehearsal:
         self._turn_began = 0.0
         self.missed = self.has_played = False
 
-    async def play(self, task: TaskTurns, context: IdMap, prepare: Callable[[Run], None]) -> str:
+    async def play(self, task: TaskTurns, context: IdMap, prepare: Callable[[Run], None], opened: str) -> str:
         """Plays all turns of a task. Returns why the agent's memory may now differ from the original's, or "".
 
         ``context`` is given the agent's ids for the context and for the hidden task. ``prepare`` gets its run.
+        ``opened`` is the task's ``TaskRecord.opened_context``.
 
         Raises:
             AgentUnavailable: a supervised agent has ended. Its next process has had none of this.
@@ -92,7 +93,7 @@ class Rehearsal:
             prepare(run)
             if self._runs.outputs is not None:
                 await self._runs.outputs.prepare(run, self._link.refused_at if self._env.is_supervised else 0)
-            playing = asyncio.ensure_future(self._send_turns(task, ids, run))
+            playing = asyncio.ensure_future(self._send_turns(task, ids, run, opened))
             missed = asyncio.ensure_future(_after_miss(run))
             try:
                 limit, now = self._env.config.conversation.replay_timeout_s, self._env.clock.monotonic
@@ -115,7 +116,7 @@ class Rehearsal:
         # The recordings of a task that failed or was cancelled end early, and so did the original's memory of it.
         return run.rehearsal.miss or failure if task.state in _FULLY_RECORDED_STATES else ""
 
-    async def _send_turns(self, task: TaskTurns, ids: IdMap, run: Run) -> str:
+    async def _send_turns(self, task: TaskTurns, ids: IdMap, run: Run, opened: str) -> str:
         part_ids = PartIds(task.questions, self._env.config.record.rules().masks)
         again, differs = TaskTurns(task.task_id), False
         await self._offer_server_ids(run)
@@ -129,6 +130,7 @@ class Rehearsal:
             params = followup_message(turn.params, ids, _FIRST_ATTEMPT) | (
                 {"tenant": self._tenant} if self._tenant else {}
             )
+            params = as_opening(params, opened) if turn is task.turns[0] else params
             if first_id:
                 params["message"].setdefault("taskId", first_id)
             delivery, events = self._agent.workers.expect(run), list[Json]()
@@ -148,6 +150,8 @@ class Rehearsal:
             state, wanted = status.get("state"), task.state if turn is task.turns[-1] else INPUT_REQUIRED
             if state != wanted or run.rehearsal.missed.is_set():
                 return f"a turn ended in {state} instead of {wanted}"
+            if opened and "contextId" not in params["message"] and {*map(context_id_of, events)} - {"", opened}:
+                return "the agent has opened another conversation"
             differs |= not again.repeats(turn, events)
             self._turn_began = self._env.clock.monotonic()
             self._agent.activity.note()

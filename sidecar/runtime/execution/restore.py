@@ -22,6 +22,7 @@ from bridge.a2a.task.ids import IdMap
 from bridge.a2a.turns import repeats, shared_history
 from bridge.a2a.turns.conversation import TaskTurns, Transcript, with_transcript
 from bridge.a2a.turns.repeats import TaskRecord
+from bridge.a2a.turns.resume import as_opening
 from bridge.a2a.turns.shared_history import Sample, Served
 from bridge.calls.stored.ledger import FORMAT_ENTRY, STORES_FORMAT, CallLedger
 from bridge.forks.retries import RETRY
@@ -132,7 +133,7 @@ class ConversationRestorer:
         self._env, self._agent, self._runs = env, agent, runs
         self._store, self._lookup, self._caller = store, lookup, caller
         self._journal, self._options, self._mode = journal, env.config.conversation, env.config.restore_mode
-        self._transcript = self.obstacle = self._decision = ""
+        self._transcript = self.obstacle = self._decision = self._opened = ""
         self.leftovers, self._has_new_context = Leftovers(env, agent, runs, journal), False
         self._failure = ""  # why a replay has failed after the agent was sent some of its turns
         self._own_obstacle = ""  # why the task's own earlier turns must not be replayed
@@ -266,11 +267,13 @@ class ConversationRestorer:
         Raises:
             AgentUnavailable: see ``Rehearsal.play``.
             HistoryLost: the run needs a review.
+            StoreError: the task's own journal cannot be read.
         """
         self._transcript, self._has_read_own, references = "", False, references_of(self._journal.handoff)
         if self._decision == DONE and relay.run.shown.last_answer is not None:
             relay.run.begin_at_turn()
             relay.note_forgotten(earlier.lost or AGENT_RESTARTED, _ONLY_THE_ANSWER)
+        self._opened = await self._opened_context(relay)
         is_needed = self.may_rehearse(earlier) if self._mode == AUTO else earlier.lost or self._last_answer(relay)
         if earlier.is_inherited and self._agent.process.pool.has_several:
             is_needed = False  # the next worker may have some of those turns
@@ -312,7 +315,15 @@ class ConversationRestorer:
 
     def first_message_params(self, params: Json) -> Json:
         """Returns the run's first message, with the transcript if it needs one."""
-        return with_transcript(params, self._transcript) if self._transcript else params
+        return with_transcript(params, self._transcript) if self._transcript else as_opening(params, self._opened)
+
+    async def _opened_context(self, relay: Relay) -> str:
+        """Returns ``TaskRecord.opened_context`` for a run that repeats the task from its first message."""
+        handoff, is_resumed = self._journal.handoff, self._agent.link.durable or relay.run.shown.from_turn
+        has_rows = handoff.calls is not None and handoff.calls.format >= STORES_FORMAT
+        if is_resumed or handoff.dispatched.get("context") or not has_rows:
+            return ""
+        return (await self._record(handoff.task_id, relay.ids.public_context)).opened_context
 
     def replays(self, relay: Relay, request: Request) -> bool:
         """Returns whether a request repeats one of the task's earlier turns, and so must make no live call."""
@@ -487,7 +498,8 @@ class ConversationRestorer:
             if process.id and process is not self._agent.process:
                 raise AgentUnavailable("it has been restarted")
             prepare = partial(self._prepare_rehearsal, ids.public_context, previous, is_first=task is first)
-            if failure := await self._give_files(task) or await rehearsal.play(turns, ids, prepare):
+            failure = await self._give_files(task)
+            if failure := failure or await rehearsal.play(turns, ids, prepare, task.opened_context):
                 return played, f"task {task.task_id}: {failure}"
             process.history.served.add(task.task_id)
             if process.id and not self._journal.handoff.has_own_context:
@@ -733,6 +745,8 @@ class ConversationRestorer:
         record = TaskRecord(task, context)
         async for entry in entries_of(self._store, task):
             record.apply(entry)
+        if self._env.config.workspace.per_context:  # the sidecar has named the context to the agent
+            record.opened_context = ""
         self._has_read_own |= task == self._journal.task_id
         self._affected |= record.calls.affected
         for body in record.left:

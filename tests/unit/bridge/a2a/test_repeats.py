@@ -16,6 +16,7 @@ from bridge.a2a.turns.repeats import (
     replay_obstacle,
     unrecorded_uses,
 )
+from bridge.a2a.turns.resume import as_opening
 from bridge.calls.stored.ledger import OPEN_QUESTION, STORES_FORMAT, CallLedger
 from bridge.journal import Draft, Fence, Kind, chain, genesis
 from bridge.jsontext import write
@@ -175,3 +176,24 @@ def test_a_secret_is_not_restored_before_a_later_unrecorded_use(verb, declared, 
 )
 def test_a_rerun_needs_its_context_if_anything_may_have_the_id(entries, needs):
     assert repeats.needs_context([record(HOOKED, DONE)], record(HOOKED, *entries), ()) is needs
+
+
+ROW = call("reads", transaction={}, rows=[["key", "ctx"]])
+
+
+@pytest.mark.parametrize(
+    ("entries", "dispatched", "opened"),
+    [
+        ([ROW], {}, "ctx"),
+        ([call("reads", transaction={}, ids={"site": "ctx"})], {}, "ctx"),
+        ([call("reads", rows=[["key", "ctx"]]), call("reads", transaction={}, rows=[])], {}, ""),
+        ([call("reads", server_ids={"a2a:1": "ctx"}), ROW], {}, ""),
+        ([call("reads", varying=["ctx"]), ROW], {}, ""),
+        ([ROW], {"fork": {}}, ""),
+        ([ROW], {"intent": {"kind": "a2a.message", "inputs": {"message": {"contextId": "ctx"}}}}, ""),
+    ],
+)
+def test_a_first_message_is_sent_without_its_context_only_if_a_replay_makes_that_id(entries, dispatched, opened):
+    task = record(*entries, **dispatched)
+    sent = as_opening({"message": {"contextId": "ctx"}}, task.opened_context)
+    assert (task.opened_context, "contextId" in sent["message"]) == (opened, not opened)
