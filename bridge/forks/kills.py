@@ -258,7 +258,9 @@ def faults_of(uses: Iterable[tuple[str, str]], language: str = PYTHON) -> list[F
         is_file = verb not in ("used", "started")
         route = f"if that is HTTP, give the sidecar --record NAME=http://{name}, call it at $DHP_RECORD_NAME_URL"
         protect = "give --workspace a directory that holds it" if is_file else _PROTECT.get(language, route)
-        allow = f" --allow {declared([name])}" * (verb == "used")
+        place = database_of(name)
+        place = place if place.startswith("/") else place.rpartition("/")[0] or name  # a file, or else a server
+        allow = f" --allow {declared([place])}" * (verb == "used")
         faults.append(
             Fault(
                 f"the agent {verb} {name}, which is not recorded, so a re-run does that again",

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -15,6 +16,8 @@ from bridge.steps.history import History
 from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.records import Recording
 
+OWN_JOB: Final = "queues a job for a worker in the agent's own process, which a test cannot replay"
+REVIEWED_JOB: Final = f"{OWN_JOB}. A kill after it needs a review, because that job may have died"
 _COMPARED_MAX: Final = 64
 _ADDRESS: Final = frozenset({"(path)", "(query)"})
 
@@ -70,6 +73,7 @@ class Comparison:
     client_port: int = 0
     downloads: Mapping[str, Json] = field(default_factory=dict)
     hide: Hide = field(default=hide_nothing, kw_only=True)
+    _answering: int = field(default=0, kw_only=True)
 
     def note_difference(self, *lines: str) -> None:
         """Notes a difference, unless there is an earlier one."""
@@ -78,6 +82,19 @@ class Comparison:
     def is_killed(self, run: int) -> bool:  # noqa: ARG002
         """Returns whether the test has killed a run, so that its calls need no answer."""
         return False
+
+    def awaits_steps(self, run: int) -> bool:
+        """Returns whether a run that ends its task has yet to make some steps, or to get their answers."""
+        return bool(self.expected or self._answering) and not (self.difference or self.is_killed(run))
+
+    @contextmanager
+    def answering(self, recording: Recording) -> Iterator[None]:
+        """Notes that a call is being answered. One that the agent gave up before gets no answer."""
+        self._answering += (count := int(not recording.stalls))
+        try:
+            yield
+        finally:
+            self._answering -= count
 
     def note_made(self, recording: Recording) -> str:
         """Counts a recording's call as made, and returns its name."""

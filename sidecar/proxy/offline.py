@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import cached_property
 from typing import NoReturn
 
+from bridge.advice import OWN_QUEUE
 from bridge.calls.identity.keys import Call, outline
 from bridge.calls.services.apis import MODELS, Api
 from bridge.calls.stored.ledger import CallPhase
-from bridge.forks.regression import Comparison, Match, mcp_stand_in
+from bridge.forks.regression import OWN_JOB, REVIEWED_JOB, Comparison, Match, mcp_stand_in
 from bridge.jsontext import write
 from bridge.step_kinds import StepKind
 from bridge.steps.history import History
 from bridge.steps.kinds.value import Report
+from bridge.steps.machine import EFFECT_WAIT_MS
 from sidecar.proxy.http.mcp_lists import name_of
 from sidecar.proxy.http.performers import HttpPerformer, http_of
 from sidecar.proxy.messages import Response, UpstreamFailed, single_chunk
@@ -23,7 +26,9 @@ from sidecar.proxy.replay import local_output
 from sidecar.proxy.steps import OpenStep, StepRequest, run_step
 from sidecar.recording.journal import CallRefused
 from sidecar.records import Json
+from sidecar.runtime.agent_state.runs import Run
 
+_POLL_S = 0.02
 _FAILURE_HEADERS = (("content-type", "application/json"), ("x-should-retry", "false"))
 _IDENTITY = (
     "label", "key", "masked_key", "header_keys", "caller_keys", "ids", "server_ids", "varying", "outline",
@@ -60,6 +65,19 @@ class OfflineRecorder(Recorder):
     def refused(self) -> dict[str, None]:
         """The calls that were refused and are no difference, because no task records their like."""
         return {}
+
+    async def may_end_turn(self, run: Run, *, is_question: bool) -> bool:
+        """See ``runs.TurnGuard``. Like a real re-run, a test waits for the steps of a task's background work."""
+        comparison, loop = self.comparison, asyncio.get_running_loop()
+        if comparison is not None and run.task == comparison.task and not is_question:
+            left, deadline = -1, 0.0
+            while comparison.awaits_steps(run.number):
+                if left != len(comparison.expected):
+                    left, deadline = len(comparison.expected), loop.time() + EFFECT_WAIT_MS / 1000
+                elif loop.time() > deadline:
+                    break
+                await asyncio.sleep(_POLL_S)
+        return await self.steps.may_end_turn(run, is_question=is_question)
 
     async def _forward_exempt(self, request: StepRequest) -> None:
         call = request.call
@@ -109,20 +127,27 @@ class OfflineRecorder(Recorder):
                 choosing.close()
                 await self._answer_unmatched(step, comparison)
                 return
-            if self._env.config.has_kills:
-                await self._journal_as_sent(step, found, is_killed=comparison.is_killed(run.number))
-            if found.status:
-                step.stored = {"status": found.status, "headers": _FAILURE_HEADERS, "text": "{}"}
-                await step.performer.replay(step)
-                return
-            if found.recording.answer_at and "sealed" in await journal.read(found.recording.answer_at):
-                _fail(comparison, f"the answer of {found.name} is encrypted; give the sidecar's --secret-key-file")
-            try:
-                await run_step(step, choosing.close)
-            except CallRefused:
-                if comparison.is_killed(run.number):
-                    raise
-                _fail(comparison, f"the answer of {found.name} cannot be replayed")
+            with comparison.answering(found.recording):
+                await self._answer_matched(step, comparison, found, choosing.close)
+
+    async def _answer_matched(
+        self, step: OpenStep, comparison: Comparison, found: Match, on_taken: Callable[[], None]
+    ) -> None:
+        run, journal = step.run, step.journal
+        if self._env.config.has_kills:
+            await self._journal_as_sent(step, found, is_killed=comparison.is_killed(run.number))
+        if found.status:
+            step.stored = {"status": found.status, "headers": _FAILURE_HEADERS, "text": "{}"}
+            await step.performer.replay(step)
+            return
+        if found.recording.answer_at and "sealed" in await journal.read(found.recording.answer_at):
+            _fail(comparison, f"the answer of {found.name} is encrypted; give the sidecar's --secret-key-file")
+        try:
+            await run_step(step, on_taken)
+        except CallRefused:
+            if comparison.is_killed(run.number):
+                raise
+            _fail(comparison, _why_refused(step, found.name))
 
     async def _journal_as_sent(self, step: OpenStep, found: Match, *, is_killed: bool) -> None:
         """Leaves what a re-run would find if this run had sent the step: its identity, and its drawn values.
@@ -185,6 +210,12 @@ async def _reply(request: StepRequest, status: int, answer: Json | None) -> None
 
 async def _refuse_to_send() -> NoReturn:
     raise CallRefused("not_recorded", "no call leaves a test")
+
+
+def _why_refused(step: OpenStep, name: str) -> str:
+    if step.held_members.get("because") != OWN_QUEUE:
+        return f"the answer of {name} cannot be replayed"
+    return f"{name} {REVIEWED_JOB if step.call.effect.guarded else OWN_JOB}"
 
 
 def _fail(comparison: Comparison, *lines: str) -> NoReturn:

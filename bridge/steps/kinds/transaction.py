@@ -547,8 +547,9 @@ class Transactions:
         """Lets the next write of a test's copies stand for a statement with other values. Returns its transaction.
 
         The database lacks the replayed rows, so the statement could fail there. See ``bridge.forks.kills``.
+        The queries before that write may have had other values too, as when an ORM looks for the row's new id.
         """
-        for each, at in self._resembling(statement, held, summary):
+        for each, at in self._resembling(statement, held, summary, skips=statement.is_inside):
             if self._history.unused[each.call].is_copied:
                 return self._stand_for(statement, each, at)
         return None
@@ -558,7 +559,7 @@ class Transactions:
 
         If an operator has answered that review with ``done``, the recorded write now stands for the statement.
         """
-        for each, at in self._resembling(statement, held, summary):
+        for each, at in self._resembling(statement, held, summary, skips=False):
             key = f"collides:{each.call}"
             if any(one.key == key and one.outcome is Outcome.ANSWERED for one in self._history.unused.values()):
                 self._stand_for(statement, each, at)
@@ -568,11 +569,12 @@ class Transactions:
     def _stand_for(self, statement: Statement, found: Transaction, at: int) -> Transaction:
         assert found.rows is not None
         found.rows[at] = statement.keys[0], found.rows[at][1]
-        self._by_first.setdefault((found.target, found.rows[0][0]), {})[found] = None
+        for key in found.first_keys():
+            self._by_first.setdefault((found.target, key), {})[found] = None
         return found
 
     def _resembling(
-        self, statement: Statement, held: Transaction | None, summary: str
+        self, statement: Statement, held: Transaction | None, summary: str, *, skips: bool
     ) -> Iterator[tuple[Transaction, int]]:
         """Yields the unused writes that have a statement like this one next, each with its index."""
         starts = {each: at for each, _, at in self._alike(statement, held, skips=False)}
@@ -583,8 +585,9 @@ class Transactions:
                 else recording.label == label_of(summary)
             )
             rows, at = each.rows or [], starts.get(each) if held else None if each.is_held else 0
-            if is_alike and at is not None and rows[at:] and not _is_query(rows[at]):
-                yield each, at
+            for place in _reachable(rows, at, skips=skips) if is_alike and at is not None else ():
+                if rows[place:] and not _is_query(rows[place]):
+                    yield each, place
 
     def end(self, held: Transaction, *, commits: bool) -> Transaction | None:
         """Returns the transaction that ends as the agent's does, and uses it up. An open one fits any end."""

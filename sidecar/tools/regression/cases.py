@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from bridge.a2a.cards.source import split
-from bridge.a2a.protocol.dialect import ENDS_STREAM
+from bridge.a2a.protocol.dialect import ENDS_STREAM, context_id_of
+from bridge.a2a.turns.repeats import TaskRecord
 from bridge.a2a.turns.shared_history import PREFIX, Served
 from bridge.forks.copies import Original
-from bridge.journal import Entry
+from bridge.journal import Entry, Kind
 from bridge.jsontext import Json, parse_stored
 from bridge.lifecycle.envelope import beginning_known
 from bridge.lifecycle.erasure import is_erased
@@ -28,6 +29,7 @@ from sidecar.ops.verify import export_lines, read_export, verify
 from sidecar.proxy.http.mcp_lists import lists_key
 from sidecar.runtime.agent_state.cards import group_card_key
 from sidecar.runtime.agent_state.lookups import has_ended
+from sidecar.runtime.journals.views import task_identity
 
 _ENDED = (*FINAL, State.SUSPENDED)
 _EXPORT_HINT = "write it with dhp-sidecar export --for-test TASK > FILE"
@@ -57,6 +59,18 @@ class Case:
     is_background: bool = False
     lists: Json = field(default_factory=dict)
     card: str = ""
+
+    @property
+    def context(self) -> str:
+        """Its public context id, or "". One that only a reply has named counts if a replay opens it again."""
+        context = task_identity(self.handoff, self.entries)[1]
+        reply = next((each.body for each in self.entries if each.kind is Kind.REPLY), None)
+        if context or reply is None:
+            return context
+        record = TaskRecord(self.handoff.task_id, context_id_of(parse_stored(reply).get("event") or {}))
+        for each in self.entries:
+            record.apply(each)
+        return record.opened_context
 
 
 def cases_of(source: str, config: Config) -> list[Case]:

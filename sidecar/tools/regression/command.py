@@ -46,7 +46,6 @@ from sidecar.runtime.execution.calls import StoredHeaders
 from sidecar.runtime.journals.credentials import HEADERS
 from sidecar.runtime.journals.journal import entries_of
 from sidecar.runtime.journals.notices import CREDENTIALS
-from sidecar.runtime.journals.views import task_identity
 from sidecar.telemetry.logs import configure
 from sidecar.tools.regression import namespace
 from sidecar.tools.regression.cases import DECLARATIONS, FOR_TEST, Case, cases_of
@@ -99,6 +98,7 @@ class Trial:
 
     async def __call__(self, sidecar: Sidecar, recorder: OfflineRecorder) -> None:
         """Runs the tasks, up to the first that differs."""
+        sidecar.runs.may_end_turn = recorder.may_end_turn
         for case in self.cases:  # before the agent starts
             recorder.lists.update(case.lists)
         for case in self.cases:
@@ -112,12 +112,15 @@ class Trial:
             if case.difference:
                 return
 
-    async def _run(self, case: Case, sidecar: Sidecar, recorder: OfflineRecorder) -> list[str]:
+    async def _find_agent(self, case: Case, sidecar: Sidecar) -> None:
         while not (sidecar.link.ready and sidecar.lease.group):
             if isinstance(sidecar.link, LaunchedLink):
                 headers = StoredHeaders(sidecar.credentials, case.handoff).headers()
                 await sidecar.link.look_for_card(case.card, headers)
             await asyncio.sleep(POLL_S)
+
+    async def _run(self, case: Case, sidecar: Sidecar, recorder: OfflineRecorder) -> list[str]:
+        await self._find_agent(case, sidecar)
         async with recorder.comparing:
             comparison = recorder.comparison = await self._begin(case, sidecar)
         sidecar.supervisor.scan_all()
@@ -143,7 +146,7 @@ class Trial:
         # An operator may have answered a held call with the recording that it missed.
         lenders = [each.nearest for each in map(original.recordings.__getitem__, calls) if each.matches_by_label]
         copy = Copy(original, only={*calls, *lenders}, with_waits=self.IS_STRICT)
-        _, context, _ = task_identity(case.handoff, case.entries)
+        context = case.context
         if self.IS_STRICT and any(valid_marks(each.entries) for each in self.cases):
             # A framework's store may have the session of the original, or that of an earlier trial.
             context, copy.has_marks = self._contexts.setdefault(context, str(uuid4())), False

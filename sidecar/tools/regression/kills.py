@@ -41,7 +41,7 @@ from bridge.forks.kills import (
     first_other_request,
     sample,
 )
-from bridge.forks.regression import Comparison
+from bridge.forks.regression import OWN_JOB, REVIEWED_JOB, Comparison
 from bridge.journal import Entry
 from bridge.jsontext import Json, write
 from bridge.lifecycle.handoff import Handoff
@@ -54,7 +54,6 @@ from sidecar.launch.link import LaunchedLink
 from sidecar.main import Sidecar
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.proxy.offline import OfflineRecorder
-from sidecar.runtime.journals.views import task_identity
 from sidecar.system.processes import Process, ProcessError
 from sidecar.system.sockets import TcpState, with_socket
 from sidecar.tools.regression import command
@@ -95,6 +94,7 @@ _EARLIER = (
     "write the file with dhp-sidecar export --for-test. If the earlier tasks are erased or another caller's, a "
     "kill loses them too: keep a separate history for each contextId, and test a new conversation"
 )
+_OWN_QUEUE = "have the agent keep its queue in memory, or run the worker as a service of its own"
 _OF_NODE = re.compile(r"\b(?:node|npm|npx|yarn|pnpm|tsx)\b|\.[cm]?[jt]s\b")
 _OF_PYTHON = re.compile(r"\b(?:python|uv|gunicorn)|\.py\b")
 
@@ -148,6 +148,7 @@ class KillTrial(Trial):
         link.before_message = lambda: None
         if self.point == (len(self.asked), Moment.BETWEEN_TURNS, 0):
             self.cost.step = f"the pause before task {case.handoff.task_id[:8]}"
+            await self._find_agent(case, sidecar)
             await _restart(link)
         try:
             return await super()._run(case, sidecar, recorder)
@@ -172,7 +173,7 @@ class KillTrial(Trial):
         point = self.point if self.point and self.point.task == task else None
         victim = steps[point.number] if point and point.moment is not Moment.BETWEEN_TURNS else 0
         self._steps = steps
-        *earlier, context = (task_identity(each.handoff, each.entries)[1] for each in self.cases[: task + 1])
+        *earlier, context = (each.context for each in self.cases[: task + 1])
 
         def kill() -> None:
             self.uses = uses_of(sidecar.ownership.owners[plain.task].journal.handoff, repeatable)
@@ -257,10 +258,8 @@ def _avoidance(fork: Handoff) -> str:
 
 async def _restart(link: LaunchedLink) -> None:
     """Kills the idle agent, and waits until the sidecar has started another."""
-    while not link.ready:  # noqa: ASYNC110 - readiness has no event
-        await asyncio.sleep(command.POLL_S)
     _kill_descendants(killed := link.side.pid)
-    while link.side.pid == killed:  # noqa: ASYNC110
+    while link.side.pid == killed:  # noqa: ASYNC110 - a restart has no event
         await asyncio.sleep(command.POLL_S)
 
 
@@ -366,7 +365,11 @@ class _KillTest:
         if control.lost_turns:
             fix = _EXPORT if control.lacks_values else _EARLIER
             self.obstacles.append(Fault(f"the test lacks earlier tasks: {control.lost_turns}", fix))
-        elif difference := _first_difference(control):
+        elif (difference := _first_difference(control)) and OWN_JOB in difference[0]:
+            is_reviewed = REVIEWED_JOB in difference[0]
+            (faults if is_reviewed else self.obstacles).append(Fault(difference[0], _OWN_QUEUE))
+            return self._conclude(faults, "no kill was tried, because the test cannot replay a queued job")
+        elif difference:
             command.report(screen, source, control, log, self.containment)
             self.obstacles.append(Fault(f"without a kill, {difference[0]}", self._fix(control, log)))
         elif not any(each.moment is Moment.STEP for each in points):

@@ -122,6 +122,25 @@ def download(path):
         answer.read()
 
 
+def call_itself(path, *, on_new_port):
+    server = SERVER
+    if on_new_port:
+        server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        threading.Thread(target=server.handle_request, daemon=True).start()
+    urllib.request.urlopen(f"http://127.0.0.1:{server.server_port}{path}", b"{}").close()
+
+
+def hand_over(behaviour):
+    """Gives work to other parts of the same process."""
+    if behaviour.get("queues"):
+        __import__("redis").from_url(os.environ["REDIS_URL"]).rpush("jobs", "job")
+    if path := behaviour.get("calls_itself"):
+        call_itself(path, on_new_port=behaviour.get("on_new_port"))
+    if "trace_s" in behaviour:  # with a delay, the background write loses its race with the answer
+        (tracer := threading.Timer(behaviour["trace_s"], post, ["/trace", {"reply": {"echo": None}}])).start()
+        tracer.join(0 if behaviour["trace_s"] else None)
+
+
 def brief_work(text, behaviour):
     """Two model calls round a payment, with the faults that ``behaviour`` names."""
     steady, messages = (
@@ -144,15 +163,16 @@ def brief_work(text, behaviour):
     if port := behaviour.get("counter"):
         steady(count)(port)
     for file in behaviour.get("databases", ()):
-        ask(messages, f"Booked {book(file, behaviour.get('item', 'tea'))}")
+        ask(messages, f"Booked {book(file, behaviour.get('item', 'tea').format(pid=os.getpid()))}")
     for file in behaviour.get("native", ()):
         native_write(file)
     if behaviour.get("child"):
         ask_in_child()
     if file := behaviour.get("writes"):
-        Path(file).write_text("done")
+        Path(file).write_text(f"by {os.getpid()}" if behaviour.get("signs") else "done")
     post("/pay", {"worker": steady(process_id)() if behaviour.get("posts_pid") else 0, "reply": {"echo": None}})
     last = ask(messages, "Sum up.")
+    hand_over(behaviour)
     MEMORY[:] = messages
     return last + voucher
 
@@ -183,6 +203,19 @@ def with_session(context, text):
     return " ".join(each["content"] for each in run(session.get_items()))
 
 
+def pay_after_the_task():
+    while not Path("ended").exists():
+        time.sleep(0.01)
+    post("/late", {})
+
+
+OWN_ROUTES = {
+    "/asks": lambda: ask([], "For the task."),
+    "/writes": lambda: Path("ledger.txt").write_text("paid"),
+    "/lingers": lambda: threading.Thread(target=pay_after_the_task).start(),
+}
+
+
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         if not self.path.startswith(os.environ.get("CARD_BELOW", "")):
@@ -196,6 +229,9 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self):
         rpc = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        if self.path in OWN_ROUTES:
+            OWN_ROUTES[self.path]()
+            return self.answer({})
         if self.headers["x-api-key"] != os.environ.get("CLIENT_KEY"):
             return self.send_error(401)
         frame = {"jsonrpc": "2.0", "id": rpc["id"]}
@@ -261,6 +297,10 @@ if "--connect" in sys.argv:
     socket.create_connection((sys.argv[-2], int(sys.argv[-1]))).close()
 if "--writes" in sys.argv:
     native_write(sys.argv[-1])
+if "--worker" in sys.argv:
+    jobs = __import__("redis").from_url(os.environ["REDIS_URL"], socket_timeout=None)
+    jobs.blpop("jobs", 0.01)
+    threading.Thread(target=jobs.blpop, args=["jobs"], daemon=True).start()
 if "--own-server" in sys.argv:
     start_own_server()
 if "--lists" in sys.argv:
@@ -271,4 +311,5 @@ if "--version-check" in sys.argv:
         LISTED.append(json.load(version))
 if "--stray" in sys.argv:
     stray()
-ThreadingHTTPServer(("127.0.0.1", 0), Handler).serve_forever()
+SERVER = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+SERVER.serve_forever()

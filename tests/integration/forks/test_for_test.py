@@ -211,6 +211,65 @@ async def test_redis_replies_are_replayed_beside_an_empty_server(start, tmp_path
         server.stop()
 
 
+@matrix
+async def test_a_job_for_the_agents_own_worker_fails_for_its_review_unless_it_may_repeat(start, tmp_path):
+    server = Server("redis", tmp_path)
+    try:
+        packages = python_path(Path(__file__).parents[2] / "generator" / "redis_py.txt")
+        project = await start([*AGENT, "--worker"], REDIS_URL=server.url, PYTHONPATH=packages)
+        export = await project.export(await project.task("One.", brief=1, queues=1), "--for-test")
+        allow = "--allow", (address := f"127.0.0.1:{server.port}")
+        status, out = await killed(project, export, *allow)
+        assert (status, "own process" in out, "needs a review" in out) == (1, True, True), out
+        status, out = await killed(project, export, *allow, "--record-repeatable", address)
+        assert (status, "own process" in out, "needs a review" in out) == (2, True, False), out
+    finally:
+        server.stop()
+
+
+async def test_a_call_to_the_agents_own_port_is_protected_unless_its_handler_does_something_unrecorded(start):
+    project = await start()
+
+    async def protection(task):
+        done = await project.run("show", task, "--json", "--store", project.stage.store_url)
+        return json.dumps(json.loads(done.out)["protection"])
+
+    tasks = [await project.task(each, TALK, brief=1, remembers=1, calls_itself="/asks") for each in ("1", "2")]
+    assert '"verdict": "protected"' in await protection(tasks[0])
+    status, out = await killed(project, await project.export(tasks[1], "--for-test"), "--kills", "2")
+    assert (status, "the pause before task" in out) == (0, True), out
+
+    assert "ledger.txt" in await protection(await project.task("3", brief=1, calls_itself="/writes"))
+    on_new_port = await project.task("4", brief=1, calls_itself="/asks", on_new_port=1)
+    assert "forgets the conversation" in await protection(on_new_port)
+    lingering = await project.task("5", brief=1, calls_itself="/lingers")
+    (project.directory / "ended").touch()
+    await wait_for(lambda: "/late" in project.sent())
+    assert "an effect after the end of a task" in await protection(lingering)
+
+
+async def test_a_second_run_without_a_kill_finds_a_platforms_card_too(start):
+    project = await start(CARD_BELOW="/flows/7")
+    export = await project.export(await project.task("One.", brief=1, writes="repo/note", signs=1), "--for-test")
+    status, out = await killed(project, export, "--kills", "1", "--timeout", "30")
+    assert (status, "varies without a kill too" in out) == (0, True), out
+
+
+async def test_a_process_id_in_a_row_needs_a_review(start):
+    project = await start()
+    task = await project.task("One.", brief=1, databases=["shop.db"], item="tea for {pid}")
+    status, out = await killed(project, await project.export(task, "--for-test"), "--kills", "1")
+    assert (status, "waits for a review" in out) == (1, True), out
+
+
+async def test_a_recorded_step_of_background_work_may_come_after_the_answer(start):
+    project = await start()
+    export = await project.export(await project.task("One.", brief=1, trace_s=0), "--for-test")
+    project.edit(brief=1, trace_s=0.5)
+    status, out = await killed(project, export, "--kills", "2")
+    assert (status, "/trace)" in out, "none cost anything" in out) == (0, True, True), out
+
+
 async def test_earlier_tasks_are_redacted_and_none_is_erased_or_another_callers(start, tmp_path):
     keys = {name: name * 12 for name in ("ann", "bob")}
     (tokens := tmp_path / "tokens").write_text(

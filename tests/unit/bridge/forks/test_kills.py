@@ -1,6 +1,7 @@
 """What a kill costs, by the calls of the killed run and of its re-run."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
@@ -87,6 +88,17 @@ def test_only_a_difference_between_the_two_runs_costs_something(path, first, sec
         False,
         False,
     ]
+
+
+def test_the_end_of_a_turn_waits_only_for_a_live_run_that_has_steps_left():
+    task = Task("/pay")
+    assert all(task.run(1, 1, "/pay"))
+    assert (task.kill.awaits_steps(1), task.kill.awaits_steps(2)) == (False, True)
+    assert all(task.run(2, 1, "/pay"))
+    with task.kill.answering(SimpleNamespace(stalls=False)):
+        assert task.kill.awaits_steps(2)
+    with task.kill.answering(SimpleNamespace(stalls=True)):
+        assert not task.kill.awaits_steps(2)
 
 
 def test_a_fault_names_the_difference_and_the_declaration_that_ends_it():
@@ -181,6 +193,11 @@ def test_each_unrecorded_use_has_its_own_fix():
         "--record-repeatable db:6379, and run this test with that declaration and --allow db:6379"
     )
     assert ("--workspace" in wrote.fix, wrote.fix.endswith("'/a b'"), "@recorded" in started.fix) == (True,) * 3
+
+
+def test_a_database_is_allowed_by_its_server_or_its_path():
+    faults = faults_of([("used", "sql:db:5432/shop"), ("used", "sql:/data/shop.db")])
+    assert [each.fix.rpartition("--allow ")[2] for each in faults] == ["db:5432", "/data/shop.db"]
 
 
 def test_a_sample_follows_from_its_seed_and_has_the_last_step():

@@ -98,9 +98,22 @@ def test_a_tests_copy_of_a_write_stands_for_the_same_statements_with_other_value
 
     assert adopted("new", "INSERT INTO others") is None
     assert (held := adopted("new", "INSERT INTO orders")).given == [("new", "insert of 3")]
-    assert (adopted("second", "INSERT INTO orders"), adopted("early", "UPDATE orders", held)) == (None, None)
+    assert adopted("second", "INSERT INTO orders") is None
     assert adopted("newer", "UPDATE others", ask(recorded, "q", held)) is None
     assert recorded.end(adopted("newer", "UPDATE orders", held), commits=True).call == 3
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_tests_copy_stands_for_a_write_after_a_query_with_other_values(is_held):
+    [(_, intent), _] = group = write(1, *["insert"] * is_held, "q", "merge")
+    intent |= {"label": "SQL INSERT INTO orders", "copied": {}}
+    recorded, _ = loaded(group, sends=False)
+    held = ask(recorded, "insert") if is_held else None
+    statement = Statement(TARGET, "A", ["new"], is_inside=True)
+
+    assert recorded.resembled(statement, held, "INSERT INTO orders") == ""
+    assert recorded.adopt(statement, held, "INSERT INTO orders").call == 1
+    assert recorded.end(ask(recorded, "new", held), commits=True).call == 1
 
 
 def test_equal_reads_are_given_once_and_in_order():
