@@ -131,3 +131,8 @@ class Progress(NamedTuple):
     unseen_at: float = 0
     has_sent: bool = False
     has_redone: bool = False
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the run is still repeating recorded steps."""
+        return self.due_at < inf and not self.has_sent

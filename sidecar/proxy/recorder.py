@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
 from functools import partial
-from math import inf
 from typing import Protocol
 
 from bridge.admission import Fact, Use, Verb
@@ -345,7 +344,7 @@ class Recorder:
         """Journals a hook's report of draws, and returns the values of earlier runs for the request's ``scope``.
 
         The answer says whether the run ``follows`` its journal. It is empty if the hook should ask again later.
-        A re-run learns whether it ``is_behind`` or ``has_redone`` work, and the ``rests`` of ``pending`` waits.
+        A re-run learns whether it ``is_behind`` or ``has_redone`` work, and when its ``pending`` waits end.
         """
         with suppress(CallRefused, StoreError):
             # An agent that reports may block its event loop, so it cannot wait for its sidecar to reattach.
@@ -362,11 +361,11 @@ class Recorder:
             taken = {} if scope is None else await values.take(str(scope), await self.recorded_ids(token))
             if isinstance(driver := run.steps, StepDriver) and (run.follows_others or run.journal is None):
                 progress = driver.progress
-                taken["is_behind"] = progress.due_at < inf and not progress.has_sent
+                taken["is_behind"] = progress.is_behind
                 taken["has_redone"] = progress.has_redone
                 if report is not None and isinstance(pending := request.get("pending"), list):
                     numbers, is_idle = [*map(str, pending)], request.get("idle") is True
-                    taken["rests"] = values.rests(report.process, numbers, progress, is_idle=is_idle)
+                    taken |= values.pace(report.process, numbers, progress, is_idle=is_idle)
             return taken | {"follows": not run.has_diverged}
         return {}
 

@@ -62,11 +62,11 @@ class ValueJournal:
         ):
             self._append(body, private)
 
-    def rests(self, process: str, pending: Collection[str], progress: Progress, *, is_idle: bool) -> Json | None:
-        """See ``Waits.rests``."""
-        return self._values.waits_of(process).rests(
-            pending, progress, self._journal.clock.wall_ms(), is_idle=is_idle
-        )
+    def pace(self, process: str, pending: Collection[str], progress: Progress, *, is_idle: bool) -> Json:
+        """Returns ``Waits.rests`` and ``Waits.held``. The hook asks again unless the first is None."""
+        waits, wall_ms = self._values.waits_of(process), self._journal.clock.wall_ms()
+        rests, held = waits.rests(pending, progress, wall_ms, is_idle=is_idle), waits.held(pending, progress)
+        return {"rests": (rests or {}) if held or progress.is_behind else rests, "held": held}
 
     async def record_call(self, report: Report, call: Call) -> bool:
         """Like ``record``. Returns whether the call uses a replayed secret for other content."""

@@ -73,6 +73,7 @@ WORDS = {
     "race": Word(3, {"gives_up": (False, True), "cancels": (True, False)}, "read", pays=True),
     "timeout": Word(2, {"gives_up": (False, True), "timer": TIMERS}, "read", pays=True),
     # A loop with a monotonic time budget. It pays for the number of its calls.
+    # With ``slows``, which is not drawn, a timer counts four calls, which slow down after the next word's gate.
     "poll": Word(2, {"seconds": (0.1, 0.4), "timer": TIMERS}, "read", pays=True),
     "heartbeat": Word(1, {"period": (0.05,)}, "read"),
     # A model call whose prompt has a value from the start of the agent's process.

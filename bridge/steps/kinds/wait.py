@@ -1,4 +1,4 @@
-"""Waits: decides when a re-run may end a sleep or a timer early, because an earlier run has served it.
+"""Waits: decides when a re-run ends a sleep or a timer, which an earlier run may have served.
 
 The hook reports events, numbered in their order. ``[SITE, LENGTH_MS, WALL_MS]`` begins a wait. ``[NUMBER]`` says
 that the wait with this number has run its length, and ``[-NUMBER]`` that it was cancelled. Events travel with the
@@ -9,6 +9,8 @@ run's next call, so the position of their ``values`` entry tells which steps cam
 2. A cancelled wait keeps its length.
 3. A wait that the kill has cut keeps its length during the replay. Afterwards it lasts only for its rest.
 4. No wait ends early after work that has really run again, since the agent may be waiting for that work.
+5. A replay may be slower than the first run. So a timer is held past its length, until the re-run has repeated
+   all that came before its end. If the replay stalls, it may be waiting for that timer, which is then released.
 
 The hook adds what only it can know: it ends a wait only while the run's threads and event loop are idle.
 """
@@ -26,6 +28,8 @@ from bridge.steps.actions import Progress
 
 QUIET_MS: Final = 1_000
 """How long an idle re-run gets to begin a recorded wait, or to ask for its next step."""
+STALLED_ASKS: Final = 50
+"""How often a hook asks about a replay that stands still: for over 2 s, and longer on a busy machine."""
 
 
 @dataclass(eq=False, slots=True)
@@ -85,6 +89,7 @@ class Waits:
         self._last_ended: Wait | None = None
         self._reached_ms = 0  # the wall-clock time of the newest event that this run has repeated
         self._quiet: tuple[object, int] = (None, 0)  # the run's state, and since when it has had it
+        self._stall: tuple[Progress | None, int] = (None, 0)  # the run's progress, and how often it was asked for
 
     def note(self, events: Mapping[str, Any], asked_at: int) -> list[list[Any]]:
         """Takes a report's events, which it may have had before. Returns those that the journal lacks."""
@@ -135,6 +140,19 @@ class Waits:
             self._last_ended = wait if wait.ended_at else None
         is_known = wait.ended_at or (wait.is_cancelled and not is_served)
         return [] if is_known else [[wait.name, is_served]]
+
+    def held(self, pending: Collection[str], progress: Progress) -> list[str]:
+        """Returns the numbers of the pending waits that must not end yet."""
+        self._stall = progress, self._stall[1] + 1 if progress == self._stall[0] else 1
+        if progress.has_sent or self._stall[1] > STALLED_ASKS:
+            return []
+        taken = {number: self._taken[number] for number in pending if number in self._taken}
+        first = min((each.ended_nth or inf for each in taken.values()), default=inf)
+        return [
+            number
+            for number, each in taken.items()
+            if (each.ended_at or inf) > progress.due_at or (each.ended_nth or inf) > first
+        ]
 
     def rests(self, pending: Collection[str], progress: Progress, wall_ms: int, *, is_idle: bool) -> Json | None:
         """Returns how many milliseconds some pending waits still last, by number. None: all keep their length.

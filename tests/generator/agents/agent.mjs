@@ -135,6 +135,19 @@ async function answerRequest(word, request, reply) {
   reply(JSON.parse(await http(word, `/pay/${word.at}`, bodyOf(word, request))));
 }
 
+/** @param {Word} word @param {string[]} seen @param {Job} job */
+async function countLater(word, seen, job) {
+  const answers = [];
+  const counting = sleep(word.seconds * 1000).then(() => answers.length);
+  while (answers.length < 4) {
+    if (existsSync(`${settings.gates}/${job.words[0].at}`)) for (const _ of Array(100)) await sleep(10);
+    answers.push(JSON.parse(await http({ client: 'usual' }, `/get/${word.at}`)));
+  }
+  seen.push(`${word.at}.count~${await counting}`);
+  await job.step(word.payment, seen);
+  return answers.at(-1);
+}
+
 /** @type {Record<string, (word: Word, seen: string[], job: Job) => unknown>} */
 const WORDS = {
   async pay(word, seen) {
@@ -188,6 +201,7 @@ const WORDS = {
     await job.conclude(word, seen, answer);
   },
   async poll(word, seen, job) {
+    if (word.slows) return countLater(word, seen, job);
     const answers = [];
     for (const end = performance.now() + word.seconds * 1000; !answers.length || performance.now() < end; ) {
       answers.push(JSON.parse(await http({ client: 'usual' }, `/get/${word.at}`)));

@@ -283,7 +283,23 @@ class Job:
                     answer = await complete(word, seen)
         await self.conclude(word, seen, answer)
 
+    async def count_later(self, word, seen):
+        async def count():
+            await asyncio.sleep(word["seconds"])
+            return len(answers)
+
+        answers, counting = [], asyncio.create_task(count())
+        while len(answers) < 4:
+            for _ in range(100 * Path(SETTINGS["gates"], self.words[0]["at"]).exists()):
+                await asyncio.sleep(0.01)
+            answers.append(json.loads(await http({"client": "usual"}, f"/get/{word['at']}")))
+        seen.append(f"{word['at']}.count~{await counting}")
+        await self.step(word["payment"], seen)
+        return answers[-1]
+
     async def do_poll(self, word, seen):
+        if word.get("slows"):
+            return await self.count_later(word, seen)
         clock = time.monotonic if word["timer"] == "usual" else asyncio.get_running_loop().time
         end, answers = clock() + word["seconds"], []
         while not answers or clock() < end:

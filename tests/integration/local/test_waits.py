@@ -336,6 +336,66 @@ async def test_a_node_rerun_skips_served_waits_and_keeps_every_outcome(local, wo
     await kill_all_cases(local, world, is_node=True)
 
 
+SLOWER = (
+    """
+    made, late = [], []
+    call("/login")
+    async def flush():
+        await asyncio.sleep(2.2)
+        await later(f'/flush{len(made)}')
+    flushing, limit = asyncio.create_task(flush()), asyncio.get_running_loop().call_later(2.3, late.append, 1)
+    for number in range(3):
+        for _ in range(90 * os.path.exists(MARKER)): await asyncio.sleep(0.01)
+        made.append(await later(f'/poll{number}'))
+    limit.cancel()
+    await flushing
+    call(f'/pay{len(late)}'); hold()
+    """,
+    """
+    const [made, late] = [[], []];
+    await call('/login');
+    const flushing = sleep(2.2).then(() => call(`/flush${made.length}`));
+    const limit = setTimeout(() => late.push(1), 2300);
+    for (const number of 'abc') {
+      for (const _ of Array(90 * require('node:fs').existsSync(MARKER))) await sleep(0.01);
+      made.push(await call(`/poll${number}`));
+    }
+    clearTimeout(limit);
+    await flushing; await call(`/pay${late.length}`); await hold();
+    """,
+)
+STALLED = (
+    """
+    sleeping = asyncio.create_task(asyncio.sleep(0.5))
+    if os.path.exists(MARKER): await sleeping
+    await later('/pay'); await sleeping; await later('/poll'); hold()
+    """,
+    """
+    const sleeping = sleep(0.5);
+    if (require('node:fs').existsSync(MARKER)) await sleeping;
+    await call('/pay'); await sleeping; await call('/poll'); await hold();
+    """,
+)
+
+
+@pytest.mark.skipif(not shutil.which("node"), reason="Node.js is not installed")
+@pytest.mark.parametrize("is_node", [False, True], ids=["python", "node"])
+async def test_a_timer_waits_for_a_slow_replay_but_not_for_one_that_awaits_it(local, world, is_node):
+    await local.start(*[NODE] * is_node)
+    marker = local.stage.directory / "restarted"
+    tasks = []
+    for case, code in {"slower": SLOWER, "stalled": STALLED}.items():
+        written = [each.replace("MARKER", repr(str(marker))) for each in code]
+        tasks.append(send(local, world, case, written, is_node=is_node))
+    await local.holding(*tasks)
+    marker.touch()
+    before = [path for _, path, *_ in world.seen]
+    await local.kill_agent(*tasks)
+    for each in tasks:
+        await local.result(each)
+    assert [path for _, path, *_ in world.seen] == before
+
+
 async def test_a_cut_wait_keeps_its_end_through_two_kills(local, world):
     local.freezes_sidecar = True
     await local.start()

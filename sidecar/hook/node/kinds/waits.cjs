@@ -1,5 +1,5 @@
 // @ts-check
-// Reports a run's timers, and ends those of a re-run early when the sidecar says so.
+// Reports a run's timers, and ends those of a re-run early or late when the sidecar says so.
 //
 // This is the Python hook's `waits`; `bridge/steps/kinds/wait.py` has the rules. A timer never blocks for the sidecar.
 'use strict';
@@ -14,7 +14,7 @@ const SHORTEST_MS = 50;
 const EVENTS_MAX = 40_000;
 /** Events that no call carries are reported after this long, or after this share of the run's age. */
 const [REPORT_MS, REPORT_SHARE] = [2000, 0.01];
-const PAUSE_MAX_MS = 50;
+const [PAUSE_MAX_MS, HELD_MS] = [50, 5];
 /** More turns of the event loop than lie between an answer in a socket and the code that awaits it. */
 const IDLE_TURNS = 3;
 const WORK = /^(FSReq|CloseReq|GetAddrInfo|Immediate)/;
@@ -39,6 +39,8 @@ function hasBusyThread() {
 class Wait {
   /** The sidecar has nothing more to say about it. */
   isSettled = false;
+  /** It must not end, although it may have run its length. */
+  isHeld = false;
 
   /** @param {any} timer @param {number} number that of its first event, or 0 if it is not recorded */
   constructor(timer, number) {
@@ -49,11 +51,14 @@ class Wait {
 
   /** Ends it after this long at the latest. @param {number} restMs */
   shorten(restMs) {
-    const { timer } = this;
-    this.isSettled = true;
-    if (timer._destroyed || now() + restMs >= this.until) return;
-    timer._idleTimeout = Math.max(1, Math.ceil(restMs));
-    Object.getPrototypeOf(timer).refresh.call(timer);
+    [this.isSettled, this.isHeld] = [true, false];
+    if (!this.timer._destroyed && now() + restMs < this.until) this.restart(restMs);
+  }
+
+  /** @param {number} lengthMs */
+  restart(lengthMs) {
+    this.timer._idleTimeout = Math.max(1, Math.ceil(lengthMs));
+    Object.getPrototypeOf(this.timer).refresh.call(this.timer);
   }
 }
 
@@ -98,6 +103,7 @@ class Waits {
     };
     /** @param {unknown[]} args */
     timer._onTimeout = (...args) => {
+      if (wait?.isHeld && this.mayShorten) return wait.restart(HELD_MS);
       guarded('a timer', () => end(true));
       return Reflect.apply(callback, timer, args);
     };
@@ -115,7 +121,8 @@ class Waits {
     if (isRecorded) this.#readings = Object.fromEntries(this.#draws.readings());
     const wait = new Wait(timer, isRecorded ? this.#note([site, Math.round(timer._idleTimeout), wallMs()]) : 0);
     if (isRecorded || this.mayShorten) this.#pending.add(wait);
-    if (isRecorded && this.mayShorten && !this.#isPacing) this.#inBackground(() => this.#pace());
+    wait.isHeld = isRecorded && this.mayShorten;
+    if (wait.isHeld && !this.#isPacing) this.#inBackground(() => this.#pace());
     return wait;
   }
 
@@ -196,8 +203,10 @@ class Waits {
   async #shortenNext(waits) {
     const state = () => `${this.#count} ${this.#draws.calls}`;
     const before = state();
-    const { rests } = await this.#send({ pending: waits.map((each) => each.number), idle: this.#wasIdle });
+    const pending = waits.map((each) => each.number);
+    const { rests, held = [] } = await this.#send({ pending, idle: this.#wasIdle });
     this.mayShorten &&= Boolean(rests);
+    for (const each of waits) each.isHeld &&= held.includes(`${each.number}`);
     const due = waits.filter((each) => rests?.[each.number] !== undefined);
     // The answer may follow an outcome that the agent has yet to read, so the check comes after it.
     this.#wasIdle = this.mayShorten && (await this.#isIdle()) && before === state();

@@ -5,7 +5,7 @@ import pytest
 from bridge.step_kinds import COMMANDS
 from bridge.steps import inputs as on
 from bridge.steps.actions import Progress
-from bridge.steps.kinds.wait import QUIET_MS, Waits
+from bridge.steps.kinds.wait import QUIET_MS, STALLED_ASKS, Waits
 from tests.unit.bridge.steps.transcripts import Task, effect, read
 
 LATE = 1_000_000
@@ -38,6 +38,9 @@ class Rerun:
     def rests(self, wall_ms=LATE, *, is_idle=True, **progress):
         return self.waits.rests(self.pending, Progress(**progress), wall_ms, is_idle=is_idle)
 
+    def held(self, **progress):
+        return self.waits.held(self.pending, Progress(**progress))
+
 
 def test_a_first_run_journals_each_event_once_and_ignores_malformed_ones():
     waits = Waits(1)
@@ -57,6 +60,24 @@ def test_a_served_wait_ends_once_the_steps_before_its_end_are_repeated():
     assert (run.waits.longest_ms, run.rests(due_at=5), run.rests(due_at=7)) == (5000, {}, {number: 0})
     run.end(number)
     assert (run.new, run.rests()) == ([], None)
+
+
+def test_a_wait_is_held_until_all_before_its_end_is_repeated():
+    begun = [begin(f"1.{number}", site) for number, site in enumerate(("first", "second", "cancelled", "cut"), 1)]
+    run = Rerun(at3=begun, at6=[["1.1", True], ["1.2", True], ["1.3", False]])
+    first, second, cancelled, cut, _ = map(run.begin, ("first", "second", "cancelled", "cut", "new"))
+    assert (run.held(due_at=5), run.held(due_at=7)) == ([first, second, cancelled, cut], [second, cancelled, cut])
+    run.end(first)
+    run.end(second)
+    assert (run.held(due_at=7), run.held()) == ([cancelled, cut], [])
+
+
+def test_no_wait_is_held_after_a_live_step_or_while_the_replay_stands_still():
+    run = Rerun(at3=[begin("1.1")], at6=[["1.1", True]])
+    number = run.begin()
+    assert (run.held(due_at=4, has_sent=True), run.held(due_at=4, has_redone=True)) == ([], [number])
+    assert Progress(due_at=4).is_behind > (Progress().is_behind or Progress(due_at=4, has_sent=True).is_behind)
+    assert [run.held(due_at=4) for _ in range(STALLED_ASKS + 1)] == [*[[number]] * STALLED_ASKS, []]
 
 
 def test_served_waits_end_in_their_recorded_order():

@@ -1,4 +1,4 @@
-"""Reports a run's sleeps and timers, and ends those of a re-run early when the sidecar says so.
+"""Reports a run's sleeps and timers, and ends those of a re-run early or late when the sidecar says so.
 
 ``bridge/steps/kinds/wait.py`` has the rules. A wait never blocks for the sidecar: its events travel with the run's
 next call, or from a thread of the hook's. In a re-run, another such thread asks which pending wait may end.
@@ -51,11 +51,13 @@ class Wait:
         number: that of its first event, or 0 if it is not recorded.
         until: when it ends, on the real clock.
         is_settled: the sidecar has nothing more to say about it.
+        is_held: its timer must not fire. A wait that blocks is never held: its thread may have steps to make.
     """
 
     def __init__(self, waits: Waits, number: int, seconds: float, loop: Any) -> None:
         self._waits, self.number, self._seconds, self.loop = waits, number, seconds, loop
         self.until, self.is_settled, self._has_ended = now() + seconds, False, False
+        self.is_held, self._is_due = bool(number and loop and waits.may_shorten), False
         self._handle: Any = None
         self._call_early: Function | None = None
 
@@ -90,7 +92,8 @@ class Wait:
         """Returns the callback for the loop's timer, and a function that takes that timer's handle."""
 
         def fire(*args: Any) -> None:
-            if not (self._has_ended or self.is_cancelled):
+            self._is_due = True  # before the check, since another thread may release it meanwhile
+            if not (self._has_ended or self.is_cancelled or self.is_held):
                 self._end(is_served=True)
                 try:
                     callback(*args)
@@ -100,7 +103,7 @@ class Wait:
 
         def started(handle: Any) -> Any:
             self._handle = handle
-            if self._waits.may_shorten or self.is_settled:
+            if self._waits.may_shorten or self.is_settled or self.is_held:
                 own = copy_context() if context is None else context
                 self._call_early = lambda: self.loop.call_later(self.until - now(), fire, *args, context=own)
                 if self.is_settled:
@@ -112,7 +115,12 @@ class Wait:
     def shorten(self, rest_s: float) -> None:
         """Ends it after this long at the latest. Any thread may call this."""
         self.until, self.is_settled = min(self.until, now() + rest_s), True
-        if self._call_early is not None:
+        self.release()
+
+    def release(self) -> None:
+        """Lets its timer fire, and sets it again if it is overdue or shortened. Any thread may call this."""
+        self.is_held = False
+        if self._call_early is not None and (self._is_due or self.is_settled):
             with suppress(RuntimeError):  # the loop is closed
                 self.loop.call_soon_threadsafe(self._call_early)
 
@@ -222,6 +230,7 @@ class Waits:
                 waits = {str(each.number): each for each in self._still_pending() if each.number}
                 if not (self.may_shorten and any(not each.is_settled for each in waits.values())):
                     self._is_pacing = False
+                    _release(waits, held=())
                     return
             has_shortened = False
             with _harmless:
@@ -231,7 +240,9 @@ class Waits:
 
     def _shorten_next(self, waits: dict[str, Wait]) -> bool:
         state = self._count, self._drawn.calls
-        rests = self._send(pending=[*waits], idle=self._was_idle).get("rests")
+        answer = self._send(pending=[*waits], idle=self._was_idle)
+        rests = answer.get("rests")
+        _release(waits, answer.get("held", ()))
         if rests is None or self._run.has_other_processes:
             self.may_shorten, self._run.jobs = False, None
             return False
@@ -255,6 +266,12 @@ class Waits:
             each for each, thread in self.loops.copy().items() if each.is_running() and thread not in _blocked
         ]
         return all(map(_has_no_ready_task, loops)) and all(each.number for each in self._still_pending())
+
+
+def _release(waits: dict[str, Wait], held: Any) -> None:
+    for number, wait in waits.items():
+        if wait.is_held and number not in held:
+            wait.release()
 
 
 def _is_parked(frame: Any) -> bool:
