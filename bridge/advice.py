@@ -358,7 +358,8 @@ CASES: Final[Mapping[str, Case]] = {
                 "The next run sends its own call, if it makes one.",
             ),
         ),
-        "Start the agent with dhp-sidecar run -- COMMAND, or have it copy the header DHP-Run to its calls.",
+        "Give the sidecar --max-running 1, or have the agent copy the header DHP-Run to its calls. Under "
+        "dhp-sidecar run --, it suffices that the task awaits the call, and no timer or background loop makes it.",
         subject="{call}, for this task",
     ),
     "workspace": Case(

@@ -12,13 +12,14 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from hashlib import sha256
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from bridge.advice import avoided, declared, repeatable_option
 from bridge.calls import drift
 from bridge.calls.content.prompts import prompt_of
 from bridge.calls.identity.keys import Call, Effect, differences, outline
 from bridge.calls.services.apis import MODELS
+from bridge.calls.stored.ledger import CallPhase
 from bridge.calls.stored.requests import StoredRequest
 from bridge.forks.regression import Comparison, Expected, Match
 from bridge.step_kinds import StepKind, database_of
@@ -269,6 +270,14 @@ def faults_of(uses: Iterable[tuple[str, str]], language: str = PYTHON) -> list[F
             )
         )
     return faults
+
+
+def faults_of_origins(entries: Iterable[Mapping[str, Any]]) -> list[Fault]:
+    """Returns the fault for a task's effects of unknown origin, if any. A trial runs only one task."""
+    labels = [each["label"] for each in entries if each["phase"] == CallPhase.INTENT and "origin" in each]
+    cause = "was sent beside other tasks and did not name its own, so a kill after it needs a review"
+    fix = "give the sidecar --max-running 1, or make that call in code that the task awaits; record a new task"
+    return [Fault(f"{each} {cause}", fix) for each in labels[:1]]
 
 
 def as_set_in(place: str, fix: str) -> str:

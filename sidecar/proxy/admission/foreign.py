@@ -75,7 +75,7 @@ class ForeignRequests:
             self._tokens.pop(report.get("ended", ""), None)
             return {}
         if report.get("peer") == SIDECAR:  # no run repeats it, and it leaves nothing in the agent's memory
-            return {} if self._env.config.offline else self._new_token()
+            return self._new_token()
         runs, target = self._runs, unquote(report.get("target", ""))
         # If the hook has seen no token, something may remove the headers of the tasks' own messages.
         is_unmarked = (runs.active or runs.zombies) and not self._agent.gets_tokens
@@ -102,7 +102,7 @@ class ForeignRequests:
     def covers(self, request: StepRequest) -> bool:
         """Whether a call is a foreign request's. A handler may also send what a task has left for it."""
         call, runs = request.call, self._runs
-        if request.function not in self:
+        if request.function not in self or self._env.config.offline:  # no call leaves a test
             return False
         if any(stated or is_run_token(trace) for trace, stated in traces_of(request.evidence, call.body)):
             return False

@@ -121,7 +121,9 @@ class TurnStream:
                 return await self.finish(read_task=False)
             if turn.dropped:
                 self._env.observer.count("events_after_terminal", turn.dropped)
-            return on.TurnEnding(turn.has_result, turn.has_task, state_of(self.final_event) == CANCELED)
+            # The clients of a fork or a re-run may have a Task, although the agent has only replied.
+            has_task = turn.has_task and bool(relay.ids.agent_task or "message" not in self.final_event)
+            return on.TurnEnding(turn.has_result, has_task, state_of(self.final_event) == CANCELED)
         if not self._ready:
             miss = self._replay_miss()
             return relay.outcome or (on.ReplayMissed(miss) if miss else on.StreamEnded(self._end()))

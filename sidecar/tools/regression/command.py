@@ -167,6 +167,8 @@ class Trial:
 def _drop_secrets(body: Json, sealer: Sealer) -> None:
     """Lets a recording match any credentials, and be replayed without what only its own sidecar can decrypt."""
     body.pop("caller_keys", None)
+    if "optional" in body:  # its headers name the MCP version, which the test negotiates in the server's place
+        body.pop("header_keys", None)
     if "sealed" in body and (body["phase"] != CallPhase.ANSWER or "text" in body or "base64" in body):
         try:
             sealer.unseal(body["sealed"])

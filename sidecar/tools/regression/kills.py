@@ -38,6 +38,7 @@ from bridge.forks.kills import (
     Point,
     as_set_in,
     faults_of,
+    faults_of_origins,
     first_other_request,
     sample,
 )
@@ -352,6 +353,8 @@ class _KillTest:
         screen, cases, repeatable = self.screen, self.cases, self.config.record.rules().repeatable
         uses = dict.fromkeys(use for each in cases for use in uses_of(each.handoff, repeatable))
         faults = faults_of(uses, self._language)
+        if unknown := faults_of_origins(body for each in cases for body in each.original.calls.values()):
+            return self._conclude([*faults, *unknown], "no kill was tried, because a real one needs a review")
         try:
             self.containment.check(cases, self.config)
         except ConfigError:

@@ -27,6 +27,7 @@ from sidecar.worker import recorded
 UPSTREAM, KEY = os.environ["UPSTREAM"], os.environ["OPENAI_API_KEY"]
 REPO = Path(os.environ.get("REPO", "repo"))
 TASKS, MEMORY, LISTED, START = {}, [], [], dt.datetime.now(dt.UTC).isoformat()
+MEETING, AT_WORK, PROBED = threading.Barrier(3), threading.Event(), threading.Event()
 
 
 def post(path, body, opener=urllib.request.urlopen, **headers):
@@ -122,6 +123,13 @@ def download(path):
         answer.read()
 
 
+def pay_for_both():
+    """A worker that pays once while two tasks wait for it."""
+    MEETING.wait()
+    post("/pay", {"reply": {"echo": None}})
+    MEETING.wait()
+
+
 def brief_work(text, behaviour):
     """Two model calls round a payment, with the faults that ``behaviour`` names."""
     steady, messages = (
@@ -135,7 +143,8 @@ def brief_work(text, behaviour):
         ask(messages, "Choose " + next(iter({f"tool{each}" for each in range(tools)})))
     if behaviour.get("mcp"):
         opening = {"jsonrpc": "2.0", "id": 1, "method": "initialize", "params": {"protocolVersion": "2025-11-25"}}
-        post("/mcp", opening | {"reply": {"echo": None}})
+        version = post("/mcp", opening)["result"].get("protocolVersion", "2025-03-26")
+        post("/mcp", {"jsonrpc": "2.0", "id": 2, "method": "tools/list"}, **{"mcp-protocol-version": version})
     if path := behaviour.get("downloads"):
         download(path)
     voucher = play(messages) if behaviour.get("dice") else ""
@@ -159,6 +168,11 @@ def brief_work(text, behaviour):
 
 def work(text):
     behaviour, messages, reference = json.loads(Path("behaviour.json").read_text()), [], str(uuid.uuid4())
+    for _ in range(behaviour.get("meets", 0)):
+        MEETING.wait()
+    if behaviour.get("awaits_probe"):
+        AT_WORK.set()
+        PROBED.wait()
     if behaviour.get("brief"):
         return brief_work(text, behaviour)
     ask(messages, f"{text} It is {dt.datetime.now(dt.UTC).isoformat()}.")
@@ -189,6 +203,10 @@ class Handler(BaseHTTPRequestHandler):
             return self.send_error(404)
         if "PRIVATE_CARD" in os.environ and self.headers["x-api-key"] != os.environ["CLIENT_KEY"]:
             return self.send_error(401)
+        if AT_WORK.is_set() and not PROBED.is_set():  # as middleware that audits each request
+            Path("audit.txt").write_text("probed")
+            download("/optional")
+            PROBED.set()
         url = f"http://127.0.0.1:{self.server.server_port}/rpc"
         interface = {"url": url, "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}
         card = {"name": "clerk", "description": "Pays.", "version": "1", "capabilities": {}, "skills": []}
@@ -221,6 +239,8 @@ class Handler(BaseHTTPRequestHandler):
             task["status"] = {"state": "TASK_STATE_FAILED", "message": said}
         if json.loads(Path("behaviour.json").read_text()).get("replies"):
             reply = {"messageId": task["id"], "contextId": task["contextId"], "role": "ROLE_AGENT"}
+            reply["taskId"] = task["id"]
+            TASKS[task["id"]] = task | {"artifacts": [{"artifactId": "b", "parts": [{"text": "Only stored."}]}]}
             return self.answer(frame | {"result": {"message": reply | {"parts": task["artifacts"][0]["parts"]}}})
         TASKS[task["id"]] = task
         return self.answer(frame | {"result": {"task": task}})
@@ -269,6 +289,8 @@ if "--lists" in sys.argv:
 if "--version-check" in sys.argv:
     with urllib.request.urlopen(f"{UPSTREAM}/v1/version") as version:
         LISTED.append(json.load(version))
+if "--payer" in sys.argv:
+    threading.Thread(target=pay_for_both, daemon=True).start()
 if "--stray" in sys.argv:
     stray()
 ThreadingHTTPServer(("127.0.0.1", 0), Handler).serve_forever()

@@ -19,7 +19,7 @@ AGENT = [sys.executable, "agent.py"]
 class Project:
     """A user's directory, with a sidecar that runs the agent in it."""
 
-    def __init__(self, stage, upstream, url, command=AGENT, variables=()):
+    def __init__(self, stage, upstream, url, command=AGENT, variables=(), *, has_workspace=True):
         self.stage, self.upstream, self.directory = stage, upstream, stage.directory / "project"
         self.notes, self.mailbox = self.directory / "repo" / "notes.txt", stage.directory / "mailbox"
         self.notes.parent.mkdir(parents=True)
@@ -33,7 +33,7 @@ class Project:
         }
         self.control_port = str(free_port())
         options = {"port": str(free_port()), "control_port": self.control_port, "store": stage.store_url}
-        options |= {"record_port": "0", "grpc_port": "0", "workspace": "repo"}
+        options |= {"record_port": "0", "grpc_port": "0"} | ({"workspace": "repo"} if has_workspace else {})
         self.forks = ForkServer(forking.PRELOADED["sidecar.cli"], cwd=self.directory)
         launched = type("Launched", (SidecarProcess,), {"popen": self.forks.popen})
         env = self.env | {"OPENAI_API_KEY": "the-real-key"}

@@ -128,7 +128,7 @@ async def test_a_frameworks_stored_session_is_a_new_one_in_each_trial(start):
     assert (status, "none cost anything" in out) == (0, True), out
 
 
-async def test_the_handshake_of_an_mcp_server_is_answered_and_not_sent(start):
+async def test_the_handshake_and_the_list_of_an_older_mcp_server_are_answered_and_not_sent(start):
     project = await start()
     export = await project.export(await project.task("One.", brief=1, mcp=1), "--for-test")
     done = await project.run("test", export, "--", *project.command)

@@ -144,6 +144,7 @@ async def test_so_is_a_turn_of_an_agent_that_answers_with_messages(tmp_path):
 
             status, rows, out = await killed(project, await asyncio.to_thread(last))
     assert (status, rows) == (0, ["0 0 0 same"] * 7), out
+    assert "the result is not the recorded one" not in out
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
@@ -335,3 +336,24 @@ async def test_a_task_that_is_not_reproduced_gets_its_first_difference_and_a_fix
     status, _, out = await killed(project, task)
     assert (status, "cannot be tested: without a kill" in out, "FAIL" in out) == (2, True, False), out
     assert re.search(r"cause: without a kill, the agent did not make call-\d+ .*/pay\)\nfix: .*put back", out), out
+
+
+async def test_a_task_with_an_effect_of_unknown_origin_fails(tmp_path):
+    async with staged(tmp_path) as stage, RawAgent(upstream := Upstream()) as server:
+        project = Project(stage, upstream, server.url, [*AGENT, "--payer"], has_workspace=False)
+        with closing(project.forks):
+            await stage.ready()
+            project.edit(brief=1, meets=2)
+            sends = (stage.rpc(project.sidecar, "SendMessage", message(each), 60) for each in ("One.", "Two."))
+            first, _ = await asyncio.gather(*sends)
+            project.sent()
+            project.edit(brief=1)
+            status, rows, out = await killed(project, first["task"]["id"])
+    assert (status, rows) == (1, []), out
+    assert re.search(r"cause: POST .*/pay was sent beside other tasks.*\nfix: .*--max-running 1", out)
+
+
+async def test_the_work_for_a_probe_of_the_card_is_no_tasks_and_sends_nothing(project):
+    task = await project.task("Pay.", brief=1, awaits_probe=1)
+    status, rows, out = await killed(project, task, "--kills", "1")
+    assert (status, rows) == (0, ["0 0 0 same"]), out

@@ -16,6 +16,7 @@ from bridge.forks.kills import (
     Point,
     as_set_in,
     faults_of,
+    faults_of_origins,
     first_other_request,
     sample,
 )
@@ -87,6 +88,13 @@ def test_only_a_difference_between_the_two_runs_costs_something(path, first, sec
         False,
         False,
     ]
+
+
+def test_the_first_effect_of_unknown_origin_is_a_fault():
+    own, answer = {"phase": "intent", "label": "POST /own"}, {"phase": "answer"}
+    unknown = [{"phase": "intent", "label": f"POST /{each}", "origin": each} for each in "ab"]
+    assert faults_of_origins([own, answer]) == []
+    assert [each.cause.split()[1] for each in faults_of_origins([own, answer, *unknown])] == ["/a"]
 
 
 def test_a_fault_names_the_difference_and_the_declaration_that_ends_it():
