@@ -191,10 +191,10 @@ class Kill(Comparison):
         return run == self.killed_run
 
     def _nearest(self, history: History, call: Call, path: str, sent: StoredRequest) -> Recording | None:
-        """If no recording is close enough, returns the next one of the same operation. A read needs none."""
+        """If no recording is close enough, returns the likeliest of the same operation. A read needs none."""
         before, step = self.difference, rules_of(call).describe(call)
         found = super()._nearest(history, call, path, sent)
-        left = [history.unused[each] for each in self.expected if each in history.unused]
+        left = self._candidates(history, call)
         alike = [each for each in left if each.label == call.label]
         alike = alike or [each for each in left if varying_words(each, step)]
         if found is None and alike:

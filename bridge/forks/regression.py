@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -16,6 +17,7 @@ from bridge.steps.kinds.catalog import rules_of
 from bridge.steps.records import Recording
 
 _COMPARED_MAX: Final = 64
+_BELOW_MEMBER: Final = re.compile(r"^(\$\.\w+).*")
 _ADDRESS: Final = frozenset({"(path)", "(query)"})
 
 
@@ -107,7 +109,7 @@ class Comparison:
 
     def _nearest(self, history: History, call: Call, path: str, sent: StoredRequest) -> Recording | None:
         """Returns the recording that differs from a call only in what the test tolerates."""
-        left = [(number, each) for number, each in self.expected.items() if number in history.unused]
+        left = [(each.call, self.expected[each.call]) for each in self._candidates(history, call)]
         label = self.hide({"label": call.label})
         alike = [each for each in left if self.hide({"label": each[1].intent["label"]}) == label]
         first: list[str] = []
@@ -126,6 +128,23 @@ class Comparison:
         extra = [f"the agent made a call that the task did not make: {call.label}", f"+ {sent.line}"]
         self.note_difference(*(first or [*extra, *(f"+ {each}" for each in sent.text.splitlines())]))
         return None
+
+    def _candidates(self, history: History, call: Call) -> list[Recording]:
+        """Returns the expected calls' unused recordings, the likeliest for a call first.
+
+        Usually that is the next one. But an agent may ask a model for a title or a summary beside its main work,
+        and such calls come in any order. A later call of the same loop must not pass for a closer one.
+        """
+        left = [history.unused[each] for each in self.expected if each in history.unused]
+        alike = [each for each in left if each.label == call.label and call.api in MODELS][:_COMPARED_MAX]
+
+        def distance(recording: Recording) -> tuple[int, bool, int]:
+            paths = differences(self.expected[recording.call].intent["outline"], call)
+            is_later = 0 < alike[0].answer_at < recording.call
+            return len({_BELOW_MEMBER.sub(r"\1", each) for each in paths}), is_later, 0 if is_later else len(paths)
+
+        ranked = {each.call: each for each in (*sorted(alike, key=distance), *left)}
+        return [*ranked.values()]
 
     def _explains(self, paths: list[str], old: StoredRequest, sent: StoredRequest, path: str) -> bool:
         """Whether the stored requests show every place in which two calls differ. Redacted text shows nothing."""

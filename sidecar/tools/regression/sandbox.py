@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -78,6 +79,7 @@ class Sandbox:
         self.env = {**env, "PWD": str(self.cwd)}
         self.copies = {self._copied: here}
         self._root, self._paths, self._bytes = root, 0, 0
+        self._lists_newest_first = _lists_newest_first(root)
         self._copy(here, self._copied, root)
         hoisted = next(filter(_has_packages, (each / "node_modules" for each in here.parents)), None)
         if hoisted and not self._may_mount:  # a monorepo keeps its members' packages above them
@@ -140,7 +142,8 @@ class Sandbox:
     def _copy(self, source: Path, target: Path, root: Path) -> None:
         """Copies a directory. Installed packages are linked, and what cannot be read is left out."""
         target.mkdir()
-        for path in [*source.iterdir()] if os.access(source, os.R_OK | os.X_OK) else ():
+        paths = [*source.iterdir()] if os.access(source, os.R_OK | os.X_OK) else []
+        for path in reversed(paths) if self._lists_newest_first else paths:  # a prompt may show their order
             self._paths += 1
             if self._paths > COPIED_PATHS_MAX or self._bytes > COPIED_BYTES_MAX:
                 hint = "run the test from the agent's own directory"
@@ -160,6 +163,15 @@ class Sandbox:
                 elif path.is_file():
                     self._bytes += path.stat().st_size
                     shutil.copy2(path, target / path.name)
+
+
+def _lists_newest_first(directory: Path) -> bool:
+    """Returns whether a file system lists a directory in the reverse order of creation, as tmpfs does."""
+    with tempfile.TemporaryDirectory(dir=directory) as probe:
+        made = [Path(probe, name) for name in "dbfahcge"]
+        for each in made:
+            each.touch()
+        return [*Path(probe).iterdir()] == made[::-1]
 
 
 def _has_packages(path: Path) -> bool:

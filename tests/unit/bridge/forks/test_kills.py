@@ -39,7 +39,7 @@ class Task:
     def __init__(self, *paths, exported="exported", **members):
         self.entries, expected, self.kills = [], {}, []
         for number, path in zip(range(10, 99, 10), paths, strict=False):
-            call, _, request = call_of(path, exported)
+            call, _, request = call_of(path, exported.pop(0) if isinstance(exported, list) else exported)
             intent = History(-1).intent("t", number, rules_of(call).describe(call), "", None)
             intent |= {"outline": outline(call), "api": call.api, "copied": {}}
             self.entries += [(number, intent), (number + 1, {"phase": "answer", "call": number, "status": 200})]
@@ -219,3 +219,17 @@ def test_advice_names_the_setting_as_it_is_written_where_the_sidecar_runs(place,
 def test_an_agent_without_the_hook_is_advised_a_route():
     (fault,) = faults_of([("used", "127.0.0.1:8080")], language="")
     assert ("--record NAME=http://127.0.0.1:8080" in fault.fix, "@recorded" in fault.fix) == (True, False)
+
+
+@pytest.mark.parametrize(("first_answer_at", "chosen"), [(29, 20), (11, 10)])
+def test_a_drifting_prompt_gets_the_closest_of_the_calls_that_were_made_at_once(first_answer_at, chosen):
+    task = Task("/chat/completions", "/chat/completions", exported=["name it|hello", "a or b?|hi|hello"])
+    task.entries[1] = (first_answer_at, task.entries[1][1])
+    task.entries.sort(key=lambda each: each[0])
+    assert task.run(1, "b or a?|hi|hello", "/chat/completions")[0].recording.call == chosen
+
+
+def test_a_drifting_prompt_gets_a_recording_of_its_own_model():
+    task = Task("/chat/completions", "/chat/completions")
+    task.kill.expected[10].intent["outline"]["body"]["model"] = "another"
+    assert task.run(1, "drifted", "/chat/completions")[0].recording.call == 20
