@@ -18,6 +18,7 @@ from bridge.a2a.protocol.dialect import (
     TERMINAL_STATES,
     WORKING,
     body_of,
+    context_id_of,
     final_of,
     state_of,
     status_of,
@@ -118,9 +119,11 @@ class TurnEnd:
         return {**pending, INTERIM: True} if "message" in pending else pending
 
     def _is_foreign(self, event: Json) -> bool:
-        task_id = task_id_of(event)
-        self._agent_task = self._agent_task or task_id
-        return task_id not in ("", self._agent_task, self._public_task)
+        """Some agents make up an id for every update. As in the relay, another task's event names a context."""
+        task_id, names_context = task_id_of(event), bool(context_id_of(event))
+        if names_context or "task" in event:
+            self._agent_task = self._agent_task or task_id
+        return names_context and task_id not in ("", self._agent_task, self._public_task)
 
     def _note_artifact(self, update: Json) -> None:
         self.has_task = self.has_result = self._has_artifact = True

@@ -12,6 +12,7 @@ from bridge.a2a.protocol.dialect import (
     INPUT_REQUIRED,
     SUBMITTED,
     TERMINAL_STATES,
+    context_id_of,
     final_of,
     state_of,
     status_of,
@@ -140,7 +141,7 @@ class TurnStream:
         )
         assert last is not None
         if self._conversation is not None and not handoff.cancel_pending:
-            await self._conversation.before_end(task_id_of(last) or relay.ids.agent_task)
+            await self._conversation.before_end(self._task_of(last))
         # The end of a turn writes the whole Task, unless it is too large for its row.
         loads = read_task or handoff.output <= FINISHED_BYTES_MAX or not self._output.unloaded
         if loads:
@@ -208,10 +209,15 @@ class TurnStream:
         if (last := self.final_event) is not None and "message" in (status_of(last) or ()):
             self._relay.take([mark_working(last)])
 
+    def _task_of(self, event: Json) -> str:
+        """Returns the agent's id of an event's task. An event without a context may have a made-up one."""
+        named, known = task_id_of(event), self._relay.ids.agent_task
+        return (named or known) if context_id_of(event) else (known or named)
+
     async def _stored_task(self, last: Json) -> Json | on.ResultUnread | None:
         """Returns the agent's Task if it shows the end of the turn; None if ``last`` is that Task."""
         ids, has_result, state = self._relay.ids, self._turn.has_result, state_of(last) or COMPLETED
-        agent_task = task_id_of(last) or ids.agent_task
+        agent_task = self._task_of(last)
         if not agent_task or (has_result and "task" in last):
             return None
         try:

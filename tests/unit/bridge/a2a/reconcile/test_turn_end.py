@@ -60,7 +60,9 @@ def message(text):
         ([status(ASKS), task(ASKS, "which?")], [task(ASKS, "which?")]),
         ([status(ASKS), chunk("a")], [status(ASKS), chunk("a")]),
         ([message("a"), message("b")], [{**message("a"), INTERIM: True}, message("b")]),
-        ([status(DONE, taskId="other"), chunk("a")], [status(DONE, taskId="other"), chunk("a")]),
+        ([status(DONE, taskId="other", contextId="c"), chunk("a")],
+         [status(DONE, taskId="other", contextId="c"), chunk("a")]),
+        ([status(DONE, taskId="made-up"), chunk("a")], [chunk("a"), status(DONE, taskId="made-up")]),
     ],
 )  # fmt: skip
 def test_late_events_go_ahead_of_the_ending(events, ordered):
