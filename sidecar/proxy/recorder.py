@@ -362,7 +362,8 @@ class Recorder:
             taken = {} if scope is None else await values.take(str(scope), await self.recorded_ids(token))
             if isinstance(driver := run.steps, StepDriver) and (run.follows_others or run.journal is None):
                 progress = driver.progress
-                taken["is_behind"] = progress.due_at < inf and not progress.has_sent
+                is_over = run.journal is None or self._env.config.offline  # the turn's age is no outage
+                taken["is_behind"] = (is_over or progress.due_at < inf) and not progress.has_sent
                 taken["has_redone"] = progress.has_redone
                 if report is not None and isinstance(pending := request.get("pending"), list):
                     numbers, is_idle = [*map(str, pending)], request.get("idle") is True

@@ -512,7 +512,8 @@ class _KillTest:
         difference, fixes = _first_difference(control), []
         if difference[0] == command.REFUSED:
             return _CREDENTIALS
-        if denied := next(filter(_DENIED.search, (*difference, *log)), ""):
+        new_lines = (each for each in (*difference, *log) if not each.startswith("- "))
+        if denied := next(filter(_DENIED.search, new_lines), ""):
             fixes.append(f"the test has denied a write ({denied.strip()}): give it a spare directory with --allow")
         if servers := self.containment.unreachable(self.cases, control.unreached):
             fixes.append(f"start a spare server, and give --allow {quoted(','.join(servers))}")

@@ -159,7 +159,13 @@ const WORDS = {
     if (job.waits) await new Promise((resolve) => job.speakers.push(resolve));
     job.artifact(word.at, seen);
   },
-  sleep: (word) => sleep(word.seconds * 1000),
+  async sleep(word, seen) {
+    if (!word.budget) return sleep(word.seconds * 1000); // that is only in an example
+    const began = performance.now();
+    const spent = () => (Math.max(...Array.from({ length: 100 }, () => performance.now())) - began) / 1000;
+    while (spent() < word.seconds) await sleep(10);
+    seen.push(`${word.at}=${spent() > word.budget ? 'late' : 'in time'}`);
+  },
   async wait(word) {
     const began = performance.now();
     await pause(word, word.seconds * 1000);

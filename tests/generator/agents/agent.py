@@ -247,7 +247,12 @@ class Job:
         await self.updater.add_artifact([Part(text=json.dumps(body_of(word, seen)))], word["at"])
 
     async def do_sleep(self, word, seen):
-        await asyncio.sleep(word["seconds"])
+        if "budget" not in word:  # that is only in an example
+            return await asyncio.sleep(word["seconds"])
+        began = time.monotonic()
+        while (spent := max(time.monotonic() for _ in range(100)) - began) < word["seconds"]:
+            await asyncio.sleep(0.01)
+        return seen.append(f"{word['at']}={'late' if spent > word['budget'] else 'in time'}")
 
     async def do_wait(self, word, seen):
         began = time.monotonic()

@@ -15,7 +15,7 @@ const SAME_CLOCK_MS = 50;
 /** Programs write 0 for "long ago". So no reading is given lower than this, or than it was. */
 const LOWEST_MS = 3_600_000;
 /** A line that reads an old time for this long may be waiting for a moment that another task has set. */
-const SPIN_MS = 1000;
+const SPIN_MS = 30_000;
 
 const { now: wallMs } = Date;
 const now = performance.now.bind(performance);

@@ -17,8 +17,11 @@ SAME_CLOCK_S = 0.05
 """Two distances that differ by less are those of one clock."""
 LOWEST_S = 3600.0
 """Programs write 0 for "long ago". So no reading is given lower than this, or than it was."""
-SPIN_S = 1.0
-"""A line that reads an old time for this long may be waiting for a moment that another task has set."""
+SPIN_S = 30.0
+"""A line that reads an old time for this long may be waiting for a moment that another task has set.
+
+Until then it may be the time budget of work that is slower than in the first run, such as a program's start.
+"""
 _CACHES = "cachetools"
 """It reads the clock on behalf of its caller."""
 
