@@ -344,7 +344,8 @@ async def test_work_outside_a_task_needs_no_sidecar(tasks, file, run):
 
 async def test_a_temporary_table_outside_a_task_needs_no_sidecar_and_ends_the_recording(tasks, file, run):
     seen = run(HEAD, HOOK, """
-        const failure = runs.using(false, () => withoutSidecar(() => void db.exec('CREATE TEMP TABLE notes (text)')));
+        const create = () => void db.exec('CREATE TEMP TABLE notes (text)');
+        const failure = runs.using(false, () => withoutSidecar(create));
         return failure ?? one('SELECT count(*) FROM notes');
     """)  # fmt: skip
     assert await tasks.result(seen) == "0"
