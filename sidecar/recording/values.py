@@ -63,7 +63,7 @@ class ValueJournal:
             self._append(body, private)
 
     def pace(self, process: str, pending: Collection[str], progress: Progress, *, is_idle: bool) -> Json:
-        """Returns ``Waits.rests`` and ``Waits.held``. The hook asks again unless the first is None."""
+        """Returns ``Waits.rests`` and ``Waits.held``. If ``rests`` is None, the hook never asks again."""
         waits, wall_ms = self._values.waits_of(process), self._journal.clock.wall_ms()
         rests, held = waits.rests(pending, progress, wall_ms, is_idle=is_idle), waits.held(pending, progress)
         return {"rests": (rests or {}) if held or progress.is_behind else rests, "held": held}

@@ -10,7 +10,8 @@ run's next call, so the position of their ``values`` entry tells which steps cam
 3. A wait that the kill has cut keeps its length during the replay. Afterwards it lasts only for its rest.
 4. No wait ends early after work that has really run again, since the agent may be waiting for that work.
 5. A replay may be slower than the first run. So a timer is held past its length, until the re-run has repeated
-   all that came before its end. If the replay stalls, it may be waiting for that timer, which is then released.
+   all that came before its end. If the replay stalls, it may be waiting for that timer, or may have left out a
+   step. Then no timer is held for that step any more.
 
 The hook adds what only it can know: it ends a wait only while the run's threads and event loop are idle.
 """
@@ -29,7 +30,7 @@ from bridge.steps.actions import Progress
 QUIET_MS: Final = 1_000
 """How long an idle re-run gets to begin a recorded wait, or to ask for its next step."""
 STALLED_ASKS: Final = 50
-"""How often a hook asks about a replay that stands still: for over 2 s, and longer on a busy machine."""
+"""A replay has stalled if the hook has asked this often without any progress. That takes over 2 s."""
 
 
 @dataclass(eq=False, slots=True)
@@ -89,7 +90,8 @@ class Waits:
         self._last_ended: Wait | None = None
         self._reached_ms = 0  # the wall-clock time of the newest event that this run has repeated
         self._quiet: tuple[object, int] = (None, 0)  # the run's state, and since when it has had it
-        self._stall: tuple[Progress | None, int] = (None, 0)  # the run's progress, and how often it was asked for
+        self._stall: tuple[Progress | None, int] = (None, 0)  # the run's progress, and the asks since it changed
+        self._stalled_at: float | None = None  # ``Progress.due_at`` at the last stall
 
     def note(self, events: Mapping[str, Any], asked_at: int) -> list[list[Any]]:
         """Takes a report's events, which it may have had before. Returns those that the journal lacks."""
@@ -144,7 +146,10 @@ class Waits:
     def held(self, pending: Collection[str], progress: Progress) -> list[str]:
         """Returns the numbers of the pending waits that must not end yet."""
         self._stall = progress, self._stall[1] + 1 if progress == self._stall[0] else 1
-        if progress.has_sent or self._stall[1] > STALLED_ASKS:
+        is_stalled = self._stall[1] > STALLED_ASKS
+        if is_stalled and progress.due_at:  # 0 names no step
+            self._stalled_at = progress.due_at
+        if progress.has_sent or is_stalled or progress.due_at == self._stalled_at:
             return []
         taken = {number: self._taken[number] for number in pending if number in self._taken}
         first = min((each.ended_nth or inf for each in taken.values()), default=inf)

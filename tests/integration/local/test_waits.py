@@ -396,6 +396,33 @@ async def test_a_timer_waits_for_a_slow_replay_but_not_for_one_that_awaits_it(lo
     assert [path for _, path, *_ in world.seen] == before
 
 
+INTERVAL = """
+    await call('/login');
+    let timer;
+    const ticked = new Promise((resolve) => (timer = setInterval(resolve, 4000)));
+    for (const number of 'abcde') {
+      for (const _ of Array(80 * require('node:fs').existsSync(MARKER))) await sleep(0.01);
+      await call(`/poll${number}`);
+    }
+    await spent(() => ticked);
+    clearInterval(timer);
+    await call('/pay'); await hold();
+"""
+
+
+@pytest.mark.skipif(not shutil.which("node"), reason="Node.js is not installed")
+async def test_a_held_interval_ticks_at_its_release_and_not_a_period_later(local, world):
+    await local.start(NODE)
+    marker = local.stage.directory / "restarted"
+    task = send(local, world, "interval", ("", INTERVAL.replace("MARKER", repr(str(marker)))), is_node=True)
+    await local.holding(task)
+    marker.touch()
+    await local.kill_agent(task)
+    await local.result(task)
+    began, ended = local.noted("interval")[-1]
+    assert ended - began < 2
+
+
 async def test_a_cut_wait_keeps_its_end_through_two_kills(local, world):
     local.freezes_sidecar = True
     await local.start()

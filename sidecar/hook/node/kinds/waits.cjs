@@ -14,7 +14,9 @@ const SHORTEST_MS = 50;
 const EVENTS_MAX = 40_000;
 /** Events that no call carries are reported after this long, or after this share of the run's age. */
 const [REPORT_MS, REPORT_SHARE] = [2000, 0.01];
-const [PAUSE_MAX_MS, HELD_MS] = [50, 5];
+const PAUSE_MAX_MS = 50;
+/** An overdue timer that is held looks this often whether it may fire. */
+const HELD_MS = 5;
 /** More turns of the event loop than lie between an answer in a socket and the code that awaits it. */
 const IDLE_TURNS = 3;
 const WORK = /^(FSReq|CloseReq|GetAddrInfo|Immediate)/;
@@ -41,6 +43,7 @@ class Wait {
   isSettled = false;
   /** It must not end, although it may have run its length. */
   isHeld = false;
+  #isOverdue = false;
 
   /** @param {any} timer @param {number} number that of its first event, or 0 if it is not recorded */
   constructor(timer, number) {
@@ -51,8 +54,21 @@ class Wait {
 
   /** Ends it after this long at the latest. @param {number} restMs */
   shorten(restMs) {
-    [this.isSettled, this.isHeld] = [true, false];
+    this.isSettled = true;
+    this.release();
     if (!this.timer._destroyed && now() + restMs < this.until) this.restart(restMs);
+  }
+
+  /** Lets it end, at once if it is overdue. Node has given a held interval another full period. */
+  release() {
+    if (this.isHeld && !this.timer._destroyed && this.#isOverdue) this.restart(0);
+    this.isHeld = false;
+  }
+
+  /** Puts off the end of a held wait that has run its length. */
+  postpone() {
+    this.#isOverdue = true;
+    this.restart(HELD_MS);
   }
 
   /** @param {number} lengthMs */
@@ -103,7 +119,7 @@ class Waits {
     };
     /** @param {unknown[]} args */
     timer._onTimeout = (...args) => {
-      if (wait?.isHeld && this.mayShorten) return wait.restart(HELD_MS);
+      if (wait?.isHeld && this.mayShorten) return wait.postpone();
       guarded('a timer', () => end(true));
       return Reflect.apply(callback, timer, args);
     };
@@ -206,7 +222,7 @@ class Waits {
     const pending = waits.map((each) => each.number);
     const { rests, held = [] } = await this.#send({ pending, idle: this.#wasIdle });
     this.mayShorten &&= Boolean(rests);
-    for (const each of waits) each.isHeld &&= held.includes(`${each.number}`);
+    for (const each of waits) if (!held.includes(`${each.number}`)) each.release();
     const due = waits.filter((each) => rests?.[each.number] !== undefined);
     // The answer may follow an outcome that the agent has yet to read, so the check comes after it.
     this.#wasIdle = this.mayShorten && (await this.#isIdle()) && before === state();

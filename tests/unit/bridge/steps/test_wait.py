@@ -80,6 +80,16 @@ def test_no_wait_is_held_after_a_live_step_or_while_the_replay_stands_still():
     assert [run.held(due_at=4) for _ in range(STALLED_ASKS + 1)] == [*[[number]] * STALLED_ASKS, []]
 
 
+@pytest.mark.parametrize(("due_at", "is_held_again"), [(4, False), (0, True)])
+def test_a_step_that_the_rerun_leaves_out_stalls_it_only_once(due_at, is_held_again):
+    run = Rerun(at3=[begin("1.1")], at9=[["1.1", True]])
+    number = run.begin()
+    for _ in range(STALLED_ASKS + 1):
+        run.held(due_at=due_at)
+    assert run.held(due_at=due_at, asked_at=5) == [number] * is_held_again
+    assert run.held(due_at=6, asked_at=5) == [number]
+
+
 def test_served_waits_end_in_their_recorded_order():
     run = Rerun(at3=[begin("a", "long"), begin("b", "short"), ["b", True], begin("c", "short"), ["a", True]])
     long, short = run.begin("long"), run.begin("short")

@@ -269,6 +269,7 @@ class Waits:
 
 
 def _release(waits: dict[str, Wait], held: Any) -> None:
+    """Releases the waits whose numbers are not in ``held``."""
     for number, wait in waits.items():
         if wait.is_held and number not in held:
             wait.release()
