@@ -50,7 +50,7 @@ class Fact(StrEnum):
     UNORDERED = auto()  # such an agent starts the program, and its model has not ordered that
     ENGINE = auto()  # the program calls a model with tools, and may outlive the turn with its conversation
     OWN_EFFECT = auto()  # the command calls a model, and has had an effect outside the steps inside it
-    FOLLOWED = auto()  # the calling process serves the request itself, and its hook gives the handler the run
+    FOLLOWED = auto()  # the caller's own process serves the request, and the handler works for the same run
     SEEN = auto()  # only the system shows the use
     TEXT = auto()  # the file ends in text
     DURING_STEP = auto()  # a recorded function was running when the system showed the use

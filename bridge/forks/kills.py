@@ -275,7 +275,7 @@ def faults_of(uses: Iterable[tuple[str, str]], language: str = PYTHON) -> list[F
 
 
 def faults_of_origins(entries: Iterable[Mapping[str, Any]]) -> list[Fault]:
-    """Returns the fault for a task's effects of unknown origin, if any. A trial runs only one task."""
+    """Returns the fault for recorded effects of unknown origin. A trial runs one task, so it would miss them."""
     labels = [each["label"] for each in entries if each["phase"] == CallPhase.INTENT and "origin" in each]
     cause = "was sent beside other tasks and did not name its own, so a kill after it needs a review"
     fix = "give the sidecar --max-running 1, or make that call in code that the task awaits; record a new task"

@@ -89,7 +89,7 @@ class Comparison:
 
     @contextmanager
     def answering(self, recording: Recording) -> Iterator[None]:
-        """Notes that a call is being answered. One that the agent gave up before gets no answer."""
+        """Counts a call while it is answered, unless the recorded run gave it up and so it gets no answer."""
         self._answering += (count := int(not recording.stalls))
         try:
             yield

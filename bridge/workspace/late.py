@@ -1,7 +1,7 @@
-"""An agent's writes after a turn has ended, such as its answer in its history.
+"""Late writes: an agent's writes just after a turn has ended, as when it appends its answer to a history file.
 
 No snapshot of that turn has them, but its replay makes them again. The next turn in the directory finds them by
-their times.
+their modification times.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from typing import Any, Final, NamedTuple
 from bridge.admission import has_log_name
 from bridge.jsontext import Json
 from bridge.workspace.history import FIRST_TURN, History
-from bridge.workspace.tree import Tree, escaped
+from bridge.workspace.tree import Tree, escaped, same
 
 DELAY_MS_MAX: Final = 10_000
-"""A change that comes longer after a turn is not that turn's."""
+"""A change that comes later than this after a turn's end is not that turn's write."""
 PROMPT_MS: Final = 100
-"""Every replay waits longer than this."""
+"""A delay up to this is not stored, because every replay waits longer than that for the files to settle."""
 WRITES_MAX: Final = 256
 
 
@@ -25,7 +25,7 @@ class LateWrites(NamedTuple):
     """The recent late writes in one directory.
 
     Attributes:
-        delay_ms: how long after its turn the last of them came, or 0 if it was prompt.
+        delay_ms: how long after its turn the last of them came, or 0 if that is at most ``PROMPT_MS``.
         files: by path, the task and the modification time; oldest first.
     """
 
@@ -33,10 +33,10 @@ class LateWrites(NamedTuple):
     files: Mapping[str, Sequence[Any]]
 
     def after_pause(self, task: str, tree: Tree, ended_ns: int, until_ns: int) -> LateWrites:
-        """Returns them with those of one more task.
+        """Returns these writes plus those that were made in the pause after a task's turn.
 
         Args:
-            task: has used the directory last.
+            task: the last one that has used the directory.
             tree: the files with which the next turn begins.
             ended_ns: when that task's turn has ended.
             until_ns: when the next turn begins, or the agent was restarted before that.
@@ -61,7 +61,7 @@ class LateWrites(NamedTuple):
 
 
 def has_followed(previous: History, task: History) -> bool:
-    """Returns whether a task has begun after the late writes of another. If not, they belong in its own files."""
+    """Returns whether a task began after the late writes of ``previous``. If not, its own snapshots have them."""
     ends = [each.at for each in previous.snapshots.values()]
     return all(max(ends, default=0) + task.late_ms < each.at for each in task.starts(FIRST_TURN)[:1])
 
@@ -71,11 +71,21 @@ def longest_wait_s(task: History) -> float:
     return 2 * task.late_ms / 1000 + 1
 
 
-def are_made(task: History, current: Tree) -> bool:
-    """Returns whether a replay has made the late writes before a task. Its ids and times may differ."""
+def are_made(task: History, ended: Tree, current: Tree) -> bool:
+    """Returns whether a replay has made the late writes before a task.
+
+    A replay may write other ids and times, so a file needs only its recorded size, and must have changed.
+
+    Args:
+        task: the one that follows those writes.
+        ended: the files with which the replayed task has ended.
+        current: the files now.
+    """
     if not (task.late_paths and (starts := task.starts(FIRST_TURN))):
         return False
     wanted = task.tree(starts[-1].position)
+    paths = [path for path in wanted.keys() & task.late_paths if not same(wanted[path], ended.get(path))]
     return all(
-        path in current and current[path].size == wanted[path].size for path in wanted.keys() & task.late_paths
+        path in current and current[path].size == wanted[path].size and not same(current[path], ended.get(path))
+        for path in paths
     )

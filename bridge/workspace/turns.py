@@ -54,8 +54,8 @@ def common_state(directory: str, earlier: Sequence[tuple[History, Snapshot]], ex
 def edits_of(task: History, after: Tree, late: Collection[str] = ()) -> tuple[Tree, set[str], set[str]] | None:
     """Returns a task's first files, the paths that it has changed, and those that no replay brings to ``after``.
 
-    A replay makes only the edits of the agent's own code again, those to the paths in ``late`` after its end.
-    The result is None if snapshots are missing.
+    A replay makes only the edits of the agent's own code again. ``late`` has the paths that this code has written
+    after the task's end. The result is None if snapshots are missing.
     """
     if task.unprotected or task.valid_from or not (starts := task.starts(FIRST_TURN)):
         return None

@@ -35,7 +35,7 @@ class Marker:
         state: ``idle`` once that task's turn has ended; ``restored`` if no run has worked since a restore.
         position: in the states ``restoring`` and ``restored``, the snapshot of that restore.
         began: when that task opened it, in seconds since 1970 UTC.
-        ended_ns: when a turn's last snapshot was last taken, in nanoseconds since 1970 UTC; or 0.
+        ended_ns: when the last turn ended, in nanoseconds since 1970 UTC; 0 once its late writes are in ``late``.
         late: the members of ``LateWrites``.
     """
 

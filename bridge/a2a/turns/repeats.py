@@ -169,7 +169,7 @@ class TaskRecord:
             self.is_readable = False
 
     def _note_opening(self, body: Json) -> None:
-        # The id that an A2A SDK makes is not always given again, and neither is one that varies.
+        # A replay may not get the same id again if the A2A SDK has made it, or if it is marked as varying.
         self._may_open_context &= not _names(repr([body.get("server_ids"), body.get("varying")]), self.context)
         is_write = self._may_open_context and "transaction" in body
         if is_write and _names(repr([body.get("rows"), body.get("ids")]), self.context):

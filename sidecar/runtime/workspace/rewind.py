@@ -69,13 +69,15 @@ class Rewind:
             return
         history = await read_history(self._task.store, task)
         if history.unprotected or not (starts := history.starts(FIRST_TURN)):
-            raise WorkspaceError("its files were not saved")
+            if self._follows_steps:
+                raise WorkspaceError("its files were not saved")
+            return
         if self._replayed is not None and history.late_paths:
             await self._await_late_writes(history)
         if self._replayed is not None and self._follows_steps:
             await self._await_quiet()
         async with self._lock:
-            if self._follows_steps or history.late_paths:  # one of those may be a person's edit
+            if self._follows_steps or history.late_paths:  # a replay omits a late write that was a person's
                 self._end_task(current := await self._files.scan())
                 found = changes(current, history.tree(starts[-1].position))
                 paths = found.keys() if self._follows_steps else found.keys() & history.late_paths
@@ -92,15 +94,17 @@ class Rewind:
                 run.rehearsal.note_miss("its files cannot be brought forward")
 
     async def _await_last_task(self, task: str) -> None:
+        """Waits for the writes of the last replayed task, so that none comes after the files are put back."""
         own = self._task.history
         if own.late_paths or (own.late_ms and late.has_followed(await read_history(self._task.store, task), own)):
             await self._await_late_writes(own)
         await self._await_quiet()
 
     async def _await_late_writes(self, following: History) -> None:
-        """Waits until the replay has made the late writes of the task before this one, or may never do so."""
+        """Waits, for a limited time, until the replay has made the late writes that precede ``following``."""
         deadline = time.monotonic() + late.longest_wait_s(following)
-        while not late.are_made(following, await self._files.scan()):
+        ended = replayed.tree(max(replayed.snapshots)) if (replayed := self._replayed) is not None else {}
+        while not late.are_made(following, ended, await self._files.scan()):
             if time.monotonic() > deadline:
                 return
             await asyncio.sleep(LATE_POLL_S)

@@ -57,13 +57,22 @@ def test_a_replay_waits_until_the_files_have_their_sizes():
     journal.snapshot({"history": "12"}, begins="", late=["history"], late_ms=500)
     task = journal.history
 
-    assert [are_made(task, tree(each)) for each in ({}, {"history": "1"}, {"history": "ab"})] == [
+    assert [are_made(task, {}, tree(each)) for each in ({}, {"history": "1"}, {"history": "ab"})] == [
         False,
         False,
         True,
     ]
     assert longest_wait_s(task) == 2
-    assert not are_made(Journal({}).history, {})
+    assert not are_made(Journal({}).history, {}, {})
+
+
+def test_a_replay_waits_for_a_late_write_that_keeps_the_size():
+    journal = Journal({})
+    journal.snapshot({"count": "2", "touched": "x"}, begins="", late=["count", "touched"], late_ms=500)
+    ended = tree({"count": "1", "touched": "x"})
+
+    assert not are_made(journal.history, ended, ended)
+    assert are_made(journal.history, ended, tree({"count": "2", "touched": "x"}))
 
 
 @pytest.mark.parametrize(("pause_ms", "expected"), [(400, False), (600, True)])
