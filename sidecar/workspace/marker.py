@@ -46,7 +46,7 @@ class Marker:
     position: int = 0
     began: float = 0
     ended_ns: int = 0
-    late: Sequence[Any] = field(default_factory=lambda: (0, {}))
+    late: Sequence[Any] = field(default_factory=lambda: [0, {}])
 
     def renamed(self) -> Marker:
         """Returns it with a new id."""
