@@ -228,6 +228,25 @@ async def test_what_cannot_be_recorded_works_and_is_reported(tasks, run, code, u
     assert [each for each in await uses(tasks, seen) if each.startswith(use)]
 
 
+async def test_a_worker_reads_the_schema_without_asking_but_reports_a_write_after_that(tasks, file, run):
+    seen = run(f"const HOOK = {HOOK!r};", """
+        const worker = new (require('node:worker_threads').Worker)(`${HOOK}
+            const db = require('${require.resolve(DRIVER)}')('${ADDRESS}');
+            db.exec('SELECT 1');
+            let asked = 0;
+            const { callNow } = proxy;
+            proxy.callNow = (...args) => (asked += 1, callNow(...args));
+            for (const name of ['table_info', 'main.index_list', 'table_xinfo']) db.exec('PRAGMA ' + name + '(orders)');
+            require('node:worker_threads').parentPort.postMessage(asked);
+            db.exec('PRAGMA table_info(orders); DELETE FROM accounts');
+        `, { eval: true });
+        const [[asked]] = await Promise.all(['message', 'exit'].map((name) => require('node:events').once(worker, name)));
+        return asked;
+    """)  # fmt: skip
+    assert await tasks.result(seen) == "0"
+    assert [each for each in await uses(tasks, seen) if each.startswith("sql:")]
+
+
 @pytest.mark.matrix
 async def test_a_task_that_has_used_a_driver_only_unrecorded_goes_on_so(tasks, file, run):
     seen = run(HOOK, """

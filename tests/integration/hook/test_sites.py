@@ -278,3 +278,23 @@ def test_a_passing_error_is_logged_and_does_not_rename_a_site(run, proxy):
 
     assert first["second"] == again["second"]
     assert ["raised OSError" in each for each in proxy.notes] == [True]
+
+
+@pytest.mark.parametrize("language", ["node"], indirect=True)
+def test_a_script_that_is_in_use_is_parsed_once_among_many_others(run):
+    uses = [f"randomUUID(); other({number});" for number in range(40)]
+    sent = run("""
+        const [fs, { Hash }] = [require('fs'), require('crypto')];
+        const [source, { update }] = [fs.readFileSync(__filename, 'utf8'), Hash.prototype];
+        let checks = 0; // the hook compares a script's hash before it parses it
+        Hash.prototype.update = function (data, ...rest) {
+          checks += data === source;
+          return update.call(this, data, ...rest);
+        };
+        function other(number) {
+          fs.writeFileSync(`${number}.cjs`, `require('crypto').randomUUID(); // ${number}`);
+          require(`./${number}.cjs`);
+        }
+    """, *uses, "post('checks', `${checks}`);")  # fmt: skip
+
+    assert sent["checks"] == "1"

@@ -22,21 +22,21 @@ const TEMPLATE = /[`}](?:\\[^]|\$(?!\{)|[^`\\$])*(?:`|\$\{)/y;
 const WORD = /^[\w$#\u0080-\uffff]/;
 const OPERATOR = /^(in|of|instanceof|typeof|void|delete|new|await|yield|return|throw|case|else|extends|const|let|var)$/;
 const CONTROL = /^(if|else|for|while|do|try|catch|finally|switch|case|default|\{)$/;
-/** The first and last token of a head, which is a statement apart from its body. */
-const HEAD = /^((if|for|while) \)|(case|default) :|else else|do do)$/;
+/** By its first token, the last one of a head, which is a statement apart from its body. */
+const HEADS = new Map(Object.entries({ if: ')', for: ')', while: ')', case: ':', default: ':', else: 'else', do: 'do' }));
 /** Formatters and linters add and remove these. */
-const STYLE = /^([(),;]|const|let|var|async|export)$/;
+const STYLE = new Set(['(', ')', ',', ';', 'const', 'let', 'var', 'async', 'export']);
 
 const sites = new Map();
 const scripts = new Map();
 const sha256 = (text) => createHash('sha256').update(text).digest('hex');
 
+/** A full table drops the entry that was used longest ago. */
 function cached(table, size, key, make) {
-  if (!table.has(key)) {
-    if (table.size >= size) table.clear();
-    table.set(key, make());
-  }
-  return table.get(key);
+  const value = table.has(key) ? table.get(key) : make();
+  if (!table.delete(key) && table.size >= size) table.delete(table.keys().next().value);
+  table.set(key, value);
+  return value;
 }
 
 /** Returns the text that V8 runs. The file has another if it was edited since, or if a loader has compiled it. */
@@ -66,12 +66,14 @@ function sourceOf(file, hash) {
 }
 
 const endsValue = (text) => (WORD.test(text) ? !OPERATOR.test(text) : /^([)\]}]|\+\+|--|["'/].+|.*`)$/s.test(text));
+const isOperand = (text) => WORD.test(text) && !/^(in|of|instanceof|extends)$/.test(text);
+const isQuoted = (text) => text[0] === '"' || text[0] === "'";
 
 /** Yields each token with its offset, and with whether a line break ends the statement before it. */
 function* tokensOf(source) {
   const braces = [];
   let [at, last] = [0, ';'];
-  const take = (pattern) => ((pattern.lastIndex = at), pattern.exec(source)?.[0]);
+  const take = (pattern) => ((pattern.lastIndex = at), pattern.test(source) ? source.slice(at, pattern.lastIndex) : '');
   for (;;) {
     const space = take(SPACE);
     if ((at += space.length) >= source.length) return;
@@ -79,10 +81,10 @@ function* tokensOf(source) {
     const isTemplate = first === '`' || (first === '}' && braces.pop() === '${');
     const text = (isTemplate && take(TEMPLATE)) || (first === '/' && !endsValue(last) && take(PATTERN)) || take(TOKEN);
     if (text === '{' || (isTemplate && text.endsWith('${'))) braces.push(text.slice(-2));
-    const isOperand = WORD.test(text) && !/^(in|of|instanceof|extends)$/.test(text);
-    const begins = space.includes('\n') && (last === 'return' || (endsValue(last) && isOperand));
+    const begins = space.includes('\n') && (last === 'return' || (isOperand(text) && endsValue(last)));
     yield { text, at, begins, last };
-    [at, last] = [at + text.length, text];
+    at += text.length;
+    last = text;
   }
 }
 
@@ -106,9 +108,12 @@ function parse(source) {
       continue;
     }
     if (!statement && text === ';') continue;
-    if (!statement) statements.push((statement = { ...block, first: text, from: words.length, own: [], open: [] }));
+    if (!statement) {
+      statement = { scope: block.scope, holder: block.holder, first: text, from: words.length, own: [], open: [] };
+      statements.push(statement);
+    }
     const { own, open } = statement;
-    const word = { text: /^["'].+/s.test(text) ? text.slice(1, -1).replace(/\\(["'])/g, '$1') : text, at };
+    const word = { text: isQuoted(text) && text.length > 1 ? text.slice(1, -1).replace(/\\(["'])/g, '$1') : text, at };
     const isClass = text === '{' && !open.length && own.some((each) => each.text === 'class');
     if (text === '{' && (isClass || /^(\)|=>)$/.test(last) || (!open.length && CONTROL.test(own.length ? last : text)))) {
       // A function is known by the first words of its statement, and by the properties that lead to it.
@@ -120,18 +125,19 @@ function parse(source) {
       [block, statement] = [{ ...inner, endsStatement: !open.length && last !== '=>' }, undefined];
       continue;
     }
-    if (!STYLE.test(text)) [words, own].forEach((each) => each.push(word));
-    if (/^([({[=]|=>)$/.test(text)) statement.named ??= own.length - Number(text !== '(');
-    if (last === '(' && /^["']/.test(text) && statement.named === own.length - 1) statement.named += 1;
+    const [isStyle, opens] = [STYLE.has(text), text === '(' || text === '{' || text === '['];
+    if (!isStyle) words[words.length] = own[own.length] = word; // array.cjs makes push() slow
+    if (opens || text === '=' || text === '=>') statement.named ??= own.length - Number(text !== '(');
+    if (last === '(' && isQuoted(text) && statement.named === own.length - 1) statement.named += 1;
     if (open.at(-1)?.text === '{') {
       if (text === ',') open.at(-1).property = undefined;
-      else if (!STYLE.test(text)) open.at(-1).property ??= word;
+      else if (!isStyle) open.at(-1).property ??= word;
     }
-    if (/^[({[]$/.test(text)) open.push({ text });
-    else if (/^[)}\]]$/.test(text)) open.pop();
+    if (opens) open.push({ text });
+    else if (text === ')' || text === '}' || text === ']') open.pop();
     statement.end = at + text.length;
     statement.start ??= at;
-    if (!open.length && HEAD.test(`${statement.first} ${text}`)) end();
+    if (!open.length && HEADS.get(statement.first) === text) end();
   }
   return { words, statements };
 }

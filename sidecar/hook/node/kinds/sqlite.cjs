@@ -42,7 +42,7 @@ const MAY_WRITE = /\b(insert|update|delete|replace(?!\s*\())\b/i;
 const SETS_KEY = /^\s*pragma\s+(\w+\.)?\w*key\s*[=(]/i;
 const MAKES_SCHEMA = /^(create|alter table \S+ add) /i;
 const HAS_ROWS = /^(SELECT|PRAGMA (database_list|main\.\w+)$)/;
-const WRITES_NOTHING = /^\s*(select\b|(begin|commit|rollback)\b[^;]*;?\s*$)/i;
+const WRITES_NOTHING = /^\s*(select\b|(begin|commit|rollback|pragma (\w+\.)?\w+_(x?info|list))\b[^;]*;?\s*$)/i;
 const NOT_WRITTEN = /database is locked|readonly database/;
 /** Whether this is a worker thread or a child outside `cluster`. It gets no messages, but may do a task's work. */
 const IS_HELPER = !isMainThread || (process.send && !Reflect.get(require('node:cluster'), 'isWorker'));
