@@ -22,7 +22,7 @@ After ``go`` the hook commits, and sends ``{outcome, failed}``, or ``{unsent}`` 
 says that this is durable. A hook that is cancelled while it waits for ``go`` sends ``{unsent}`` and hangs up,
 whatever the answer was. ``next`` and ``end`` are only for a run that ``replays``.
 An older hook makes its own query for the ``xids`` in the answer to ``open``, and sends their ``statuses``.
-Node blocks only through another thread, and sends ``reads`` as the body of a ``POST`` to the same path.
+Without an idle connection, Node sends ``reads`` as the body of a ``POST`` to the same path.
 """
 
 from __future__ import annotations

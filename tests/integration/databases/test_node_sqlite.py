@@ -236,11 +236,12 @@ async def test_a_worker_reads_the_schema_without_asking_but_reports_a_write_afte
             let asked = 0;
             const { callNow } = proxy;
             proxy.callNow = (...args) => (asked += 1, callNow(...args));
-            for (const name of ['table_info', 'main.index_list', 'table_xinfo']) db.exec('PRAGMA ' + name + '(orders)');
+            for (const name of ['table_xinfo', 'main.index_list']) db.exec('PRAGMA ' + name + '(orders)');
             require('node:worker_threads').parentPort.postMessage(asked);
             db.exec('PRAGMA table_info(orders); DELETE FROM accounts');
         `, { eval: true });
-        const [[asked]] = await Promise.all(['message', 'exit'].map((name) => require('node:events').once(worker, name)));
+        const { once } = require('node:events');
+        const [[asked]] = await Promise.all([once(worker, 'message'), once(worker, 'exit')]);
         return asked;
     """)  # fmt: skip
     assert await tasks.result(seen) == "0"

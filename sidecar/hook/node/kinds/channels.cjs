@@ -91,6 +91,16 @@ async function relay(number, method, request) {
   }
 }
 
+/**
+ * In that thread, sends a request on an idle channel, or else by itself.
+ * A new channel would wait for an absent sidecar.
+ * @param {{ token: string }} request
+ */
+async function offer(request) {
+  if (idle.at(-1)?.frames.socket.readable) await Channel.ask(request);
+  else await proxy.ask(PATH, request.token, JSON.stringify(request));
+}
+
 /** Like `Channel`, but its methods block. */
 class BlockingChannel {
   number = 0;
@@ -102,6 +112,11 @@ class BlockingChannel {
   /** @param {object} request */
   static ask(request) {
     return new BlockingChannel().ask(request);
+  }
+
+  /** @param {{ token: string }} request */
+  static offer(request) {
+    proxy.callNow(__filename, 'offer', request);
   }
 
   /** @param {object} request */
@@ -152,4 +167,4 @@ function blocking(conversation) {
   return step.value;
 }
 
-module.exports = { PATH, BlockingChannel, Channel, awaited, blocking, relay };
+module.exports = { BlockingChannel, Channel, awaited, blocking, offer, relay };

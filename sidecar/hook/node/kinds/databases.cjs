@@ -2,10 +2,9 @@
 // `_dhp_hook/database/databases.py` and `statements.py` are the same for Python.
 'use strict';
 
-const { PATH, BlockingChannel, Channel } = require('./channels.cjs');
+const { BlockingChannel, Channel } = require('./channels.cjs');
 const fresh = require('./fresh.cjs');
 const { guarded } = require('../core/patching.cjs');
-const proxy = require('../core/proxy.cjs');
 const runs = require('../core/runs.cjs');
 const { beforeUse } = require('../core/reports.cjs');
 
@@ -88,7 +87,7 @@ class RunDatabases {
 /** Has reads journalled. If the token is in doubt, the sidecar takes them only from the one run at work. */
 function sendReads(token, reads) {
   const request = { op: 'reads', token, reads, statements: [...new Set(reads.flatMap((each) => each.shown))] };
-  guarded('the reads of a database', () => proxy.askNow(PATH, token, JSON.stringify(request)));
+  guarded('the reads of a database', () => BlockingChannel.offer(request));
 }
 
 const databasesOf = (run) => (run.databases ??= new RunDatabases(run.token));

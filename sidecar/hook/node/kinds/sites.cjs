@@ -23,7 +23,9 @@ const WORD = /^[\w$#\u0080-\uffff]/;
 const OPERATOR = /^(in|of|instanceof|typeof|void|delete|new|await|yield|return|throw|case|else|extends|const|let|var)$/;
 const CONTROL = /^(if|else|for|while|do|try|catch|finally|switch|case|default|\{)$/;
 /** By its first token, the last one of a head, which is a statement apart from its body. */
-const HEADS = new Map(Object.entries({ if: ')', for: ')', while: ')', case: ':', default: ':', else: 'else', do: 'do' }));
+const HEADS = new Map(
+  Object.entries({ if: ')', for: ')', while: ')', case: ':', default: ':', else: 'else', do: 'do' }),
+);
 /** Formatters and linters add and remove these. */
 const STYLE = new Set(['(', ')', ',', ';', 'const', 'let', 'var', 'async', 'export']);
 
@@ -73,7 +75,10 @@ const isQuoted = (text) => text[0] === '"' || text[0] === "'";
 function* tokensOf(source) {
   const braces = [];
   let [at, last] = [0, ';'];
-  const take = (pattern) => ((pattern.lastIndex = at), pattern.test(source) ? source.slice(at, pattern.lastIndex) : '');
+  const take = (pattern) => {
+    pattern.lastIndex = at;
+    return pattern.test(source) ? source.slice(at, pattern.lastIndex) : '';
+  };
   for (;;) {
     const space = take(SPACE);
     if ((at += space.length) >= source.length) return;
