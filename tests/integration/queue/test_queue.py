@@ -140,7 +140,8 @@ async def test_a_message_to_a_waiting_task_reaches_its_run(one_slot):
     stage.send(sidecar, "more", taskId=task)
 
     async def is_back_in_the_queue():
-        kinds = await stage.kinds(task)
+        # The record of the first response is written on a timer, so it may come last.
+        kinds = [each for each in await stage.kinds(task) if each != "answered"]
         return "input" in kinds and kinds[-2:] == ["orphaned", "orphaned"]
 
     await wait_for(is_back_in_the_queue)
