@@ -217,6 +217,8 @@ class RunTransactions:
     async def note_reads(self, request: Json) -> None:
         """Appends reads. The commit of the intent or the output that follows covers them."""
         batch = uuid4().hex[:12]
+        for each in request["reads"]:
+            each["target"] = self.target_for(each["target"])
         reads = [
             {"id": f"{batch}.{at}"} | transaction.stored_read(each) for at, each in enumerate(request["reads"])
         ]

@@ -71,6 +71,12 @@ def book(file, item):
         return before, db.execute("INSERT INTO orders VALUES (?)", [item]).lastrowid
 
 
+def probe(file):
+    """Makes a query that no recording has."""
+    with closing(sqlite3.connect(file)) as db:
+        db.execute("SELECT ?", [os.getpid()]).fetchall()
+
+
 def native_write(file):
     """Adds a row or a line behind the hook's back, as a library in C or Rust would."""
     if file.endswith(".db"):
@@ -171,6 +177,8 @@ def brief_work(text, behaviour):
         count_in_redis(messages)
     if port := behaviour.get("counter"):
         steady(count)(port)
+    if file := behaviour.get("probes"):
+        probe(file)
     for file in behaviour.get("databases", ()):
         ask(messages, f"Booked {book(file, behaviour.get('item', 'tea').format(pid=os.getpid()))}")
     for file in behaviour.get("native", ()):

@@ -128,6 +128,14 @@ async def test_a_frameworks_stored_session_is_a_new_one_in_each_trial(start):
     assert (status, "none cost anything" in out) == (0, True), out
 
 
+async def test_an_earlier_task_with_a_new_query_is_replayed_in_a_copied_directory(start):
+    project, behaviour = await start(), {"brief": 1, "remembers": 1, "probes": "shop.db", "databases": ["shop.db"]}
+    tasks = [await project.task(each, TALK, **behaviour) for each in ("One.", "Two.")]
+    export = await project.export(tasks[1], "--for-test")
+    status, out = await killed(project, export, "--kills", "1", "--uncontained")
+    assert (status, "none cost anything" in out) == (0, True), out
+
+
 async def test_the_handshake_and_the_list_of_an_older_mcp_server_are_answered_and_not_sent(start):
     project = await start()
     export = await project.export(await project.task("One.", brief=1, mcp=1), "--for-test")
