@@ -45,6 +45,8 @@ def judge(trial, alone):
     """Returns the faults of a finished trial."""
     if trial.faults:
         return trial.faults
+    compared = {*map(_shape, alone.visits)}  # alone, a task may end before the moment of a visit
+    trial.visits |= {at: None for at in trial.visits if _shape(at) not in compared}
     checks = (
         _results, _visits, _calls, _keys, _outcomes, _outputs,
         _preambles, _waits, _beats, _values, _runs, _clients, _files,

@@ -80,7 +80,7 @@ class Trial:
         words: the words by their labels.
         calls: what the services have carried out.
         keys: what Redis has at the end.
-        visits: the results of the requests to ``/chat``; None if a kill may have hit one.
+        visits: the results of the requests to ``/chat``; None if a kill may have hit one, or it has no control.
         notes: how often the agent has printed each ``(note, label)``.
         spans: for each word, its runs in their order.
         preambles: for each ``dated`` word, the texts of the processes that have run it.
