@@ -523,7 +523,7 @@ class History:
         self._delivered.append(recording)
 
     def drop_origin(self, origins: Collection[str]) -> None:
-        """Forgets the effects of unknown origin that have turned out to be other tasks'."""
+        """Forgets the effects of unknown origin that cannot be earlier tries of this run's calls."""
         for call in [call for call, each in self._open.items() if each.origin in origins]:
             del self._open[call]
 

@@ -261,7 +261,7 @@ class Recorder:
                 await self._guarded(run, request).forward()
                 return
             await run.conversation.note_call(request.call, has_read=driver.transactions is not None)
-            self._unattributed.note_taken(driver.history, run.task, request.call)
+            self._unattributed.note_taken(driver.history, run, request.call)
             await self.mcp.before_step(journal, driver, request)
             request = request if run.journal is None else self._guarded(run, request)  # a rehearsal sends no step
             async with secret_reuse.with_draws(self._values(journal), request) as checked:

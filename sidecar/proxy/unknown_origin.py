@@ -43,11 +43,18 @@ class UnattributedEffects:
         self._env, self._store, self._steps, self._journal_of = env, store, steps, journal_of
         self._recipients = BoundedDict[str, str](ORIGINS_MAX)  # the task that was given each effect's answer
         self._lost_keys = BoundedDict[Hashable, str](ORIGINS_MAX)  # by call and run: added keys without an answer
+        self._sent = BoundedDict[str, set[str]](ORIGINS_MAX)  # by a run's token, the origins that it may have sent
 
-    def note_taken(self, history: History, task: str, call: Call) -> None:
-        """See ``unknown_origin.note_taken``."""
+    def note_taken(self, history: History, run: Run, call: Call) -> None:
+        """See ``unknown_origin.note_taken``.
+
+        A history that was loaded after such an effect of its own run must not take an equal one for a repeat.
+        A later sidecar still does, because this one's death may have made the agent try again.
+        """
+        if origins := self._sent.get(run.token):
+            history.drop_origin(origins)
         if call.effect or self._recipients:
-            rules.note_taken(self._recipients, task, history, rules_of(call).describe(call))
+            rules.note_taken(self._recipients, run.task, history, rules_of(call).describe(call))
 
     async def answer(self, runs: Sequence[Run], request: StepRequest) -> None:
         """Answers an effect that any of these runs may have made. It raises as ``run_step`` does."""
@@ -79,6 +86,7 @@ class UnattributedEffects:
                     step = rules_of(call).describe(call)._replace(own_key=key)
                     intent = rules.intent(run.task, run.number, position, step, origin)
                     intents.append((run, position))
+                    self._sent.setdefault(run.token, set()).add(origin)
                     await journal.committed(journal.append_intent(call, intent | {"outline": outline(call)}))
         except (CallRefused, StoreError):
             await self._note(intents, {"phase": CallPhase.FAILED, "reason": "not sent"})

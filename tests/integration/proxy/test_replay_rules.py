@@ -168,6 +168,20 @@ async def test_an_effect_with_a_finished_runs_token_is_not_repeated(world):
     await world.finish(two, run)
 
 
+async def test_an_effect_between_turns_lets_its_own_run_make_an_equal_one_but_stops_a_rerun(world):
+    task, run = await world.begin()
+    await run.finish(INPUT_REQUIRED)
+    await world.reaches(task, "suspended")
+    assert (await run.call("/shop/pay", {})).status_code == 200
+    world.stage.stream(world.sidecar, "SendStreamingMessage", message("go on", taskId=task))
+    run = await world.puppet.next_run()
+    assert (await run.call("/shop/pay", {})).status_code == 200
+    run.crash()
+    assert (await world.reaches(task, "review")).review["reason"] == "unknown_origin"
+    assert len({*world.upstream.idempotency_keys()}) == len(world.upstream.calls) == 2
+    await world.order(task, "cancel")
+
+
 async def test_an_effect_after_the_end_of_a_turn_is_not_repeated(world):
     task, run = await world.begin()
     await run.finish(INPUT_REQUIRED)
