@@ -61,7 +61,7 @@ class Comparison:
         statuses: the statuses with which calls have failed, by the same numbers.
         call_count: how many it has made.
         difference: a heading and the lines of a diff for the first difference; empty while there is none.
-        client_port: the local port of the process that makes the call which is being matched, or 0.
+        ends: the client's address and the proxy's, if the call that is being matched is one of HTTP.
         downloads: by key, the answers to the harmless calls that a new process may make in any task.
         hide: leaves out of an exported request what is left out of a new one.
     """
@@ -72,7 +72,7 @@ class Comparison:
     tolerance: Tolerance
     call_count: int = 0
     difference: list[str] = field(default_factory=list)
-    client_port: int = 0
+    ends: tuple[tuple[str, int], tuple[str, int]] | None = None
     downloads: Mapping[str, Json] = field(default_factory=dict)
     hide: Hide = field(default=hide_nothing, kw_only=True)
     _answering: int = field(default=0, kw_only=True)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from bridge.calls.services.coding_agents import is_coding_agent, is_published, program_of
 from sidecar.hook.commands.processes import are_alive
 from sidecar.system.processes import ZOMBIE, AccessDenied, NoSuchProcess, Process, ProcessError, cpu_time_s
-from sidecar.system.sockets import TcpState, has_unix_socket, listening_ports, with_socket
+from sidecar.system.sockets import Ends, has_unix_socket, listening_ports, with_connection, with_listener
 
 _WRAPPER_BYTES, _NATIVE_BYTES_MIN = 4096, 20 << 20
 _TRIES = 100
@@ -124,9 +124,14 @@ class Runner(NamedTuple):
                     continue
 
 
-def runner_with_socket(runners: Sequence[Runner], port: int, state: TcpState) -> int:
-    """Returns the id of the runner whose command has a loopback socket, or 0."""
-    return next((each.pid for each in runners if with_socket(each.processes(), port, state)), 0)
+def runner_of_server(runners: Sequence[Runner], port: int) -> int:
+    """Returns the id of the runner whose command listens at a loopback port, or 0."""
+    return next((each.pid for each in runners if with_listener(each.processes(), port)), 0)
+
+
+def runner_of_client(runners: Sequence[Runner], ends: Ends) -> int:
+    """Returns the id of the runner whose command has made a connection, or 0."""
+    return next((each.pid for each in runners if with_connection(each.processes(), ends)), 0)
 
 
 def _must_end(process: Process, spared: Sequence[int]) -> bool:

@@ -12,7 +12,7 @@ from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.steps.orders import script_of
 from sidecar.agent_side.tree import KILL_POLL_S, KILL_WITHIN_S, ProcessTree
 from sidecar.system.processes import Process, ProcessError, is_dying, variable_of
-from sidecar.system.sockets import TcpState, has_unix_socket, tcp_sockets, with_socket
+from sidecar.system.sockets import Ends, has_unix_socket, with_connection, with_listener
 
 COMMAND, RUN = "DHP_HOOK_COMMAND", "DHP_HOOK_RUN"
 """The hook sets ``COMMAND`` for each program that a task starts, and ``RUN`` unless that can get work later."""
@@ -39,12 +39,12 @@ class Server(NamedTuple):
 
 def server_at(tree: ProcessTree, host: str, port: int) -> Server | None:
     """Returns the agent's process that listens at a loopback address."""
-    found = with_socket(tree.members(), port, TcpState.LISTEN, host)
+    found = with_listener(tree.members(), port, host)
     return None if found is None else Server(found.pid, _is_agents(found))
 
 
-def client_at(tree: ProcessTree, port: int) -> Program | None:
-    """Returns the agent's program that is connected from a loopback port.
+def client_at(tree: ProcessTree, ends: Ends) -> Program | None:
+    """Returns the agent's program that has made a connection.
 
     A dying process loses the variables that name its run before its sockets close, so its call would go out as
     that of no task. This waits for such processes, after which the proxy sees that the caller has hung up.
@@ -52,7 +52,7 @@ def client_at(tree: ProcessTree, port: int) -> Program | None:
     members: Collection[Process] = ()
     with suppress(ProcessError, OSError):
         members = tree.members()
-        if process := with_socket(members, port, TcpState.ESTABLISHED):
+        if process := with_connection(members, ends):
             program = Program(process.name(), process.cmdline(), process.environ())
             if not is_dying(process):
                 return program
@@ -62,11 +62,10 @@ def client_at(tree: ProcessTree, port: int) -> Program | None:
     return None
 
 
-def owner_of(tree: ProcessTree, ends: tuple[tuple[str, int], tuple[str, int]]) -> int | None:
-    """Returns the id of the agent's process whose TCP socket has this local and this remote address."""
-    (_, port), _ = ends
-    found = tcp_sockets(tree.members(), [TcpState.ESTABLISHED], port)
-    return next((process.pid for process, each in found if each.ends == ends), None)
+def owner_of(tree: ProcessTree, ends: Ends) -> int | None:
+    """Returns the id of the agent's process that has made a connection."""
+    found = with_connection(tree.members(), ends)
+    return None if found is None else found.pid
 
 
 def serves_path(tree: ProcessTree, path: str) -> bool:
@@ -74,10 +73,10 @@ def serves_path(tree: ProcessTree, path: str) -> bool:
     return any(_is_agents(each) and has_unix_socket(each, path) for each in tree.members())
 
 
-def serves_own_command(tree: ProcessTree, server: int, client_port: int) -> bool:
-    """Returns whether a server and the client at a port belong to one command."""
+def serves_own_command(tree: ProcessTree, server: int, ends: Ends) -> bool:
+    """Returns whether a server and the client of a connection belong to one command."""
     with suppress(ProcessError, OSError):
-        client = with_socket(tree.members(), client_port, TcpState.ESTABLISHED)
+        client = with_connection(tree.members(), ends)
         return client is not None and _share_command(client, Process(server))
     return False
 

@@ -33,6 +33,7 @@ from sidecar.system.processes import (
 from sidecar.system.sockets import (
     HELD_STATES,
     TCP_TABLES,
+    Address,
     Socket,
     Table,
     TcpState,
@@ -40,7 +41,6 @@ from sidecar.system.sockets import (
     read_tables,
     tcp_sockets,
     unix_peers,
-    with_socket,
 )
 from sidecar.util.host import PORTABLE, SOCKET_PREFIX
 
@@ -131,31 +131,40 @@ def own_ports() -> frozenset[int]:
     return listening_ports(Process())
 
 
-def is_outsider(tree: ProcessTree, peer: tuple[str, int], front_port: int) -> bool:
+def is_outsider(tree: ProcessTree, peer: tuple[str, int], front_port: int, dialed: frozenset[int]) -> bool:
     """Returns whether a client of the agent's server is certain to be none of the agent's own processes.
 
-    A local client must still be connected. While the agent is connected to the sidecar's ``front_port``, any may
-    be the sidecar passing the agent's request on.
+    A local client must still be connected. A connection to another server may have its address too.
+
+    Args:
+        tree: the agent's processes.
+        peer: the client's address.
+        front_port: the sidecar's. While the agent is connected to it, any client may be passing its request on.
+        dialed: the ports to which the proxy is connected for the agent, from the client's address.
     """
-    address, port = peer[:2]
+    (address, port), client = peer, Address(*peer).plain()
     try:
         with socket.socket(socket.AF_INET6 if ip_address(address).version == 6 else socket.AF_INET) as probe:
             probe.bind((address, 0))
     except (OSError, ValueError) as error:
-        return getattr(error, "errno", 0) == errno.EADDRNOTAVAIL  # it is on another host
+        return not dialed and getattr(error, "errno", 0) == errno.EADDRNOTAVAIL  # it is on another host
     if tree.keeper:
         members = tree.members(relays=True)
     else:  # the processes of the agents under ``exec``
         members = with_descendants(each for each in all_processes() if variable_of(each, "DHP_PROXY"))
     own = [each for _, each in tcp_sockets(members)]
-    if any(map(is_hidden, members)) or any(
-        port == each.local.port or front_port == each.remote.port for each in own
-    ):
+    served = {each.local.port for each in own if each.state == TcpState.LISTEN}
+
+    def is_client(each: Socket) -> bool:
+        return each.local.plain() == client and each.remote.port in served
+
+    if dialed & served or any(is_client(each) or each.remote.port == front_port for each in own):
+        return False
+    if any(map(is_hidden, members)):
         return False
     if PORTABLE:
-        return with_socket(all_processes(), port, TcpState.ESTABLISHED, address) is not None
-    served = {each.local.port for each in own if each.state == TcpState.LISTEN}
-    return any(each.inode and each.remote.port in served for each in read_tables(TCP_TABLES, HELD_STATES, port))
+        return any(is_client(each) for _, each in tcp_sockets(all_processes(), [TcpState.ESTABLISHED], port))
+    return any(each.inode and is_client(each) for each in read_tables(TCP_TABLES, HELD_STATES, port))
 
 
 class AgentSockets:

@@ -29,7 +29,6 @@ from sidecar.proxy.recorder import Recorder
 from sidecar.proxy.routes import Origin, Refusal
 from sidecar.records import Json
 from sidecar.runtime.agent_state.runs import Run, caller_held
-from sidecar.system.sockets import TcpState
 from sidecar.util.background import spawn
 
 ADDRESS_CHARACTERS_MAX = 300
@@ -111,7 +110,7 @@ class Caller:
     async def _own_command(self) -> CommandSession | None:
         """Returns the command that the client is a process of."""
         if self._command is None and (commands := self._proxy.commands) is not None:
-            self._command = spawn(commands.with_socket(self._connection.client_port, TcpState.ESTABLISHED))
+            self._command = spawn(commands.with_connection(self._connection.ends))
         return await self._command if self._command else None
 
     async def parent(self) -> int:

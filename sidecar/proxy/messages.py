@@ -12,6 +12,7 @@ from bridge.calls.identity.attribution import RUN_HEADER, token_in
 from bridge.steps.model import Ending, Outcome
 from sidecar.records import Json
 from sidecar.runtime.agent_state.runs import Run
+from sidecar.system.sockets import NO_ENDS, Ends
 from sidecar.util.background import cancel_and_wait, finishes_before
 
 Headers = Sequence[tuple[str, str]]
@@ -42,7 +43,7 @@ class Request:
         hung_up: set when the agent closes the connection.
         effect: the call gets a new connection. If an idle one turned out to be dead, its outcome would be unknown.
         parent: the step of the command that makes the call, or 0.
-        client_port: the local port of the process that makes it.
+        ends: the connection over which it has come.
         on_model_call: is given the possible runs and the parsed body if it is one, before it is matched.
         is_orphaned: for a call without a sure sign of its run, returns whether its caller's agent has died.
     """
@@ -56,7 +57,7 @@ class Request:
     hung_up: asyncio.Event = field(default_factory=asyncio.Event)
     effect: bool = False
     parent: int = 0
-    client_port: int = 0
+    ends: Ends = NO_ENDS
     on_model_call: Callable[[Sequence[Run], object], Awaitable[None]] | None = None
     is_orphaned: Callable[[], Awaitable[bool]] | None = None
 

@@ -121,7 +121,7 @@ class OfflineRecorder(Recorder):
             comparison.hide = run.secrets.without
             sent = run.requests.redacted(call, request.path, headers, request.content, comparison.hide)
             is_http = isinstance(request.performer, HttpPerformer)
-            comparison.client_port = http_of(request).request.client_port if is_http else 0
+            comparison.ends = http_of(request).request.ends if is_http else None
             step = OpenStep(self._env, journal, driver, request)
             if (found := comparison.match(driver.history, call, request.path, sent)) is None:
                 choosing.close()

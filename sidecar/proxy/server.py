@@ -365,7 +365,7 @@ class _Session:
         proxy, connection, origin = self._proxy, self._connection, destination.origin
         request = Request(
             destination.target, method, destination.path, destination.url, envelope.request_headers, b"",
-            client_port=connection.client_port,
+            ends=connection.ends,
         )  # fmt: skip
         send: Send = partial(self._upstream.send, envelope=envelope, dialer=dialer)
         may_record = destination.recorded and not self._client.direct

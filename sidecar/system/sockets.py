@@ -53,6 +53,10 @@ class Table(Enum):
 
 TCP_TABLES = (Table.TCP, Table.TCP6)
 
+Ends = tuple[tuple[str, int], tuple[str, int]]
+"""A connection's local and remote address. It takes both: connections to two servers may share a local port."""
+NO_ENDS: Ends = (("", 0), ("", 0))
+
 
 class Address(NamedTuple):
     """One end of a socket. A socket without a peer has the remote port 0."""
@@ -123,12 +127,22 @@ def listening_at(processes: Iterable[Process], port: int | None) -> Iterator[Pro
     return (process for process, _ in tcp_sockets(processes if port else (), [TcpState.LISTEN], port or 0))
 
 
-def with_socket(processes: Iterable[Process], port: int, state: TcpState, at: str = "localhost") -> Process | None:
-    """Returns the newest of some processes that has a TCP socket in a state, with this local port and host."""
+def with_listener(processes: Iterable[Process], port: int, at: str = "localhost") -> Process | None:
+    """Returns the newest of some processes that listens at this port and host."""
     hosts = (at, *_ANY, *(_LOCALHOST if at.endswith("localhost") else ()))
-    newest_first = sorted(processes if port else (), key=lambda each: each.pid, reverse=True)
-    found = tcp_sockets(newest_first, [state], port)
+    found = _newest_first(processes, TcpState.LISTEN, port)
     return next((process for process, each in found if each.local.host in hosts), None)
+
+
+def with_connection(processes: Iterable[Process], ends: Ends) -> Process | None:
+    """Returns the newest of some processes that holds the local end of a TCP connection."""
+    local, remote = (Address(*each).plain() for each in ends)
+    found = _newest_first(processes, TcpState.ESTABLISHED, local.port)
+    return next((process for process, each in found if each.ends == (local, remote)), None)
+
+
+def _newest_first(processes: Iterable[Process], state: TcpState, port: int) -> Iterator[tuple[Process, Socket]]:
+    return tcp_sockets(sorted(processes if port else (), key=lambda each: each.pid, reverse=True), [state], port)
 
 
 def has_unix_socket(process: Process, path: str) -> bool:

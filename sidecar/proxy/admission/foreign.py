@@ -17,7 +17,7 @@ from bridge.calls.identity.attribution import is_run_token, quoted_run, traces_o
 from bridge.calls.identity.keys import Call
 from bridge.calls.services.apis import MODELS
 from sidecar.agent_side.sockets import is_outsider
-from sidecar.proxy.outbound.dialer import is_dialed_from
+from sidecar.proxy.outbound.dialer import ports_dialed_from
 from sidecar.proxy.steps import StepRequest
 from sidecar.records import Json
 from sidecar.runtime.agent_state.local_agent import LocalAgent
@@ -94,10 +94,10 @@ class ForeignRequests:
 
     async def _is_outsider(self, peer: str) -> bool:
         host, _, port = peer.rpartition(":")
-        if not port.isdecimal() or is_dialed_from(end := (host.strip("[]").removeprefix("::ffff:"), int(port))):
+        if not port.isdecimal():
             return False
-        side = self._env.agent_side
-        return await side.ask_or(False, is_outsider, side.tree, end, self._env.config.port)
+        side, end = self._env.agent_side, (host.strip("[]").removeprefix("::ffff:"), int(port))
+        return await side.ask_or(False, is_outsider, side.tree, end, self._env.config.port, ports_dialed_from(end))
 
     def covers(self, request: StepRequest) -> bool:
         """Whether a call is a foreign request's. A handler may also send what a task has left for it."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import shlex
 import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,7 +21,14 @@ from bridge.steps.warm_up import is_new_probe
 from sidecar.agent_side import files, leftovers
 from sidecar.agent_side.client import AgentSideClient, KeeperLost
 from sidecar.agent_side.coding_agents import has_hooks, lineage_of, programs_of
-from sidecar.agent_side.commands import Ancestry, all_alive, ancestry_of, is_published_agent, runner_with_socket
+from sidecar.agent_side.commands import (
+    Ancestry,
+    all_alive,
+    ancestry_of,
+    is_published_agent,
+    runner_of_client,
+    runner_of_server,
+)
 from sidecar.agent_side.processes import CODING_AGENT, FRESH
 from sidecar.agent_side.shells import CHILD, DIRECTORY, Shells
 from sidecar.config import Config
@@ -37,7 +44,7 @@ from sidecar.recording.commands import note_unrecorded
 from sidecar.recording.journal import CallJournal, CallRefused, journal_unavailable
 from sidecar.resources import memory
 from sidecar.runtime.agent_state.runs import Run
-from sidecar.system.sockets import TcpState
+from sidecar.system.sockets import Ends
 from sidecar.util.caches import BoundedDict
 
 log = logging.getLogger(__name__)
@@ -160,12 +167,19 @@ class Commands:
                 reason = f"{name} serves several tasks, and the commands that it runs for this one are not known"
                 await note_unrecorded(recorder.steps.journal(run), reason)
 
-    async def with_socket(self, port: int, state: TcpState) -> CommandSession | None:
-        """Returns the command that has a loopback socket."""
+    async def with_listener(self, port: int) -> CommandSession | None:
+        """Returns the command that listens at a loopback port."""
+        return await self._find(runner_of_server, port)
+
+    async def with_connection(self, ends: Ends) -> CommandSession | None:
+        """Returns the command that has made a connection."""
+        return await self._find(runner_of_client, ends)
+
+    async def _find(self, choose: Callable[..., int], address: int | Ends) -> CommandSession | None:
         if not (sessions := {each.runner: each for each in self._innermost_first() if each.runner}):
             return None
         runners = [each.processes for each in sessions.values()]
-        return sessions.get(await self.side.ask_or(0, runner_with_socket, runners, port, state))
+        return sessions.get(await self.side.ask_or(0, choose, runners, address))
 
     async def with_path(self, path: str) -> CommandSession | None:
         """Returns the command that serves a Unix socket."""
@@ -176,7 +190,7 @@ class Commands:
 
     async def note_request(self, port: int, token: str) -> None:
         """Notes a run's request to a command's server."""
-        if (server := await self.with_socket(port, TcpState.LISTEN)) is not None:
+        if (server := await self.with_listener(port)) is not None:
             server.callers.add(token)
 
     async def serve(self, recorder: Recorder, streams: Streams) -> None:

@@ -39,7 +39,6 @@ from sidecar.recording.commands import RunCommands, note_unrecorded
 from sidecar.recording.journal import CallJournal, CallRefused, fenced
 from sidecar.records import Json
 from sidecar.resources import memory
-from sidecar.system.sockets import TcpState
 from sidecar.util import host
 from sidecar.util.background import cancel_and_wait, spawn, wait_for_event
 
@@ -116,8 +115,8 @@ class Service(Protocol):
         """Returns whether the agent has died. What is left of it is about to be killed, and starts no command."""
         ...
 
-    async def with_socket(self, port: int, state: TcpState) -> CommandSession | None:
-        """Returns the command that has a loopback socket."""
+    async def with_listener(self, port: int) -> CommandSession | None:
+        """Returns the command that listens at a loopback port."""
         ...
 
     async def with_path(self, path: str) -> CommandSession | None:
@@ -422,7 +421,7 @@ class CommandSession(LocalPerformer):
 
     async def note_server(self, port: int) -> bool:
         """Notes that the command may change the state of a loopback server. Returns whether that is its own."""
-        return self._note_used(await self._service.with_socket(port, TcpState.LISTEN))
+        return self._note_used(await self._service.with_listener(port))
 
     def _note_used(self, server: CommandSession | None) -> bool:
         if server is not None and server is not self:

@@ -26,6 +26,7 @@ from sidecar.proxy.startup.environment import (
     proxy_userinfo,
     users_value,
 )
+from sidecar.system.sockets import Ends
 
 _CA_VARIABLES = {"curl": "CURL_CA_BUNDLE", "aws": "AWS_CA_BUNDLE"}
 """By the first word of a program's name. Any other program reads ``SSL_CERT_FILE``."""
@@ -58,13 +59,13 @@ class Client:
 
     def __init__(
         self,
-        ends: tuple[tuple[str, int], tuple[str, int]],
+        ends: Ends,
         dialer: Dialer,
         credentials: ProxyCredentials,
         processes: AgentProcesses | None,
         default_cas: Mapping[str, str],
     ) -> None:
-        self._ends, self._port = ends, ends[0][1]
+        self._ends = ends
         self._credentials, self._processes, self._default_cas = credentials, processes, default_cas
         self.dialer, self.function = dialer, ""
         self.admitted = self.is_proven = self.direct = self.own_cas = False
@@ -112,7 +113,7 @@ class Client:
     async def program(self) -> Program:
         """Returns the client's process, or an empty one if it is not among the agent's."""
         if self._program is None:
-            found = await self._processes.client(self._port) if self._processes else None
+            found = await self._processes.client(self._ends) if self._processes else None
             self._program = found or Program("", [], {})
         return self._program
 
@@ -186,6 +187,6 @@ class Client:
             return ServerOwner.FOREIGN
         found = self._listeners.get(origin.port)
         if found is None or (is_open and found is ServerOwner.FOREIGN):
-            found = await self._processes.listener(origin, self._port, is_open=is_open)
+            found = await self._processes.listener(origin, self._ends, is_open=is_open)
             self._listeners[origin.port] = found
         return found

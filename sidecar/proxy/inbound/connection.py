@@ -18,6 +18,7 @@ from sidecar.net.server import HEAD_BYTES_MAX, SLOWEST_BYTES_PER_S, ClientLimits
 from sidecar.proxy.envelope import Envelope, Streams
 from sidecar.proxy.messages import Headers, Response
 from sidecar.proxy.routes import Refusal
+from sidecar.system.sockets import Ends
 from sidecar.util.background import fair_timeout
 
 IDLE_S = 120.0
@@ -43,12 +44,7 @@ class Connection:
         self.before_copy: Callable[[], Awaitable[None]] | None = None
 
     @property
-    def client_port(self) -> int:
-        """The port from which the agent has connected."""
-        return int((self._writer.get_extra_info("peername") or ("", 0))[1])
-
-    @property
-    def ends(self) -> tuple[tuple[str, int], tuple[str, int]]:
+    def ends(self) -> Ends:
         """The client's address and the proxy's."""
         client, proxy = (self._writer.get_extra_info(each) or ("", 0) for each in ("peername", "sockname"))
         return (client[0], client[1]), (proxy[0], proxy[1])

@@ -10,6 +10,7 @@ from sidecar.agent_side.client import AgentSideClient
 from sidecar.agent_side.processes import Program, Server
 from sidecar.agent_side.programs import NetworkSettings, network_settings
 from sidecar.proxy.routes import Origin
+from sidecar.system.sockets import NO_ENDS, Ends
 from sidecar.util.background import spawn
 
 
@@ -31,12 +32,12 @@ class AgentProcesses:
         self._searching = asyncio.Lock()
         self._next_searches: dict[Origin, asyncio.Task[Server | None]] = {}
 
-    async def listener(self, server: Origin, client_port: int = 0, *, is_open: bool = False) -> ServerOwner:
-        """Returns whose server is at an address, as seen from the proxy's client at ``client_port``.
+    async def listener(self, server: Origin, ends: Ends = NO_ENDS, *, is_open: bool = False) -> ServerOwner:
+        """Returns whose server is at an address, as seen from a client of the proxy.
 
         Args:
             server: the server's address.
-            client_port: the client's port, or 0.
+            ends: the client's connection to the proxy.
             is_open: a server has accepted a connection there, so none of the agent's can be about to listen.
         """
         if server.port in self._foreign_ports:
@@ -52,22 +53,22 @@ class AgentProcesses:
         if process.is_agents:
             return ServerOwner.AGENT
         side = self._side
-        is_shared = await side.ask_or(False, processes.serves_own_command, side.tree, process.pid, client_port)
+        is_shared = await side.ask_or(False, processes.serves_own_command, side.tree, process.pid, ends)
         return ServerOwner.SAME_COMMAND if is_shared else ServerOwner.OTHER_COMMAND
 
     def note_closed(self, port: int) -> None:
         """Notes that a port has no server, so that the next one may be the agent's."""
         self._foreign_ports.discard(port)
 
-    async def client(self, client_port: int) -> Program | None:
-        """Returns the program that calls the proxy from a port, if it is one of the agent's."""
-        return await self._side.ask_or(None, processes.client_at, self._side.tree, client_port)
+    async def client(self, ends: Ends) -> Program | None:
+        """Returns the program that has made a connection to the proxy, if it is one of the agent's."""
+        return await self._side.ask_or(None, processes.client_at, self._side.tree, ends)
 
-    async def owner(self, ends: tuple[tuple[str, int], tuple[str, int]]) -> int | None:
+    async def owner(self, ends: Ends) -> int | None:
         """Returns the id of the agent's process whose TCP socket has this local and this remote address."""
         return await self._side.ask_or(None, processes.owner_of, self._side.tree, ends)
 
-    async def settings(self, ends: tuple[tuple[str, int], tuple[str, int]], url: str) -> NetworkSettings | None:
+    async def settings(self, ends: Ends, url: str) -> NetworkSettings | None:
         """Returns the settings of a socket's ``owner`` for a server. None means that it is not the agent's."""
         pid = await self.owner(ends)
         return None if pid is None else await self._side.ask_or(None, network_settings, pid, url)

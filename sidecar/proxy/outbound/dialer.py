@@ -36,7 +36,8 @@ NEXT_ADDRESS_S = 0.25  # RFC 8305, 5
 READ_BYTES = 256 << 10
 CONTEXTS_MAX = 32
 _OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
-_own_ends = WeakKeyDictionary[asyncio.StreamReader, tuple[str, int]]()
+_own_ends = WeakKeyDictionary[asyncio.StreamReader, tuple[tuple[str, int], int]]()
+"""The local address and the remote port of each connection."""
 
 
 class UserProxy(NamedTuple):
@@ -251,7 +252,7 @@ class Dialer:
             ssl=tls,
             server_hostname=host if tls else None,
         )
-        _own_ends[reader] = transport.get_extra_info("sockname", ())[:2]
+        _own_ends[reader] = transport.get_extra_info("sockname", ())[:2], port
         return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
@@ -277,9 +278,9 @@ async def _accepted(reader: asyncio.StreamReader, proxy: SplitResult) -> None:
         raise ConnectionRefusedError(f"the proxy {proxy.hostname} answered {status}")
 
 
-def is_dialed_from(end: tuple[str, int]) -> bool:
-    """Returns whether a local address is that of a connection which the proxy has opened for the agent."""
-    return any(each == end and not reader.at_eof() for reader, each in _own_ends.items())
+def ports_dialed_from(end: tuple[str, int]) -> frozenset[int]:
+    """Returns the remote ports of the connections that the proxy has opened for the agent from a local address."""
+    return frozenset(port for reader, (local, port) in _own_ends.items() if local == end and not reader.at_eof())
 
 
 @asynccontextmanager

@@ -56,7 +56,7 @@ from sidecar.main import Sidecar
 from sidecar.ops.inspect import OK, PROBLEMS_FOUND, CommandOutput
 from sidecar.proxy.offline import OfflineRecorder
 from sidecar.system.processes import Process, ProcessError
-from sidecar.system.sockets import TcpState, with_socket
+from sidecar.system.sockets import Ends, with_connection, with_listener
 from sidecar.tools.regression import command
 from sidecar.tools.regression.cases import FOR_TEST, Case, cases_of
 from sidecar.tools.regression.command import Trial
@@ -180,14 +180,14 @@ class KillTrial(Trial):
             self.uses = uses_of(sidecar.ownership.owners[plain.task].journal.handoff, repeatable)
             if not (point and point.moment is Moment.CHILD):
                 _kill_descendants(link.side.pid)
-            elif child := _child_at(link, comparison.client_port):
+            elif child := _child_at(link, comparison.ends):
                 self.cost.step = self.cost.step.replace(" ", ", only the child ", 1)
                 _kill_descendants(child)
             else:
                 self.cost.step = ""
 
         def on_model_call(call: int) -> None:
-            if self.point is None and _child_at(link, comparison.client_port):
+            if self.point is None and _child_at(link, comparison.ends):
                 self.points = [each for each in self.points if each[:2] != (task, Moment.CHILD)]
                 self.points.append(Point(task, Moment.CHILD, steps.index(call)))
 
@@ -264,12 +264,12 @@ async def _restart(link: LaunchedLink) -> None:
         await asyncio.sleep(command.POLL_S)
 
 
-def _child_at(link: LaunchedLink, port: int) -> int:
-    """Returns the process that is connected from a port if it descends from the agent's server, or else 0."""
+def _child_at(link: LaunchedLink, ends: Ends | None) -> int:
+    """Returns the process that has made a connection if it descends from the agent's server, or else 0."""
     members = link.side.tree.members(relays=True)
     with suppress(ProcessError):
-        if caller := with_socket(members, port, TcpState.ESTABLISHED):
-            return caller.pid if with_socket(members & {*caller.parents()}, link.port or 0, TcpState.LISTEN) else 0
+        if ends and (caller := with_connection(members, ends)):
+            return caller.pid if with_listener(members & {*caller.parents()}, link.port or 0) else 0
     return 0
 
 

@@ -25,7 +25,7 @@ def side():
 async def test_clients_that_connect_together_share_one_search(side) -> None:
     processes = AgentProcesses(side)
     side.tree.members = Mock(return_value=[])
-    found = await asyncio.gather(*(processes.listener(Origin("http", "127.0.0.1", 1), each) for each in range(20)))
+    found = await asyncio.gather(*(processes.listener(Origin("http", "127.0.0.1", 1)) for _ in range(20)))
     assert (set(found), side.tree.members.call_count) == ({ServerOwner.FOREIGN}, 1)
 
 
@@ -62,5 +62,6 @@ async def test_clients_that_share_a_search_each_learn_whether_the_server_is_thei
         command.stdout.readline()  # it has started, so its variables can be read
         processes, origin = AgentProcesses(side), Origin("http", *server.getsockname())
         side.tree.members = lambda: [psutil.Process(command.pid)]
-        found = await asyncio.gather(*(processes.listener(origin, each.getsockname()[1]) for each in (own, other)))
+        clients = [(each.getsockname(), each.getpeername()) for each in (own, other)]
+        found = await asyncio.gather(*(processes.listener(origin, ends) for ends in clients))
     assert found == [ServerOwner.SAME_COMMAND, ServerOwner.OTHER_COMMAND]
