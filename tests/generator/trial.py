@@ -478,7 +478,7 @@ class Trial:
             with suppress(aiohttp.ClientError):
                 async with self._web.get(f"{self.deployment.control}/reviews") as answer:
                     reviews = (await answer.json()).get("reviews", ())
-                for review in reviews:
+                for review in sorted(reviews, key=lambda each: each["since"]):  # one may cause the next
                     for task in (each for each in self.tasks.values() if each.id == review["task"]):
                         await self._answer(task, review)
 
