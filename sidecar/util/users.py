@@ -6,6 +6,7 @@ and links as the agent would, while the others keep the sidecar's rights.
 
 from __future__ import annotations
 
+import builtins
 import ctypes
 import grp
 import os
@@ -150,6 +151,7 @@ def _file_rights(user: User) -> Iterator[None]:
 def _switch(user: User) -> None:
     if user == getattr(_thread, "user", SIDECAR):
         return
+    _import_with_own_rights()
     _thread.user, own = user, _own()
     uid, gid, groups = (user if user.is_other else own)[:3]
     has_failed = _LIBC.syscall(_SYS_SETGROUPS, len(groups), (ctypes.c_uint32 * len(groups))(*groups))
@@ -158,6 +160,12 @@ def _switch(user: User) -> None:
         has_failed |= change(-1) & 0xFFFF_FFFF != number  # it reports no error, only the current id
     if has_failed:
         raise PermissionError(1, f"cannot take the rights of user {uid}")
+
+
+@cache
+def _import_with_own_rights() -> None:
+    """Python imports some modules at their first use, such as a codec. They may be in root's home directory."""
+    builtins.__import__ = _file_rights(SIDECAR)(builtins.__import__)
 
 
 @cache
