@@ -215,6 +215,11 @@ class FileReplay:
 
     # --- calls that are sent ----------------------------------------------------------------------------------
 
+    def precedes_model_calls(self, turn: str) -> bool:
+        """Returns whether the recorded run has ended a turn before its first model call."""
+        first, ends = self._first_model_call, (each for each in self._history.boundaries() if each.ends == turn)
+        return first is not None and any(each.position < first.begun_at for each in ends)
+
     def doubt(self, current: Tree, unused: Unused, *, ends_tools: bool, messages: int = 0) -> str:
         """Returns why the run must not go on beyond its recordings, or "".
 
@@ -222,7 +227,7 @@ class FileReplay:
             current: the files now.
             unused: see ``Unused``.
             ends_tools: the run is making a model call beside no other call, or has ended its turn.
-            messages: the length of a model call's conversation, ``TURN_END``, or 0 for another call.
+            messages: the length of a model call's conversation, ``TURN_END``, or 0 if no model call is due.
         """
         if messages and (first := self._first_model_call) is not None:
             self._first_model_call = None

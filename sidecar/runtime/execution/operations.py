@@ -20,6 +20,7 @@ from bridge.a2a.protocol.dialect import (
     INPUT_REQUIRED,
     TERMINAL_STATES,
     state_of,
+    status_of,
 )
 from bridge.a2a.protocol.faults import error_object
 from bridge.a2a.reconciliation.notices import OTHER_AGENT, REPLAY, TRANSCRIPT
@@ -303,7 +304,10 @@ class AgentOperations:
         if self._delivery and self._delivery.changes_worker(self._viewer.context_id) and self._needs_memory:
             self.relay.note_other_worker(SEVERAL_WORKERS)
         if self._workspace is not None:
-            await self._workspace.end_turn(run.history.expects if run and run.history else lambda _: False)
+            await self._workspace.end_turn(
+                run.history.expects if run and run.history else lambda _: False,
+                repeats_question=self.relay.run.has_answer_to({"statusUpdate": {"status": status_of(last)}}),
+            )
         return True
 
     def _drops_for_outage(self, *, has_failed: bool) -> bool:

@@ -244,15 +244,19 @@ class RunFiles:
                     return {}
             return self._members(replay, **members)
 
-    async def save_boundary(self, files: TaskFiles, replay: FileReplay, unused: Unused, **turn: str) -> None:
+    async def save_boundary(
+        self, files: TaskFiles, replay: FileReplay, unused: Unused, *, is_model_due: bool, **turn: str
+    ) -> None:
         """Takes the snapshot that ``begins`` or ``ends`` a turn. The caller holds the lock.
+
+        With ``is_model_due``, a re-run must have made its first recorded model call by now.
 
         Raises:
             FilesInDoubt: the files are not what the run expects.
         """
         files.directory.check_all_next()
         current = await self._save(files)
-        await self._check(files, replay, current, unused, TURN_END, ends_tools=True)
+        await self._check(files, replay, current, unused, TURN_END if is_model_due else 0, ends_tools=True)
         if current is not None:
             checkouts = await files.checkouts(current) if "begins" in turn else {}
             self._commit(files, replay, current, **turn, **checkouts)

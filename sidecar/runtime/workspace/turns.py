@@ -312,15 +312,20 @@ class TaskWorkspace:
             if any(each.position == replay.at for each in starts):
                 files.commit(replay.at, history.tree(replay.at), {}, restored=turn)
             else:
-                await self.calls.save_boundary(files, replay, lambda _: False, begins=turn)
+                await self.calls.save_boundary(files, replay, lambda _: False, is_model_due=False, begins=turn)
 
     async def reattach(self) -> None:
         """Takes the directory of a run that is at work, unless this owner has it already."""
         async with self.calls.held() as (files, _):
             files.pulse.beat()
 
-    async def end_turn(self, unused: Unused) -> None:
-        """Saves the files with which the agent has ended a turn."""
+    async def end_turn(self, unused: Unused, *, repeats_question: bool) -> None:
+        """Saves the files with which the agent has ended a turn.
+
+        Args:
+            unused: see ``Unused``.
+            repeats_question: the turn ends with a question whose recorded answer the run will get.
+        """
         if self._files is None:  # an earlier owner began the turn, and may have ended it too
             async with self._failing_to_review():
                 await self._journal.load()
@@ -341,7 +346,8 @@ class TaskWorkspace:
             if is_on_course and not any(map(unused, history.points)):
                 await put_back_edits(files, self._journal)
             ended_ns = time.time_ns()
-            await self.calls.save_boundary(files, replay, unused, ends=history.turn)
+            is_due = not (repeats_question and replay.precedes_model_calls(history.turn))
+            await self.calls.save_boundary(files, replay, unused, is_model_due=is_due, ends=history.turn)
             if notice := await files.run(partial(displaced_notice, files, history)):
                 names = [each["path"] for each in notice["paths"]] + [each["ref"] for each in notice["commits"]]
                 shown = listed([*dict.fromkeys(names)])  # several restores may have undone one path

@@ -294,6 +294,20 @@ def test_an_agent_that_resumes_by_itself_does_not_go_on_with_the_first_files(nex
     assert "skipped" in run.doubt(messages=TURN_END if next_step == "end" else 5)
 
 
+def test_a_question_may_come_before_the_first_model_call():
+    journal = Journal({})
+    journal.snapshot({}, ends="")
+    journal.snapshot({}, begins="answer")
+    model = journal.model({})
+    journal.snapshot({"a": "1"}, ends="answer")
+    run = Rerun(journal)
+    assert [run.replay.precedes_model_calls(turn) for turn in ("", "answer")] == [True, False]
+    assert run.doubt(messages=0) == ""
+    assert "skipped" in run.doubt(messages=TURN_END), "the call is still due in the next turn"
+    run.match(model)
+    assert not run.replay.precedes_model_calls("")
+
+
 def test_a_first_call_that_only_differs_begins_anew():
     journal = Journal({})
     journal.model({})
