@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from http import HTTPStatus
 from typing import NamedTuple
 
 from bridge.calls import drift
 from bridge.calls.identity.keys import Call, Effect, differences, outline
+from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.deltas import Text
 from bridge.calls.stored.ledger import step_of
 from bridge.calls.stored.requests import StoredRequest
@@ -315,10 +316,12 @@ class OpenStep:
     async def prepare_files(self, files: CallFiles) -> None:
         """Does the slow work on the files before a recording is taken, so that a client's retry still finds it."""
         history = self.driver.history
-        if (earlier := history.find(self.identity)) is not None:
-            await files.before_match(self.call, earlier.call, history.expects)
-        if not (self.run.recorded_only or (earlier is not None and history.may_replay(earlier))):
-            await self._take_snapshot(files, earlier)
+        earlier = history.find(self.identity)
+        with self._unless_turn_ends(earlier):
+            if earlier is not None:
+                await files.before_match(self.call, earlier.call, history.expects)
+            if not (self.run.recorded_only or (earlier is not None and history.may_replay(earlier))):
+                await self._take_snapshot(files, earlier)
         if self.request.hung_up.is_set():
             raise ConnectionResetError("the agent has closed the connection")
 
@@ -327,6 +330,23 @@ class OpenStep:
         may_be_skipped = is_open and self.call.effect is Effect.IDEMPOTENT
         unused = self.driver.history.expects
         self.snapshot = await files.before_send(self.call, unused, may_be_skipped=may_be_skipped)
+
+    @contextmanager
+    def _unless_turn_ends(self, earlier: Recording | None) -> Iterator[None]:
+        """Lets the step go on without the files if its turn ends meanwhile, and so gives up the directory.
+
+        An earlier run's tool still fails, because the files may lack its changes.
+        """
+        run = self.run
+        try:
+            yield
+        except FilesInDoubt:
+            has_ended = not run.halting and (run.has_finished or run.files is not self.files)
+            if not has_ended or (
+                earlier is not None and earlier.run != run.number and self.call.api not in MODELS
+            ):
+                raise
+            self.files = None
 
     # --- Recordings. ---------------------------------------------------------------------------------------------
 
@@ -345,7 +365,8 @@ class OpenStep:
             return None
         members = await self.performer.load(self, recording)
         if members is not None and self.files is not None and not is_failure:
-            members |= await self.files.before_replay(self.call, recording.call)
+            with self._unless_turn_ends(recording):
+                members |= await self.files.before_replay(self.call, recording.call)
         return members
 
     async def _commit_replay(self, entry: Json) -> None:
@@ -410,7 +431,8 @@ class OpenStep:
 
     async def _prepare(self, verdict: do.Prepare) -> on.Prepared:
         if self.files is not None and self.snapshot is None and self.is_own and not self.run.recorded_only:
-            await self._take_snapshot(self.files, verdict.request.earlier)
+            with self._unless_turn_ends(verdict.request.earlier):
+                await self._take_snapshot(self.files, verdict.request.earlier)
         near = () if self.performer.MAY_BE_NEW and verdict.may_send else verdict.near
         miss = await self._miss(near, may_send=verdict.may_send)
         return on.Prepared(verdict.request, miss, await self.performer.prepare(self, verdict))
