@@ -374,14 +374,13 @@ def _is_rarer_reason(trial, task, reason):
         return any(kill.whom == "both" for kill in trial.kills) or trial.questions.total() > 0
     if reason == "unknown_origin":  # the hook doubts work that a task does not await
         return uses([each.words for each in trial.tasks.values()], "background", "later")
+    is_audited = "audit" in trial.deployment.traits and trial.deployment.is_polled  # "Other routes of the agent"
     if reason == "open_question":  # a re-run that was given up counts as one that may have asked again
-        is_audited = (
-            "audit" in trial.deployment.traits and trial.deployment.is_polled
-        )  # "Other routes of the agent"
         return is_audited or _tool_has_asked(trial, task) or _was_stopped_in_a_process_that_stays(trial, task)
     # A re-run may end before work that outlasts its task.
     return reason == "diverged" and (
-        uses(task.words, "later")
+        is_audited
+        or uses(task.words, "later")
         or _is_crowded(trial, task)
         or any(check(trial, task) for check in (_tool_has_asked, _has_forgotten, _has_redone, _has_lost_command))
     )
