@@ -394,8 +394,7 @@ class Relay:
             self._adopt_context(context_id_of(event))
             if "message" in event and not self._bound_ids[0]:
                 self._record_reply(binding)
-        else:
-            self._ignore_made_up_ids(event)
+        self._ignore_made_up_ids(event)
         self.ids.to_public(event)
         if self._awaits_first_event and "message" not in event:
             self._record_binding(binding)
@@ -438,6 +437,8 @@ class Relay:
     def _ignore_made_up_ids(self, event: Json) -> None:
         # Some agents make up an id for every event. Only a well-formed event can be another task's.
         body = body_of(event)
+        if self._awaits_first_event and ("task" in event or "message" in event or body.get("contextId")):
+            return  # the agent may answer a follow-up under new ids
         if not body.get("contextId") and self._bound_ids[0]:
             body.pop("id" if "task" in event else "taskId", None)
         elif self.ids.agent_context and task_id_of(event) in ("", self.ids.agent_task):
