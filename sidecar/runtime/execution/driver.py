@@ -89,8 +89,8 @@ class RunDriver:
     @property
     def since_wait_s(self) -> float:
         """Seconds since the task last waited for a slot or a child; about 0 while it does."""
-        run = self.agent.client.recorded_run
-        if self._run.phase is RunPhase.QUEUED or self._slots.is_lent(self._journal.task_id):
+        run, task = self.agent.client.recorded_run, self._journal.task_id
+        if self._run.phase is RunPhase.QUEUED or task in self._slots.waiting or self._slots.is_lent(task):
             self._waited_at = time.monotonic()
         if run is not None:
             calls = run.calls
@@ -123,6 +123,15 @@ class RunDriver:
         while self._run.phase in phases:
             self._phase_changed = self._phase_changed or asyncio.get_running_loop().create_future()
             await asyncio.shield(self._phase_changed)
+
+    async def give_way(self, seconds: float, is_stopped: Callable[[], bool]) -> None:
+        """Frees the slot of a task whose turn cannot begin yet, and then waits for a slot again."""
+        task = self._journal.task_id
+        self._slots.release(task, self._slot)
+        await asyncio.sleep(seconds)
+        while not (self._slots.may_send(task) or is_stopped()):
+            self._slot.request()
+            await self._slots.granted(task, seconds)
 
     async def close(self) -> None:
         """Stops all work without writing to the journal."""

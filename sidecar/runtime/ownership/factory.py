@@ -82,14 +82,15 @@ class OwnerFactory:
             parent = client.traceparent()
             journal.spans = env.tracing.task(handoff, parent, lambda: (viewer.context_id, viewer.fold.state))
             journal.spans.load(entries, claimed=claimed)
+        workspace = None
+        if env.config.saves_files:
+            workspace = TaskWorkspace(env, agent.link, self._runs, store, lookup, journal, viewer)
         operations = AgentOperations(
             env, peers, agent, lookup, journal=journal, viewer=viewer, background=background, client=client,
             requests=RequestBuilder(env, agent, journal, shown),
             output=TaskOutput(env, store, self._hub, self._scheduler.reruns, journal, viewer),
             restorer=ConversationRestorer(env, agent, self._runs, store, lookup, journal, viewer.caller),
-            downtime=DowntimeCheck(env, agent, store, journal, client),
-            workspace=TaskWorkspace(env, agent.link, self._runs, store, lookup, journal, viewer)
-            if env.config.saves_files else None,
+            downtime=DowntimeCheck(env, agent, store, journal, client), workspace=workspace,
         )  # fmt: skip
         redirect = partial(redirect_first_message, store, self._sweep_requested)
         driver = RunDriver(
@@ -99,6 +100,8 @@ class OwnerFactory:
                 env, lease, agent, store, journal=journal, viewer=viewer, redirect=redirect, backlog=self.backlog
             ),
         )  # fmt: skip
+        if workspace is not None:
+            workspace.give_way = driver.give_way
         return Owner(
             env, store, lookup.bindings, self._sweep_requested,
             journal=journal, viewer=viewer, driver=driver, background=background, on_idle=on_idle,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -97,6 +97,7 @@ class TaskWorkspace:
         on_unprotected: called with the reason when snapshots stop.
         on_ignored: called with the notice of the git-ignored paths that they leave out.
         on_displaced: called with the notice of the changes that restores have undone, or None.
+        give_way: see ``RunDriver.give_way``.
         heartbeat: notes until when the run is known to live.
     """
 
@@ -110,6 +111,7 @@ class TaskWorkspace:
         self.on_unprotected: Callable[[str], None] = lambda _: None
         self.on_ignored: Callable[[Json], None] = lambda _: None
         self.on_displaced: Callable[[Json | None], None] = lambda _: None
+        self.give_way: Callable[[float, Callable[[], bool]], Awaitable[None]] = lambda s, _: asyncio.sleep(s)
         self.heartbeat = Heartbeat(lambda: self._files.pulse.beat() if self._files else None)
         self._files: TaskFiles | None = None
         self._was_begun = False
@@ -477,29 +479,38 @@ class TaskWorkspace:
 
     # --- the directory ----------------------------------------------------------------------------------------
 
-    async def _open(self, is_stopped: Callable[[], bool]) -> TaskFiles:
-        """Loads the history, and waits until no other task uses the directory or is about to return to it."""
+    async def _open(self, is_stopped: Callable[[], bool], *, is_at_work: bool = False) -> TaskFiles:
+        """Loads the history, and waits until no other task uses the directory or is about to return to it.
+
+        Args:
+            is_stopped: ends the wait.
+            is_at_work: the agent is in the middle of a turn, so the task must keep its slot.
+        """
         journal, handoff = self._journal, self._owned.handoff
         if self._options.per_context:
             context = await self._lookup.stable_context(handoff, self._viewer.context_id, self._viewer.caller)
             self.context = directory_name(context)
         root = self._config.workspace_for(self.context)
         await journal.load()
-        deadline, has_waited = time.monotonic() + self._options.wait_s, False
+        waited_s = 0.0  # without the waits for a slot
         parent = (handoff.dispatched.get("parent") or {}).get("task")
         while not (is_stopped() or journal.is_closed):
             files = self._files = TaskFiles(self._options, journal, root, self._side)
             is_locked = files.try_lock()
-            if is_locked and (time.monotonic() > deadline or not await self._is_awaited(files)):
+            if is_locked and (waited_s > self._options.wait_s or not await self._is_awaited(files)):
                 return files
             self._files, holder = None, files.marker.task if is_locked else files.holder()
             files.close()
             if holder == parent and not is_locked:
                 raise ConfigError(f"its parent holds {root}, and may be waiting for it", OWN_DIRECTORY)
-            if not has_waited:
+            if not waited_s:
                 journal.log(logging.WARNING, "waiting for %s, which task %s is using", root, holder or "unknown")
-            has_waited = True
-            await asyncio.sleep(POLL_S if files.marker.task in ("", handoff.task_id) else PROCESS_POLL_S)
+            pause_s = POLL_S if files.marker.task in ("", handoff.task_id) else PROCESS_POLL_S
+            waited_s += pause_s
+            if is_locked and not is_at_work:  # the awaited task may need this one's slot
+                await self.give_way(pause_s, lambda: is_stopped() or journal.is_closed)
+            else:
+                await asyncio.sleep(pause_s)
         raise FilesInDoubt("the run has been stopped")
 
     async def _is_awaited(self, files: TaskFiles) -> bool:
@@ -520,7 +531,7 @@ class TaskWorkspace:
         if journal.is_closed:
             raise WorkspaceError("the run has been stopped")
         try:
-            files = await self._open(lambda: False)
+            files = await self._open(lambda: False, is_at_work=True)
         except ConfigError as error:
             raise WorkspaceError(error.message) from error
         history, marker = journal.history, files.marker

@@ -69,6 +69,8 @@ class Run:
 class Puppet:
     """The agent's script. It says that it cancels a run, but the test may go on with that run's calls."""
 
+    server: RawAgent
+
     def __init__(self, web: httpx.AsyncClient) -> None:
         self.web, self.port = web, free_port()
         self.proxy = f"http://127.0.0.1:{self.port}"
@@ -150,6 +152,7 @@ class Upstream:
 async def puppet_behind_sidecar(stage: Stage, upstream: str, **options) -> AsyncIterator[tuple]:
     """Yields a puppet and its sidecar, which records the routes ``llm``, ``shop``, ``keyed`` and ``search``."""
     async with httpx.AsyncClient(timeout=20, trust_env=False) as web, RawAgent(puppet := Puppet(web)) as agent:
+        puppet.server = agent
         # This client outlives runs and tests, so a cookie would make each depend on those before it.
         web.cookies.jar.set_policy(DefaultCookiePolicy(allowed_domains=[]))
         routes = ",".join(f"{name}={upstream}" for name in ("llm", "shop", "keyed", "search"))

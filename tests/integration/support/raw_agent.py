@@ -16,8 +16,8 @@ import asyncio
 import json
 import socket
 import struct
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Self
 
@@ -161,6 +161,14 @@ class RawAgent:
             task.cancel()
         if self._connections:
             await asyncio.wait(self._connections)
+
+    @asynccontextmanager
+    async def down(self) -> AsyncIterator[None]:
+        """Closes every connection, and refuses new ones until the block ends."""
+        self._port = self._server.sockets[0].getsockname()[1]
+        await self.__aexit__()
+        yield
+        await self.__aenter__()
 
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()

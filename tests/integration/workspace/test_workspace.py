@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 
 from bridge.a2a.protocol.extension import DISPLACED_FILES, UNSAVED_FILES
+from tests.integration.support.busy_agent import gauge_reaches
 from tests.integration.support.puppet import command, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.scripted import WORKING
@@ -159,6 +160,28 @@ async def test_an_answer_that_names_only_its_context_keeps_the_edits_before_it(s
         await (await rerun(puppet, run)).finish(ASKS)
         await puppet.next_run()
         assert lines(files) == {"notes": ["person"]}
+
+
+async def test_an_answer_waits_for_the_rerun_of_a_task_that_was_interrupted_in_its_directory(stage, upstream):
+    async with host(stage, upstream) as (puppet, sidecar, files):
+        asking, asker = await begin(stage, puppet, sidecar)
+        await finish(asking, asker, ASKS)
+        other, lost = await begin(stage, puppet, sidecar, "other")
+        append(files / "notes", "other")
+        await lost.ask("one")
+        answered = stage.send(sidecar, "go on", taskId=asking.task_id)
+        await gauge_reaches(stage, sidecar, "queue_resuming", 1)
+        async with puppet.server.down():
+            del puppet.runs[lost.id]
+            await wait_for(lambda: any(f"which task {other.task_id} is using" in each for each in sidecar.lines()))
+
+        run = await puppet.next_run()
+        assert (run is asker, lines(files)) == (False, {})
+        append(files / "notes", "other")
+        await run.ask("one")
+        await finish(other, run)
+        await finish(answered, await puppet.next_run())
+        assert (other.completed, answered.completed, lines(files)) == (True, True, {"notes": ["other"]})
 
 
 async def test_the_next_task_of_a_conversation_finds_its_files_on_another_host(stage, upstream):
