@@ -63,6 +63,7 @@ class AgentMonitor:
         self._read_at = float("-inf")  # when the last successful read of the card began
         self._on_change = on_change
         self._recheck = asyncio.Event()
+        self._process_ended = asyncio.Event()  # replaced whenever ``refused_at`` moves on
         self._read_lock = asyncio.Lock()
 
     @property
@@ -193,7 +194,7 @@ class AgentMonitor:
     def _lose(self, reason: str, kind: str = "silent") -> None:
         lost, self.ready, self.reason = self.ready, False, reason
         if CONNECTION_REFUSED in reason:
-            self.refused_at = time.time_ns() // 1_000_000
+            self._note_process_end(time.time_ns() // 1_000_000)
         if self.chosen is not None:
             self.chosen.on_restart()
         if kind != self._last_logged:  # log once per kind of failure
@@ -201,6 +202,10 @@ class AgentMonitor:
             self._report_loss(reason, kind)
         if lost:
             self._on_change()
+
+    def _note_process_end(self, at_ms: int) -> None:
+        self._process_ended.set()
+        self.refused_at, self._process_ended = at_ms, asyncio.Event()
 
     def _report_gain(self) -> None:
         again = " again" if self._view is not None else ""

@@ -515,7 +515,7 @@ class HttpAgentLink(AgentMonitor):
                 return RunEnd(EndKind.BROKEN, f"the agent no longer shows the task: {answer.detail}")
             return answer
 
-        return PollRun(first, get_task, interval, self.on_run_end)
+        return PollRun(first, get_task, interval, self._process_ended, self.on_run_end)
 
     async def _may_have_restarted(self, within_s: float) -> bool:
         """Returns whether a restart may explain why a task's first poll fails. An agent may also keep no tasks."""

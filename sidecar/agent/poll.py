@@ -24,6 +24,7 @@ from sidecar.errors import AgentTimeout
 from sidecar.ports import EndKind, RunEnd
 from sidecar.records import Json
 from sidecar.resources import memory
+from sidecar.util.background import wait_for_event
 
 PendingCall = Coroutine[Any, Any, Json | RunEnd]
 _UNUSABLE = "the answer is neither a Task with an id nor a Message"
@@ -42,6 +43,7 @@ class PollRun(Run):
         first: the request whose answer names the task: SendMessage, or GetTask for a subscription.
         get_task: calls GetTask for an agent's task id; may raise AgentTimeout.
         interval_s: the shortest and longest polling interval. The interval grows while nothing changes.
+        process_ended: ends a pause. ``get_task`` must then report the run's loss.
     """
 
     def __init__(
@@ -49,10 +51,11 @@ class PollRun(Run):
         first: PendingCall,
         get_task: Callable[[str], PendingCall],
         interval_s: tuple[float, float],
+        process_ended: asyncio.Event,
         on_end: RunEndCallback,
     ) -> None:
         super().__init__(first, on_end)
-        self._call = get_task
+        self._call, self._process_ended = get_task, process_ended
         self._shortest, self._longest = interval_s
 
     async def _receive(self) -> AsyncGenerator[list[Json]]:
@@ -83,7 +86,7 @@ class PollRun(Run):
                 del event
             reservation.release()
             backoff = min(size / memory.MIB, _BACKOFF_MAX_S) if memory.budget.contended else 0
-            await self._next(asyncio.sleep(max(delay, backoff)))
+            await self._next(wait_for_event(self._process_ended, max(delay, backoff)))
             await self._next(reservation.grow(memory.REQUEST_COPIES * size))
             answer = await self._next(_ignore_timeout(self._call(task)))
             is_throttled = isinstance(answer, RunEnd) and (
@@ -93,7 +96,7 @@ class PollRun(Run):
                 delay = self._longest = max(self._longest, min(2 * self._longest, _THROTTLED_MAX_S))
             if isinstance(answer, RunEnd) and (answer.busy or is_throttled):
                 delay = min(delay * _GROWTH, self._longest)
-                await self._next(asyncio.sleep(answer.retry_after_s))
+                await self._next(wait_for_event(self._process_ended, answer.retry_after_s))
                 answer = _UNANSWERED
         self._ended = _while_polled(answer) if last_digest else answer
 

@@ -95,7 +95,7 @@ class LaunchedLink(HttpAgentLink):
 
     def renew(self) -> None:
         """Notes that the next message reaches a new process."""
-        self.refused_at = max(time.time_ns() // 1_000_000, self.refused_at + 1)
+        self._note_process_end(max(time.time_ns() // 1_000_000, self.refused_at + 1))
 
     async def look_for_workers(self, port: int | None) -> bool:
         """Asks the keeper for the workers at the agent's port. Returns whether they are the same as before."""

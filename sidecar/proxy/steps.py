@@ -181,7 +181,9 @@ async def run_step(step: OpenStep, on_taken: Callable[[], None] = lambda: None) 
             await step.driver.notice_hang_ups()
             with step.driver.begin(step.identity, overspent) as pending:
                 request = pending.request
-                pending.tell(on.Requested(request, is_awaited=not step.request.hung_up.is_set()))
+                # A call without a token may be that of the agent's next process, which has seen no failure.
+                may_be_dead = step.request.hung_up.is_set() or step.run.processes.has_died()
+                pending.tell(on.Requested(request, is_awaited=not may_be_dead))
                 on_taken()
                 if request.earlier and request.earlier.answer_at and request.phase is on.Phase.WAITING:
                     step.performer.on_matched(step, request.earlier)

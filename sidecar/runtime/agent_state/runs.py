@@ -265,12 +265,14 @@ class RunProcesses:
     """The agent's processes that work on a run.
 
     Attributes:
+        has_died: returns whether the supervised agent that got the run's last message has ended since.
         has_lost_worker: returns whether a worker has taken the run's last message, and has ended since.
         restart_agent: restarts the agent unless its process has served another run. Returns whether it does.
         coding_directory: the working directory of the coding agent that the run has started last, or "".
     """
 
     check_coding_agents: CodingAgentCheck = _has_no_coding_agents
+    has_died: Callable[[], bool] = bool
     has_lost_worker: Callable[[], Awaitable[bool]] = _never
     restart_agent: Callable[[], bool] = bool
     coding_directory: str = ""

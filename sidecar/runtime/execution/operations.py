@@ -258,6 +258,7 @@ class AgentOperations:
             run.conversation.sessions = self.restorer.conversation
             run.uses.note, run.uses.watched_files = self._agent.unrecorded.note_use, self.restorer.watched_files
             run.uses.note_call = self._agent.unrecorded.note_call
+            run.processes.has_died = self._has_died
             run.halting |= self._was_refused_a_call()
             if not self._journal.handoff.fork:
                 run.owner.on_deploy = lambda: self.relay.note_redeployed()  # noqa: PLW0108 - it changes
