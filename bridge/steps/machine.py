@@ -73,9 +73,14 @@ class Machine:
         )
 
     @property
+    def has_failures(self) -> bool:
+        """Whether the run has failures that it has not gone on from."""
+        return bool(self._failures)
+
+    @property
     def heeds_output(self) -> bool:
         """Whether ``Output`` could change anything now. If not, the driver need not report it."""
-        return bool(self._failures or self._waiting)
+        return self.has_failures or bool(self._waiting)
 
     def progress(self, facts: Facts, answers: int | None) -> do.Progress:
         """Returns how far the run has come, if it has been given this many of the client's answers."""

@@ -179,11 +179,10 @@ async def run_step(step: OpenStep, on_taken: Callable[[], None] = lambda: None) 
             if step.files is not None:
                 await step.prepare_files(step.files)
             await step.driver.notice_hang_ups()
+            has_died = await step.driver.has_failed_in_dead_process()
             with step.driver.begin(step.identity, overspent) as pending:
                 request = pending.request
-                # A call without a token may be that of the agent's next process, which has seen no failure.
-                may_be_dead = step.request.hung_up.is_set() or step.run.processes.has_died()
-                pending.tell(on.Requested(request, is_awaited=not may_be_dead))
+                pending.tell(on.Requested(request, is_awaited=not (has_died or step.request.hung_up.is_set())))
                 on_taken()
                 if request.earlier and request.earlier.answer_at and request.phase is on.Phase.WAITING:
                     step.performer.on_matched(step, request.earlier)

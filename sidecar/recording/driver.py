@@ -96,6 +96,11 @@ class StepDriver:
         for _ in range(HANG_UP_TURNS if self._pending else 0):
             await asyncio.sleep(0)
 
+    async def has_failed_in_dead_process(self) -> bool:
+        """Returns whether a new request may be that of the agent's next process, which has seen no failure."""
+        processes = self._run.processes
+        return self._machine.has_failures and (processes.has_died() or await processes.has_lost_worker())
+
     def note_output(self) -> None:
         """See ``RunSteps.note_output``."""
         if self._machine.heeds_output:
