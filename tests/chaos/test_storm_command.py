@@ -70,7 +70,8 @@ def _interruptible() -> None:
 
 
 @pytest.mark.matrix
-def test_an_interrupted_storm_reports_only_the_interruption(tmp_path: Path) -> None:
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupted_storm_reports_only_the_interruption(tmp_path: Path, number: int) -> None:
     command = [sys.executable, "-m", "sidecar.cli", "chaos", "--shared", "--seconds", "60", "--directory"]
     storm = subprocess.Popen(
         [*command, str(tmp_path)], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
@@ -80,7 +81,7 @@ def test_an_interrupted_storm_reports_only_the_interruption(tmp_path: Path) -> N
     while not any(path.read_text().count('"begin"') > 5 for path in tmp_path.glob("*/history.jsonl")):
         assert time.monotonic() < deadline, "no client has begun anything"
         time.sleep(0.1)
-    storm.send_signal(signal.SIGINT)
+    storm.send_signal(number)
     out, err = storm.communicate(timeout=60)
     assert storm.returncode == 130
     assert "interrupted; all started processes were stopped" in out

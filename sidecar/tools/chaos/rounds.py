@@ -9,12 +9,14 @@ import argparse
 import json
 import random
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 from sidecar.util.command_line import (
@@ -53,6 +55,12 @@ def seeds(args: argparse.Namespace) -> range:
     return range(first, first + args.rounds)
 
 
+def _interrupt(number: int, frame: FrameType | None) -> None:
+    """Treats a signal as Ctrl-C, so that the storm stops its processes."""
+    handler = signal.getsignal(signal.SIGINT)
+    (handler if callable(handler) else signal.default_int_handler)(number, frame)
+
+
 def run(args: argparse.Namespace, storm: Callable[[int, Path], Json], prefix: str, contents: str) -> int:
     """Runs the rounds, stopping at the first failure, and returns the exit code.
 
@@ -62,6 +70,7 @@ def run(args: argparse.Namespace, storm: Callable[[int, Path], Json], prefix: st
         prefix: the start of each directory's name.
         contents: describes a kept directory's files.
     """
+    signal.signal(signal.SIGTERM, _interrupt)
     results: list[Json] = []
     for seed in (all_seeds := seeds(args)):
         where = Path(tempfile.mkdtemp(prefix=f"{prefix}-{seed}-", dir=args.directory)).resolve()
