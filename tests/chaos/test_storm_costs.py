@@ -38,6 +38,14 @@ def test_only_a_fault_of_its_sidecar_or_store_in_flight_excuses_a_repeat(lines, 
     assert [problem in each for each in found] == [True] * bool(problem)
 
 
+@pytest.mark.parametrize(("began", "ended", "is_excused"), [(5, 19.9, True), (11, 19.9, False), (5, 15, False)])
+def test_the_call_of_a_frozen_sidecar_may_arrive_after_its_repeat(began, ended, is_excused):
+    fault = {"t": began, "what": "fault", "action": "stop", "targets": ["sidecar-b"], "hold": ended - began}
+    freeze = [fault, {"t": ended, "what": "continued", "target": "sidecar-b"}]
+    calls = [asked(10.0), paid(10.2), asked(20.0) | {"agent": "agent-b"}]
+    assert (repeats_follow_a_sidecars_fault(Record([HOSTS, *freeze, *calls])) == []) is is_excused
+
+
 def stream(number, state, sent, output, script=None):
     text, task = (script or Script("long", "n")).text, f"task-{number}"
     begin = {"client": "c", "gate": "gate-1", "method": "SendStreamingMessage", "to": "", "message": task}

@@ -145,6 +145,7 @@ class Record:
         started: the time and the agent of each turn at an agent without a hook, by script nonce.
         answers: the client's follow-up messages in order, by task.
         held: the owner and the reason of each turn that the journals show as held, by task.
+        freezes: the start and the end of each SIGSTOP, by process.
         recovered_at: the time at which all processes had recovered from the last fault.
         topology: the hosts and processes.
     """
@@ -160,6 +161,7 @@ class Record:
         self.paid: dict[tuple[str, int], list[str]] = {}
         self.started: dict[str, list[tuple[float, str]]] = {}
         self.held: dict[str, list[tuple[str, str]]] = {}
+        self.freezes: dict[str, list[tuple[float, float]]] = {}
         for line in lines:
             match line["what"]:
                 case "begin":
@@ -171,12 +173,8 @@ class Record:
                     by_number[line["op"]].frames.append((line["t"], line["id"], line["event"]))
                 case "end":
                     by_number[line["op"]].end = line
-                case "fault":
-                    for target in line["targets"]:
-                        self._fault_intervals.setdefault(target, []).append([line["t"], FOREVER])
-                    self._struck.setdefault(line["action"], []).append([line["t"], line["t"] + line["hold"]])
-                case "ready":
-                    self._fault_intervals[line["target"]][-1][1] = line["t"]
+                case "fault" | "continued" | "ready":
+                    self._add_fault(line)
                 case "calm":
                     self.recovered_at = line["t"]
                 case "asked" | "paid" | "started":
@@ -222,6 +220,17 @@ class Record:
     def struck(self, action: str, begin: float, end: float) -> bool:
         """Returns whether a fault with this action was active during the interval."""
         return any(a <= end and begin <= b for a, b in self._struck.get(action, []))
+
+    def _add_fault(self, line: Json) -> None:
+        if line["what"] == "fault":
+            for target in line["targets"]:
+                self._fault_intervals.setdefault(target, []).append([line["t"], FOREVER])
+            self._struck.setdefault(line["action"], []).append([line["t"], line["t"] + line["hold"]])
+        elif line["what"] == "continued":
+            began = self._fault_intervals[line["target"]][-1][0]
+            self.freezes.setdefault(line["target"], []).append((began, line["t"]))
+        else:
+            self._fault_intervals[line["target"]][-1][1] = line["t"]
 
     def _add_call(self, line: Json) -> None:
         step = line["nonce"], line.get("step", 0)

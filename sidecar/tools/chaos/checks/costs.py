@@ -15,6 +15,8 @@ from sidecar.tools.chaos.topology import DATABASE, SHARED
 
 OPEN_S = 3.0
 """The longest time from a model's answer to its commit while sidecar and store are healthy: one lease."""
+THAW_S = 0.5
+"""A sidecar that was frozen just before it wrote a request writes it within this time of its SIGCONT."""
 GAP_S = 60.0
 """A longer time without progress needs an explanation."""
 REPLAY_FACTOR = 2
@@ -30,7 +32,10 @@ def repeats_follow_a_sidecars_fault(record: Record) -> list[str]:
     """
     problems = []
     for (nonce, step), calls in record.asked.items():
-        for (first, agent), (again, _) in pairwise(calls):
+        for (first, agent), (again, other) in pairwise(calls):
+            freezes = record.freezes.get(record.topology.host_of(other), ())
+            if any(began < first < ended and abs(again - ended) < THAW_S for began, ended in freezes):
+                continue  # this is the earlier call, which a takeover has overtaken
             sidecar, end = record.topology.host_of(agent), min(again, first + OPEN_S)
             call = f"the model call {nonce} {step} of {agent} at {first:.1f} was repeated at {again:.1f}"
             if record.paid_at.get((nonce, step), FOREVER) < again:
