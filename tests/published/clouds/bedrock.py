@@ -4,13 +4,12 @@ python -m tests.published.clouds.bedrock DIRECTORY
 """
 
 import json
-import struct
 import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
-from zlib import crc32
 
+from tests.providers.converse import frame
 from tests.published import isolation
 from tests.published.agents.catalog import AGENTS
 from tests.published.agents.kills import Rig, costs
@@ -23,17 +22,6 @@ ENV = {
     "AWS_REGION": "us-west-2", "AWS_ACCESS_KEY_ID": "FAKE", "AWS_SECRET_ACCESS_KEY": "fake",
     "AWS_EC2_METADATA_DISABLED": "true",
 }  # fmt: skip
-
-
-def frame(kind, **members):
-    named = {b":event-type": kind.encode(), b":message-type": b"event", b":content-type": b"application/json"}
-    head = b"".join(
-        bytes([len(name)]) + name + b"\7" + len(each).to_bytes(2) + each for name, each in named.items()
-    )
-    payload = json.dumps(members).encode()
-    prelude = struct.pack(">II", len(head) + len(payload) + 16, len(head))
-    whole = prelude + crc32(prelude).to_bytes(4) + head + payload
-    return whole + crc32(whole).to_bytes(4)
 
 
 class Converse(Shop):
