@@ -1,7 +1,7 @@
 """What a journal shows of the part of its runs that no recording covers. ``bridge.protection`` judges it.
 
-A run is *observed* only if the journal says that the hook has watched it. The hook reports each use once in a run,
-before it happens. So a checkpoint clears nothing: the run may have used the same address again after it.
+A run is *observed* only if the journal says that the hook has watched it. The hook reports each use once between
+two model calls, before it happens. So a checkpoint clears nothing: the run may have repeated a use after it.
 """
 
 from __future__ import annotations

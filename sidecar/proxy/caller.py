@@ -173,7 +173,7 @@ class Caller:
                 answer = await self._note_own_server(token, server, is_plain=bool(path) and not is_upgrade)
             elif listener not in OWN_SERVERS:
                 answer = await self._recorder.gate.note_connection(token, address)
-            if answer:
+            if "refused" in answer:
                 raise Refusal(409, "call_refused", answer["refused"])
 
     async def _note_own_server(self, token: str, server: Origin, *, is_plain: bool) -> Json:
@@ -218,7 +218,8 @@ class Caller:
     async def _guard(self, server: Origin, command: CommandSession | None) -> None:
         """Journals or refuses the connection of a program that lacks the proxy's password or its CA.
 
-        A browser keeps its tunnels open from task to task, so that is repeated whenever the runs have changed.
+        A browser keeps its tunnels open from task to task, so that is repeated whenever the runs have changed,
+        or one has begun a round.
         """
         program, address = await self._client.program(), authority(server.host, server.port)
         token = self._client.function or (command.token if command else _token_in({}, program.env))
@@ -228,7 +229,7 @@ class Caller:
             nonlocal checked
             is_shared = command.may_serve_others if command else RUN not in program.env
             is_shared = is_shared and not self._is_functions_browser(token, program.env)
-            state = is_shared, [(each.token, each.is_wanted) for each in self._recorder.runs_of("")]
+            state = is_shared, [(run.token, run.is_wanted, run.uses.round) for run in self._recorder.runs_of("")]
             if state != checked:
                 is_in_step = bool(command and command.call and not is_shared)
                 answer = await self._recorder.gate.note_unreadable(

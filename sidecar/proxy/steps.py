@@ -371,6 +371,8 @@ class OpenStep:
         return members
 
     async def _commit_replay(self, entry: Json) -> None:
+        if self.call.api in MODELS:
+            self.run.uses.begin_round()
         if self.run.journal is not None:
             await self.journal.committed(self.journal.append(entry))
         if self.performer.HAS_REQUEST:
@@ -443,6 +445,8 @@ class OpenStep:
         live, in_flight = LiveStep(self, pending), self.run.calls.in_flight
         in_flight.add(live.settled)
         self.performer.on_sent(live, intent)
+        if self.call.api in MODELS:
+            self.run.uses.begin_round()
         try:
             try:
                 await self.journal.committed(self.journal.append_intent(self.call, intent))

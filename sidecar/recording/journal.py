@@ -170,7 +170,7 @@ class CallJournal:
             await self.committed(self.append({"phase": CallPhase.LOCAL, "call": 0, "change": text}))
 
     async def note_unrecorded(self, address: str, function: str = "") -> None:
-        """Commits a run's first use of an address that is not recorded, and the first by each of its functions.
+        """Commits a round's first use of an address that is not recorded, and a run's first by each function.
 
         A slow store delays that only briefly, unless a review depends on it.
 
@@ -183,10 +183,12 @@ class CallJournal:
         declaration = self._declaration("used", address)
         must_commit = self.asks_review and not declaration
         is_new = bool(function) and not declaration and run.uses.note_function(address, function)
-        if is_new or address not in run.uses.unrecorded:
+        is_journalled = address in run.uses.unrecorded and (declaration or ("used", address) in run.uses.of_round)
+        if is_new or not is_journalled:
             entry = {"phase": CallPhase.UNRECORDED, "call": 0, "address": address} | declaration
             self.append(entry | ({"function": function} if is_new else {}))
             run.uses.unrecorded.add(address)
+            run.uses.of_round.add(("used", address))
         elif not must_commit:
             return
         with suppress(TimeoutError):
@@ -208,7 +210,7 @@ class CallJournal:
             await self.committed(self.append(entry | self._declaration("used", address)))
 
     async def note_outside(self, verb: str, name: str, may_store: bool, rule: str = "") -> None:
-        """Commits a task's first use of a file, a program or a driver that is neither recorded nor saved.
+        """Commits a round's first use of a file, a program or a driver that is neither recorded nor saved.
 
         ``rule`` names its exemption, if it has one.
 
@@ -218,11 +220,14 @@ class CallJournal:
         known, use = self.ledger.outside if self.ledger else {}, (verb, name)
         is_reviewed = self.run.journal is not None and use not in self.run.journal.handoff.coverage.unreviewed
         was_exempt = not rule and self.ledger is not None and self.ledger.rules.get(use) != ""
-        if use not in known or may_store > known[use] or is_reviewed or was_exempt:
+        is_new = use not in known or use not in self.run.uses.of_round
+        if is_new or may_store > known[use] or is_reviewed or was_exempt:
             body = {"phase": CallPhase.OUTSIDE, "call": 0, "use": use, "rule": rule} | self._declaration(
                 verb, name
             )
-            await self.committed(self.append(body | ({"may_store": True} if may_store or known.get(use) else {})))
+            position = self.append(body | ({"may_store": True} if may_store or known.get(use) else {}))
+            self.run.uses.of_round.add(use)
+            await self.committed(position)
 
     def append(self, body: Json, private: Json | None = None, *, may_wait: bool = False) -> int:
         """Appends an entry, with ``private`` and the ``PRIVATE`` members encrypted, and returns its position.

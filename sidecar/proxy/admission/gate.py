@@ -8,7 +8,8 @@ agent's ``function`` that uses it. The answer may have:
 - ``rule``: the exemption.
 - ``any``: the answer holds for any target with the same facts and callers.
 - ``again``: the answer holds only this once.
-- ``within``: the run's files in this directory need no report; with "", none does.
+- ``round``: the answer holds until the run's next HTTP call through the proxy, which may be a model's.
+- ``within``: the run's files in this directory need no report; with "", none does in this round.
 - ``more``: a hook of 0.4.0 goes on to report the run's files.
 - ``idle``: no run is at work, so code without a run reports nothing until the next message.
 
@@ -70,6 +71,7 @@ LOOKUP_S = 2.0
 
 _VERBS = {"wrote": Verb.WROTE, "appended": Verb.APPENDED, "created": Verb.CREATED, "started": Verb.STARTED}
 _MORE: Json = {"more": True}
+_ROUND: Json = {"round": True}
 _ENOUGH: Json = {"within": ""}
 _Write = Callable[[CallJournal], Awaitable[None]]
 
@@ -130,12 +132,18 @@ class Gate:
         if not token and self.system.is_claimed(address):  # a pool's own traffic
             use = use.having(Fact.STORE)
         self.system.note_report(use, token)
-        return await self._note_address(token, use, function)
+        return await self._note_address(token, use, function) or self._lifetime(token, use)
 
     async def note_own_server(self, token: str, address: str, *facts: Fact, may_store: bool) -> Json:
         """Like ``note_connection``, for a server that is one of the agent's processes."""
         use = Use(Verb.OWN_SERVER, address, facts)
-        return await self.note(token.removesuffix("?"), use, may_store=may_store) if token else {}
+        token = token.removesuffix("?")
+        return (await self.note(token, use, may_store=may_store) or self._lifetime(token, use)) if token else {}
+
+    def _lifetime(self, token: str, use: Use) -> Json:
+        """Returns the member that has the hook report a use again in the next round, if it must."""
+        answer = admit(use if token else use.having(Fact.NO_RUN), self._policy(self._attribution.active(token)))
+        return {} if isinstance(answer, Exempt) and not answer.keeps_state else _ROUND
 
     async def note_program(self, token: str, name: str) -> None:
         """Commits that a run starts a program without the stand-in. It may be a command that the model ordered."""
@@ -182,8 +190,8 @@ class Gate:
         for run in runs:
             is_covered = is_in_step and run.token == token and run.journal is not None
             for function in [] if is_covered else [*run.uses.browsing] or [""]:
-                if refusal := await self.note_connection(run.token, address, function=function):
-                    return refusal
+                if "refused" in (answer := await self.note_connection(run.token, address, function=function)):
+                    return answer
         return {}
 
     async def as_declared(self, address: str) -> str:
@@ -233,12 +241,13 @@ class Gate:
             return _ENOUGH if is_file else {"any": True}
         if is_file and answer is Admitted.UNRECORDED and run is not None and not self._has_room(run, use, ""):
             run.uses.is_muted = is_reported or run.uses.is_muted
-            return await self.note(token, Use(Verb.WROTE, FURTHER_FILES), may_store=True) or _ENOUGH
+            return await self.note(token, Use(Verb.WROTE, FURTHER_FILES), may_store=True) or _ENOUGH | _ROUND
         if reply := await self.note(token, use, may_store=may_hold_question(use, self._policy(run))):
             return reply
+        reply = _MORE | self._lifetime(token, use)
         if isinstance(answer, Exempt):
-            return _MORE | {"rule": answer.name} | ({"any": True} if answer.ignores_target else {})
-        return _MORE
+            return reply | {"rule": answer.name} | ({"any": True} if answer.ignores_target else {})
+        return reply
 
     async def _note_saved(self, token: str, run: Run | None, root: str) -> Json:
         """Notes a workspace's file. After ``FILES_MAX``, the hook reports none there, not even excluded ones."""

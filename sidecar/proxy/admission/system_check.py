@@ -1,7 +1,8 @@
 """Checks the hook against the system: a write or a connection that no report explains goes to the gate.
 
 The check looks before each message and step, at the end of a turn, when a run is lost, and between those now and
-then. The system knows no task, so a finding counts for every run that has been sent its message.
+then. The system knows no task, so a finding counts for every run that has been sent its message. A report
+explains the later findings too, but those count for the reporting run again in each of its rounds.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from functools import cached_property, partial
+from itertools import chain
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
@@ -46,9 +48,13 @@ _NUMERIC = re.compile(r"([\d.]+|\[.*\]):\d+")
 
 class _Report(NamedTuple):
     use: Use
-    tokens: set[str]
+    rounds: dict[str, int]  # by the token of each run that has reported it, the round of its newest report
     at: float
     is_foreign: bool
+
+    @property
+    def tokens(self) -> set[str]:
+        return {*self.rounds}
 
 
 class SystemCheck:
@@ -108,9 +114,11 @@ class SystemCheck:
     def note_report(self, use: Use, token: str, *, is_foreign: bool = False) -> None:
         """Notes a use that the hook has seen. A file's path has no links."""
         key, use = _key(use.target), use._replace(callers=tuple(use.callers))
-        tokens = self._reports.pop(key).tokens if key in self._reports else set()
-        tokens = (tokens & self._tokens()) | {token} if token else self._tokens()
-        self._reports[key] = _Report(use, tokens, time.monotonic(), is_foreign)
+        earlier = self._reports.pop(key).rounds if key in self._reports else {}
+        rounds = {run.token: run.uses.round for run in self._runs if run.is_wanted}
+        if token:
+            rounds = {other: earlier[other] for other in earlier.keys() & rounds} | {token: rounds.get(token, 0)}
+        self._reports[key] = _Report(use, rounds, time.monotonic(), is_foreign)
         if Fact.STORE in use.facts and use.verb != Verb.CREATED:
             self._claims[key] = None
 
@@ -163,18 +171,20 @@ class SystemCheck:
             for run in runs:
                 written = run.uses.left_open.union(each.path for each in found.writes)
                 run.uses.left_open = written & {*found.open_files}
-            uses = [*self._unexplained(found)]
+            uses, continued = [*self._unexplained(found)], self._continued(found, runs)
             if is_in_function or self._running[StepKind.FUNCTION]:
-                uses = [each.having(Fact.DURING_STEP) for each in uses]
+                uses, continued = [each.having(Fact.DURING_STEP) for each in uses], {}
             elif runs:
-                self._earlier_uses |= dict.fromkeys(each for each in uses if self._is_lost_in_a_kill(each))
+                self._earlier_uses |= dict.fromkeys(
+                    filter(self._is_lost_in_a_kill, chain(uses, *continued.values()))
+                )
             if not found.directory:  # the agent has died, and may have repeated those uses since the last look
                 uses += self._earlier_uses
                 self._earlier_uses.clear()
                 self._runs -= runs
             self.directory = found.directory or self.directory
-            if uses:
-                await asyncio.gather(*(self._charge(run, uses) for run in runs))
+            charges = [(run, uses + continued.get(run, [])) for run in runs]
+            await asyncio.gather(*(self._charge(run, its_uses) for run, its_uses in charges if its_uses))
             if self._timer is not None:
                 self._timer.cancel()
             pause_s = max(PAUSE_S, min(found.cpu_s / CPU_SHARE, 10 * PAUSE_S))
@@ -237,9 +247,29 @@ class SystemCheck:
                 yield use if write.evidence >= needed else use.having(Fact.UNCOUNTED)
         for address in found.addresses:
             reports = [self._reports[each] for each in _keys(address) if each in self._reports]
-            is_unix = address.startswith(("/", "@"))  # only the hook can tell when such a socket is used
+            is_unix = _is_unix(address)
             if not (self.is_claimed(address) or any(is_unix or self._is_current(each) for each in reports)):
                 yield Use(Verb.USED, address, (Fact.SEEN, Fact.NO_RUN))
+
+    def _continued(self, found: Findings, runs: set[Run]) -> dict[Run, list[Use]]:
+        """Returns by run the uses that it has reported in an earlier round, and has continued unreported."""
+        writes = [write for write in found.writes if write.evidence and not self._is_claimed_file(write.path)]
+        addresses = [address for address in found.addresses if not (_is_unix(address) or self.is_claimed(address))]
+        shared = {write.path for write in writes if write.stays_open}  # one run's report hides no other's write
+        continued: dict[Run, list[Use]] = {}
+        for key in chain((write.path for write in writes), *map(_keys, addresses)):
+            report = self._reports.get(key)
+            if report is None or report.is_foreign or Fact.STEP in report.use.facts:
+                continue
+            reporters = [run for run in runs if run.token in report.rounds]
+            outdated = [run for run in reporters if run.uses.round != report.rounds[run.token]]
+            if key in shared or outdated == reporters:
+                for run in outdated:
+                    continued.setdefault(run, []).append(report.use)
+        return continued
+
+    def _is_claimed_file(self, path: str) -> bool:
+        return path in self._claims or _SQLITE_SUFFIX.sub("", path) in self._claims
 
     def _needed_evidence(self, *, has_other_writes: bool) -> Evidence:
         """Explained writes raise the agent's counters too, also those just before the last look."""
@@ -256,7 +286,7 @@ class SystemCheck:
 
     def _use_of(self, write: Write) -> Use | None:
         path = write.path
-        if path in self._claims or _SQLITE_SUFFIX.sub("", path) in self._claims:
+        if self._is_claimed_file(path):
             return None
         if (report := self._report_of(path)) is not None:
             # Tasks may share a file that one has opened to append to it, or has left open.
@@ -283,6 +313,11 @@ class SystemCheck:
 
     def _is_current(self, report: _Report) -> bool:
         return bool(report.tokens & self._tokens()) or time.monotonic() < report.at + REPORT_LASTS_S
+
+
+def _is_unix(address: str) -> bool:
+    """Only the hook can tell when such a socket is used."""
+    return address.startswith(("/", "@"))
 
 
 def _keys(address: str) -> set[str]:

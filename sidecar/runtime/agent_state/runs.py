@@ -361,6 +361,8 @@ class RunUses:
         exemptions: the rule, the verb and the target of each exempt use that is not journalled yet.
         watched_files: the files that an earlier run has appended to, if reading one could bring a question back.
         has_repeated: the run has made a use that every run makes again, and whose result it may wait for.
+        round: how many model calls have been sent or replayed. A round lasts from one's entry to the next one's.
+        of_round: the verb and the target of each use that is journalled in this round.
     """
 
     note: Callable[[str, str, str], bool] = lambda _task, _verb, _name: False
@@ -375,6 +377,13 @@ class RunUses:
     exemptions: dict[tuple[str, ...], None] = field(default_factory=dict)
     watched_files: Sequence[str] = ()
     has_repeated: bool = False
+    round: int = 0
+    of_round: set[tuple[str, str]] = field(default_factory=set)
+
+    def begin_round(self) -> None:
+        """Has each use journalled again. Nothing may be awaited between this and the model call's entry."""
+        self.round += 1
+        self.of_round.clear()
 
     def note_function(self, address: str, function: str) -> bool:
         """Returns whether a function's use of an address is to be journalled."""

@@ -11,11 +11,12 @@ const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 
 /** @typedef {{ token: string, isInherited: boolean, watched: string[], noteCall(): void }} Run */
-/** @typedef {{ error?: Error, again?: true, any?: true, idle?: true, within?: string }} Answer */
+/** @typedef {{ error?: Error, again?: true, round?: true, any?: true, idle?: true, within?: string }} Answer */
 /**
  * The gate's answers for one run, or for the code without a run since the last message.
  * @typedef {object} Answers
  * @property {Set<string>} known The uses that it has answered.
+ * @property {Set<string>} ofRound Likewise, if the answer holds only until `beginRound`.
  * @property {string[]} covered The directories whose files need no report, each with a final slash.
  */
 
@@ -35,7 +36,21 @@ const temporary = new Set();
 
 /** Has the uses without a run reported again, since they may be this message's. */
 function onMessage() {
-  withoutRun = { known: new Set(), covered: [] };
+  withoutRun = { known: new Set(), ofRound: new Set(), covered: [] };
+}
+
+/**
+ * Forgets the answers that hold for one round. Any call through the proxy may be a model's.
+ * It is called when the request leaves, and again when its answer begins: a use in between may be journalled
+ * before the call's intent. A call without a run may be any run's.
+ * @param {Run | null | undefined} run
+ */
+function beginRound(run) {
+  for (const answers of [withoutRun, ...(run ? [run] : runs.all()).map((affected) => byRun.get(affected))]) {
+    if (!answers) continue;
+    answers.ofRound.clear();
+    answers.covered = answers.covered.filter((directory) => directory !== '/');
+  }
 }
 
 /**
@@ -43,7 +58,7 @@ function onMessage() {
  * @param {Run | null} run
  */
 function answersOf(run) {
-  if (run && !byRun.has(run)) byRun.set(run, { known: new Set(), covered: [] });
+  if (run && !byRun.has(run)) byRun.set(run, { known: new Set(), ofRound: new Set(), covered: [] });
   return run ? byRun.get(run) : withoutRun;
 }
 
@@ -84,15 +99,16 @@ function report(run, action, target, facts = [], packages = []) {
   const about = { facts: [...facts, ...(!run && runs.isInAdapter() ? ['store'] : [])].join(), callers: packages.join() };
   const token = run?.token ?? (answers && foreignTokenOfUse());
   const [exact, general] = [target, ''].map((each) => [action, each, !token, about.facts, about.callers].join('\0'));
-  if (!answers || answers.known.has(exact) || answers.known.has(general)) return undefined;
+  if (!answers || answers.ofRound.has(exact) || answers.known.has(exact) || answers.known.has(general)) return undefined;
   const isFile = FILE_ACTIONS.includes(action);
   const members = { [action]: target.slice(-TARGET_MAX), ...about, ...(isFile && { real: resolved(target).slice(-TARGET_MAX) }) };
   /** @type {Answer | undefined} */
   const answer = proxy.report(action === 'address' ? 'unrecorded' : 'local', members, token);
   if (answer?.error) return run ? answer.error : undefined;
   if (!answer && action === 'started') run?.noteCall(); // the program's calls will not reach the sidecar either
-  if (answers.known.size >= REMEMBERED_MAX) answers.known.clear();
-  if (answer ? !answer.again : action === 'address') answers.known.add(answer?.any ? general : exact); // or each write would try again
+  const known = answer?.round ? answers.ofRound : answers.known;
+  if (known.size >= REMEMBERED_MAX) known.clear();
+  if (answer ? !answer.again : action === 'address') known.add(answer?.any ? general : exact); // or each write would try again
   if (answer?.idle) withoutRun = undefined;
   else if (isFile && answer?.within !== undefined) answers.covered.push(`${answer.within}/`);
   return undefined;
@@ -142,4 +158,4 @@ function claim(target) {
 /** Sends all claims to a sidecar that is new to this process. */
 const sendClaims = () => Promise.all([...claims].map((target) => proxy.ask(claimPath(target))));
 
-module.exports = { answersOf, beforeUse, callers, claim, onMessage, report, sendClaims, temporary, temporaryRoot };
+module.exports = { answersOf, beforeUse, beginRound, callers, claim, onMessage, report, sendClaims, temporary, temporaryRoot };

@@ -15,7 +15,7 @@ const runs = require('../core/runs.cjs');
 const { foreignTokenOfUse } = require('../core/background.cjs');
 const { Transport } = require('./transport.cjs');
 const trust = require('./trust.cjs');
-const { beforeUse } = require('../core/reports.cjs');
+const { beforeUse, beginRound } = require('../core/reports.cjs');
 
 const ATTEMPTS_MAX = 2;
 const OWN_CONNECTION = ['lookup', 'localAddress', 'localPort', 'blockList'];
@@ -215,7 +215,12 @@ class Link {
   async #flush() {
     const { run, token } = this.#isRecorded ? this.#origin : {};
     this.#beforeDirectWrite(this.#origin?.run);
-    await this.#transport.write(this.#request.take(run, await token));
+    const bytes = this.#request.take(run, await token);
+    if (this.#isRecorded && bytes.length) {
+      beginRound(run);
+      this.#transport.beforeAnswer(() => beginRound(run));
+    }
+    await this.#transport.write(bytes);
   }
 
   /** Lets the client open a tunnel through the user's proxy, and makes the tunnel's end the socket's route. */

@@ -22,6 +22,7 @@ class Transport {
   /** The connection to the proxy on which an answer is awaited. */
   #asking;
   #isWatching = false;
+  #beforeAnswer;
 
   constructor(socket) {
     this.#socket = socket;
@@ -55,6 +56,18 @@ class Transport {
     const make = () => new AsyncResource('DHP_REQUEST');
     this.#context?.emitDestroy();
     this.#context = run === (runs.current() ?? runs.request()) ? make() : runs.using(run ?? false, make);
+  }
+
+  /** Calls `action` once, before the client gets the next bytes from either connection. */
+  beforeAnswer(action) {
+    const socket = this.#socket;
+    if (!this.#beforeAnswer) {
+      wrap(socket, 'push', (push, args) => {
+        this.#beforeAnswer.pop()?.();
+        return push.apply(socket, args);
+      });
+    }
+    this.#beforeAnswer = [action];
   }
 
   /** Closes the socket's own connection, without the client noticing. */

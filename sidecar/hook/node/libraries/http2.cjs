@@ -15,7 +15,7 @@ const fresh = require('../kinds/fresh.cjs');
 const { refusal, routeOf, unprotected } = require('../kinds/links.cjs');
 const { guarded, wrap } = require('../core/patching.cjs');
 const proxy = require('../core/proxy.cjs');
-const { beforeUse } = require('../core/reports.cjs');
+const { beforeUse, beginRound } = require('../core/reports.cjs');
 const runs = require('../core/runs.cjs');
 const trust = require('../kinds/trust.cjs');
 
@@ -61,7 +61,9 @@ async function record(stream, head, { run, token, own }, socket) {
   } else if (!run && (await token)) headers['dhp-run'] ??= await token; // a foreign request's
   if (body.length) headers['content-length'] = `${body.length}`;
   const request = new ClientRequest({ method: head[':method'], path, headers, createConnection: () => socket });
+  beginRound(run);
   const [answer] = await once(request.on('error', (error) => stream.destroy(error)).end(body), 'response');
+  beginRound(run);
   stream.respond({ ':status': answer.statusCode, ...endToEnd(answer.headers) });
   answer.on('error', stream.destroy.bind(stream)).pipe(stream);
 }

@@ -60,7 +60,8 @@ class Run:
         texts: renderings of the clock, and ids that are not replayed, each with its longest run of digits, or
             None until that is needed.
         sent: the ids and texts that have occurred in a call. They are never forgotten.
-        addresses: the databases and drivers whose unrecorded use the sidecar has been told of.
+        addresses: the databases and clients whose unrecorded use the sidecar has been told of in this round.
+        drivers: the loaded drivers that it has been told of.
         answers: its ``reports.Answers``, once it has reported a use to the gate.
         watched: the files that it must not read without the sidecar's word.
         dates: the objects that hold a clock reading, by ``id``.
@@ -83,6 +84,7 @@ class Run:
         self.texts: dict[str, str | None] = {}
         self.sent: set[str] = set()
         self.addresses: set[object] = set()
+        self.drivers: set[object] = set()
         self.watched: list[str] = []
         self.dates: dict[int, object] = {}
         self.seconds: dict[float, bool] = {}

@@ -43,14 +43,14 @@ _idle: dict[int, list[Channel]] = {}
 
 def report(run: runs.Run, target: str) -> None:
     """Has the sidecar journal that a run uses a database in a way that is not recorded."""
-    if target not in run.addresses:
+    if target not in (reported := run.addresses):
         try:
             reports.send("unrecorded", "address", target, run.token)
         except Refused:
             raise
         except OSError:  # the database must work without the sidecar
             pass
-        run.addresses.add(target)
+        reported.add(target)
 
 
 def refusal(message: str, code: str = "sidecar_unavailable") -> Exception:

@@ -22,7 +22,7 @@ def patch_connector(module: Any) -> None:
     """Covers ``aiohttp.connector``."""
     import asyncio
 
-    require(module, "ClientConnectorError")
+    require(module, "ClientConnectorError", "ResponseHandler")
     require(module.TCPConnector, "_factory", "_loop")
 
     @wrap(module.TCPConnector, "_create_connection")
@@ -68,7 +68,17 @@ def patch_connector(module: Any) -> None:
             if getattr(connection.protocol, "_dhp_recorded", False) is True or _is_route(req):
                 headers = [(str(name), str(value)) for name, value in req.headers.items()]
                 connection.protocol._dhp_added = connections.added_headers(req.url.raw_path_qs, req.body, headers)
+                connection.protocol._dhp_is_to_proxy = True
         return connection
+
+    wrap(module.ResponseHandler, "read")(_read_head)
+
+
+async def _read_head(original: Function, protocol: Any) -> Any:
+    message = await original(protocol)
+    if getattr(protocol, "_dhp_is_to_proxy", False):
+        connections.begin_round()
+    return message
 
 
 def patch_writer(module: Any) -> None:

@@ -45,6 +45,13 @@ def patch(module: Any) -> None:
             data = _with_run(connection, data, pending[0])
         return original(connection, data)
 
+    @wrap(module.HTTPConnection, "getresponse")
+    def getresponse(original: Function, connection: Any) -> Any:
+        response = original(connection)
+        if vars(connection).pop("_dhp_is_to_proxy", False):
+            connections.begin_round()
+        return response
+
 
 def patch_urllib3(module: Any) -> None:
     """Covers urllib3, which has its own ``connect`` and sends the body after the head."""
@@ -85,6 +92,7 @@ def _with_run(connection: Any, data: bytes, body: Any) -> bytes:
         if is_route or (connection.sock is not None and connection.sock is vars(connection).get("_dhp_socket")):
             headers = [(name, value.strip()) for name, _, value in (each.partition(":") for each in lines[1:])]
             added = connections.added_headers(lines[0].split(" ")[1], body, headers)
+            connection._dhp_is_to_proxy = True
             return (
                 head + "".join(f"\r\n{name}: {value}" for name, value in added.items()).encode() + HEAD_END + rest
             )

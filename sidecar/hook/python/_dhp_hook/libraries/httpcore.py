@@ -31,10 +31,7 @@ def patch(module: Any) -> None:
 
     def tagged(connection: Any, request: Any) -> Any:
         with _harmless:
-            origin, stream = connection._origin, connection._network_stream
-            if getattr(stream, "_dhp_recorded", False) or (
-                proxy.is_at(origin.host.decode(), origin.port) and request.method != b"CONNECT"
-            ):
+            if _is_to_proxy(connection, request):
                 headers = [(text(name), text(value)) for name, value in request.headers]
                 added = connections.added_headers(text(request.url.target), request.stream, headers)
                 return module.Request(
@@ -51,10 +48,26 @@ def patch(module: Any) -> None:
     async def send_async(original: Function, connection: Any, request: Any) -> Any:
         return await original(connection, tagged(connection, request))
 
+    wrap(module.HTTP11Connection, "_receive_response_headers", finish)(_receive)
+    wrap(module.AsyncHTTP11Connection, "_receive_response_headers")(_receive)
     for name in ("ConnectionPool", "HTTPProxy", "SOCKSProxy"):
         for kind in (getattr(module, name), getattr(module, f"Async{name}")):
             if "create_connection" in vars(kind):
                 wrap(kind, "create_connection")(create_connection)
+
+
+def _is_to_proxy(connection: Any, request: Any) -> bool:
+    origin, stream = connection._origin, connection._network_stream
+    is_route = proxy.is_at(origin.host.decode(), origin.port) and request.method != b"CONNECT"
+    return is_route or getattr(stream, "_dhp_recorded", False)
+
+
+async def _receive(original: Function, connection: Any, request: Any) -> Any:
+    head = await result_of(original(connection, request))
+    with _harmless:
+        if _is_to_proxy(connection, request):
+            connections.begin_round()
+    return head
 
 
 class _Opener:

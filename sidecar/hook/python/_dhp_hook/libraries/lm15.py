@@ -88,3 +88,9 @@ def patch(module: Any) -> None:
             added = connections.added_headers(parsed.target, request.body, request.headers)
             request = replace(request, headers=[*request.headers, *added.items()])
         return await result_of(original(transport, conn, request, parsed, **kwargs))
+
+    @wrap(kind, "_read_head", run_blocking)
+    async def read_head(original: Function, *args: Any, **kwargs: Any) -> Any:
+        head = await result_of(original(*args, **kwargs))
+        connections.begin_round()
+        return head

@@ -284,9 +284,16 @@ async def result_of(value: Any) -> Any:
     return await value if type(value) is sys.modules["types"].CoroutineType else value
 
 
+def begin_round() -> None:
+    """Calls ``reports.begin_round``. An adapter calls this when it has read the head of the proxy's answer."""
+    with Harmless("an unrecorded use may be missing from its round"):
+        reports.begin_round()
+
+
 def added_headers(target: str, body: Any, supplied: Iterable[tuple[str, str]]) -> dict[str, str]:
     """Returns the headers to add to a call that goes to the proxy."""
     added = {}
+    begin_round()
     if (run := runs.of_call()) is not None:
         run.note_call()
         with Harmless("a call may not be recognized in a re-run"):

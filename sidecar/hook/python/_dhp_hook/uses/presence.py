@@ -58,7 +58,7 @@ def _note_drivers(run: runs.Run) -> None:
     """A native driver's calls cannot be intercepted."""
     try:
         for name in _drivers:
-            note_use(run, name)
+            note_use(run, name, is_only_loaded=True)
     except OSError:  # as above
         pass
 
@@ -79,12 +79,12 @@ def note_driver(module: str) -> None:
             pass
 
 
-def note_use(run: runs.Run, name: str) -> None:
-    """Reports once that a run uses something that is not recorded.
+def note_use(run: runs.Run, name: str, *, is_only_loaded: bool = False) -> None:
+    """Reports once in a round that a run uses something that is not recorded, or once in a run that it may.
 
     Raises:
         OSError: the sidecar has refused that, or has not answered.
     """
-    if name not in run.addresses:
+    if name not in (reported := run.drivers if is_only_loaded else run.addresses):
         reports.send("local", "used", name, run.token)
-        run.addresses.add(name)
+        reported.add(name)

@@ -33,11 +33,13 @@ class Answers:
 
     Attributes:
         known: by action, target, facts, function and callers. The target is "" if the answer holds for any.
+        of_round: likewise, those that hold only until ``begin_round``.
         covered: the directories whose files need no report, each with a final slash.
     """
 
     def __init__(self) -> None:
         self.known: dict[object, dict[str, Any]] = {}
+        self.of_round: dict[object, dict[str, Any]] = {}
         self.covered: tuple[str, ...] = ()
 
 
@@ -48,6 +50,21 @@ _without_run: list[Answers] = []
 def on_message() -> None:
     """Has the uses without a run reported again, since they may be this message's."""
     _without_run[:] = [Answers()]
+
+
+def begin_round() -> None:
+    """Forgets the answers that hold for one round. Any call through the proxy may be a model's.
+
+    It is called when the request leaves, and again when its answer begins: a use in between may be journalled
+    before the call's intent. A call without a run may be any run's.
+    """
+    own = runs.current()
+    affected = runs.known() if own is None else [own]
+    for run in affected:
+        run.addresses = set()
+    for answers in filter(None, [*_without_run, *(run.answers for run in affected)]):
+        answers.of_round = {}
+        answers.covered = tuple(directory for directory in answers.covered if directory != os.sep)
 
 
 def current() -> Answers | None:
@@ -70,7 +87,8 @@ def report(action: str, target: str, facts: Sequence[str] = (), callers: Sequenc
     token = run.token if run else runs.foreign_token()
     function = _function_at_work() if action == "address" and not facts else ""
     exact, general = ((action, each, facts, bool(token), function, *callers) for each in (target, ""))
-    if (answer := answers.known.get(exact, answers.known.get(general))) is not None:
+    of_round = answers.of_round  # if a round begins meanwhile, the answer is not kept for it
+    if (answer := of_round.get(exact, answers.known.get(exact, answers.known.get(general)))) is not None:
         return answer
     more = {"facts": ",".join(facts), "callers": ",".join(callers), "function": function}
     if action in FILE_ACTIONS:
@@ -87,13 +105,13 @@ def report(action: str, target: str, facts: Sequence[str] = (), callers: Sequenc
             runs.note_call()
         return {}
     if "again" not in answer:
-        remember(answers.known, general if "any" in answer else exact, answer)
+        remember(of_round if "round" in answer else answers.known, general if "any" in answer else exact, answer)
     if "idle" in answer:
         try:  # noqa: SIM105
             _without_run.remove(answers)
         except ValueError:  # a message has come meanwhile
             pass
-    elif action in FILE_ACTIONS and "within" in answer:
+    elif action in FILE_ACTIONS and "within" in answer and of_round is answers.of_round:
         answers.covered += (answer["within"] + os.sep,)
     return answer
 
