@@ -403,7 +403,7 @@ class Sidecar:
         found += [f"{NOT_ATTACHED}; {HOW_TO_ATTACH}"] if self.agent_side.is_unattached else []
         return found + (self.disk.warnings if self.disk else [])
 
-    def production_check(self) -> ProductionCheck:
+    def production_check(self, proxy: ProxyServer | None) -> ProductionCheck:
         """Creates the check behind ``doctor --production``."""
         config, side = self.config, self.agent_side
 
@@ -417,8 +417,9 @@ class Sidecar:
             return bool(config.agent.url) and runs_as_this_user(loopback_port(config.agent.url))
 
         return ProductionCheck(
-            config, self.reasons_not_ready, replicas, self.metrics, shares_user, lambda: side.is_unattached
-        )
+            config, self.reasons_not_ready, replicas, self.metrics, shares_user, lambda: side.is_unattached,
+            proxy.unprotected.hook_failures if proxy else {},
+        )  # fmt: skip
 
     def orders(self) -> CarryOut:
         """Creates the handler for operators' orders about tasks."""
@@ -668,7 +669,7 @@ async def serve(  # noqa: PLR0915
         operators.use_local_token(token, lambda: sidecar.requirement.authenticates)
         cluster_deps = ClusterEndpointDeps(cluster.report.build_report, cluster.change) if cluster else None
         routes = [*sidecar.drain_order.routes(operators), *console.routes(), *sidecar.worker_api.routes(operators)]
-        routes += sidecar.production_check().routes(operators)
+        routes += sidecar.production_check(proxy).routes(operators)
         routes.append(reviews_route(bound, operators))
         app = control_app(
             sidecar, metrics, sidecar.orders(), operators, cluster_deps, insecure=config.insecure, routes=routes

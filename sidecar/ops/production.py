@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -53,6 +53,7 @@ class ProductionCheck(NamedTuple):
         metrics: knows when ``/metrics`` was last read.
         shares_user: returns whether the agent runs as this process's user; it blocks.
         is_unattached: returns whether the agent serves without the keeper that it should have.
+        hook_failures: the traceback of each failure of the hook since this sidecar started, by its text.
     """
 
     config: Config
@@ -61,6 +62,7 @@ class ProductionCheck(NamedTuple):
     metrics: Metrics
     shares_user: Callable[[], bool]
     is_unattached: Callable[[], bool] = bool
+    hook_failures: Mapping[str, str] = {}
 
     def routes(self, operators: Operators) -> list[Route]:
         """Returns the route for the control port."""
@@ -81,6 +83,9 @@ class ProductionCheck(NamedTuple):
         elif not (config.has_keeper or config.gateway):
             text = "a re-run repeats the agent's SQL, its commands, and its calls to hosts that are not listed"
             found.append(Gap("agent", text, "set attach; see docs/containers.md", warning=True))
+        for text, trace in self.hook_failures.items():
+            fix = "report it with this traceback; dhp-sidecar show TASK says whether a task is still protected"
+            found.append(Gap("hook", f"{text}; in {trace}", fix))
         if "unrecorded" not in config.explicit and not (config.gateway or config.observes):
             text = "nobody has chosen whether a re-run may repeat what is not recorded"
             found.append(Gap("reruns", text, "set unrecorded to review, or to rerun if a repeat does no harm"))

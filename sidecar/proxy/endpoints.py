@@ -29,7 +29,6 @@ from sidecar.recording.values import REPORT_BYTES_MAX
 from sidecar.records import Json
 
 JSON_TYPE = ("content-type", "application/json")
-NOTE_CHARACTERS_MAX = 500
 READS_BYTES_MAX = 16 << 20
 
 _STEPS = ("/.dhp/stdio", "/.dhp/function", "/.dhp/database", "/.dhp/mail", "/.dhp/redis")
@@ -123,8 +122,7 @@ class Endpoints:
         if path == "/.dhp/note" and "functions" in report:
             self._proxy.has_named_functions = True
         elif path == "/.dhp/note":
-            text = report.get("text", "")[:NOTE_CHARACTERS_MAX]
-            self._proxy.unprotected.log("".join(each if each.isprintable() else " " for each in text))
+            self._proxy.unprotected.log_from_hook(report.get("text", ""), report.get("trace", ""))
         elif path == "/.dhp/unrecorded" and "program" in report:
             await self._recorder.gate.note_program(token, report["program"][:ADDRESS_CHARACTERS_MAX])
         elif path == "/.dhp/issued":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from pathlib import Path
 
 import pytest
@@ -41,6 +42,20 @@ def test_only_the_python_hooks_entry_point_loads_a_module_by_its_name() -> None:
         if isinstance(node, ast.ImportFrom) and any(each.name in ("load", "lazy") for each in node.names)
     }
     assert loaders == {f"{PYTHON_HOOK}/__init__.py"}
+
+
+def test_the_python_hook_does_its_own_io_below_what_a_detector_of_blocking_calls_replaces() -> None:
+    replaced = re.compile(
+        r"open|time\.sleep|shutil\.\w+|os\.(l?stat|getcwd|readlink|listdir|scandir|access|read|write|mkdir|makedirs"
+        r"|rmdir|remove|unlink|rename|replace|link|symlink|path\.(abspath|realpath|relpath|l?exists|getsize|is(?!abs)\w+))"
+    )
+    calls = [
+        f"{source.name}:{node.lineno}"
+        for source in sources(PYTHON_HOOK)
+        for node in ast.walk(source.tree)
+        if isinstance(node, ast.Call) and replaced.fullmatch(ast.unparse(node.func))
+    ]
+    assert not calls
 
 
 @pytest.mark.parametrize(

@@ -137,6 +137,7 @@ async def batches(framework, model, directory, *, whole):
                 left -= len(batch.cuts)
             assert not launched.logged("forwarded unrecorded")
             assert not launched.logged("files not protected")
+            assert not launched.logged("traceback, innermost first")
         await stage.verify()
 
 

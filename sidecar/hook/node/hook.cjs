@@ -88,7 +88,8 @@ function reportFailure(error) {
   const text = `the calls of a Node program are not protected, because the hook cannot be loaded: ${error.code || error}`;
   const { hostname, port, username, password } = new URL(process.env.DHP_PROXY);
   const secret = Buffer.from(`${username}:${password}`).toString('base64');
-  const head = `GET /.dhp/note?text=${encodeURIComponent(text)} HTTP/1.0\r\nHost: ${hostname}:${port}`;
+  const trace = String(error.stack).match(/(?<=^ +at ).*/gm)?.join(' < ') ?? 'none';
+  const head = `GET /.dhp/note?${new URLSearchParams({ text, trace })} HTTP/1.0\r\nHost: ${hostname}:${port}`;
   const socket = require('node:net').connect(port, hostname);
   socket.on('error', () => {}).resume();
   socket.write(`${head}\r\nProxy-Authorization: Basic ${secret}\r\n\r\n`);

@@ -4,7 +4,7 @@ import os
 import sys
 
 
-def _report(text):  # type: ignore[no-untyped-def]
+def _report(text, trace):  # type: ignore[no-untyped-def]
     """Has the sidecar log a line. The program's own output may be a tool's result."""
     try:
         import base64
@@ -14,7 +14,8 @@ def _report(text):  # type: ignore[no-untyped-def]
         user, _, address = os.environ["DHP_PROXY"].partition("://")[2].rpartition("@")
         connection = http.client.HTTPConnection(address, timeout=10)
         headers = {"Proxy-Authorization": "Basic " + base64.b64encode(user.encode()).decode()}
-        connection.request("GET", "/.dhp/note?text=" + urllib.parse.quote(text), headers=headers)
+        query = urllib.parse.urlencode([("text", text), ("trace", trace)])
+        connection.request("GET", "/.dhp/note?" + query, headers=headers)
         connection.getresponse().close()
         connection.close()
     except Exception:
@@ -31,7 +32,9 @@ def _start():  # type: ignore[no-untyped-def]  # any Python, however old, must b
                     os.environ.update(__import__("json").load(file), DHP_RELAY_PYTHON=sys.executable)
             __import__("_dhp_hook").install()
         except Exception as error:
-            _report("the hook could not be loaded into " + sys.executable + ": " + repr(error))  # type: ignore[no-untyped-call]
+            frames = __import__("traceback").extract_tb(sys.exc_info()[2])[::-1]
+            trace = " < ".join(frame[2] + " (" + frame[0] + ":" + str(frame[1]) + ")" for frame in frames)
+            _report("the hook could not be loaded into " + sys.executable + ": " + repr(error), trace)  # type: ignore[no-untyped-call]
     sys.path[:] = [each for each in sys.path if os.path.abspath(each) != here]
     own = sys.modules.pop("sitecustomize")
     try:

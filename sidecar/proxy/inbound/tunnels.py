@@ -27,6 +27,7 @@ from sidecar.util.background import fair_timeout
 log = logging.getLogger(__name__)
 
 PROBE_WITHIN_S = 5.0
+NOTE_CHARACTERS_MAX, TRACE_CHARACTERS_MAX = 500, 2000
 NOTED_MAX = 1000
 
 _HANDSHAKE, _CERTIFICATE_REQUEST, _ALPN = 22, 13, 16  # RFC 8446, 4 and 5.1; RFC 7301, 3.1
@@ -37,10 +38,24 @@ _DISTRUST = re.compile(r"ALERT_(UNKNOWN_CA|BAD_CERTIFICATE|CERTIFICATE_UNKNOWN)"
 
 
 class UnprotectedWarnings:
-    """Logs once for each server and reason that its calls are not recorded."""
+    """Logs once for each server and reason that its calls are not recorded.
+
+    Attributes:
+        hook_failures: the traceback of each failure that a hook has reported, by its text.
+    """
 
     def __init__(self) -> None:
         self._noted: set[str] = set()
+        self.hook_failures: dict[str, str] = {}
+
+    def log_from_hook(self, text: str, trace: str) -> None:
+        """Logs a hook's line, unless it has been logged. With a traceback, the hook itself has failed."""
+        text, trace = _printable(text[:NOTE_CHARACTERS_MAX]), _printable(trace[:TRACE_CHARACTERS_MAX])
+        if not trace:
+            self.log(text)
+        elif text not in self.hook_failures and len(self.hook_failures) < NOTED_MAX:
+            self.hook_failures[text] = trace
+            log.warning("%s; traceback, innermost first: %s", text, trace, extra={"why": "hook_failed"})
 
     def note(self, origin: Origin, reason: str) -> None:
         """Logs a warning, unless it has been logged."""
@@ -51,6 +66,10 @@ class UnprotectedWarnings:
         if text not in self._noted and len(self._noted) < NOTED_MAX:
             self._noted.add(text)
             log.warning("%s", text, extra={"why": "proxy_unprotected"})
+
+
+def _printable(text: str) -> str:
+    return "".join(character if character.isprintable() else " " for character in text)
 
 
 class Hello(NamedTuple):

@@ -16,7 +16,7 @@ function guarded(what, action) {
   try {
     return action();
   } catch (error) {
-    note(`the hook failed on ${what}, so calls may not be protected: ${error}`);
+    note(`the hook failed on ${what}, so calls may not be protected: ${error}`, error);
     return undefined;
   }
 }
@@ -37,7 +37,7 @@ function adapt(name, adapter) {
     return adapter();
   } catch (error) {
     for (const each of undo.reverse()) guarded(name, each);
-    note(`this version of ${name} is not supported, so its use is not recorded: ${error}`);
+    note(`this version of ${name} is not supported, so its use is not recorded: ${error}`, error);
     unsupported.names.add(name);
     guarded(name, unsupported.onAdded);
     return undefined;

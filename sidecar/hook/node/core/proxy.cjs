@@ -130,11 +130,23 @@ function report(path, members, token) {
 
 const noted = new Set();
 
-/** Has the sidecar log a line. The program's own output may be a tool's result, so the hook never writes there. */
-function note(text) {
+/**
+ * Has the sidecar log a line. The program's own output may be a tool's result, so the hook never writes there.
+ * With `error`, the line is about a failure of the hook: it gets the stack, and `doctor` reports it.
+ */
+function note(text, error) {
   if (noted.has(text) || noted.size >= NOTES_MAX) return;
   noted.add(text);
-  ask(`/.dhp/note?text=${encodeURIComponent(Buffer.from(text.slice(0, 500)).toString())}`).catch(() => {});
+  const trace = error === undefined ? '' : framesOf(error).join(' < ').slice(0, 2000) || 'none';
+  ask(`/.dhp/note?${new URLSearchParams({ text: text.slice(0, 500), ...(trace && { trace }) })}`).catch(() => {});
+}
+
+function framesOf(error) {
+  try {
+    return error.stack.match(/(?<=^ +at ).*/gm) ?? [];
+  } catch {
+    return []; // the program formats stacks in its own way
+  }
 }
 
 /** Returns the head of an answer, and leaves the rest in the socket. */

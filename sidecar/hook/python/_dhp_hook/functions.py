@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any
 
-from . import loops, proxy, runs
+from . import loops, proxy, runs, system
 from .drawn import fresh
 from .encoding import clients, values
 from .lazy import TYPE_CHECKING, Lazy
@@ -28,6 +28,7 @@ else:
 RECONNECT_S = 30.0
 """How long a call waits for a sidecar that is being restarted."""
 PAUSE_S = 0.1
+_NATIVE_METHODS = {name: getattr(proxy.Socket, name) for name in ("connect", "sendall", "recv_into")}
 
 _CONTEXTS = {
     "pydantic_ai": ("RunContext",), "agents": ("RunContextWrapper",), "google": ("ReadonlyContext",),
@@ -223,9 +224,13 @@ def _plain(value: object) -> object:
 
 
 def _connect(call: Conversation) -> socket.socket | None:
+    # A detector of blocking calls wraps the methods of Python's socket. A green thread's socket must keep its own.
+    is_native = issubclass(socket.socket, proxy.Socket)
+    connection: socket.socket = type("socket", (socket.socket,), _NATIVE_METHODS if is_native else {})()
     try:
-        connection = socket.create_connection((proxy.HOST, proxy.PORT))
+        connection.connect((proxy.HOST, proxy.PORT))
     except OSError:
+        connection.close()
         call.check_deadline()
         return None
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -277,7 +282,7 @@ class Conversation:
     def deciding(self) -> Iterator[None]:
         """Blocks until the sidecar has decided, and keeps the connection for the block."""
         while (connection := _connect(self)) is None:
-            time.sleep(PAUSE_S)
+            system.sleep(PAUSE_S)
         with closing(connection), connection.makefile("rb") as lines, self.using(connection.sendall):
             self._read = lines.readline
             while not self.is_decided:

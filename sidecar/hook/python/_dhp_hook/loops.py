@@ -5,11 +5,10 @@ The coroutines here serve blocking code too: with ``is_async=False`` they never 
 """
 
 import sys
-import time
 from _socket import IPPROTO_TCP, MSG_PEEK, TCP_NODELAY
 from contextlib import suppress
 
-from . import proxy, runs
+from . import proxy, runs, system
 from .lazy import Any
 
 _READ_BYTES = 1 << 16
@@ -31,7 +30,7 @@ async def pause(seconds: float, *, is_async: bool) -> None:
     if is_async and (library := _library()):
         await library.sleep(seconds)
     else:
-        time.sleep(seconds)  # noqa: ASYNC251
+        system.sleep(seconds)
 
 
 async def _ready(library: Any, descriptor: int, *, writes: bool) -> None:

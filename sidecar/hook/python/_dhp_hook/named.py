@@ -15,7 +15,7 @@ from _thread import RLock
 from importlib.machinery import SourceFileLoader
 from types import CodeType, FunctionType
 
-from . import runs, variables
+from . import runs, system, variables
 from .lazy import TYPE_CHECKING, Any, Function, Iterator, Lazy
 from .patching import Harmless, log_once, original_code, wrap
 
@@ -70,7 +70,7 @@ _lock = RLock()
 
 
 def _ends_with(file: str, path: str) -> bool:
-    stem = "/" + os.path.abspath(file).removesuffix(".py").removesuffix("/__init__")
+    stem = "/" + system.abspath(file).removesuffix(".py").removesuffix("/__init__")
     return stem.endswith(f"/{path}")
 
 
@@ -104,8 +104,7 @@ def _inner_prefix(prefix: str, code: CodeType) -> str:
 
 def source_of(file: str) -> CodeType:
     """Compiles a file without running it."""
-    with open(file, "rb") as stream:
-        return compile(stream.read(), file, "exec", dont_inherit=True)
+    return compile(system.read(file), file, "exec", dont_inherit=True)
 
 
 class _Target:
@@ -224,7 +223,7 @@ def _file_of(name: Name) -> str:
         roots += map(os.path.dirname, spec.submodule_search_locations or [spec.origin or ""])
     roots += map(os.path.dirname, getattr(sys.modules.get(top), "__path__", ()))
     files = (os.path.join(root, name.path + end) for root in roots for end in (".py", "/__init__.py"))
-    return next(filter(os.path.isfile, files), "")
+    return next(filter(system.isfile, files), "")
 
 
 def _check(name: Name) -> None:
@@ -252,7 +251,7 @@ def place_of(module: str, file: str) -> str:
     """Returns the first part of the option's item for a module."""
     if module != "__main__" and is_named_after(module, file):
         return module
-    return "/".join(os.path.abspath(file).split("/")[-2 if file.endswith("/__init__.py") else -1 :])
+    return "/".join(system.abspath(file).split("/")[-2 if file.endswith("/__init__.py") else -1 :])
 
 
 def _at_request() -> None:

@@ -17,6 +17,7 @@ else:
 _SUBPACKAGES = ("database", "drawn", "encoding", "libraries", "network", "programs", "uses", "work")
 PACKAGES = (__package__, *(f"{__package__}.{each}" for each in _SUBPACKAGES))
 """A frame is the hook's own if its module is in one of these packages."""
+_FRAMES_MAX = 16
 _OPTIMIZED, _COROUTINE = 0x1, 0x80
 _Builtin, _Function, _Frame = type(len), type(lambda: None), type(sys._getframe())
 _logged: "set[str]" = set()
@@ -32,14 +33,27 @@ on_unsupported: "list[Callable[[str], None]]" = []
 """``install`` adds the function that reports a module which its adapter does not fit."""
 
 
-def log_once(text: str) -> None:
+def log_once(text: str, trace: str = "") -> None:
     """Has the sidecar log a line. The program's own output may be a tool's result, so nothing is written there."""
     if text not in _logged and len(_logged) < 100:
         _logged.add(text)
         try:  # noqa: SIM105
-            proxy.notify("note", "text", text)
+            proxy.notify("note", "text", text, trace=trace)
         except Exception:  # noqa: S110 - there is nowhere else to report it
             pass
+
+
+def log_failure(text: str, error: BaseException) -> None:
+    """Has the sidecar log a failure of the hook with its traceback, and report it to ``doctor``.
+
+    The error's message is left out, because it may hold the program's data.
+    """
+    frames, trace = [], error.__traceback__
+    while trace is not None:
+        code = trace.tb_frame.f_code
+        frames.append(f"{code.co_name} ({'/'.join(code.co_filename.split('/')[-3:])}:{trace.tb_lineno})")
+        trace = trace.tb_next
+    log_once(text, " < ".join(frames[::-1][:_FRAMES_MAX]))
 
 
 class Refused(PermissionError):
@@ -62,11 +76,15 @@ class Harmless:
     def __enter__(self) -> None:
         pass
 
-    def __exit__(self, kind: "type[BaseException] | None", *_: object) -> bool:
-        if kind is None or kind is Refused or not issubclass(kind, Exception):
+    def __exit__(self, kind: object, error: "BaseException | None", _: object) -> bool:
+        if kind is Refused or not isinstance(error, Exception):
             return False
-        log_once(f"{self._consequence}, because the hook raised {kind.__name__}")
+        self.log(error)
         return True
+
+    def log(self, error: Exception) -> None:
+        """Logs an error that the caller has caught, where a ``with`` would cost too much."""
+        log_failure(f"{self._consequence}, because the hook raised {type(error).__name__}", error)
 
 
 def without_own_frames(error: BaseException) -> None:
@@ -263,7 +281,7 @@ def adapt(name: str, adapter: "Callable[[], object]") -> bool:
     try:
         adapter()
     except Exception as error:
-        reason = repr(error)
+        failure = error
     else:
         return True
     finally:
@@ -273,13 +291,14 @@ def adapt(name: str, adapter: "Callable[[], object]") -> bool:
             _replaced[thread] = outer
     for owner, member, before in reversed(replaced):
         delattr(owner, member) if before is _INHERITED else setattr(owner, member, before)
-    note_unsupported(name, reason)
+    note_unsupported(name, repr(failure), failure)
     return False
 
 
-def note_unsupported(name: str, reason: str) -> None:
+def note_unsupported(name: str, reason: str, error: "Exception | None" = None) -> None:
     """Logs that the hook does not cover a module, and has it count as an unrecorded use."""
-    log_once(f"this version of {name} is not supported, so its use is not recorded: {reason}")
+    text = f"this version of {name} is not supported, so its use is not recorded: {reason}"
+    log_once(text) if error is None else log_failure(text, error)
     with Harmless(f"{name} may be missing from a task's journal"):
         for listener in on_unsupported:
             listener(name)

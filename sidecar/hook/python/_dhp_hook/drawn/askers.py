@@ -3,7 +3,7 @@
 import os
 import sys
 
-from .. import runs
+from .. import runs, system
 from ..lazy import Any
 from ..patching import PACKAGES
 
@@ -92,8 +92,8 @@ def _agents_packages() -> "set[str]":
         names.append(getattr(getattr(main, "__spec__", None), "name", ""))
         if os.path.basename(os.path.dirname(file := getattr(main, "__file__", None) or "")) == "bin":
             try:
-                with open(file, errors="replace") as script:
-                    names += [each.split()[1] for each in script.readlines(4096) if each.startswith("from ")][-1:]
+                lines = system.read(file, 4096).decode(errors="replace").splitlines()
+                names += [name for line in lines if line.startswith("from ") for name in line.split()[1:2]][-1:]
             except (FileNotFoundError, PermissionError):  # a passing error must not make the agent a library
                 pass
         _installed.append(set() if runs.IS_COMMAND else {each.partition(".")[0] for each in names} - _LAUNCHERS)

@@ -4,7 +4,7 @@ import sys
 
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Callable, Function, Lazy
-from ..patching import log_once, without_own_frames
+from ..patching import Harmless, without_own_frames
 from . import start
 
 if TYPE_CHECKING:
@@ -178,7 +178,7 @@ def observed(original: Function, observer: "Observer", name: str = "", count: in
                     observer(start.notes, value, args, kwargs)
                     start.note(value, _getframe().f_back)
             except Exception as error:  # the reading counts as data, which at worst costs a review
-                log_once(f"a clock reading cannot be replayed, because the hook raised {type(error).__name__}")
+                Harmless("a clock reading cannot be replayed").log(error)
         return value
 
     return call

@@ -9,7 +9,7 @@ from _thread import RLock
 
 from .. import runs, variables
 from ..lazy import TYPE_CHECKING, Any, Callable, Lazy
-from ..patching import Refused, log_once
+from ..patching import Refused, log_failure, log_once
 from . import askers
 
 if TYPE_CHECKING:
@@ -421,7 +421,8 @@ def fetch_ids(run: runs.Run) -> None:
         }
     except Exception as error:
         run.recorded = run.recorded or {}
-        log_once(f"a re-run makes new ids, because the recorded ones cannot be fetched: {type(error).__name__}")
+        text = f"a re-run makes new ids, because the recorded ones cannot be fetched: {type(error).__name__}"
+        log_once(text) if isinstance(error, OSError) else log_failure(text, error)
 
 
 def drawn_id(run: runs.Run, frame: Any, kind: str, new: str) -> str:

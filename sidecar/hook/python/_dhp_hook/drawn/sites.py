@@ -14,7 +14,7 @@ from functools import lru_cache
 from hashlib import sha256
 from itertools import islice
 
-from .. import runs
+from .. import runs, system
 from ..lazy import TYPE_CHECKING, Any, Iterator
 from ..patching import log_once, original_code
 
@@ -102,8 +102,7 @@ def _by_line(frame: Any, statements: list[Statement]) -> tuple[Statement, int]:
 @lru_cache(maxsize=16)
 def _parsed(file: str) -> tuple[list[Any], list[Statement]]:
     """Returns a file's code objects, and its statements with their parents, outermost first."""
-    with open(file, "rb") as stream:
-        source = stream.read()
+    source = system.read(file)
     tree, codes = _tree(source, file), [compile(source, file, "exec", dont_inherit=True)]
     for code in codes:
         codes += [each for each in code.co_consts if isinstance(each, type(code))]

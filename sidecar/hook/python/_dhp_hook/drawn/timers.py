@@ -7,7 +7,7 @@ import sys
 
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
-from ..patching import PACKAGES, Harmless, log_once
+from ..patching import PACKAGES, Harmless
 from ..runs import shift
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def reading(taken: float, frame: Any, *, is_loops: bool = False) -> float:
     try:
         return monotonic.read(run, frame, taken, is_loops=is_loops)
     except Exception as error:
-        log_once(f"a clock reading cannot be replayed, because the hook raised {type(error).__name__}")
+        Harmless("a clock reading cannot be replayed").log(error)
         return taken
 
 

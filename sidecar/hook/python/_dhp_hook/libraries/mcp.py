@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
+import posix
 
-from .. import proxy, runs, variables
+from .. import proxy, runs, system, variables
 from ..drawn import fresh
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
 from ..patching import wrap
@@ -17,7 +18,7 @@ else:
     background = Lazy("work.background")
 
 _PYTHON = variables.HOOK["DHP_RELAY_PYTHON"]
-_RELAY = os.path.abspath(os.path.join(__file__, "..", "..", "..", "..", "relay.py"))
+_RELAY = system.abspath(os.path.join(__file__, "..", "..", "..", "..", "relay.py"))
 _TAG = "dhp-sidecar/run"
 _TAGGED = (
     "tools/list", "tools/call", "resources/list", "resources/templates/list", "resources/read", "prompts/list",
@@ -28,7 +29,6 @@ _TAGGED = (
 def patch(module: Any) -> None:
     """Covers ``mcp.client.stdio``, which the frameworks' MCP clients use too."""
     import json
-    import shutil
     import signal
     from contextlib import AsyncExitStack, asynccontextmanager, suppress
     from contextvars import ContextVar
@@ -37,8 +37,9 @@ def patch(module: Any) -> None:
 
     def exists(command: str, cwd: Any, env: Any) -> bool:
         """Whether a program can be started. Without the relay, a missing one fails as the agent expects."""
-        program = os.path.join(cwd or "", command) if os.sep in command else command
-        return shutil.which(program, path=env.get("PATH", os.defpath)) is not None
+        folders = [cwd or ""] if os.sep in command else env.get("PATH", os.defpath).split(os.pathsep)
+        paths = (os.path.join(folder, command) for folder in folders)
+        return any(system.isfile(path) and posix.access(path, os.X_OK) for path in paths)
 
     @wrap(module, "_create_platform_compatible_process")
     async def start(original: Function, command: str, args: list[str], env: Any = None, **options: Any) -> Any:

@@ -86,7 +86,7 @@ def _stand_in(kind: type, original: Function, name: str, is_active: "list[bool]"
                 if (is_own or selects) and (drawn := draws.of(run)) is not None:
                     function = getattr(drawn.generator(frame, kind, is_own=is_own), name)
             except Exception as error:  # the draw is new, which at worst costs a review
-                log_once(f"a random value cannot be replayed, because the hook raised {type(error).__name__}")
+                _harmless.log(error)
         try:
             return function(*args, **kwargs)
         except BaseException as error:

@@ -11,7 +11,7 @@ from functools import wraps
 from itertools import islice, repeat
 from weakref import proxy
 
-from .. import runs
+from .. import runs, system
 from ..database import drivers, sql, transactions
 from ..encoding import values
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
@@ -286,12 +286,12 @@ class Connection(_Connection):  # type: ignore[misc, valid-type]
         path = ""
         with suppress(Exception):
             path = _path_of(args[0] if args else kwargs["database"])
-        is_new = bool(path) and not os.path.exists(path)
+        is_new = bool(path) and not system.exists(path)
         _Connection.__init__(self, *args, **kwargs)
         # A run's temporary file ends with it.
-        is_lasting = path and not changes.temporary_root(path) and os.path.isfile(path)
+        is_lasting = path and not changes.temporary_root(path) and system.isfile(path)
         maker = runs.current() if is_new else None
-        self._dhp = transactions.Link(f"sql:{os.path.realpath(path)}", "", maker) if is_lasting else None
+        self._dhp = transactions.Link(f"sql:{system.realpath(path)}", "", maker) if is_lasting else None
 
     def cursor(self, factory: Any = Cursor) -> Any:
         return _Connection.cursor(self, factory)
@@ -364,12 +364,12 @@ def _note_unrecorded(connection: Any, name: str, *, writes: bool = True) -> None
 
 def _path_of(database: Any) -> str:
     name = os.fsdecode(database)
-    if name.startswith("file:") and not os.path.exists(name):
+    if name.startswith("file:") and not system.exists(name):
         from urllib.parse import unquote, urlsplit
 
         url = urlsplit(name)
         name = "" if "mode=memory" in url.query or "vfs=memdb" in url.query else unquote(url.path)
-    return "" if name in ("", ":memory:") else os.path.abspath(name)
+    return "" if name in ("", ":memory:") else system.abspath(name)
 
 
 def patch(module: Any) -> None:

@@ -7,6 +7,7 @@ are coroutines, so that blocking and asynchronous clients share them.
 from __future__ import annotations
 
 import os
+import posix
 import socket
 import sys
 from contextlib import suppress
@@ -131,7 +132,7 @@ def _is_own_server(host: str, port: int) -> bool:
     """Whether this process listens at an address. The sidecar knows about the command's other processes."""
     if host.strip("[]") not in ("localhost", "127.0.0.1", "::1", "0.0.0.0", ""):  # noqa: S104
         return False
-    for descriptor in map(int, os.listdir("/dev/fd")):
+    for descriptor in map(int, posix.listdir("/dev/fd")):
         try:
             if os.fstat(descriptor).st_mode & 0o170000 != 0o140000:
                 continue

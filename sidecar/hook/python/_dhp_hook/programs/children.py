@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import posix
 
-from .. import proxy, runs, variables
+from .. import proxy, runs, system, variables
 from ..lazy import Mapping
 from ..patching import log_once
 
@@ -96,13 +97,11 @@ def _bundle(file: str, beside: str) -> str:
     import re
     from hashlib import sha256
 
-    with open(file, "rb") as users, open(beside, "rb") as sidecars:
-        certificates = re.findall(proxy.CERTIFICATE, users.read())
-        content = b"\n".join([*certificates, _BEGIN + sidecars.read().rpartition(_BEGIN)[2]])
+    certificates = re.findall(proxy.CERTIFICATE, system.read(file))
+    content = b"\n".join([*certificates, _BEGIN + system.read(beside).rpartition(_BEGIN)[2]])
     path = os.path.join(os.path.dirname(beside), f"trust-{sha256(content).hexdigest()[:16]}.pem")
-    if not os.path.exists(path):
+    if not system.exists(path):
         with runs.inside_store():  # it is no change to a task's files
-            with open(partial := f"{path}.{os.urandom(8).hex()}", "wb") as written:
-                written.write(content)
-            os.replace(partial, path)
+            system.write(partial := f"{path}.{os.urandom(8).hex()}", content)
+            posix.replace(partial, path)
     return path

@@ -6,8 +6,9 @@
 from __future__ import annotations
 
 import os
+import posix
 
-from .. import proxy, runs, variables
+from .. import proxy, runs, system, variables
 
 SIGNALLED_MAX = 4096
 _DIRECTORY = f"{variables.HOOK['DHP_COMMANDS']}/parts"
@@ -26,7 +27,7 @@ def before_signal(target: int) -> None:
     if runs.IS_COMMAND and abs(target) in (0, 1, os.getpid(), os.getpgrp()):  # it may pass on its own death
         return
     if target in (0, -1, -os.getpgrp()):
-        children = [*map(int, os.listdir(_DIRECTORY))] if os.path.isdir(_DIRECTORY) else []
+        children = [*map(int, posix.listdir(_DIRECTORY))] if system.isdir(_DIRECTORY) else []
     else:
         children = [_child_above(abs(target))]
     for pid in children:
@@ -34,7 +35,7 @@ def before_signal(target: int) -> None:
             _signalled.add(pid)
             try:
                 with runs.using(None), runs.inside_store():  # it is no change to a task's files
-                    os.unlink(f"{_DIRECTORY}/{pid}")
+                    posix.unlink(f"{_DIRECTORY}/{pid}")
             except OSError:
                 pass
 
@@ -43,7 +44,7 @@ def after_wait(pid: int, status: int) -> None:
     """Reports a child's end by a signal, and waits until the sidecar has given its run up."""
     if pid in _signalled:
         _signalled.discard(pid)
-    elif (status < 0 or status > 128) and os.path.exists(f"{_DIRECTORY}/{pid}"):
+    elif (status < 0 or status > 128) and system.exists(f"{_DIRECTORY}/{pid}"):
         try:  # noqa: SIM105
             proxy.fetch(f"/.dhp/ended?pid={pid}&status={status}")
         except OSError:  # the sidecar is gone, and the agent ends with it
@@ -62,7 +63,6 @@ def _child_above(pid: int) -> int:
 
 def _field(pid: int, position: int) -> int:
     try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            return int(file.read().rpartition(b")")[2].split()[position])
-    except Exception:  # also that of a guard against blocking calls
+        return int(system.read(f"/proc/{pid}/stat").rpartition(b")")[2].split()[position])
+    except (OSError, IndexError):  # the process has ended
         return 0

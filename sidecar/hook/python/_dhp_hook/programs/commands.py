@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+import posix
 from contextlib import suppress
 
-from .. import runs, variables
+from .. import runs, system, variables
 from ..lazy import TYPE_CHECKING, Any, Lazy
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ else:
     proxy = Lazy("proxy")
 
 _DIRECTORY, _CHILD = variables.HOOK["DHP_COMMANDS"], variables.HOOK["DHP_HOOK_CHILD"]
-_STAND_IN = os.path.abspath(f"{__file__}/../../../../commands/__main__.py")
+_STAND_IN = system.abspath(f"{__file__}/../../../../commands/__main__.py")
 _SHELLS = ("sh", "bash", "dash", "zsh", "ksh")
 _ELF, _MACH_O, _MACHINE = b"\x7fELF", (b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe"), slice(18, 20)
 _INTERPRETERS_MAX, _WORD_BYTES_MAX = 4, (128 << 10) - 1
@@ -55,7 +56,7 @@ def values_in(run: runs.Run, arguments: object, directory: Any) -> str:
     """Returns ``DHP-Fresh`` for a child's arguments and its directory, which may be named by an id."""
     text = repr(_simple((directory,))) + repr(_simple(arguments))
     with suppress(OSError):
-        text += os.getcwd()
+        text += posix.getcwd()
     return fresh.header(run, "", text.encode(errors="replace"), is_call=False)
 
 
@@ -78,7 +79,7 @@ def through_stand_in(program: Any, arguments: Any, env: Any, directory: Any = No
         env: its variables, or None if it inherits them.
         directory: its working directory, or None.
     """
-    if not _DIRECTORY or (run := token()).startswith(_NO_STEPS) or (_CHILD and not os.path.exists(_CHILD)):
+    if not _DIRECTORY or (run := token()).startswith(_NO_STEPS) or (_CHILD and not system.exists(_CHILD)):
         return None
     words = [*map(os.fsdecode, arguments)]
     own = variables.inherited() if env is None else {os.fsdecode(n): os.fsdecode(v) for n, v in env.items()}
@@ -114,7 +115,7 @@ def through_stand_in(program: Any, arguments: Any, env: Any, directory: Any = No
 def _found(program: str, env: dict[str, str], directory: str) -> str:
     for each in [""] if "/" in program else env.get("PATH", os.defpath).split(os.pathsep):
         path = os.path.join(directory, each, program)
-        if os.path.isfile(path) and os.access(path, os.X_OK):
+        if system.isfile(path) and posix.access(path, os.X_OK):
             return os.path.join(each, program)
     return ""
 
@@ -122,10 +123,9 @@ def _found(program: str, env: dict[str, str], directory: str) -> str:
 def _head(program: str, directory: str, depth: int = 0) -> bytes:
     """Returns the first bytes of a program, or of a script's interpreter. Without one, there are none."""
     path = os.path.join(directory, program)
-    if depth > _INTERPRETERS_MAX or not (os.path.isfile(path) and os.access(path, os.X_OK | os.R_OK)):
+    if depth > _INTERPRETERS_MAX or not (system.isfile(path) and posix.access(path, os.X_OK | os.R_OK)):
         return b""
-    with open(path, "rb") as file:
-        head = file.read(256)
+    head = system.read(path, 256)
     name = head[2:].partition(b"\n")[0].replace(b"\t", b" ").strip(b" ").partition(b" ")[0]
     return _head(os.fsdecode(name), directory, depth + 1) if head.startswith(b"#!") else head
 

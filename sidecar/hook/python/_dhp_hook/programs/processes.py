@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 
-from .. import runs, variables
+from .. import runs, system, variables
 from ..lazy import TYPE_CHECKING, Any, Function, Lazy
 from ..patching import Harmless, Refused, caller, log_once
 
@@ -27,7 +27,7 @@ else:
     commands = Lazy("programs.commands")
     keys = Lazy("drawn.keys")
 
-_DIRECTORY = os.path.abspath(f"{__file__}/../../..")
+_DIRECTORY = system.abspath(f"{__file__}/../../..")
 _RECORDS_COMMANDS = bool(variables.HOOK["DHP_COMMANDS"])
 PIPE = -1
 _OWN_ENVIRONMENT = (
@@ -132,7 +132,7 @@ def options_of(function: Function, command: Any, options: dict[str, Any], *, ser
 def prepare_execv(original: Function, /, *args: Any) -> Call:
     """For ``os.execv``."""
     env = environment_of(None, args[1:], serves=False, waits=runs.current() is None)  # it starts no engine
-    if len(args) == 2 and (line := _stand_in(os.path.abspath(args[0]), args[1], env)):
+    if len(args) == 2 and (line := _stand_in(system.abspath(args[0]), args[1], env)):
         args = (line[0], line)
     return (original, args) if env is None or len(args) != 2 else (_execv_with, (original, env, *args))
 
@@ -153,7 +153,7 @@ def prepare_execve(original: Function, /, *args: Any, **options: Any) -> Call:
         return original, args
     is_chosen = caller().f_globals.get("__name__") == "subprocess"
     env = environment_of(args[2], args[1], serves=is_chosen)
-    program = args[0] if original.__name__.endswith("p") or isinstance(args[0], int) else os.path.abspath(args[0])
+    program = args[0] if original.__name__.endswith("p") or isinstance(args[0], int) else system.abspath(args[0])
     line = None if is_chosen or options or isinstance(program, int) else _stand_in(program, args[1], env)
     return original, (*((line[0], line) if line else args[:2]), env)
 

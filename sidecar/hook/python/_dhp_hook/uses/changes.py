@@ -8,9 +8,9 @@ from __future__ import annotations
 import os
 import sys
 
-from .. import runs, variables
+from .. import runs, system, variables
 from ..lazy import TYPE_CHECKING, Any, Lazy
-from ..patching import Refused, caller, locals_of, log_once
+from ..patching import Harmless, caller, locals_of
 from . import reports
 
 if TYPE_CHECKING:
@@ -30,6 +30,7 @@ _SOCKETS = frozenset(("socket.connect", "socket.sendto", "socket.sendmsg"))
 _EVENTS = frozenset((*_PROGRAMS, *_FILES, *_TEMPORARY, *_SOCKETS))
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
+_harmless = Harmless("a change to files cannot be inspected")
 _watching: list[bool] = []
 _temporary: dict[str, None] = {}
 _locks: dict[str, None] = {}
@@ -48,12 +49,8 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
     if event not in _EVENTS or (answers := reports.current()) is None:
         return
     if event not in _SOCKETS:
-        try:
+        with _harmless:
             _inspect(answers, event, arguments)
-        except Refused:
-            raise
-        except Exception as error:  # it would fail the agent's own operation
-            log_once(f"a change to files cannot be inspected: {type(error).__name__}")
     elif not runs.IS_COMMAND:
         with sockets.harmless:
             sockets.on_audit(event, *arguments)
@@ -62,8 +59,8 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
 def _inspect(answers: reports.Answers, event: str, arguments: tuple[Any, ...]) -> None:
     run = runs.current()
     if event in _TEMPORARY:
-        reports.remember(_temporary, os.path.abspath(os.fsdecode(arguments[0])), None)
-        _note_change(answers, event, os.path.abspath(os.fsdecode(arguments[0])), 0)
+        reports.remember(_temporary, system.abspath(arguments[0]), None)
+        _note_change(answers, event, system.abspath(arguments[0]), 0)
     elif event in _PROGRAMS:
         # Without a run, ``commands`` reports the programs that are no steps. A relay's calls are steps.
         is_reported = variables.HOOK["DHP_COMMANDS"] or runs.starter.get()
@@ -72,13 +69,13 @@ def _inspect(answers: reports.Answers, event: str, arguments: tuple[Any, ...]) -
     elif isinstance(name := arguments[_FILES[event]], int) or (event == "os.chmod" and _has_mode(*arguments)):
         pass
     elif event != "open" or arguments[2] & _WRITES:
-        _note_change(answers, event, os.path.abspath(os.fsdecode(name)), arguments[2] if event == "open" else 0)
-    elif run is not None and run.watched and (path := os.path.abspath(os.fsdecode(name))) in run.watched:
+        _note_change(answers, event, system.abspath(name), arguments[2] if event == "open" else 0)
+    elif run is not None and run.watched and (path := system.abspath(name)) in run.watched:
         reports.report("read", path)
 
 
 def _note_change(answers: reports.Answers, event: str, path: str, flags: int) -> None:
-    changes_nothing = path == os.devnull or (event == "os.mkdir" and os.path.isdir(path))
+    changes_nothing = path == os.devnull or (event == "os.mkdir" and system.isdir(path))
     if changes_nothing or path.startswith(answers.covered):
         return
     if root := temporary_root(path):
@@ -100,7 +97,7 @@ def _note_change(answers: reports.Answers, event: str, path: str, flags: int) ->
 
 def _has_mode(path: Any, mode: int, directory: int) -> bool:
     """Whether a ``chmod`` would change nothing."""
-    return directory < 0 and os.path.exists(path) and os.stat(path).st_mode & 0o7777 == mode
+    return directory < 0 and (found := system.status(path)) is not None and found.st_mode & 0o7777 == mode
 
 
 def _may_exist() -> bool:
@@ -118,7 +115,7 @@ def _is_lock(event: str, path: str, flags: int) -> bool:
 
     A lock file that is only written, or is created exclusively, may be a marker that outlives a kill.
     """
-    if not path.endswith(".lock") or (os.path.exists(path) and os.path.getsize(path)):
+    if not path.endswith(".lock") or ((found := system.status(path)) and found.st_size):
         return False
     if flags & (os.O_APPEND | os.O_RDWR) and not flags & os.O_EXCL:
         reports.remember(_locks, path, None)
@@ -136,7 +133,7 @@ def note_outputs(words: list[str]) -> None:
 
     run = runs.current()
     for path in re.findall(r"/[\w./-]+", " ".join(words)) if run else ():
-        if run and _is_in_temporary_directory(path) and not os.path.lexists(path):
+        if run and _is_in_temporary_directory(path) and not system.status(path, follows=False):
             reports.remember(_outputs, path, run.token)
 
 

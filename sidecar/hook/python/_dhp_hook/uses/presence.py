@@ -5,6 +5,7 @@ from __future__ import annotations
 import _socket
 import errno
 import os
+import posix
 
 from .. import proxy, runs
 from ..patching import Refused
@@ -31,7 +32,7 @@ def on_message(run: runs.Run) -> None:
 def _introduce(run: runs.Run) -> None:
     """Names this process to the system check."""
     try:
-        namespace = os.readlink("/proc/self/ns/pid")
+        namespace = posix.readlink("/proc/self/ns/pid")
         if b'"new"' in proxy.notify("local", "serves", str(os.getpid()), run.token, namespace=namespace):
             reports.send_claims()
     except OSError:  # ``show`` then says that there was no check

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import sys
 
-from .. import proxy, runs, variables
+from .. import proxy, runs, system, variables
 from ..lazy import TYPE_CHECKING, Any
 from ..patching import PACKAGES, Refused, past_wrappers
 
@@ -92,7 +92,7 @@ def report(action: str, target: str, facts: Sequence[str] = (), callers: Sequenc
         return answer
     more = {"facts": ",".join(facts), "callers": ",".join(callers), "function": function}
     if action in FILE_ACTIONS:
-        more["real"] = os.path.realpath(target)[-_TARGET_MAX:]
+        more["real"] = system.realpath(target)[-_TARGET_MAX:]
     path = "unrecorded" if action == "address" else "local"
     try:
         answer = send(path, action, target[-_TARGET_MAX:], token, **more)
@@ -186,7 +186,7 @@ def send_claims() -> None:
     """Sends all claims to a sidecar that is new to this process."""
     for handler in [each() for each in getattr(sys.modules.get("logging"), "_handlerList", ())]:
         if type(path := getattr(handler, "baseFilename", None)) is str:
-            remember(_claims, os.path.realpath(path), None)
+            remember(_claims, system.realpath(path), None)
     for target in [*_claims]:
         _send_claim(target)
 

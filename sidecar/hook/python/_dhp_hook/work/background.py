@@ -17,7 +17,7 @@ from contextlib import contextmanager, nullcontext
 from types import CoroutineType, FunctionType, MethodType
 from weakref import ref
 
-from .. import runs
+from .. import runs, system
 from ..lazy import TYPE_CHECKING, Any, Function
 from ..patching import PACKAGES, Harmless, caller, locals_of, without_own_frames, wrap
 
@@ -104,7 +104,7 @@ class Start:
         while request.is_open and not (self.is_joined or _is_awaited(self.future(), request)):
             if time.monotonic() > self._hand_over_until:
                 return False
-            time.sleep(0.001)
+            system.sleep(0.001)
         return bool(request.is_open)
 
 
