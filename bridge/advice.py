@@ -640,7 +640,7 @@ def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
 
     Args:
         task: the task's id.
-        review: the body of its ``review`` entry.
+        review: the body of its ``review`` entry, with its ``number`` among the task's reviews.
         options: the arguments with which a command reaches the task's store and sidecar.
 
     Returns:
@@ -649,7 +649,10 @@ def advice(task: str, review: Mark, options: Sequence[str] = ()) -> Json:
     """
 
     def command(action: str, *words: str) -> str:
-        return command_line(action, [task, *words], options)
+        names_review = action.startswith("review") and review.get("number", 1) > 1
+        return command_line(
+            action, [task, *["--review", str(review.get("number"))] * names_review, *words], options
+        )
 
     marks = review.get("effects") or [{}]
     questions = [_question(review, each, command("verify")) for each in marks]

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from bridge.consensus.lease import Evidence
 from bridge.consensus.quorum import VoterView
+from sidecar.errors import OrderRefused
 from sidecar.responses import HeaderPairs
 
 Json = dict[str, Any]
@@ -167,6 +168,7 @@ class TaskOrder(NamedTuple):
         deadline: the deadline for a retry of a worker's handoff; "" keeps the original one.
         step: the first call that a fork does not replay; "" replays as far as the recordings match.
         responses: like ``done``, with whole HTTP responses; see ``bridge.review.resolution``.
+        review: the number of the task's review that ``resolve`` or ``accept`` answers.
     """
 
     action: str
@@ -180,6 +182,18 @@ class TaskOrder(NamedTuple):
     deadline: str = ""
     step: str = ""
     responses: Mapping[str, Any] = {}
+    review: int = 1
+
+    def require_review(self, number: int) -> None:
+        """Refuses an answer that was given for another review than the open one, such as a repeated request.
+
+        Raises:
+            OrderRefused: the numbers differ.
+        """
+        if self.review != number:
+            text = f"task {self.task}: this answer is for review {self.review}, but review {number} is open"
+            hint = f"read it with dhp-sidecar review show {self.task[:8]}, and answer with --review {number}"
+            raise OrderRefused("other_review", text, hint)
 
 
 NOT_JOURNALLED = -1

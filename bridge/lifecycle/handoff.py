@@ -57,6 +57,7 @@ class Handoff:
         grants: bodies of the ``answered`` entries about credentials, in order.
         cancel: body of the first ``cancel`` entry; the request survives a change of owner.
         review: body of the ``review`` entry that is waiting for an operator.
+        reviews: how many it has had, which is the number of the open one.
         terminal: kind of the terminal entry.
         answered: messageIds whose response was sent in full.
         cookies: the cookies that the agent has set for this task, encrypted.
@@ -92,6 +93,7 @@ class Handoff:
     grants: list[Body] = field(default_factory=list)
     cancel: Body | None = None
     review: Body | None = None
+    reviews: int = field(default=0, kw_only=True)
     terminal: Kind | None = None
     answered: dict[str, bool] = field(default_factory=dict)
     cookies: str = ""
@@ -355,6 +357,7 @@ def _review(handoff: Handoff, entry: Entry, body: Body) -> None:
     if entry.kind is Kind.RESOLVED and handoff.review is not None:
         handoff.coverage.on_resolved(handoff.review)
     handoff.review = body if entry.kind is Kind.REVIEW else None
+    handoff.reviews += entry.kind is Kind.REVIEW
 
 
 def _call(handoff: Handoff, entry: Entry, body: Body) -> None:

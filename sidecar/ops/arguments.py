@@ -12,7 +12,7 @@ from typing import Any
 from sidecar.config import OPTIONS, paths
 from sidecar.config.options import add
 from sidecar.ops import helptext
-from sidecar.util.command_line import moment, port, reason, utf8_text, whole
+from sidecar.util.command_line import moment, port, positive, reason, utf8_text, whole
 
 Actions = Any
 """The result of ``add_subparsers``, for which argparse has no public type."""
@@ -159,6 +159,9 @@ def add_orders(commands: Actions) -> None:
 def _add_resolution_options(parser: argparse.ArgumentParser, action: str) -> None:
     if action != "list":
         parser.add_argument("task", metavar="TASK", help=TASK_HELP)
+    if action in ("resolve", "accept"):
+        text = "which of the task's reviews this answers, as review show prints it (default: 1)"
+        parser.add_argument("--review", metavar="NUMBER", type=positive, help=text)
     if action == "resolve":
         for flag, text in _REPLIES.items():
             parser.add_argument(

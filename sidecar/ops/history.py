@@ -118,7 +118,7 @@ class History:
         lost: the numbers of the attempts that lost their agent or their owner.
         error: the last thing that went wrong, or "".
         failures: the positions of the entries that report something that went wrong.
-        review: the body of the open ``review`` entry, with the time as ``since``.
+        review: the body of the open ``review`` entry, with its ``number`` and the time as ``since``.
         progress_at: the time of the last entry that moved the task on. Claims and new runs do not.
     """
 
@@ -130,7 +130,7 @@ class History:
         self.lost: set[int] = set()
         self.failures: set[int] = set()
         self.review: Json | None = None
-        self.began_at = self.progress_at = self._last_at = self._stopped_seq = 0
+        self.began_at = self.progress_at = self._last_at = self._stopped_seq = self._reviews = 0
         self.calls_saved = self.model_calls_saved = self.tokens_saved = 0
         self._calls: dict[int, Json] = {}
         self.is_worker = self._is_down = self._has_asked = False
@@ -296,7 +296,8 @@ class History:
     def _review(self, entry: Entry, body: Json) -> None:
         self._start_span("wait", entry.at)
         self._mark("review", entry, "waits for an operator")
-        self.review = {**body, "since": entry.at}
+        self._reviews += 1
+        self.review = {**body, "since": entry.at, "number": self._reviews}
         if body["reason"] != approval.REASON:
             self._fail(entry, str(body.get("detail") or body["reason"]))
 

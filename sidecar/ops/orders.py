@@ -137,6 +137,7 @@ def task_order(body: bytes) -> TaskOrder | Answer:
     texts = all(isinstance(each, str) for each in values) and len(reason) <= REASON_MAX
     effects = isinstance(done, dict) and isinstance(not_done, list) and all(isinstance(e, str) for e in not_done)
     effects = effects and isinstance(responses := fields.get("responses", {}), dict)
+    effects = effects and type(review := fields.get("review", 1)) is int
     needed = {"fail": reason, "move": to}.get(action, "-") if texts else ""
     if not (texts and effects and task and needed and action in TASK_ACTIONS and type(force) is bool):
         return _malformed(f"task, action ({', '.join(TASK_ACTIONS)}) and the action's arguments")
@@ -152,4 +153,5 @@ def task_order(body: bytes) -> TaskOrder | Answer:
         tuple(not_done),
         step=step,
         responses=responses,
+        review=review,
     )

@@ -99,10 +99,11 @@ def send_arguments(noted: str | None) -> list[str]:
 
 
 def open_review(entries: Sequence[Entry]) -> Json | None:
-    """Returns the body of a journal's unresolved ``review`` entry, with the time ``since`` when it is open."""
+    """Returns the body of a journal's unresolved ``review`` entry, with its ``number`` and its time ``since``."""
     for entry in reversed(entries):
         if entry.kind is Kind.REVIEW and entry.body is not None:
-            return {"since": entry.at, "detail": "", **parse_stored(entry.body)}
+            number = sum(other.kind is Kind.REVIEW for other in entries)
+            return {"since": entry.at, "detail": "", **parse_stored(entry.body), "number": number}
         if entry.kind is Kind.RESOLVED:
             return None
     return None

@@ -46,7 +46,7 @@ from sidecar.store.backends import backend_for
 from sidecar.util.command_line import BOLD, GREEN, RED, visible
 
 Direct = Callable[[TaskOrder], Json]
-_ORDER_FIELDS = ("why", "to", "force", "deadline", "step")
+_ORDER_FIELDS = ("why", "to", "force", "deadline", "step", "review")
 _DAY_S = 86_400
 _SHORT = 8
 _WIDEST = 500

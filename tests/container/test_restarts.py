@@ -153,7 +153,7 @@ def answer_review(project, world, task, order):
         answer = ["--done", f"{effect['step']}={json.dumps({'receipt': world.answers[step, order][0]})}"]
     else:
         answer = ["--done", effect["step"]]
-    project.sidecar("review", "resolve", task, *answer)
+    project.sidecar("review", "resolve", task, "--review", str(review["number"]), *answer)
     return step
 
 

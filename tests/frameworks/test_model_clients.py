@@ -131,7 +131,7 @@ class Trial:
     async def resolve(self, handoff, flag, result=""):
         """Resolves the review of one effect, and returns the task once it has ended."""
         [effect] = handoff.review["effects"]
-        where = ("--control-port", self.sidecars[-1].control.rpartition(":")[2])
+        where = ("--control-port", self.sidecars[-1].control.rpartition(":")[2], "--review", str(handoff.reviews))
         await command(self.stage, "review", "resolve", self.task, flag, effect["step"] + result, *where)
         return await self.end("completed", "failed")
 

@@ -97,6 +97,7 @@ class Tree:
         (name,) = [name for name in MEMBERS if f"my name is {name}," in asked]
         verdict = {"done": {effect["step"]: "sent"}} if name in self.invoices() else {"not_done": [effect["step"]]}
         order = {"task": task, "action": "resolve", "by": "test", **verdict}
+        order["review"] = Handoff.fold(task, await self._stage.journal(task)).reviews
         answered = await self._stage.web.post(f"{victim.control}/tasks", json=order)
         assert answered.status_code == 200, answered.text
 

@@ -504,7 +504,12 @@ class Trial:
         order = {"task": task.id, "action": "fail", "why": "the operator cannot tell", "by": "generator"}
         if all(each is not None for each in truths.values()):
             done = {step: each[0] for step, each in truths.items() if each}
-            order |= {"action": "resolve", "done": done, "not_done": [*truths.keys() - done.keys()]}
+            order |= {
+                "action": "resolve",
+                "review": review["number"],
+                "done": done,
+                "not_done": [*truths.keys() - done.keys()],
+            }
         else:
             task.is_cut, task.must_end_as = True, task.must_end_as or "FAILED"
             self.unanswered[task.at] = review["reason"]

@@ -101,7 +101,9 @@ def _answers(form: QueryParams) -> Json:
                 not_done.append(step)
         except (ValueError, ConfigError) as error:
             raise BadInput(f"the answer to {name} cannot be used: {error}", "go back and correct it") from None
-    return {"done": done, "not_done": tuple(not_done), "responses": responses}
+    if not (review := form.get("review", "1")).isdecimal() or len(review) > 9:
+        raise BadInput("the form names no review", "open the page of reviews again")
+    return {"done": done, "not_done": tuple(not_done), "responses": responses, "review": int(review)}
 
 
 async def carry_out(orders: Sequence[TaskOrder], deps: ConsoleDeps, store: StoreInspector) -> list[Result]:

@@ -118,6 +118,9 @@ class OrderExecutor:
             raise OrderRefused(
                 "ended", f"task {task} has already ended (state: {state})", f"dhp-sidecar show {task[:8]}"
             )
+        if order.action in ("resolve", "accept") and handoff.review is not None:
+            order.require_review(handoff.reviews)
+            command["review"] = order.review
         if order.action == "resolve":
             if handoff.review is None:
                 raise OrderRefused("no_review", f"task {task} is not in review (state: {state})", _REVIEWS)

@@ -81,6 +81,8 @@ def _order_applies(handoff: Handoff, order: Json) -> bool:
     action = order["action"]
     if action == "settle":
         return handoff.terminal is not None
+    if order.get("review", handoff.reviews) != handoff.reviews:
+        return False
     if action == "resolve":
         attempt = order["resolution"]["attempt"]
         return handoff.state is State.REVIEW and (handoff.review or {}).get("attempt", 0) == attempt

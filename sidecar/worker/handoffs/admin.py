@@ -67,6 +67,7 @@ def _resolve(store: Store, work: Work, order: TaskOrder) -> Json:
         raise _refusal(
             "no_review", work, "it is not in review", "dhp-sidecar review list shows the tasks in review"
         )
+    order.require_review(work.handoff.reviews)
     try:
         found = resolution(review, order.by, order.done, {*order.not_done})
     except Unsettled as error:

@@ -103,6 +103,24 @@ def test_a_live_worker_is_stopped_by_its_fence(
     assert desk.order("verify") == (0, [desk.order("verify", task)[1][0]])
 
 
+def test_an_answer_that_is_repeated_does_not_settle_a_later_review(store: Store, desk: Operator) -> None:
+    handoff = dispatch(store, "pay", budget={"max_attempts": 9})
+    no = ("review", "resolve", status(store, handoff)["task"], "--no")
+
+    def lose_payment() -> None:
+        with pytest.raises(KeyboardInterrupt), claim(store, handoff, "w1") as work:
+            work.effect("pay", lambda _: (_ for _ in ()).throw(KeyboardInterrupt))
+        with pytest.raises(UnknownOutcome), claim(store, handoff, "w2") as work:
+            work.effect("pay", lambda _: "paid again")
+
+    lose_payment()
+    assert desk.order(*no)[0] == 0
+    lose_payment()
+    code, (response,) = desk.order(*no)
+    assert (code, response["code"], status(store, handoff)["status"]) == (1, "other_review", "review")
+    assert desk.order(*no, "--review", "2")[0] == 0
+
+
 def test_an_effect_in_question_is_settled_and_not_done_again(store: Store, desk: Operator) -> None:
     handoff = dispatch(store, "pay")
     with pytest.raises(KeyboardInterrupt), claim(store, handoff, "w1") as work:

@@ -220,7 +220,7 @@ def test_a_yes_counts_for_the_request_that_it_names_and_in_time(store: Store, la
     assert status(store, handoff) == before
 
 
-@pytest.mark.parametrize("code", ["own_request", "expired", "unsettled"])
+@pytest.mark.parametrize("code", ["own_request", "expired", "other_review"])
 def test_the_command_line_follows_the_same_rule(
     where: Path, capsys: pytest.CaptureFixture[str], later: Later, code: str
 ) -> None:
@@ -232,7 +232,7 @@ def test_the_command_line_follows_the_same_rule(
     _, (seen,) = desk.order("review", "list")
     if code != "own_request":
         later()
-    if code == "unsettled":  # the same action is asked for again, on another table
+    if code == "other_review":  # the same action is asked for again, on another table
         with Store(where) as store:
             request_approval(store, handoff, table="u")
     done, (answer,) = desk.order("review", "resolve", seen["task"], "--done", seen["effects"][0]["step"])

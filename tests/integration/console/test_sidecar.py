@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shlex
 import signal
 import subprocess
 import sys
 
 import pytest
 
+from bridge.lifecycle.handoff import Handoff
 from bridge.lifecycle.work import task_of_work
 from sidecar import worker
 from sidecar.config import load
 from sidecar.errors import OrderRefused
 from sidecar.ops.web.command import forward
 from sidecar.records import TaskOrder
+from tests.integration.support import commands
 from tests.integration.support.console import Visitor, words
 from tests.integration.support.puppet import DROPPED, Upstream, command, puppet_behind_sidecar
 from tests.integration.support.raw_agent import RawAgent
@@ -37,6 +40,46 @@ async def hosts(stage, request):
     ):
         await stage.ready()
         yield first, second, upstream, visitor
+
+
+async def test_an_answer_that_is_sent_again_does_not_answer_a_later_review(stage):
+    async with (
+        RawAgent(upstream := Upstream()) as server,
+        puppet_behind_sidecar(stage, server.url) as (agent, sidecar),
+        Visitor(sidecar.control) as visitor,
+    ):
+        await stage.ready()
+        seen = stage.send(sidecar, "pay")
+
+        async def lose_payment(number):
+            run = await agent.next_run()
+            assert (await run.call("/shop/pay", {"do": ["drop", "drop"]})).status_code == 502
+            run.crash()
+            await visitor.shows("/reviews", "Did it happen? (POST shop/pay)")
+            [review] = (await stage.web.get(f"{sidecar.control}/reviews")).json()["reviews"]
+            assert review["number"] == number
+            return review["advice"]["questions"][0]["choices"][1]["command"]
+
+        first_no = await lose_payment(1)
+        sent = (await visitor.submit("/reviews", outcome_0="not_done")).request
+        second_no = await lose_payment(2)
+
+        reloaded = await visitor.send(sent)
+        assert (reloaded.status_code, "review 2 is open" in reloaded.text) == (409, True)
+        repeated = await commands.command(*shlex.split(first_no)[1:])
+        assert (repeated.status, "other_review" in repeated.out) == (1, True)
+        for action, members, status in [
+            ("resolve", {}, 409),
+            ("accept", {}, 409),
+            ("resolve", {"review": "2"}, 400),
+        ]:
+            order = {"task": seen.task_id, "action": action, "not_done": [shlex.split(first_no)[5]], **members}
+            assert (await stage.web.post(f"{sidecar.control}/tasks", json=order)).status_code == status
+        assert Handoff.fold(seen.task_id, await stage.journal(seen.task_id)).state == "review"
+        assert len(upstream.idempotency_keys()) == 2
+
+        assert (await commands.command(*shlex.split(second_no)[1:])).status == 0
+        await (await agent.next_run()).finish()
 
 
 async def test_an_operator_follows_a_kill_resolves_the_review_and_cancels_a_stuck_task(stage, hosts):

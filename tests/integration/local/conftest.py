@@ -72,6 +72,7 @@ class Local:
         return done.out
 
     async def resolve(self, seen, *options):
+        options += ("--review", str(Handoff.fold(seen.task_id, await self.stage.journal(seen.task_id)).reviews))
         await self.command(
             "review", "resolve", seen.task_id, *options, "--control-port", str(self.sidecar.control_port)
         )

@@ -38,6 +38,8 @@ class World:
 
     async def order(self, task, action, **more):
         order = {"task": task, "action": action, "by": "ann", **more}
+        if action == "resolve":
+            order["review"] = Handoff.fold(task, await self.stage.journal(task)).reviews
         answer = await self.stage.web.post(f"{self.sidecar.control}/tasks", json=order)
         assert answer.status_code == 200, answer.text
 

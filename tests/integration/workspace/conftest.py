@@ -80,7 +80,10 @@ async def review_of(stage, task: str, count=1) -> str:
 
 async def resolve(stage, sidecar, task: str, decision: str) -> None:
     port = sidecar.control.rpartition(":")[2]
-    await command(stage, "review", "resolve", task, decision, "workspace", "--control-port", port)
+    number = str(sum(entry.kind is Kind.REVIEW for entry in await stage.journal(task)))
+    await command(
+        stage, "review", "resolve", task, "--review", number, decision, "workspace", "--control-port", port
+    )
 
 
 async def finish(seen, run, *state) -> None:

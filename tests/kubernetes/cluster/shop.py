@@ -102,7 +102,15 @@ class Shop(Release):
         listed = review("show", talk.seen.task_id)
         assert "/payments" in listed, listed
         [step] = {*re.findall(r"--no (call-\d+)", listed)}
-        review("resolve", talk.seen.task_id, "--done", f"{step}={json.dumps({'receipt': receipt})}")
+        [number] = {*re.findall(r"--review (\d+)", listed)} or {"1"}
+        review(
+            "resolve",
+            talk.seen.task_id,
+            "--review",
+            number,
+            "--done",
+            f"{step}={json.dumps({'receipt': receipt})}",
+        )
 
 
 if __name__ == "__main__":

@@ -229,7 +229,7 @@ class TestComponentUpgrade(Kustomized, Upgrades):
         def allow_reruns():
             for each in map(json.loads, review("list", "--json").splitlines()):
                 reasons.append((each["reason"], "unobserved" in each))
-                review("resolve", each["task"])
+                review("resolve", each["task"], "--review", str(each["number"]))
 
         load.assert_unharmed("the upgrade", meanwhile=allow_reruns)
         assert {*reasons} == {("unrecorded", True)}

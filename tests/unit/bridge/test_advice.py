@@ -89,6 +89,13 @@ def test_each_choice_has_a_command_that_answers_the_review(name):
         resolution(asked, "ada", dict.fromkeys(steps * is_done), {*steps * (not is_done)})
 
 
+@pytest.mark.parametrize("name", ["unknown_effect", "unproven_end"])
+def test_the_commands_of_a_later_review_name_its_number(name):
+    found = advice("T", REVIEWS[name] | {"number": 2})
+    assert all(" T --review 2" in choice["command"] for choice in found["questions"][0]["choices"])
+    assert "--review" not in found["otherwise"]["command"]
+
+
 @pytest.mark.parametrize("name", REVIEWS)
 def test_each_review_is_a_plain_question_with_a_command_for_yes_and_for_no(name):
     found = advice("T", REVIEWS[name])
