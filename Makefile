@@ -10,7 +10,7 @@ SOURCES := .
 SEEDS ?= 1000
 LOCKED := --universal --generate-hashes --python-version 3.11 --quiet --custom-compile-command "make lock"
 
-.PHONY: venv prepare demo test test-rest test-all bench chaos generate simulate mutations check lint docs format lock clean help
+.PHONY: venv prepare demo test test-rest test-all bench applications chaos generate simulate mutations check lint docs format lock clean help
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -35,6 +35,9 @@ prepare: $(READY) ## install and build now what the slow suites would on first u
 
 bench: $(READY) ## measure on this machine, beside the direct agent; ARGS=--quick takes a minute, ARGS="--against COMMIT" ten
 	@$(BIN)/python -m benchmarks$(if $(filter --against%,$(ARGS)),.compare) $(ARGS)
+
+applications: $(READY) ## kill whole applications in every model call and tool; ARGS="agentlings --way kill --at tool2"
+	@$(BIN)/python -m tests.applications $(ARGS)
 
 chaos: $(READY) ## a minute of dying hosts under twenty clients, judged; ARGS="--net --minutes 30 --seed 7"
 	@$(BIN)/dhp-sidecar chaos $(ARGS)

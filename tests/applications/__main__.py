@@ -1,0 +1,89 @@
+"""Runs whole applications alone and under the sidecar, kills them, and compares each trial with the run alone.
+
+    python -m tests.applications
+    python -m tests.applications agentlings --way kill --at tool2 --keep /tmp/applications
+
+The exit status is 1 if an application fails alone, or a trial under the sidecar does not hold.
+"""
+
+import argparse
+import json
+import signal
+import sys
+import tempfile
+from contextlib import nullcontext
+from pathlib import Path
+
+from tests.applications import report, trial
+from tests.applications.catalog import APPLICATIONS
+from tests.applications.world import POINTS
+from tests.published import isolation
+
+DETAIL_WIDTH = 400
+
+
+def parse():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    ways = ". ".join(f"{way}: {meaning}" for way, meaning in trial.WAYS.items())
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"default: {' '.join(APPLICATIONS)}")
+    parser.add_argument("--way", nargs="+", choices=trial.WAYS, default=[*trial.WAYS], help=ways)
+    parser.add_argument("--at", nargs="+", choices=POINTS, default=POINTS, help="kill only at these points")
+    parser.add_argument(
+        "--keep",
+        type=Path,
+        metavar="DIR",
+        help="keep each trial's files here. A kept run alone is used again, unless --way includes alone",
+    )
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write every trial's row to this file")
+    parser.add_argument("--install", action="store_true", help="only install the applications")
+    given = parser.parse_args()
+    if unknown := [name for name in given.names if name not in APPLICATIONS]:
+        parser.error(f"unknown application {unknown[0]}; choose from {', '.join(APPLICATIONS)}")
+    return given
+
+
+def examine(application, ways, points, directory):
+    """Yields the row of each trial, beginning with the run alone."""
+    kept = directory / "alone"
+    alone = trial.Outcome.load(kept) if "alone" not in ways and (kept / "outcome.json").exists() else None
+    if not alone or report.fault_alone(alone):
+        alone = trial.run(application, "alone", None, kept)
+    yield report.compare(application.name, "alone", None, alone, alone)
+    if report.fault_alone(alone):
+        return
+    kills = [point for point in points if point in application.points]
+    for way, chosen in {"retry": kills, "sidecar": [None], "kill": kills}.items():
+        for point in chosen if way in ways else ():
+            outcome = trial.run(application, way, point, directory / (f"{way}-{point}" if point else way))
+            yield report.compare(application.name, way, point, outcome, alone)
+
+
+def say(text):
+    sys.stdout.write(f"{text}\n")
+    sys.stdout.flush()
+
+
+def main():
+    given, rows = parse(), []
+    applications = [APPLICATIONS[name] for name in given.names or APPLICATIONS]
+    for application in applications:
+        application.install()
+    if given.install:
+        return 0
+    isolation.enter()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the trial stops its processes
+    with nullcontext(given.keep) if given.keep else tempfile.TemporaryDirectory() as parent:
+        for application in applications:
+            for row in examine(application, given.way, given.at, Path(parent).resolve() / application.name):
+                rows.append(row)
+                say(f"{row.application} {f'{row.way} {row.point}'.strip()} ({row.seconds} s): {row.summary()}")
+                for line in row.details if row.way != "retry" else ():
+                    say(f"    {line[:DETAIL_WIDTH]}")
+    say("\n" + report.table(rows, {application.name: application.version for application in applications}))
+    if given.json:
+        given.json.write_text(json.dumps([{**row._asdict(), "holds": row.holds} for row in rows], indent=1))
+    return int(any(not row.holds for row in rows if row.way != "retry"))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

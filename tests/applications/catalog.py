@@ -1,0 +1,240 @@
+"""The applications, each with the configuration that its manual asks of a user."""
+
+import json
+import subprocess
+import uuid
+
+from tests.applications.application import PROJECTS, Application, Launch, NodeApplication, shell
+from tests.frameworks.catalog import ASSISTANT_ID, NO_TELEMETRY
+from tests.frameworks.environments import cached
+from tests.published.pythons import PINS as PUBLISHED_PINS
+
+TOKEN = "a-client-token-for-tests"
+BEARER = (("Authorization", f"Bearer {TOKEN}"),)
+
+
+def _variables(world, prefix):
+    """Returns the variables that lead one provider's SDK to the fake."""
+    return {name: value for name, value in world.provider.env.items() if name.startswith(prefix)}
+
+
+def _write_json(file, value):
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(json.dumps(value, indent=1))
+
+
+class Agentlings(Application):
+    """Keeps each conversation in a JSONL journal, and repairs it at start-up."""
+
+    name = package = "agentlings"
+    tool = shell("bash")
+    rpc = "/a2a"
+    streams = False
+    headers = (("X-API-Key", TOKEN),)
+
+    def configure(self, programs, directory, world):
+        agent = {"name": "clerk", "description": "Processes orders.", "tools": ["bash"]}
+        _write_json(directory / "project" / "agent.yaml", agent)
+        env = {"AGENT_HOST": "127.0.0.1", "AGENT_PORT": "{port}", "AGENT_API_KEY": TOKEN}
+        return Launch([programs / "agentling", "run", "--dir", "."], env | _variables(world, "ANTHROPIC"))
+
+
+class Gptme(Application):
+    """Over A2A it runs no tools, and a conversation's next task does not get the earlier turns."""
+
+    name = package = "gptme"
+    tool = None
+    rpc = "/api/a2a"
+    streams = False
+    headers = BEARER
+
+    def configure(self, programs, directory, world):
+        command = [programs / "gptme-server", "serve", "--port", "{port}", "--model", "local/gpt-4o"]
+        return Launch(command, {"GPTME_SERVER_TOKEN": TOKEN, **_variables(world, "OPENAI")})
+
+
+class LangGraphDev(Application):
+    """LangGraph's own server, with a queue of runs and checkpoints that it saves in the background."""
+
+    name = "langgraph_dev"
+    package = "langgraph-api"
+    rpc = f"/a2a/{ASSISTANT_ID}"
+    card = f"{rpc}/.well-known/agent-card.json"
+    at_once = 1
+
+    def configure(self, programs, directory, world):
+        command = [programs / "langgraph", "dev", "--port", "{port}", "--no-browser"]
+        return Launch(command, {"SHOP": world.shop.url, **_variables(world, "OPENAI")})
+
+
+class Bindu(Application):
+    """Passes each task through its own queue to one worker. Its clients choose the task's id."""
+
+    name = package = "bindu"
+    card = "/.well-known/agent.json"
+    protocol = "0.3"
+    streams = False
+    at_once = 1
+
+    def configure(self, programs, directory, world):
+        env = {"PORT": "{port}", "SHOP": world.shop.url, "TELEMETRY_ENABLED": "false", "AGNO_TELEMETRY": "false"}
+        return Launch([programs / "python", "agent.py"], env | _variables(world, "OPENAI"))
+
+    def params(self, message):
+        configuration = {"acceptedOutputModes": ["text/plain"]}
+        return {"message": {**message, "taskId": str(uuid.uuid4())}, "configuration": configuration}
+
+    def task_params(self, task):
+        return {"taskId": task}
+
+
+class PocketPaw(Application):
+    """Runs Claude's CLI as a child, and keeps sessions and memories in files."""
+
+    name = package = "pocketpaw"
+    tool = shell("Bash")
+    reasoning = True
+    rpc = "/a2a"
+    protocol = "0.3"
+
+    def configure(self, programs, directory, world):
+        env = {
+            "POCKETPAW_A2A_ENABLED": "true",
+            "POCKETPAW_ANTHROPIC_API_KEY": "fake",
+            "POCKETPAW_NO_UPDATE_CHECK": "1",
+            "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
+        }
+        command = [programs / "pocketpaw", "--host", "127.0.0.1", "--port", "{port}"]
+        return Launch(command, env | _variables(world, "ANTHROPIC"))
+
+    def params(self, message):
+        return {"message": {**message, "parts": [{**part, "type": "text"} for part in message["parts"]]}}
+
+
+class OpenClaw(NodeApplication):
+    """Keeps sessions, queues and locks in SQLite, and continues an interrupted session at start-up."""
+
+    name = package = "openclaw"
+    tool = shell("exec")
+    rpc = "/a2a/v1"
+    start_timeout_s = 180
+    streams = False
+    headers = BEARER
+
+    def configure(self, programs, directory, world):
+        provider = {
+            "baseUrl": f"{world.provider.url}/v1",
+            "apiKey": "fake",
+            "api": "openai-completions",
+            "models": [{"id": "gpt-4o", "name": "gpt-4o"}],
+        }
+        settings = {
+            "gateway": {"mode": "local", "auth": {"mode": "token", "token": f"{TOKEN}-of-the-operator"}},
+            "models": {"providers": {"fake": provider}},
+            "agents": {"defaults": {"model": {"primary": "fake/gpt-4o"}}},
+            "channels": {"a2a": {"enabled": True, "peers": {"shop": {"token": TOKEN}}}},
+            "logging": {"file": str(directory / "tmp" / "openclaw.log")},  # the default is shared by all trials
+            "update": {"checkOnStart": False},
+        }
+        _write_json(directory / "home" / ".openclaw" / "openclaw.json", settings)
+        env = {"PATH": self.path, "OPENCLAW_DISABLE_BONJOUR": "1"}
+        return Launch([programs / "openclaw", "gateway", "--port", "{port}"], env)
+
+
+class Nemo(Application):
+    """NVIDIA's NeMo Agent Toolkit, with its tool-calling workflow and its MCP client. It keeps no history."""
+
+    name = "nemo"
+    package = "nvidia-nat"
+    protocol = "0.3"
+
+    def configure(self, programs, directory, world):
+        model = {"_type": "openai", "model_name": "gpt-4o", "base_url": f"{world.provider.url}/v1"}
+        shop = {"transport": "streamable-http", "url": f"{world.shop.url}/mcp"}
+        settings = {
+            "function_groups": {"shop": {"_type": "mcp_client", "server": shop}},
+            "llms": {"model": model},
+            "workflow": {"_type": "tool_calling_agent", "llm_name": "model", "tool_names": ["shop"]},
+        }
+        _write_json(directory / "project" / "config.yml", settings)
+        command = [programs / "nat", "a2a", "serve", "--config_file", "config.yml"]
+        env = {"NAT_TELEMETRY_ENABLED": "false", **_variables(world, "OPENAI")}
+        return Launch([*command, "--host", "127.0.0.1", "--port", "{port}"], env)
+
+
+class AgentCrew(Application):
+    """Uses the Responses API and an MCP server, and summarises each turn into a vector store in the background."""
+
+    name = "agentcrew"
+    package = "agentcrew-ai"
+    rpc = "/clerk/"
+    card = "/clerk/.well-known/agent-card.json"
+    reasoning = True
+
+    def configure(self, programs, directory, world):
+        shop = {"enabledForAgents": ["clerk"], "streaming_server": True, "url": f"{world.shop.url}/mcp"}
+        _write_json(directory / "project" / "mcp.json", {"shop": shop})
+        command = [programs / "agentcrew", "a2a-server", "--host", "127.0.0.1", "--port", "{port}"]
+        command += ["--provider", "openai", "--agent-config", "agents.toml", "--mcp-config", "./mcp.json"]
+        return Launch(command, _variables(world, "OPENAI"))
+
+
+class FastAgent(Application):
+    """Keeps one history for all conversations, and saves it in session files."""
+
+    name = "fast_agent"
+    package = "fast-agent-mcp"
+    python = "3.13"
+    pins = PUBLISHED_PINS
+    rpc = "/a2a/jsonrpc"
+    at_once = 1
+
+    def configure(self, programs, directory, world):
+        command = [programs / "fast-agent", "serve", "--transport", "a2a", "--port", "{port}"]
+        command += ["--model", "responses.gpt-4o", "--url", f"{world.shop.url}/mcp"]
+        return Launch(command, _variables(world, "OPENAI"))
+
+
+class Langflow(Application):
+    """Keeps jobs, tasks, messages and traces in SQLite, and sweeps orphaned jobs at start-up."""
+
+    name = package = "langflow"
+    flow = "5d1c7e0a-3b52-4c8e-9f47-6a2b8d90c1e3"
+    rpc = f"/api/v1/a2a/{flow}/jsonrpc"
+    card = f"/api/v1/a2a/{flow}/.well-known/agent-card.json"
+    protocol = "0.3"
+    start_timeout_s = 300
+
+    def configure(self, programs, directory, world):
+        env = {
+            "LANGFLOW_A2A_ENABLED": "true",
+            "LANGFLOW_AUTO_LOGIN": "true",
+            "LANGFLOW_LOAD_FLOWS_PATH": self._flows(programs),
+            "LANGFLOW_SSRF_ALLOWED_HOSTS": "127.0.0.1",  # the model's
+            "LANGFLOW_PROVIDER_CREDENTIAL_ALLOWED_HOSTS": "127.0.0.1",
+            # By default the database is inside the installation, which all trials share.
+            "LANGFLOW_SAVE_DB_IN_CONFIG_DIR": "true",
+            "SHOP": world.shop.url,
+        }
+        command = [programs / "langflow", "run", "--host", "127.0.0.1", "--port", "{port}", "--no-open-browser"]
+        return Launch(command, env | _variables(world, "OPENAI"))
+
+    def _flows(self, programs):
+        """Returns a directory with the flow. It holds the source of Langflow's components, so it is generated."""
+        project = PROJECTS / self.name
+
+        def make(target):
+            (target / "flows").mkdir(parents=True)
+            command = [programs / "python", "-B", "make_flow.py", self.flow, target / "flows" / "clerk.json"]
+            subprocess.run(command, cwd=project, env={**NO_TELEMETRY, "HOME": target}, check=True)
+
+        sources = b"".join(file.read_bytes() for file in sorted(project.glob("*.py")))
+        return cached("langflow_flows", sources + bytes(programs), make) / "flows"
+
+
+APPLICATIONS = {
+    application.name: application()
+    for application in (
+        Agentlings, Gptme, LangGraphDev, Bindu, Nemo, AgentCrew, FastAgent, PocketPaw, OpenClaw, Langflow
+    )
+}  # fmt: skip

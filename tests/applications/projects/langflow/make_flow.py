@@ -1,0 +1,18 @@
+"""Writes the flow that a user would draw: chat input, an agent with one custom tool, and chat output."""
+
+import json
+import sys
+from pathlib import Path
+
+from lfx.components.input_output import ChatInput, ChatOutput
+from lfx.components.models_and_agents import AgentComponent
+from lfx.graph import Graph
+from shop import Shop
+
+flow_id, target = sys.argv[1:]
+chat_input, shop, agent, chat_output = ChatInput(), Shop(), AgentComponent(), ChatOutput()
+model = [{"name": "gpt-4o", "provider": "OpenAI", "metadata": {}}]
+agent.set(model=model, input_value=chat_input.message_response, tools=[shop.to_toolkit])
+chat_output.set(input_value=agent.message_response)
+flow = Graph(chat_input, chat_output).dump(name="Clerk", description="Processes orders.")
+Path(target).write_text(json.dumps({**flow, "id": flow_id, "flow_type": "agent", "a2a_enabled": True}))

@@ -1,0 +1,253 @@
+"""Runs one application once: two conversations of three turns, with at most one kill in the second turn."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import threading
+import time
+import uuid
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+import psutil
+
+from sidecar.ops.readonly import open_journals
+from tests.applications.client import Client, Turn
+from tests.applications.world import ANSWER, CUSTOMERS, KILLED_TURN, STEPS, World, order_of, prompt
+from tests.published.coding_agents.session import ORDINARY_USER
+from tests.published.harness import Served
+
+WAYS = {
+    "alone": "without a sidecar or a kill",
+    "retry": "without a sidecar; after the kill it is started again, and the clients send their messages again",
+    "sidecar": "under the sidecar, without a kill",
+    "kill": "under the sidecar, with a kill",
+}
+TURN_TIMEOUT_S = 60
+POLL_S = 0.2
+
+
+@dataclass
+class Outcome:
+    """What a trial's customers, model and shop have seen. See ``World`` for the counts.
+
+    Attributes:
+        answers: by order, the last state of its turn and the answer. A conversation ends at a review.
+        refusals: the provider's errors.
+        reviews: the reason for each.
+        forgotten: the number of tasks that the sidecar has flagged so.
+        verdicts: the sidecar's, on each task.
+        error: why the trial could not be held to its end.
+    """
+
+    answers: dict = field(default_factory=dict)
+    effects: dict = field(default_factory=dict)
+    loop_calls: dict = field(default_factory=dict)
+    side_calls: int = 0
+    outlines: dict = field(default_factory=dict)
+    refusals: list = field(default_factory=list)
+    reviews: list = field(default_factory=list)
+    forgotten: int = 0
+    verdicts: list = field(default_factory=list)
+    error: str = ""
+    seconds: int = 0
+
+    @classmethod
+    def load(cls, directory):
+        return cls(**json.loads((directory / "outcome.json").read_text()))
+
+
+class TrialError(Exception):
+    """The application did not start, or did not reach the point of its kill."""
+
+
+def run(application, way, point, directory):
+    """Holds a trial in a directory, whose earlier content it replaces, and returns its outcome."""
+    shutil.rmtree(directory, ignore_errors=True)
+    (directory / "project").mkdir(parents=True)
+    began, outcome = time.monotonic(), Outcome()
+    with World(application.tool, point, reasoning=application.reasoning) as world:
+        trial = _Trial(application, world, directory, outcome, has_sidecar=way in ("sidecar", "kill"))
+        with trial.served:
+            try:
+                trial.converse(point)
+            except TrialError as error:
+                outcome.error = str(error)
+            trial.read_journals()
+    outcome.effects, outcome.loop_calls = dict(world.effects), dict(world.loop_calls)
+    outcome.side_calls, outcome.outlines = world.side_calls, world.outlines
+    outcome.refusals, outcome.seconds = world.provider.refusals, round(time.monotonic() - began)
+    (directory / "outcome.json").write_text(json.dumps(asdict(outcome), indent=1))
+    with (directory / "model.jsonl").open("w") as log:
+        for exchange in world.provider.log:
+            answer = exchange.refusal.message if exchange.refusal else exchange.response
+            log.write(json.dumps({"path": exchange.path, "request": exchange.body, "response": answer}) + "\n")
+    return outcome
+
+
+class _Trial:
+    def __init__(self, application, world, directory, outcome, *, has_sidecar):
+        self._application, self._world, self._directory, self._outcome = application, world, directory, outcome
+        self._store = f"sqlite:///{directory}/journal.db" if has_sidecar else None
+        self._contexts = {customer: str(uuid.uuid4()) for customer in CUSTOMERS}
+        launch = application.set_up(directory, world)
+        self.served = Served(
+            launch.command,
+            directory,
+            sidecar=has_sidecar,
+            env=launch.env,
+            cwd=directory / "project",
+            card=application.card,
+            before=ORDINARY_USER if os.geteuid() == 0 else (),
+        )
+        self.served.web.headers.update(application.headers)
+        self._client = Client(application, self.served)
+
+    def converse(self, point):
+        self._wait_until_ready()
+        customers = CUSTOMERS
+        for turn in STEPS:
+            sent = self._send(customers, turn)
+            if point and turn == KILLED_TURN:
+                self._kill_at_gate(point, sent)
+                if not self._store:
+                    wait(sent.values(), TURN_TIMEOUT_S)
+                    self.served.start()
+                    self._wait_until_ready()
+                    sent = self._send(customers, turn)
+            ended = self._wait_for_ends(sent)
+            for customer, end in ended.items():
+                self._outcome.answers[order_of(customer, turn)] = _summary(end, order_of(customer, turn))
+                self._contexts[customer] = end.context or self._contexts[customer]
+            customers = [customer for customer, end in ended.items() if end.state not in ("review", "no end")]
+
+    def _wait_until_ready(self):
+        try:
+            _in_background(self.served.ready).result(self._application.start_timeout_s)
+        except (AssertionError, TimeoutError) as error:
+            raise TrialError(f"it did not start: {self.served.log()[-300:]}") from error
+
+    def _send(self, customers, turn):
+        """Starts a turn of each conversation. An application that takes one at a time gets them in order."""
+        sent, deadline = {}, time.monotonic() + TURN_TIMEOUT_S
+        for customer in customers:
+            order = order_of(customer, turn)
+            calls = self._world.loop_calls[order]
+            sending = _in_background(self._client.send, prompt(customer, turn), self._contexts[customer])
+            sent[customer] = sending
+            has_follower = self._application.at_once == 1 and customer != customers[-1]
+            while has_follower and self._world.loop_calls[order] == calls and time.monotonic() < deadline:
+                if self._end_of(customer, sending):
+                    break
+                wait([sending], POLL_S / 10)
+        return sent
+
+    def _kill_at_gate(self, point, sent):
+        deadline = time.monotonic() + TURN_TIMEOUT_S
+        while not self._is_ready_for_kill():
+            if time.monotonic() > deadline or all(self._end_of(*item) for item in sent.items()):
+                raise TrialError(f"its conversations did not reach {point}")
+            time.sleep(POLL_S / 10)
+        victims = self._agent_processes() if self._store else self.served.family()
+        for victim in victims:
+            with suppress(psutil.NoSuchProcess):
+                victim.kill()
+        for victim in victims:
+            while _is_running(victim):
+                time.sleep(0.01)
+        if not self._store:
+            self.served.process.wait()
+        self._world.gate.open()
+
+    def _is_ready_for_kill(self):
+        """Returns whether each conversation is at the gate, or else waits in the application's queue."""
+        begun = sum(bool(view.task_state) for view in self._views())
+        is_journalled = not self._store or begun >= KILLED_TURN * len(CUSTOMERS)
+        held = len(self._world.gate.held)
+        return held == len(CUSTOMERS) or (held >= self._application.at_once and is_journalled)
+
+    def _agent_processes(self):
+        """Returns the processes that serve the agent's port, and their ancestors below the sidecar."""
+        victims, sidecars_python = [], os.path.realpath(sys.executable)
+        for process in self.served.family():
+            with suppress(psutil.NoSuchProcess):
+                ports = [
+                    link.laddr.port for link in process.net_connections() if link.status == psutil.CONN_LISTEN
+                ]
+                ancestor = process
+                while self.served.agent_port in ports and ancestor.exe() != sidecars_python:
+                    victims.insert(0, ancestor)
+                    ancestor = ancestor.parent()
+        if not victims:
+            raise TrialError("no process of the agent listens on its port")
+        return victims
+
+    def _wait_for_ends(self, sent):
+        deadline = time.monotonic() + TURN_TIMEOUT_S
+        while True:
+            ends = {customer: self._end_of(customer, sending) for customer, sending in sent.items()}
+            if all(ends.values()) or time.monotonic() > deadline:
+                return {customer: end or Turn("no end", "") for customer, end in ends.items()}
+            wait([sending for sending in sent.values() if not sending.done()], POLL_S)
+
+    def _end_of(self, customer, sending):
+        """Returns how a turn has ended, or None. A client is not told that its task waits for a review."""
+        if sending.done():
+            return Turn("error", repr(sending.exception())) if sending.exception() else sending.result()
+        if any(view.state == "review" and view.context_id == self._contexts[customer] for view in self._views()):
+            return Turn("review", "")
+        return None
+
+    def _views(self):
+        if not self._store or not (self._directory / "journal.db").exists():
+            return []
+        with open_journals(self._store) as reader:
+            return [*reader.views()]
+
+    def read_journals(self):
+        for view in self._views():
+            handoff = self.served.handoff(view.task_id)
+            self._outcome.verdicts.append(self.served.protection(view.task_id)["verdict"])
+            self._outcome.forgotten += "forgotten" in handoff.bound
+            if view.state == "review":
+                self._outcome.reviews.append(str(handoff.review))
+            if view.state == "review" or handoff.attempts > 1:
+                self._save_show(view.task_id)
+
+    def _save_show(self, task):
+        command = [Path(sys.executable).with_name("dhp-sidecar"), "show", "--all", "--store", self._store, task]
+        with (self._directory / "show.txt").open("a") as file:
+            subprocess.run(command, env={"HOME": self.served.home}, stdout=file, stderr=file, check=False)
+
+
+def _summary(end, order):
+    """Returns a turn's state with its answers to the order, or else with the end of its text."""
+    answers = dict.fromkeys(found[0] for found in ANSWER.finditer(end.text) if found[1] == order)
+    # A sidecar that has queued a message answers with a task, where the agent alone sends a message.
+    state = "completed" if end.state == "message" else end.state
+    return f"{state}: {' '.join(answers) or end.text[-300:]}"
+
+
+def _is_running(process):
+    try:
+        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
+
+
+def _in_background(function, *arguments):
+    """Returns a call's future. Its thread is a daemon, since a turn that waits for a review never ends."""
+    future = Future()
+
+    def call():
+        try:
+            future.set_result(function(*arguments))
+        except Exception as error:  # noqa: BLE001
+            future.set_exception(error)
+
+    threading.Thread(target=call, daemon=True).start()
+    return future
