@@ -180,7 +180,7 @@ def agent_loop(request, monkeypatch):
 def key_file(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A file with a key, with which this process opens encrypted stores."""
     (file := tmp_path_factory.mktemp("key") / "key").write_text(
-        "the first key, which has more than 32 characters\n"
+        "the-first-key-which-has-more-than-32-characters\n"
     )
     content_keys.use_file(str(file))
     yield file

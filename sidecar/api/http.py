@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from codecs import BOM_UTF8
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -194,7 +193,7 @@ def _call(service: WorkerService, operation: str, request: Request, body: bytes)
 
 def _in_body(body: bytes) -> dict[str, Any]:
     try:
-        return parse_stored(body.removeprefix(BOM_UTF8))
+        return parse_stored(body)
     except MalformedJson as error:
         raise BadInput(f"the body is malformed: {error}", "send a JSON object in UTF-8") from None
 

@@ -38,14 +38,14 @@ def ciphers() -> dict[str, AESSIV]:
     from cryptography.hazmat.primitives.ciphers.aead import AESSIV  # noqa: PLC0415 - it takes 8 MB
 
     file = _read()
-    rings = [KeyRing([each]) for each in (*file.keys, *file.comments)]
+    rings = [KeyRing([each]) for each in (*file.keys, *file.retired)]
     # AES-256-SIV takes two keys.
     return {ring.fingerprint: AESSIV(ring.derive("content mac")[0] + ring.derive("content")[0]) for ring in rings}
 
 
-def of_comments() -> list[str]:
-    """Returns the fingerprints of the key file's comments."""
-    return [KeyRing([each]).fingerprint for each in _read().comments]
+def retired_fingerprints() -> list[str]:
+    """Returns the fingerprints of the key file's texts that only decrypt."""
+    return [KeyRing([each]).fingerprint for each in _read().retired]
 
 
 def _read() -> KeyFile:

@@ -15,11 +15,10 @@ from pathlib import Path
 from typing import Self
 
 from sidecar.config import Config, fallback_secrets
-from sidecar.config.secret_files import MAKE_ONE, SECRET_LEAST, KeyFile, is_comment
+from sidecar.config.secret_files import MAKE_ONE, SECRET_LEAST, KeyFile, with_mark
 from sidecar.errors import ConfigError
 from sidecar.util.files import sync
 from sidecar.util.host import flush
-from sidecar.util.text_files import BOM
 
 KEY_MIN = 32
 
@@ -31,7 +30,7 @@ class KeyRing:
         configured: the current secret and older ones. If there is none, the secret in ``own_file`` is current.
         own_file: a file for a random secret, created on first use if it is needed; None if there is no local disk.
         older: further secrets, which are never current.
-        comments: the key files' comments, see ``KeyFile``; None to leave out those of ``own_file`` too.
+        retired: texts that only decrypt, see ``KeyFile``; None to leave out those of ``own_file`` too.
 
     Raises:
         ConfigError: there is neither a secret nor a place for one.
@@ -39,14 +38,14 @@ class KeyRing:
 
     def __init__(
         self, configured: Sequence[str], own_file: Path | None = None, older: Sequence[str] = (),
-        comments: Sequence[str] | None = (),
+        retired: Sequence[str] | None = (),
     ) -> None:  # fmt: skip
         if not configured and own_file is None:
             raise ConfigError(
                 "there is no key for encrypting clients' credentials, and this store has no directory for one",
                 f"give every sidecar of the store the same --secret-key-file; {MAKE_ONE}",
             )
-        self._configured, self._own_file, self._older, self._comments = configured, own_file, older, comments
+        self._configured, self._own_file, self._older, self._retired = configured, own_file, older, retired
         self._derived: dict[str, tuple[bytes, ...]] = {}
 
     @classmethod
@@ -62,21 +61,22 @@ class KeyRing:
         shared = [config.cluster_secret] if config.cluster_secret else []
         fallbacks = fallback_secrets(config)
         older = [*shared, *fallbacks.keys, *stored]
+        marked = with_mark(config.cluster_secret_file, config.cluster_secret) if shared else []
+        retired = [*fallbacks.retired, *marked]
         if config.secret_key_file:
             file = KeyFile.read(config.secret_key_file, "--secret-key-file", SECRET_LEAST)
             # A cluster secret may be shorter than a key, and must be able to move to the key file.
-            # Release 0.5.0 measured the first line, even if that was a comment.
-            if max(len(file.keys[0]), len(file.first)) < KEY_MIN and file.keys[0] not in older:
+            if len(file.keys[0]) < KEY_MIN and file.keys[0] not in older:
                 raise ConfigError(
                     f"{config.secret_key_file} holds no secret of at least {KEY_MIN} characters", MAKE_ONE
                 )
-            return cls(file.keys, own_file, older, [*file.comments, *fallbacks.comments])
+            return cls(file.keys, own_file, older, [*file.retired, *retired])
         # Without peers, sidecars of release 0.1 ignore the secret's file, and may still share this store.
         ignored = config.cluster_secret_file and not config.peer_urls and own_file is not None
-        return cls([] if ignored else shared or stored, own_file, older, fallbacks.comments)
+        return cls([] if ignored else shared or stored, own_file, older, retired)
 
     def for_requests(self) -> KeyRing:
-        """Returns the ring that authenticates other sidecars' requests. A comment can be guessed."""
+        """Returns the ring that authenticates other sidecars' requests. A retired text may be guessed."""
         return KeyRing(self._configured, self._own_file, self._older, None)
 
     def derive(self, purpose: str) -> tuple[bytes, ...]:
@@ -99,10 +99,8 @@ class KeyRing:
         own = KeyFile([], [])
         if self._own_file is not None and (not self._configured or self._own_file.exists()):
             own = KeyFile.read(str(_create_secret_file(self._own_file)), "the store's key file", KEY_MIN)
-        # Release 0.1 took a byte order mark for a part of the secret.
-        comments = () if self._comments is None else (*self._comments, *own.comments)
-        lines = (*self._configured, *own.keys, *self._older, *comments)
-        return list(dict.fromkeys(each for line in lines for each in (line.removeprefix(BOM), line)))
+        retired = () if self._retired is None else (*self._retired, *own.retired)
+        return list(dict.fromkeys((*self._configured, *own.keys, *self._older, *retired)))
 
 
 def names_ring(config: Config, ring: KeyRing) -> KeyRing:
@@ -117,15 +115,9 @@ def names_ring(config: Config, ring: KeyRing) -> KeyRing:
 def comment_warnings(config: Config) -> Iterator[str]:
     """Yields a warning for each key file that has a line with #. It quotes none, since that may be a secret."""
     for name in filter(None, (config.secret_key_file, config.cluster_secret_fallback_file)):
-        file = KeyFile.read(name, "the key file", 0)
-        if is_comment(file.keys[0]):
+        if any(text.startswith("#") for text in KeyFile.read(name, "the key file", 0).retired):
             yield (
-                f"every line of {name} starts with #, so such a line is the key. If it is a comment, it can be "
-                f"guessed: stop all sidecars, and add a real key; {MAKE_ONE}"
-            )
-        elif file.comments:
-            yield (
-                f"a line of {name} starts with #, so it is no key. It only opens what a release up to 0.5.0 has "
+                f"a line of {name} starts with #, so it is no key. It only opens what an earlier release has "
                 "encrypted with it. Leave it unchanged until those tasks are deleted, then remove it; in an "
                 "encrypted store, dhp-sidecar migrate --encrypt-content moves their content to the real key now"
             )

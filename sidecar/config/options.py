@@ -21,7 +21,6 @@ from bridge.lifecycle.destination import destination
 from sidecar.config import paths, store_url
 from sidecar.errors import ConfigError
 from sidecar.util import units
-from sidecar.util.text_files import BOM
 
 # -----------------------------------------------------------------------------------------------------------------
 # Option declarations and value parsing.
@@ -230,6 +229,8 @@ def parse(row: Option, value: object, source: str, env: Mapping[str, str] = Mapp
     """
     try:
         return _parse(row, value, env)
+    except units.AmbiguousDuration as error:
+        raise ConfigError(f"{source} is {value!r}: {error}") from None
     except ValueError:
         if row.shape == "webhook":
             raise ConfigError(f"{source} is not valid: expected {row.expected}") from None
@@ -284,7 +285,7 @@ def _strip_env_syntax(row: Option, text: str) -> str:
     """Removes what an env file adds to a value. Spaces and quotes may be part of a name or a secret."""
     if row.type is str and row.shape == "text" and not row.is_path:
         return text.strip("\r\n")
-    text = text.strip().removeprefix(BOM)
+    text = text.strip()
     return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "'\"" else text
 
 

@@ -14,6 +14,8 @@ WORKER_FILE, SIDECAR_FILE = "handoffs.db", "journal.db"
 SQLITE = "sqlite:///"
 
 _LEADING_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?(?:/|\Z)")
+_AMBIGUOUS = re.compile(r"(?!\.\.?/|[~$])[^/]+/")
+"""A relative path with a directory. After ``sqlite:///`` it looks like an absolute one."""
 
 
 def state_home(env: Mapping[str, str]) -> Path:
@@ -44,10 +46,21 @@ def argument(text: str) -> str:
 
 
 def store_location(where: str, env: Mapping[str, str]) -> str:
-    """Expands a directory, a file or a ``sqlite:///`` URL. Other URLs are returned unchanged."""
-    if where.startswith(SQLITE):
-        return SQLITE + expanded(where.removeprefix(SQLITE), env, _holds_store)
-    return where if "://" in where else expanded(where, env, _holds_store)
+    """Expands a directory, a file or a ``sqlite:///`` URL. Other URLs are returned unchanged.
+
+    Raises:
+        ConfigError: a variable is not set, or the URL's path is relative but reads like an absolute one.
+    """
+    if not where.startswith(SQLITE):
+        return where if "://" in where else expanded(where, env, _holds_store)
+    path = expanded(where.removeprefix(SQLITE), env, _holds_store)
+    if _AMBIGUOUS.match(path):
+        here = Path(path).absolute()
+        raise ConfigError(
+            f"{where} may mean /{path} or {here}" + ", which holds a store" * _holds_store(path),
+            f"write {SQLITE}/{path} for the first, or {SQLITE}./{path} for the second",
+        )
+    return SQLITE + path
 
 
 def sqlite_url(where: str, env: Mapping[str, str]) -> str:
@@ -64,8 +77,8 @@ def sqlite_url(where: str, env: Mapping[str, str]) -> str:
     if not path or re.search(r"[?#]" if is_url else r"\A[\w+]*[:=]|://", path):
         raise ValueError(where)
     if os.path.isdir(path) or path.endswith("/") or not (is_url or os.path.exists(path) or Path(path).suffix):  # noqa: PTH110, PTH112 - they do not raise
-        return SQLITE + str(_file_in(path))
-    return SQLITE + path
+        path = str(_file_in(path))
+    return SQLITE + (f"./{path}" if _AMBIGUOUS.match(path) else path)
 
 
 def _file_in(directory: str) -> Path:

@@ -3,19 +3,30 @@
 from __future__ import annotations
 
 import hmac
+import re
+from codecs import BOM_UTF8
 from pathlib import Path
 from typing import NamedTuple
 
 from sidecar.errors import AgentRefuses, ConfigError
-from sidecar.util.text_files import BOM, decoded, encoding_of
+from sidecar.util.text_files import decoded
 
 SECRET_LEAST = 16
 MAKE_ONE = "make one with: head -c 32 /dev/urandom | base64"
 WORKER_TOKEN = "DHP_WORKER_TOKEN"  # noqa: S105 - a variable's name
 
+_WORD = r"[._~+/-]*[A-Za-z0-9][A-Za-z0-9._~+/-]*=*"
+"""The syntax of a bearer token. It covers hex, base64 and UUIDs."""
+_KEY_LINE = re.compile(rf'(?:(?P<word>{_WORD})|"(?P<quoted>.+?)")(?:\s+#.*)?')
+_IN_QUOTES = re.compile(r'(?:#\s*)?"(.+)"')
+_HOW_TO_WRITE = (
+    'put a secret with other characters in double quotes, and write any other line as # "LINE". If that line has '
+    "encrypted a store, then run dhp-sidecar migrate --encrypt-content; see docs/encryption.md"
+)
+
 
 def read_secret(file: str, name: str) -> str:
-    """Returns a file's text without surrounding white space. A byte order mark is kept.
+    """Returns a file's text without surrounding white space.
 
     Args:
         file: the file's path.
@@ -24,31 +35,36 @@ def read_secret(file: str, name: str) -> str:
     Raises:
         ConfigError: the file is unreadable or empty.
     """
-    try:
-        content = Path(file).expanduser().read_bytes()
-        text = content.decode(encoding_of(content)).replace("\r\n", "\n").replace("\r", "\n").strip()
-    except OSError as error:
-        raise ConfigError(f"{name} {file} cannot be read: {error.strerror}") from error
-    except UnicodeDecodeError:  # its message would quote a byte of the secret
-        raise ConfigError(f"{name} {file} cannot be read: it is not UTF-8 text", MAKE_ONE) from None
-    if not text.removeprefix(BOM):
+    if not (text := _read(file, name).strip()):
         raise ConfigError(f"{name} {file} is empty", MAKE_ONE)
     return text
 
 
-class KeyFile(NamedTuple):
-    """The lines of a file that has one secret per line.
+def _read(file: str, name: str) -> str:
+    try:
+        return decoded(Path(file).expanduser().read_bytes())
+    except OSError as error:
+        raise ConfigError(f"{name} {file} cannot be read: {error.strerror}") from None
 
-    Releases up to 0.5.0 took a line that starts with # for a secret, so it may have encrypted stored data.
+
+def with_mark(file: str, start: str) -> list[str]:
+    """Returns the secret that release 0.1 made of the start of a file with a byte order mark. Others have none."""
+    return ["\ufeff" + start] if file and Path(file).expanduser().read_bytes().startswith(BOM_UTF8) else []
+
+
+class KeyFile(NamedTuple):
+    """A file with one secret per line: a word, or any text in double quotes. A # begins a comment.
+
+    Earlier releases took each whole line for a secret, so any line may have encrypted stored data.
 
     Attributes:
-        keys: the secrets, the current one first. If every line starts with #, these are its lines.
-        comments: the other lines. They only decrypt.
-        first: the first line.
+        keys: the secrets, the current one first.
+        retired: texts that only decrypt: each line that is more than its secret, and the text of a ``# "LINE"``.
+        first: the first line, without the quotes around all of it. See ``names_ring``.
     """
 
     keys: list[str]
-    comments: list[str]
+    retired: list[str]
     first: str = ""
 
     @classmethod
@@ -56,34 +72,49 @@ class KeyFile(NamedTuple):
         """Reads a file. It has no lines if ``file`` is "".
 
         Raises:
-            ConfigError: the file is unreadable or empty, or a key is shorter than ``least``.
+            ConfigError: the file is unreadable, has no key, has a line that is neither a key nor a comment, or has
+                a key that is shorter than ``least``.
         """
-        stripped = (line.strip() for line in read_secret(file, name).splitlines()) if file else ()
-        lines = [line for line in stripped if line.removeprefix(BOM)]
-        keys = [line for line in lines if not is_comment(line)] or lines
-        if any(len(each) < least for each in keys):
+        if not file:
+            return cls([], [])
+        numbered = enumerate(map(str.strip, _read(file, name).splitlines()), 1)
+        lines = {number: line for number, line in numbered if line}
+        keys, retired = [], []
+        for number, line in lines.items():
+            if found := _KEY_LINE.fullmatch(line):
+                keys.append(found["word"] or found["quoted"])
+            elif not line.startswith("#"):
+                text = f"{name} {file}, line {number}: expected one word of hex or base64, or a comment with #"
+                raise ConfigError(text, _HOW_TO_WRITE)
+            retired += [_unquoted(line), line]
+        if not keys:
+            raise ConfigError(f"{name} {file} {'has only comments' if lines else 'is empty'}", MAKE_ONE)
+        if any(len(key) < least for key in keys):
             raise ConfigError(f"{name} {file} has a secret of fewer than {least} characters", MAKE_ONE)
-        return cls(keys, [line for line in lines if line not in keys], *lines[:1])
+        retired += with_mark(file, first := retired[0])
+        return cls(keys, [text for text in dict.fromkeys(retired) if text not in keys], first)
 
 
-def is_comment(line: str) -> bool:
-    """Returns whether a line of a file of secrets starts with #."""
-    return line.removeprefix(BOM).lstrip().startswith("#")
+def _unquoted(line: str) -> str:
+    found = _IN_QUOTES.fullmatch(line)
+    return found[1] if found else line
 
 
 def read_tokens(file: str, name: str = "--operator-token-file") -> list[str]:
-    """Returns a file's tokens, one per line. Lines that start with # are comments.
+    """Returns the tokens of a ``KeyFile``.
 
     Raises:
-        ConfigError: the file is unreadable, has no token, or has one that is short or does not fit in a header.
+        ConfigError: the file is unusable, or has a token that is short or does not fit in a header.
     """
-    tokens = [line.removeprefix(BOM).strip() for line in KeyFile.read(file, name, 0).keys if not is_comment(line)]
-    if not tokens or not all(
-        len(each) >= SECRET_LEAST and each.isascii() and each.isprintable() for each in tokens
-    ):
-        text = f"{name} {file} must hold tokens of at least {SECRET_LEAST} ASCII characters"
-        raise ConfigError(text, MAKE_ONE)
+    tokens = KeyFile.read(file, name, 0).keys
+    if not tokens or not all(map(is_token, tokens)):
+        raise ConfigError(f"{name} {file} must hold tokens of at least {SECRET_LEAST} ASCII characters", MAKE_ONE)
     return tokens
+
+
+def is_token(text: str) -> bool:
+    """Returns whether a text is long enough for a token, and fits in a header."""
+    return len(text) >= SECRET_LEAST and text.isascii() and text.isprintable()
 
 
 def worker_token(operator_token: str) -> str:
@@ -103,7 +134,7 @@ def read_authorization(file: str) -> str:
         value = decoded(Path(file).expanduser().read_bytes()).strip()
     except OSError as error:
         raise AgentRefuses(f"cannot read {file}: {error.strerror}", "check --agent-authorization-file") from None
-    if not value or not value.expandtabs().isprintable() or "\ufffd" in value:
+    if not value or not value.expandtabs().isprintable():
         hint = "--agent-authorization-file needs one line, such as 'Bearer …'"
         raise AgentRefuses(f"{file} is empty or has several lines", hint)
     return value

@@ -20,7 +20,6 @@ from sidecar.config.secret_files import MAKE_ONE, SECRET_LEAST, KeyFile, read_se
 from sidecar.config.settings import Config
 from sidecar.errors import ConfigError, StoreError
 from sidecar.util.host import boot_id, network_id
-from sidecar.util.text_files import BOM
 
 log = logging.getLogger(__name__)
 
@@ -209,9 +208,7 @@ def fallback_secrets(config: Config) -> KeyFile:
 def peer_secrets(config: Config) -> tuple[bytes, ...]:
     """Returns the secrets that a peer may prove, the preferred one first. ``config`` is validated for a run."""
     fallbacks = (each for each in fallback_secrets(config).keys if len(each) >= SECRET_LEAST)
-    configured = [config.cluster_secret, *fallbacks]
-    # Release 0.1 takes a byte order mark for a part of the secret.
-    return tuple(dict.fromkeys(text.encode() for each in configured for text in (each, each.removeprefix(BOM))))
+    return tuple(dict.fromkeys(secret.encode() for secret in (config.cluster_secret, *fallbacks)))
 
 
 def strong_cluster_secret(config: Config) -> str:

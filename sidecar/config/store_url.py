@@ -16,7 +16,7 @@ from sidecar.errors import ConfigError
 DEFAULT_SCHEMA = "dhp"
 SHAPE = "postgresql://USER:PASSWORD@HOST:PORT/DATABASE"
 
-_SCHEME = re.compile(r"[\s\ufeff]*postgres(?:ql)?(?:\+\w+)?://", re.IGNORECASE)
+_SCHEME = re.compile(r"\s*postgres(?:ql)?(?:\+\w+)?://", re.IGNORECASE)
 _HOST = r"(?:\[[^\]@]*\]|[^:/?@,\[\s]*)(?::\d*)?"
 _PARAMETER = r"(?:(?:user|\w*password)=[^&]*|\w+=[^&@]*)"
 _LOCATION = re.compile(rf"({_HOST}(?:,{_HOST})*)(?:/([^?@]*))?(?:\?({_PARAMETER}(?:&{_PARAMETER})*)?&?)?")

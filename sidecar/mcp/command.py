@@ -17,11 +17,10 @@ from typing import Final
 
 from sidecar import __version__
 from sidecar.config.paths import argument, sqlite_url, store_location
-from sidecar.config.secret_files import MAKE_ONE, SECRET_LEAST, read_tokens
+from sidecar.config.secret_files import MAKE_ONE, SECRET_LEAST, is_token, read_tokens
 from sidecar.errors import BadInput, ConfigError
 from sidecar.mcp import client_config
 from sidecar.util.command_line import CommandParser, Parser, ended, place, port
-from sidecar.util.text_files import BOM
 from sidecar.util.units import duration
 
 NAME: Final = "dhp-mcp"
@@ -160,8 +159,8 @@ def _serve_http(args: argparse.Namespace) -> None:
 def _tokens(file: str | None) -> list[str]:
     if file is not None:
         return read_tokens(file, "--token-file")
-    token = os.environ.get(TOKEN_VARIABLE, "").removeprefix(BOM).strip()
-    if token and not (len(token) >= SECRET_LEAST and token.isascii() and token.isprintable()):
+    token = os.environ.get(TOKEN_VARIABLE, "").strip()
+    if token and not is_token(token):
         raise ConfigError(f"{TOKEN_VARIABLE} must have at least {SECRET_LEAST} ASCII characters", MAKE_ONE)
     return [token] if token else []
 

@@ -34,7 +34,7 @@ _APPROVAL_ID: Final = re.compile(rf"([0-9a-f]{{64}})-([0-9a-f]{{{REQUEST_DIGITS}
 def _parse_if_json(value: Any) -> Any:
     """Returns the value of a JSON text, because models often pass objects and numbers as strings."""
     try:
-        return parse(value.removeprefix("\ufeff")) if isinstance(value, str) else value
+        return parse(value) if isinstance(value, str) else value
     except MalformedJson as error:
         raise ValueError(f"the string is not JSON: {error}") from None
 

@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import re
 import ssl
-import tempfile
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -145,19 +143,6 @@ def _read(file: str) -> bytes:
         raise ConfigError(f"{file} cannot be read: {error.strerror}") from error
 
 
-@contextmanager
-def _for_openssl(file: str) -> Iterator[Path]:
-    """Yields the path of a PEM file. OpenSSL cannot read UTF-16, so it gets a copy that has no name."""
-    path = Path(file).expanduser()
-    if text_files.encoding_of(path.read_bytes()) == "utf-8":
-        yield path
-        return
-    with tempfile.TemporaryFile(buffering=0) as copy:
-        copy.write(_read(file))
-        copy.seek(0)
-        yield Path(f"/dev/fd/{copy.fileno()}")
-
-
 def _load_context(protocol: ssl._SSLMethod, files: TlsFiles) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)  # TLS 1.2 or later
     if files.ca:
@@ -172,8 +157,7 @@ def _load_context(protocol: ssl._SSLMethod, files: TlsFiles) -> ssl.SSLContext:
             raise ConfigError(f"{key} holds no private key", "give the key's PEM file as --tls-key-file")
         try:
             # With a password, OpenSSL fails on an encrypted key instead of prompting at the terminal.
-            with _for_openssl(files.cert) as cert_path, _for_openssl(key) as key_path:
-                context.load_cert_chain(cert_path, key_path, password=b"")
+            context.load_cert_chain(Path(files.cert).expanduser(), Path(key).expanduser(), password=b"")
         except OSError as error:
             raise ConfigError(
                 f"the certificate {files.cert} cannot be used with the key {key}: {error}",

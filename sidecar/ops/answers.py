@@ -95,7 +95,8 @@ def answer_of(
     fields = [
         [name.strip().lower(), value.strip()] for name, _, value in (each.partition(":") for each in headers)
     ]
-    has_type, start = any(name == "content-type" for name, _ in fields), (text or "").lstrip("\ufeff \t\r\n")
+    has_type = any(name == "content-type" for name, _ in fields)
+    start = (text or "").encode().decode("utf-8-sig").lstrip()  # it is often a file's content
     try:
         result, content_type = None if text is None else orjson.loads(start), "application/json"
     except orjson.JSONDecodeError as error:

@@ -36,7 +36,6 @@ from sidecar.ops.orders import (
 )
 from sidecar.records import Json
 from sidecar.util.command_line import RED, visible
-from sidecar.util.text_files import BOM
 
 TIMEOUT_S = 5.0
 CHANGED_WITHIN_S = 60.0
@@ -112,7 +111,7 @@ def console_link(config: Config) -> str:
     if not (key := _key(config, challenge)):
         hint = "run this as the sidecar's user, or give --operator-token-file or --cluster-secret-file"
         raise ConfigError(f"{where} needs a login, and this command has no token for it", hint)
-    return f"{where}?ticket={ticket(key.removeprefix(BOM), challenge[NONCE])}"
+    return f"{where}?ticket={ticket(key, challenge[NONCE])}"
 
 
 def _key(config: Config, challenge: Mapping[str, str]) -> str:
@@ -137,7 +136,7 @@ def _signature_headers(
         return {}
     if not (nonce := challenge.get(NONCE)):  # the sidecar is of release 0.1
         return {PROOF: proof(key.encode(), path, body)}
-    return {NONCE: nonce, PROOF: signature(key.removeprefix(BOM), nonce, method, path, body)}
+    return {NONCE: nonce, PROOF: signature(key, nonce, method, path, body)}
 
 
 def _exchange(

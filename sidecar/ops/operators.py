@@ -124,7 +124,8 @@ class Operators:
     ) -> None:
         self._agent_uid, self._attaches = agent_uid, attaches
         self._secrets = [each for each in cluster_secrets if each]
-        self._tokens = Reloading([token_file], lambda: self._read(token_file)) if token_file else None
+        # A mistake in the file must not undo a revocation, so it admits nobody.
+        self._tokens = Reloading([token_file], lambda: self._read(token_file), list[str]()) if token_file else None
         self.unmet: Callable[[], str] = str
         self._nonces = Nonces()
         self._old_proofs: set[str] = set()

@@ -49,7 +49,11 @@ def read(screen: CommandOutput, config: Config, args: argparse.Namespace) -> int
         if args.task:
             raise ConfigError("verify takes a TASK or --file, not both")
         with nullcontext(sys.stdin.buffer) if args.file == "-" else _open_file(args.file) as file:
-            return inspect.verify_export(screen, export_lines(file))
+            try:
+                lines = export_lines(file)
+            except OSError as error:
+                raise ConfigError(f"{args.file} cannot be read: {error.strerror}") from None
+        return inspect.verify_export(screen, lines)
     with open_journals(config.store.url) as reader:
         if args.command in _ABOUT_ONE:
             return _ABOUT_ONE[args.command](reader, screen, args.task)

@@ -7,7 +7,7 @@ read-only and also works on an export, without a store.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, BinaryIO
 
@@ -92,9 +92,9 @@ class Export:
     redacted: set[str] = field(default_factory=set)
 
 
-def export_lines(file: BinaryIO) -> Iterator[bytes]:
-    """Yields the lines of an export, however an editor or a shell has saved it."""
-    return (line.strip().encode() for line in text_files.lines(file))
+def export_lines(file: BinaryIO) -> list[bytes]:
+    """Returns the lines of an export. Raises OSError."""
+    return [line.strip() for line in text_files.decoded(file.read()).encode().splitlines()]
 
 
 def read_export(lines: Iterable[bytes]) -> Export:

@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterable
 from typing import Final, TypeVar
 
 from bridge.journal import BULK_BEGINS, Kind
-from sidecar.config.content_keys import VARIABLE, ciphers, of_comments
+from sidecar.config.content_keys import VARIABLE, ciphers, retired_fingerprints
 from sidecar.errors import StoreCorrupt, StoreKeyMissing
 from sidecar.store.metering import METERED_HEAD, METERED_TAIL, usage_members
 
@@ -68,8 +68,8 @@ def fingerprint_of(body: bytes) -> str:
 
 
 def weak_marks() -> list[bytes]:
-    """Returns the texts that mark a body which is sealed with a comment of the key file."""
-    return [_MEMBER + each.encode() + b" " for each in of_comments()]
+    """Returns the texts that mark a body which is sealed with a retired text of the key file."""
+    return [_MEMBER + each.encode() + b" " for each in retired_fingerprints()]
 
 
 def opened(body: Body) -> Body:

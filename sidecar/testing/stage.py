@@ -90,7 +90,7 @@ class Stage:
     @property
     def store_url(self) -> str:
         """The URL of the shared store."""
-        return self._store_url or f"sqlite:///{self.store}"
+        return self._store_url or f"sqlite:///{self.store.absolute()}"
 
     @store_url.setter
     def store_url(self, url: str) -> None:

@@ -263,13 +263,13 @@ def _keys(snapshot: Snapshot, config: Config) -> list[Json]:
 def _secrets(config: Config) -> dict[str, str]:
     """Returns the configured secrets, each with the place that it came from."""
     fallbacks = fallback_secrets(config)
-    found = dict.fromkeys(fallbacks.keys + fallbacks.comments, config.cluster_secret_fallback_file)
+    found = dict.fromkeys(fallbacks.keys + fallbacks.retired, config.cluster_secret_fallback_file)
     if shared := cluster_secret(config):
         found[shared] = config.cluster_secret_file or "DHP_SIDECAR_CLUSTER_SECRET"
     own = None if config.store.remote else auxiliary_path(config.store_path, "key")
     for file in (str(own) if own and own.exists() else "", config.secret_key_file):
         lines = KeyFile.read(file, "the key file", 1)
-        found |= dict.fromkeys(lines.keys + lines.comments, file)
+        found |= dict.fromkeys(lines.keys + lines.retired, file)
     return found
 
 

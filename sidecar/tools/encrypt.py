@@ -11,7 +11,7 @@ import click
 from sidecar.cluster.encryption import KEEP_THE_KEY, require_key, turn_on
 from sidecar.cluster.leases import INCARNATION
 from sidecar.config import Config
-from sidecar.config.content_keys import of_comments
+from sidecar.config.content_keys import retired_fingerprints
 from sidecar.errors import ConfigError
 from sidecar.ops.readonly import open_journals
 from sidecar.records import Encryption
@@ -32,7 +32,7 @@ def encrypt_store(config: Config) -> None:
     had_content = _seal_rest(config.store.url)
     click.echo(f"the store's content is encrypted; {KEEP_THE_KEY}", err=True)
     if had_content:
-        copies = "copies in clear or under a comment" if of_comments() else "clear copies"
+        copies = "copies in clear or under a comment" if retired_fingerprints() else "clear copies"
         places = _OF_POSTGRES if config.store.remote else _OF_SQLITE
         click.echo(f"{copies} may remain in earlier backups and exports, {places}", err=True)
 
@@ -46,7 +46,7 @@ def encrypt_copy(config: Config, path: Path) -> None:
 
 def _seal_rest(url: str | Path) -> bool:
     backend = backend_for(url)
-    if backend.encryption(url) is Encryption.WHOLE and not of_comments():
+    if backend.encryption(url) is Encryption.WHOLE and not retired_fingerprints():
         return False
     with click.progressbar(length=_STEPS, label="encrypting", file=sys.stderr) as bar:
         for share in backend.seal_rest(url):

@@ -12,7 +12,6 @@ from bridge.transport.records import LINE_MAX
 from sidecar.config.paths import expanded
 from sidecar.errors import BadInput, ConfigError
 from sidecar.util import units
-from sidecar.util.text_files import BOM
 
 DEFAULT_PORT: Final = 8471
 TOKEN_VARIABLE: Final = "DHP_TRANSPORT_TOKEN"  # noqa: S105 - the name, not the token
@@ -51,7 +50,7 @@ def line_limit(cfg: object) -> int:
 
 def token_of(value: object) -> str:
     """Returns the token of a ``token`` argument, or else that of the environment."""
-    token = value or os.environ.get(TOKEN_VARIABLE, "").removeprefix(BOM)
+    token = value or os.environ.get(TOKEN_VARIABLE, "")
     if not isinstance(token, str) or len(token) > HELLO_MAX // 8 or not token.strip().isprintable():
         raise BadInput(f"the transport's token must be printable text of up to {HELLO_MAX // 8} characters")
     return token

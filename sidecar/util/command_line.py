@@ -163,6 +163,8 @@ def duration(text: str, unit: str = "s") -> float:
     """Parses a positive duration such as ``90`` or ``1h30m``, and returns it in the unit of a bare number."""
     try:
         value = units.duration(text, unit)
+    except units.AmbiguousDuration as error:
+        raise argparse.ArgumentTypeError(f"{text!r}: {error}") from None
     except ValueError:
         value = 0.0
     if not 0 < value < 1e6:

@@ -17,18 +17,17 @@ T = TypeVar("T")
 class Reloading(Generic[T]):
     """A value that follows its files, at the cost of one ``stat`` per file and use.
 
-    If changed files cannot be loaded, the last good value stays in use: a certificate and its key are rarely
-    replaced in the same instant.
-
     Args:
         load: reads the files, or raises ``ConfigError``.
+        fallback: the value while changed files cannot be loaded. Without one, the last good value stays in use: a
+            certificate and its key are rarely replaced in the same instant.
 
     Raises:
         ConfigError: the first load failed.
     """
 
-    def __init__(self, paths: Iterable[str | Path], load: Callable[[], T]) -> None:
-        self._paths, self._load = [Path(each).expanduser() for each in paths], load
+    def __init__(self, paths: Iterable[str | Path], load: Callable[[], T], fallback: T | None = None) -> None:
+        self._paths, self._load, self._fallback = [Path(each).expanduser() for each in paths], load, fallback
         self._loaded_versions = self._versions()
         self._value = load()
 
@@ -39,7 +38,11 @@ class Reloading(Generic[T]):
             try:
                 self._value = self._load()
             except ConfigError as error:
-                log.warning("a changed file was not loaded, so its previous content stays in use: %s", error)
+                if self._fallback is None:
+                    log.warning("a changed file was not loaded, so its previous content stays in use: %s", error)
+                else:
+                    self._value = self._fallback
+                    log.warning("a changed file was not loaded, so nothing in it is valid: %s", error)
             else:
                 log.info("reloaded %s", ", ".join(map(str, self._paths)))
         return self._value

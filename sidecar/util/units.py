@@ -25,18 +25,25 @@ _BYTES = {"": 1, "b": 1, "byte": 1, "bytes": 1} | {
 _QUANTITY = r"(\d{1,30}(?:\.\d{1,30})?|\.\d{1,30})\s*([a-z]*)\s*"
 
 
+class AmbiguousDuration(ValueError):
+    """An ``m`` may stand for months."""
+
+
 def duration(text: str, unit: str) -> float:
     """Returns a duration in ``unit``, which is also the unit of a bare number.
 
     Raises:
         ValueError: the text is not a duration.
     """
+    may_mean_months = "M" in text or unit == "days"
     text = text.strip().lower()
     if not text[-1:].isalpha():
         return float(text)
     parts = re.findall(_QUANTITY, text)
     if re.sub(_QUANTITY, "", text) or not all(name in _MILLISECONDS for _, name in parts):
         raise ValueError(text)
+    if may_mean_months and any(name == "m" for _, name in parts) and not re.search(r"[\d\s][hs]", text):
+        raise AmbiguousDuration("m may mean minutes or months; write min, or the number of days")
     return float(sum(Decimal(number) * _MILLISECONDS[name] for number, name in parts) / _MILLISECONDS[unit])
 
 

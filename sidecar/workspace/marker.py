@@ -21,6 +21,7 @@ from typing import Any, Literal
 from bridge.workspace.displaced import Change, Displaced
 from bridge.workspace.tree import Node
 from sidecar.errors import WorkspaceError
+from sidecar.util.files import sync
 from sidecar.workspace.pulse import Pulse
 
 
@@ -112,6 +113,7 @@ class Notes:
 
     def _write(self, path: Path, value: object) -> None:
         try:
+            new_directories = [directory for directory in path.parents if not directory.exists()]
             self._state.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._place.mkdir(mode=0o700, exist_ok=True)
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -120,6 +122,8 @@ class Notes:
                 file.flush()
                 os.fsync(file.fileno())
             new.replace(path)
+            for changed in (path, *new_directories):
+                sync(changed.parent)
         except OSError as error:
             raise WorkspaceError(
                 f"cannot write to {self._place}: {error.strerror}", "set workspace.state_directory"

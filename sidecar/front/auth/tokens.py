@@ -10,7 +10,6 @@ import os
 import re
 import secrets
 import time
-from codecs import BOM_UTF16_LE
 from hashlib import sha256
 from pathlib import Path
 
@@ -20,14 +19,19 @@ from sidecar.errors import ConfigError
 from sidecar.front.asgi import Scope
 from sidecar.front.auth.authenticator import Authenticator, bearer_token, invalid_token
 from sidecar.util.reloading import file_version
-from sidecar.util.text_files import decoded, encoding_of
+from sidecar.util.text_files import decoded
 
 log = logging.getLogger(__name__)
 
 RECHECK_S = 0.25
 """How long a key may still work after its line was removed."""
 
-_LINE = re.compile(r"(?P<name>[^#\s](?:.*\S)?)\s+(?i:sha256:)?(?P<digest>[0-9A-Fa-f]{64})(?:\s+#.*)?")
+_WORD = re.compile(r"\w\S*")
+"""Any other name is in quotes, so that ``//`` or ``revoked`` before a name cannot leave its key valid."""
+_LINE = re.compile(
+    rf'(?:(?P<word>{_WORD.pattern})|"(?P<quoted>.+?)")\s+(?i:sha256:)?(?P<digest>[0-9A-Fa-f]{{64}})(?:\s+#.*)?'
+)
+_EXPECTED = 'NAME sha256:HASH, "A NAME" sha256:HASH, or a comment with #'
 _MAKE_ONE = "add a key with: dhp-sidecar token NAME --auth-token-file FILE"
 
 
@@ -75,18 +79,17 @@ def add_key(file: str, name: str) -> str:
     if not file:
         raise ConfigError("no token file is configured", "give --auth-token-file FILE; it is created if missing")
     path, key = Path(file).expanduser(), f"dhp_{secrets.token_urlsafe(32)}"
-    line = f"{name.strip()} sha256:{sha256(key.encode()).hexdigest()}"
+    written = name.strip() if _WORD.fullmatch(name.strip()) else f'"{name.strip()}"'
+    line = f"{written} sha256:{sha256(key.encode()).hexdigest()}"
     if not name.isprintable() or _entry(line) is None:
-        raise ConfigError(f"{name!r:.80} cannot be a caller's name", "use short text that does not begin with #")
+        raise ConfigError(f"{name!r:.80} cannot be a caller's name", "use a short, printable text")
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with os.fdopen(os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600), "a+b") as stream:
             stream.seek(0)
-            encoding = encoding_of(old := stream.read())
-            if encoding == "utf-16":  # the new line gets the file's byte order, and no mark of its own
-                encoding = "utf-16-le" if old.startswith(BOM_UTF16_LE) else "utf-16-be"
-            gap = "" if not old or old.endswith("\n".encode(encoding)) else "\n"
-            stream.write(f"{gap}{line}\n".encode(encoding))
+            old = decoded(stream.read())
+            gap = "" if not old or old.endswith("\n") else "\n"
+            stream.write(f"{gap}{line}\n".encode())
     except OSError as error:
         raise ConfigError(f"auth.token_file {path} cannot be written: {error.strerror}") from error
     return key
@@ -98,15 +101,13 @@ def _read(path: Path) -> tuple[dict[bytes, str], list[str]]:
         lines = decoded(path.read_bytes()).split("\n")
     except OSError as error:
         return {}, [f"auth.token_file {path} cannot be read: {error.strerror}"]
-    except UnicodeDecodeError:
-        return {}, [f"auth.token_file {path} is not UTF-8 text"]
     principals: dict[bytes, str] = {}
     problems = []
     for number, line in enumerate(map(str.strip, lines), 1):
         if not line or line.startswith("#"):
             continue
         if (entry := _entry(line)) is None:
-            problems.append(f"{path}, line {number}: expected NAME sha256:HASH")
+            problems.append(f"{path}, line {number}: expected {_EXPECTED}")
         elif principals.setdefault(*entry) != entry[1]:
             problems.append(f"{path}, line {number}: another caller has the same key")
     return principals, problems
@@ -114,6 +115,6 @@ def _read(path: Path) -> tuple[dict[bytes, str], list[str]]:
 
 def _entry(line: str) -> tuple[bytes, str] | None:
     found = _LINE.fullmatch(line)
-    if found is None or (name := principal("token", found["name"])) is None:
+    if found is None or (name := principal("token", found["word"] or found["quoted"])) is None:
         return None
     return bytes.fromhex(found["digest"]), name

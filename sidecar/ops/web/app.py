@@ -49,7 +49,6 @@ from sidecar.ops.web.login import Logins
 from sidecar.ops.web.task import Question, TaskRecord, TaskRecords
 from sidecar.store.backends import backend_for
 from sidecar.util.background import wait_for_event
-from sidecar.util.text_files import BOM
 
 log = logging.getLogger(__name__)
 
@@ -337,7 +336,7 @@ class Console:
     async def _log_in(self, request: Request) -> Page | Response:
         form = request.state.form
         target = form.get("next", "") if re.match(rf"{PREFIX}[/?]", form.get("next", "")) else PREFIX
-        if self._logins.log_in(request, form.get("token", "").removeprefix(BOM).strip()):
+        if self._logins.log_in(request, form.get("token", "").strip()):
             return RedirectResponse(target, HTTPStatus.SEE_OTHER)
         return Page("login", {"next": target, "wrong": True}, HTTPStatus.UNAUTHORIZED)
 

@@ -22,7 +22,6 @@ from sidecar.agent_side.files import CERTIFICATE, system_ca_file
 from sidecar.config.recording import RecordedHost, RecordOptions
 from sidecar.errors import ConfigError
 from sidecar.proxy.routes import GOOGLE_SUFFIX, METADATA_HOSTS, Refusal, Routes, split_target
-from sidecar.util import text_files
 from sidecar.util.users import SIDECAR, User
 
 EVERY_HOST = RecordedHost("*")
@@ -375,7 +374,7 @@ def trust_bundle(grant: Grant, sources: Sequence[str]) -> Path:
         ConfigError: a file cannot be read or written.
     """
     try:
-        text = b"".join([*map(text_files.read, sources), grant.certificate])
+        text = b"".join([*(Path(source).expanduser().read_bytes() for source in sources), grant.certificate])
         # Each client parses the file when it starts, so a CA is listed once.
         content = b"\n".join(dict.fromkeys(CERTIFICATE.findall(text))) + b"\n"
         path = grant.directory / f"trust-{sha256(content).hexdigest()[:16]}.pem"

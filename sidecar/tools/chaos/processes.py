@@ -137,7 +137,7 @@ class ProcessGroup:
         plan = self.plan
         store = self.directory / f"{name if plan.topology.has_separate_stores else 'journal'}.db"
         defaults = {
-            "name": name, "port": self._ports[name], "control_port": free_port(), "store": f"sqlite:///{store}",
+            "name": name, "port": self._ports[name], "control_port": free_port(), "store": f"sqlite:///{store.absolute()}",
             "takeover__attempts_max": 1000, **options,
         }  # fmt: skip
         if self.database is not None:

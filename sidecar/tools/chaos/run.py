@@ -105,7 +105,7 @@ async def _storm(plan: Plan, directory: Path, database: ReplicatedDatabase | Non
         if hosts is not None:
             hosts.close()
     for store in stores:
-        url = f"sqlite:///{store}" if isinstance(store, Path) else store
+        url = f"sqlite:///{store.absolute()}" if isinstance(store, Path) else store
         problems += await asyncio.to_thread(verify_store, url, name_of(store))
     differ = await asyncio.to_thread(disagreements, stores, 1 if plan.topology.kind == PAIR else VOTERS)
     problems += world.problems + world.samples.problems(plan.clients)

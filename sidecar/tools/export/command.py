@@ -146,7 +146,7 @@ def _file_with_key(config: Config, sealed: Sequence[str]) -> str:
     for file in filter(None, (config.secret_key_file, "" if config.store.remote else f"{config.store_path}-key")):
         with suppress(SecretUnreadable, ConfigError):
             lines = KeyFile.read(file, "the key file", 1)
-            if all(map(Vault(KeyRing(lines.keys + lines.comments)).unseal, sealed)):
+            if all(map(Vault(KeyRing(lines.keys + lines.retired)).unseal, sealed)):
                 return file
     return ""
 

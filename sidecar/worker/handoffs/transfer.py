@@ -8,7 +8,6 @@ and rejects one that has diverged, so an import never overwrites a result.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from io import BytesIO
 
 from bridge.consensus.quorum import Append, Claim, Refusal, Refused
 from bridge.errors import BridgeError
@@ -16,7 +15,7 @@ from bridge.journal import NO_FENCE, Entry, from_line
 from bridge.lifecycle.states import State
 from bridge.lifecycle.work import Work
 from sidecar.errors import BadInput, Held, NotNow
-from sidecar.util.text_files import lines
+from sidecar.util.text_files import decoded
 from sidecar.worker import validation
 from sidecar.worker.handoffs.claims import claim_handoff
 from sidecar.worker.handoffs.context import TaskContext
@@ -84,7 +83,7 @@ def _read(exported: object) -> tuple[str, list[Entry], Work]:
     if not isinstance(exported, bytes):
         raise BadInput(f"an export must be bytes, not {type(exported).__name__}")
     try:
-        read = [from_line(text.encode()) for line in lines(BytesIO(exported)) if (text := line.strip())]
+        read = [from_line(text.encode()) for line in decoded(exported).split("\n") if (text := line.strip())]
         tasks = {task for task, _ in read}
         if len(tasks) != 1:
             raise BadInput(f"the export holds {len(tasks)} journals", "import one journal at a time")
@@ -92,6 +91,8 @@ def _read(exported: object) -> tuple[str, list[Entry], Work]:
         return task, entries, Work.fold(task, entries)
     except BridgeError as error:
         raise BadInput(f"the export is damaged or was modified: {error}", "export it again") from None
+    except OSError as error:
+        raise BadInput(f"the export cannot be read: {error.strerror}") from None
 
 
 def import_entries(store: Store, task: str, known: Sequence[Entry], entries: Sequence[Entry]) -> None:

@@ -302,7 +302,7 @@ def _authorization(token: object) -> dict[str, str]:
         file = os.environ.get(_TOKEN_FILE, "")
         if not (token := read_tokens(file, _TOKEN_FILE)[0] if file else os.environ.get(WORKER_TOKEN)):
             return {}
-    text = token.removeprefix("\ufeff").strip() if isinstance(token, str) else ""
+    text = token.strip() if isinstance(token, str) else ""
     if not (text and text.isascii() and text.isprintable()):
         raise BadInput("token: it is not one line of ASCII text", "give a line of the --operator-token-file")
     return {"authorization": f"Bearer {text}"}

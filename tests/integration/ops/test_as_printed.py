@@ -7,7 +7,9 @@ import re
 
 import pytest
 
+from sidecar import cli
 from sidecar.cli import main
+from sidecar.errors import BadInput
 from sidecar.ops import inspect
 from sidecar.worker import Store, claim, dispatch, receive
 from tests.matrix import matrix
@@ -59,6 +61,14 @@ def test_an_export_however_it_was_saved(command, tmp_path, save) -> None:
     )
     with Store(tmp_path / "other") as other:
         assert receive(other, save(exported)) in exported
+
+
+def test_an_export_in_another_encoding_is_refused_with_its_cause(tmp_path, capsys) -> None:
+    (tmp_path / "saved").write_text("{}", "utf-16")
+    assert cli.main(["verify", "--file", str(tmp_path / "saved")]) == 2
+    assert "not UTF-8 text" in capsys.readouterr().err
+    with Store(tmp_path / "other") as other, pytest.raises(BadInput, match="not UTF-8 text"):
+        receive(other, (tmp_path / "saved").read_bytes())
 
 
 @pytest.mark.parametrize("colour", [False, True])

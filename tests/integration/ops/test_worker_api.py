@@ -15,7 +15,7 @@ from tests.contract.worker.support.remote import answering, sidecars
 from tests.integration.support.processes import ROOT
 from tests.integration.support.tls import Certificates
 
-TOKEN = "an operator's token, 32 characters"
+TOKEN = "an-operator-token-of-sufficient-length"
 
 
 def example(language, url):

@@ -22,7 +22,7 @@ from tests.integration.support.mail_server import mail_server
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.takeover.test_agent_crash import as_if_nothing_had_happened, steps, whole
 
-NEW_KEY = "the second key, which has more than 32 characters\n"
+NEW_KEY = "the-second-key-which-has-more-than-32-characters\n"
 KINDS = {"message", "prompt", "answer", "request", "row", "command", "output", "file", "mail", "artifact"}
 TASK = """
     import smtplib, sqlite3, subprocess

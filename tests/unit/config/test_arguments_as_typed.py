@@ -44,7 +44,7 @@ def test_conform(home, capsys) -> None:
 
 
 def test_the_variables_of_the_transport(monkeypatch) -> None:
-    monkeypatch.setenv("DHP_TRANSPORT_TOKEN", "\ufeffsecret")
+    monkeypatch.setenv("DHP_TRANSPORT_TOKEN", "secret")
     monkeypatch.setenv("DHP_TRANSPORT_MAX_LINE_BYTES", "4MiB\r")
     assert (settings.token_of(None), settings.line_limit(None)) == ("secret", 4 << 20)
     monkeypatch.setenv("DHP_TRANSPORT_MAX_LINE_BYTES", "-1")

@@ -13,6 +13,8 @@ from sidecar.config import OPTIONS, load
 from sidecar.config.options import env_name
 from sidecar.config.secret_files import read_secret, read_tokens
 from sidecar.errors import BadInput, ConfigError
+from sidecar.front.auth.tokens import TokenAuthenticator, add_key
+from sidecar.net.tls import certificates
 from sidecar.worker import Store
 
 PEERS = "http://a:8473,http://b:8473,http://c:8473"
@@ -20,10 +22,12 @@ SAVED = {
     "bom": lambda text: text.encode("utf-8-sig"),
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
     "cr": lambda text: text.replace("\n", "\r").encode(),
+    "no final line break": lambda text: text.rstrip().encode(),
+}
+NOT_UTF_8 = {
     "utf-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
     "utf-16 without a mark": lambda text: text.encode("utf-16-le"),
     "utf-16 big-endian": lambda text: f"\ufeff{text}".encode("utf-16-be"),
-    "no final line break": lambda text: text.rstrip().encode(),
     "windows-1252": lambda text: text.encode("cp1252"),
 }
 
@@ -115,7 +119,43 @@ def test_a_file_however_it_was_saved(tmp_path, save) -> None:
     assert all(attrgetter(name)(from_file) == attrgetter(name)(load(clean, {})) for name in clean)
     (tmp_path / "secret").write_bytes(save("0123456789abcdef\n"))
     assert read_tokens(str(tmp_path / "secret")) == ["0123456789abcdef"]
-    assert read_secret(str(tmp_path / "secret"), "--x").removeprefix("\ufeff") == "0123456789abcdef"
+    assert read_secret(str(tmp_path / "secret"), "--x") == "0123456789abcdef"
+
+
+@pytest.mark.parametrize("save", NOT_UTF_8.values(), ids=NOT_UTF_8)
+def test_another_encoding_is_refused_with_its_cause(tmp_path, save) -> None:
+    (file := tmp_path / "file").write_bytes(save("# café\n"))
+    readers = [
+        lambda name: load({"config": name}, {}), lambda name: read_secret(name, "--x"), read_tokens, certificates,
+        TokenAuthenticator, lambda name: add_key(name, "ann"),
+    ]  # fmt: skip
+    for read in readers:
+        with pytest.raises(ConfigError, match="not UTF-8 text"):
+            read(str(file))
+
+
+@pytest.mark.parametrize(
+    ("option", "typed"),
+    [("journal.retention_days", typed) for typed in ("6M", "6m", "6 M", "1m15d")] + [("drain_s", "6M")],
+)
+def test_an_m_that_may_be_months_is_refused(option, typed) -> None:
+    with pytest.raises(ConfigError, match="minutes or months"):
+        load({option: typed}, {})
+
+
+@pytest.mark.parametrize("typed", ["360min", "360 Minutes", "5h60m", "5H60M"])
+def test_minutes_that_cannot_be_months(typed) -> None:
+    assert load({"journal.retention_days": typed}, {}).journal.retention_days == 0.25
+
+
+@pytest.mark.parametrize("scheme", ["sqlite", "sqlite+aiosqlite"])
+def test_a_url_that_may_be_relative_or_absolute_opens_neither(home, scheme) -> None:
+    both = f"/var/lib/x.db or {home.parent}/var/lib/x.db"
+    with pytest.raises(ConfigError, match=both):
+        load({"store.url": f"{scheme}:///var/lib/x.db"}, {})
+    with pytest.raises(BadInput, match=both):
+        Store("sqlite:///var/lib/x.db")
+    assert not (home.parent / "var").exists()
 
 
 @pytest.mark.parametrize(
@@ -127,6 +167,9 @@ def test_a_file_however_it_was_saved(tmp_path, save) -> None:
         ("sqlite+aiosqlite:///j.db", "j.db"),
         ("~/j.db", "ada/j.db"),
         ("./j.db", "j.db"),
+        ("var/j.db", "var/j.db"),
+        ("sqlite:///./var/j.db", "var/j.db"),
+        ("sqlite:///{here}/var/j.db", "var/j.db"),
         ("{here}/j.sqlite", "j.sqlite"),
         ("~/.dhp", "ada/.dhp/handoffs.db"),
         ("work.d/", "work.d/handoffs.db"),
@@ -138,6 +181,7 @@ def test_a_store(home, typed, meant) -> None:
     (home.parent / "state/journal.db").touch()
     config = load({"store.url": typed.format(here=home.parent)}, {"HOME": str(home)})
     assert config.store_shown == f"sqlite:///{home.parent / meant}"
+    assert load({"store.url": config.store.url}, {}).store_shown == config.store_shown
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ URL = "postgresql://ann:hunter2@db:5433/tasks"
 RUN = {"agent.url": "http://127.0.0.1:9000", "store.url": URL}
 
 
-@pytest.mark.parametrize("scheme", ["postgres", "postgresql+psycopg", "postgresql+asyncpg", " \ufeffPostgreSQL"])
+@pytest.mark.parametrize("scheme", ["postgres", "postgresql+psycopg", "postgresql+asyncpg", " PostgreSQL"])
 def test_every_spelling_of_the_scheme_is_the_same_store(scheme):
     config = load({}, {"DHP_SIDECAR_STORE": URL.replace("postgresql", scheme) + "\r\n"})
     assert config.store.remote

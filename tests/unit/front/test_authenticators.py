@@ -20,6 +20,7 @@ from sidecar.config.callers import AuthOptions
 from sidecar.errors import ConfigError, RpcError
 from sidecar.front.auth import authenticator_of, jwks, tokens
 from sidecar.front.auth.gateways import GatewayTokens
+from sidecar.front.auth.tokens import add_key
 from tests.integration.support.issuer import AUDIENCE, Issuer, serving_issuer
 from tests.unit.front.serving import until
 
@@ -199,6 +200,17 @@ async def test_a_token_file_may_come_from_any_editor(tmp_path, monkeypatch):
     assert [await answer(authenticator, each) for each in ("one", "two", one)] == ["token:ann", "token:bob", 401]
 
 
+@pytest.mark.parametrize("mark", ["// ", "//", "; ", "-- ", "REM ", "revoked: ", "/* ", "# "])
+async def test_nothing_before_a_name_leaves_its_key_valid(tmp_path, mark):
+    file = tmp_path / "keys"
+    keys = [add_key(str(file), name) for name in ("ann", "Bob Ross")]
+    authenticator = authenticator_of(AuthOptions("token", token_file=str(file)))
+    assert await answer(authenticator, keys[0]) == "token:ann"
+    file.write_text(mark + file.read_text())
+    assert await answer(authenticator, "dhp_other") == 401  # which reloads the file
+    assert [await answer(authenticator, key) for key in keys] == [401, "token:Bob%20Ross"]
+
+
 @pytest.mark.parametrize("text", ["ann dhp_secret", f"ann {'0' * 64}\nbob {'0' * 64}"])
 def test_a_bad_line_is_named_but_not_quoted(tmp_path, text):
     (file := tmp_path / "keys").write_text(text)
@@ -207,7 +219,7 @@ def test_a_bad_line_is_named_but_not_quoted(tmp_path, text):
     assert "secret" not in str(caught.value)
 
 
-@pytest.mark.parametrize("name", ["", " ", "# a", "a\nb", "a" * 2000])
+@pytest.mark.parametrize("name", ["", " ", "a\nb", "a" * 2000])
 def test_an_unusable_name_gets_no_key(tmp_path, name):
     assert cli.main(["token", name, "--auth-token-file", str(tmp_path / "keys")]) == 2
     assert not (tmp_path / "keys").exists()

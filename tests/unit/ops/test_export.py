@@ -77,10 +77,9 @@ def test_a_secret_across_an_artifacts_chunks_is_replaced():
     assert b"nter2" not in redacted[-1].body
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-def test_files_with_a_byte_order_mark_are_read_like_others(tmp_path, encoding):
+def test_files_with_a_byte_order_mark_are_read_like_others(tmp_path):
     def saved(name, content):
-        (tmp_path / name).write_bytes(("\ufeff" + content.decode().replace("\n", "\r\n")).encode(encoding))
+        (tmp_path / name).write_bytes(("\ufeff" + content.decode().replace("\n", "\r\n")).encode())
         return str(tmp_path / name)
 
     pair = Authority.create("ca").issue("a", ["a"])

@@ -126,12 +126,19 @@ async def test_tokens_are_rotated_without_a_restart(tokens) -> None:
     async def accepted() -> list[str]:
         return [each for each in (TOKEN, OTHER) if (await port.ask("/cluster", AWAY, bearer(each))).is_success]
 
-    for content, expected in ((f"{OTHER}\n{TOKEN}", [TOKEN, OTHER]), (OTHER, [OTHER]), ("", [OTHER])):
+    for content, expected in (
+        (f"{OTHER} # ann\n{TOKEN}", [TOKEN, OTHER]),
+        (f"{OTHER}\n// {TOKEN}", []),
+        (OTHER, [OTHER]),
+        (f"# {OTHER}", []),
+    ):
         tokens.write_text(content)
         assert await accepted() == expected
 
 
-@pytest.mark.parametrize("content", ["", "# nobody", "short", "é" * 20, SECRET])
+@pytest.mark.parametrize(
+    "content", ["", "# nobody", "short", "é" * 20, SECRET, f"Tokens of the operators\n{TOKEN}"]
+)
 def test_unusable_tokens_are_refused_at_the_start(tokens, content) -> None:
     tokens.write_text(content)
     with pytest.raises(ConfigError):

@@ -188,6 +188,13 @@ def test_only_one_holder_has_the_lock(opened):
     other.close()
 
 
+def test_a_marker_is_synced_with_each_directory_that_leads_to_it(tmp_path, monkeypatch):
+    synced = set()
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
+    Notes(tmp_path / "state", tmp_path / "root").write(Marker(7))
+    assert synced == {path.stat().st_ino for path in (tmp_path, *tmp_path.rglob("*"))}
+
+
 def test_a_marker_belongs_to_one_directory(tmp_path):
     notes = Notes(tmp_path / "state", tmp_path / "root")
     notes.write(marker := Marker(7, task="t", state="running"))

@@ -80,7 +80,7 @@ def storm(plan: Plan, where: Path, *, verbose: bool = False) -> Json:
     problems = [
         *world.problems,
         *disagreements([store], 1),
-        *rounds.verify_store(f"sqlite:///{store}", store.name),
+        *rounds.verify_store(f"sqlite:///{store.absolute()}", store.name),
     ]
     found = find_violations(world.jobs, summaries, stored, paid), pauses(written, world.deaths), problems
     return report.figures(plan, world.jobs, summaries, stored, world.deaths, found)
