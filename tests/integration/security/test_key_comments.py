@@ -16,6 +16,7 @@ from tests.integration.support.stage import wait_for
 from tests.integration.support.users_agent import Users
 
 KEY, COMMENT = "k" * 44, "# content key, made in January 2026"
+AS_KEY = f'"{COMMENT}"'
 
 
 @pytest.fixture
@@ -63,12 +64,12 @@ async def test_an_encrypted_store_is_upgraded_and_moves_to_the_real_key(stage, r
         await stop(after)
     assert ("it is no key" in after.log.read_text(), "January" in after.log.read_text()) == (True, False)
     assert [(await exported(each, KEY)).status for each in (first, third)] == [3, 0]
-    assert (await exported(third, COMMENT)).status == 3
+    assert (await exported(third, AS_KEY)).status == 3
 
     whole = (await exported(first, COMMENT, KEY)).out
     given = "--store", stage.store_url, "--secret-key-file", options["secret_key_file"]
     assert (await commands.command("migrate", "--encrypt-content", *given)).status == 0
-    assert ((await exported(first, KEY)).out, (await exported(first, COMMENT)).status) == (whole, 3)
+    assert ((await exported(first, KEY)).out, (await exported(first, AS_KEY)).status) == (whole, 3)
     async with RawAgent(Users(None)) as agent:
         last = stage.sidecar(agent.url, "m", secret_key_file=key_file(stage, KEY))
         await stage.ready(last)
@@ -130,6 +131,6 @@ async def test_a_comment_vouches_for_no_caller_and_admits_no_gateway(stage):
                 f"{sidecar.url}/other", headers=GatewayTokens(lambda k=keys: k).vouch("header:a")
             )
             assert (answer.status_code == 401) == is_refused
-        gateway = stage.gateway(secret_key_file=key_file(stage, COMMENT), **BY_HEADER)
+        gateway = stage.gateway(secret_key_file=key_file(stage, AS_KEY), **BY_HEADER)
         await gateway.exited()
         assert "secret_key_file" in gateway.log.read_text()
