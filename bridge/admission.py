@@ -154,6 +154,7 @@ _ONLY_WHOLE: Final = "it calls a model and has effects that are not recorded, so
 DEVICES: Final = (
     r"/dev/(?:null|zero|full|u?random|tty|ptmx|pts/\d+|std(?:in|out|err)|log)|/proc/\d+/.*"
     r"|/dev/shm/(?:sem\.|psm_).*|.*/GMfifo\d+"  # of Python's multiprocessing, and of make
+    r"|.*/hsperfdata_[^/]+/\d+"  # the counters that a JVM shows to its tools
     r"|(?:/var)?/run/(?:nscd|systemd/(?:resolve|userdb|journal))/.*"
 )
 """The paths that keep nothing: devices, name lookups and the system's log."""

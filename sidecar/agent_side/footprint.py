@@ -20,7 +20,7 @@ from bridge.calls.services.coding_agents import is_coding_agent
 from bridge.workspace.content import is_pid_file
 from sidecar.agent_side.directories import Directories, Stamp, stamp_of
 from sidecar.agent_side.processes import COMMAND
-from sidecar.agent_side.sockets import Traffic
+from sidecar.agent_side.sockets import Traffic, may_be_hooked
 from sidecar.agent_side.tree import RELAY, ProcessTree
 from sidecar.hook import STAND_IN
 from sidecar.system.processes import (
@@ -33,6 +33,7 @@ from sidecar.system.processes import (
     variable_of,
     writing_descriptors,
 )
+from sidecar.system.sockets import TcpState, tcp_sockets
 from sidecar.util.caches import BoundedDict
 
 FOUND_MAX = 256
@@ -48,6 +49,8 @@ _WRITES_NO_FILES = re.compile(
     rb"|orjson|ormsgpack|propcache|psutil|psycopg\w*|pydantic_core|regex|rpds|sqlalchemy|tiktoken|uuid_utils"
     rb"|uvloop|watchfiles|websockets|wrapt|xxhash|yaml|yarl|zstandard|backports)[/.]"
 )
+
+Servers = tuple[tuple[int, str], ...]
 
 
 class Scope(NamedTuple):
@@ -69,7 +72,7 @@ class Evidence(IntEnum):
 
     NONE = 0
     COUNTERS = 1  # the agent has written enough bytes
-    LIBRARY = 2  # and it has a native library that may write files
+    LIBRARY = 2  # and it has a native library that may write files, or no hook
     CERTAIN = 3  # it has the file open, or has written just that many bytes
 
 
@@ -117,17 +120,31 @@ class _OpenFile(NamedTuple):
 
 
 def look(
-    scope: Scope, servers: tuple[tuple[int, str], ...], *, searches: bool, lent: tuple[str, ...] = ()
+    scope: Scope, servers: Servers, *, searches: bool, lent: tuple[str, ...] = (), has_hook: bool = True
 ) -> Findings:
     """Returns what has changed since the last call with this scope.
 
     Args:
         scope: see ``Scope``.
-        servers: the id and the PID namespace of each process whose hook has received a message.
+        servers: the id and the PID namespace of each process that receives messages.
         searches: False if a command has run meanwhile, which explains the changes to closed files.
         lent: the tokens of the foreign requests that have programs. Those are not looked at.
+        has_hook: False if no hook watches the servers, so that any of their code may be unseen.
     """
-    return _footprint(scope).look(servers, searches=searches and not lent, lent=lent)
+    return _footprint(scope).look(servers, searches=searches and not lent, lent=lent, has_hook=has_hook)
+
+
+def find_servers(scope: Scope) -> tuple[Servers, bool]:
+    """Returns the keeper's processes that listen, and whether one could have the hook. It takes the first look."""
+    try:
+        namespace = read_link("self", "ns/pid")
+        listeners = {process for process, _ in tcp_sockets(scope.tree.members(), [TcpState.LISTEN])}
+        listeners = {process for process in listeners if not variable_of(process, COMMAND)}
+    except (OSError, ProcessError):
+        return (), True
+    servers = tuple((process.pid, namespace) for process in listeners)
+    look(scope, servers, searches=True)
+    return servers, any(map(may_be_hooked, listeners))
 
 
 @lru_cache(1)
@@ -143,6 +160,7 @@ class Footprint:
         self._directories = Directories(scope.skipped)
         self._servers: Collection[tuple[int, str]] = ()
         self._lent: tuple[str, ...] = ()
+        self._has_hook = True
         self._pids: list[int] = []
         self._new_pids: set[int] = set()
         self._listed_at, self._directory = 0.0, ""
@@ -155,10 +173,10 @@ class Footprint:
         self._others = BoundedDict[str, float](FOUND_MAX)  # by path, until when another program is known to
 
     def look(
-        self, servers: Collection[tuple[int, str]], *, searches: bool, lent: tuple[str, ...] = ()
+        self, servers: Servers, *, searches: bool, lent: tuple[str, ...] = (), has_hook: bool = True
     ) -> Findings:
         """See ``look``."""
-        began = time.thread_time()
+        began, self._has_hook = time.thread_time(), has_hook
         if lent != self._lent:
             self._lent, self._listed_at = lent, 0.0
         if servers != self._servers or time.monotonic() > self._listed_at + _LIST_EVERY_S or self._has_new_step():
@@ -179,13 +197,16 @@ class Footprint:
             writes += self._closed_files(counted, growth)
         else:
             self._directories.skip()
-        addresses = [address for address, pid in self._traffic.used(sockets) if _has_native_code(pid)]
+        addresses = [address for address, pid in self._traffic.used(sockets) if self._evades_hook(pid)]
         writes = [each._replace(path=_printable(each.path)) for each in writes]
         is_visible = any(pid in self._counters for pid, _ in servers)
         open_files = tuple(
             _printable(path) for path, file in self._open.items() if not is_pid_file(path, file.stamp.size)
         )
         return Findings(writes, addresses, self._directory * is_visible, time.thread_time() - began, open_files)
+
+    def _evades_hook(self, pid: int) -> bool:
+        return not self._has_hook or _has_native_code(pid)
 
     def _has_new_step(self) -> bool:
         """Whether a child was listed between its fork and the start of its program."""
@@ -265,19 +286,21 @@ class Footprint:
             self._own -= changed.keys()
             return []
         changed = {path: changed[path] for path in self._not_held_by_others(changed)}
-        if not changed or not any(map(_has_native_code, dict(self._servers).keys() & counted or self._pids)):
+        servers = dict(self._servers).keys() & counted or {*self._pids}
+        writers = {pid for pid in self._pids if self._counters.get(pid) not in (None, counted.get(pid))}
+        if not changed or not any(map(self._evades_hook, servers | writers)):
             return []
         self._note_libraries()
         used = _used_between(counted, self._read_counters())  # a write may have come during the search
         spare = used.written - logged
         writes = list[Write]()
-        likely = Evidence.LIBRARY if any(self._has_library.values()) else Evidence.COUNTERS
+        likely = Evidence.LIBRARY if any(self._has_library.values()) or not self._has_hook else Evidence.COUNTERS
         telling = {each for each in (spare, spare - output) if each % _BLOCK_BYTES}  # any database writes blocks
         total = sum(each.growth for each in changed.values())
         for path, change in [*changed.items()][:FOUND_MAX]:
             # A write to a page that is still dirty, or is in memory, dirties none.
             is_exact = not {change.growth, change.size, total}.isdisjoint(telling)
-            is_likely = used.dirtied > 0 or change.is_in_memory or path in self._own
+            is_likely = used.dirtied > 0 or change.is_in_memory or path in self._own or not self._has_hook
             is_likely &= self._others.get(path, 0) < time.monotonic()
             evidence = (
                 Evidence.CERTAIN if is_exact else likely if is_likely and spare >= change.growth else Evidence.NONE

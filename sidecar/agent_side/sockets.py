@@ -1,7 +1,7 @@
 """Finds the outgoing connections of a local agent, apart from those to its sidecar, to itself and for DNS.
 
-The check of the hook asks which connections have sent data (``Traffic``). For an agent without the hook, the
-sidecar asks which are open (``sample``).
+The system check asks which connections have sent data (``Traffic``). For an agent without the hook, the sidecar
+also asks which are open (``sample``).
 """
 
 from __future__ import annotations
@@ -195,7 +195,7 @@ class AgentSockets:
             self._connections = self._traffic.outgoing(Table if inodes else (), HELD_STATES, inodes)
             listeners = [*tcp_sockets(self._processes, [TcpState.LISTEN])]
             self._served.update(each.local.port for _, each in listeners)
-            self._may_be_hooked = any(_may_be_hooked(process) for process, _ in listeners)
+            self._may_be_hooked = any(may_be_hooked(process) for process, _ in listeners)
         addresses = {str(each.remote) for each in self._connections if self._has_server(each)}
         return addresses.union(unix_servers(inodes, inodes)), self._may_be_hooked
 
@@ -215,8 +215,8 @@ class AgentSockets:
         return with_descendants(self._servers)
 
 
-def _may_be_hooked(process: Process) -> bool:
-    """A process that changes its title overwrites the variables that it was started with, even ``PATH``."""
+def may_be_hooked(process: Process) -> bool:
+    """Returns whether a process could load the hook. One that changes its title overwrites even ``PATH``."""
     with suppress(ProcessError, OSError):
         env = process.environ()
         has_variables = "PATH" not in env or any(each in env for each in ("DHP_PROXY", "DHP_HOOK_VARIABLES"))

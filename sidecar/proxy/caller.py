@@ -168,13 +168,30 @@ class Caller:
             )
             if not token:
                 if listener not in OWN_SERVERS:
-                    self._recorder.attribution.note_passed(address)
+                    await self._note_passed(address)
             elif listener is ServerOwner.AGENT:
                 answer = await self._note_own_server(token, server, is_plain=bool(path) and not is_upgrade)
             elif listener not in OWN_SERVERS:
                 answer = await self._recorder.gate.note_connection(token, address)
             if "refused" in answer:
                 raise Refusal(409, "call_refused", answer["refused"])
+
+    async def _note_passed(self, address: str) -> None:
+        """Notes a connection that names no run. Without the hook, it counts in each round that sends on it."""
+        recorder, earlier = self._recorder, self._connection.before_copy
+        recorder.attribution.note_passed(address)
+        noted: list[tuple[str, int]] = []
+
+        async def note() -> None:
+            if earlier is not None:
+                await earlier()
+            rounds = [(run.token, run.uses.round) for run in recorder.runs_of("")]
+            if rounds != noted and recorder.gate.system.replaces_hook:
+                noted[:] = rounds
+                await recorder.gate.note_connection("", address)
+
+        await note()
+        self._connection.before_copy = note
 
     async def _note_own_server(self, token: str, server: Origin, *, is_plain: bool) -> Json:
         """Journals a call to one of the agent's processes. It ``is_plain`` if the proxy reads it as HTTP."""

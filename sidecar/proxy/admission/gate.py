@@ -333,6 +333,8 @@ class Gate:
     async def watch(self, run: Run) -> None:
         """See ``UseCheck.watch``."""
         await self.system.watch(run)
+        if self.system.replaces_hook:
+            self._attribution.note_checked(is_checked=True)
 
     async def settle(self, run: Run) -> None:
         """See ``UseCheck.settle``."""

@@ -3,6 +3,8 @@
 The check looks before each message and step, at the end of a turn, when a run is lost, and between those now and
 then. The system knows no task, so a finding counts for every run that has been sent its message. A report
 explains the later findings too, but those count for the reporting run again in each of its rounds.
+
+An agent that has a keeper and no hook is checked too. It reports nothing, so every finding goes to the gate.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from bridge.admission import Fact, Use, Verb
 from bridge.step_kinds import StepKind, database_of
 from sidecar.agent_side import footprint
 from sidecar.agent_side.client import KeeperLost
-from sidecar.agent_side.footprint import Evidence, Findings, Scope, Write
+from sidecar.agent_side.footprint import Evidence, Findings, Scope, Servers, Write
 from sidecar.agent_side.sockets import own_ports
 from sidecar.proxy.steps import StepRequest
 from sidecar.runtime.agent_state.runs import HALT_S, Run
@@ -70,6 +72,8 @@ class SystemCheck:
     def __init__(self, env: Environment, on_use: Callable[[Run, Use], Awaitable[object]]) -> None:
         self._env, self._on_use, self.directory = env, on_use, ""
         self._servers = BoundedDict[tuple[int, str], None](SERVERS_MAX)
+        self._listeners: Servers = ()  # they stand for the servers until a hook names one
+        self._lacks_hook = False
         self._reports = BoundedDict[str, _Report](REPORTS_MAX)
         self._claims = BoundedDict[str, None](REPORTS_MAX)
         self._earlier_uses = BoundedDict[Use, None](SERVERS_MAX)  # unexplained, and invisible after a kill
@@ -83,6 +87,19 @@ class SystemCheck:
         # Until a look finds the agent, runs wait in ``note_server`` or have yet to arrive.
         self._sees_agent = False
 
+    @property
+    def replaces_hook(self) -> bool:
+        """Whether it watches an agent that has no hook. Only a run can show that of an agent in Python or Node."""
+        if self._servers or not self._listeners:
+            return False
+        if not self._lacks_hook and any(map(_has_begun, self._runs)):
+            self._lacks_hook = self._sees_agent = True
+        return self._lacks_hook
+
+    @property
+    def _is_active(self) -> bool:
+        return bool(self._servers) or self.replaces_hook
+
     def is_server(self, pid: int) -> bool:
         """Returns whether a process has received a run's message."""
         return any(pid == each for each, _ in self._servers)
@@ -90,7 +107,7 @@ class SystemCheck:
     async def note_server(self, pid: int, namespace: str, run: Run | None) -> bool:
         """Notes a process that is about to work on a run's message. Returns whether it is new."""
         if is_new := (pid, namespace) not in self._servers:
-            self._servers[pid, namespace] = None
+            self._servers[pid, namespace], self._lacks_hook = None, False
             self._foreign_programs.clear()  # a process that has died has reported no end
         if is_new or not self._sees_agent:  # the writes of its start are no run's, so no run may write yet
             self._runs -= {run}
@@ -125,16 +142,30 @@ class SystemCheck:
     async def watch(self, run: Run) -> None:
         """Counts all later findings for a run, which is about to be sent a message."""
         await self.look()
+        if self._env.is_supervised and self._env.config.recording and not self._servers:
+            await self._find_listeners()
         self._runs = {run, *(each for each in self._runs if each.is_wanted)}
+        if self.replaces_hook:
+            self._start_look()  # it starts the timer
+
+    async def _find_listeners(self) -> None:
+        """Takes the first look at a process that no hook has named, so that its start is charged to no run."""
+        async with self._looking:
+            is_known = self._sees_agent if self._lacks_hook else self._listeners and self._tokens()
+            if not (is_known or self._servers):
+                found = await self._env.agent_side.ask_or(((), True), footprint.find_servers, self._scope)
+                self._listeners, may_be_hooked = found
+                self._lacks_hook |= not (may_be_hooked or self._servers)
+                self._sees_agent = self.replaces_hook
 
     async def look(self) -> None:
         """Returns when the agent's unexplained uses until now are journalled. Callers share the next look."""
-        if self._servers:
+        if self._is_active:
             await asyncio.shield(self._start_look())
 
     async def begin_look(self, body: bytes) -> asyncio.Task[None] | None:
         """Has the keeper scan for uses while a long request is parsed. Returns that look, for ``before_step``."""
-        if not self._servers or len(body) < LONG_BYTES:
+        if len(body) < LONG_BYTES or not self._is_active:
             return None
         look = self._start_look()
         await asyncio.sleep(0)
@@ -146,7 +177,9 @@ class SystemCheck:
         if call.kind is not StepKind.SQL:  # each commit to SQLite would cause a search of the directories
             await (self.look() if begun is None else asyncio.shield(begun))
         is_local = call.kind in _LOCAL_KINDS or (call.effect and call.target.startswith(_LOOPBACK))
-        return request._replace(watch=partial(self._during, call.kind)) if self._servers and is_local else request
+        return (
+            request._replace(watch=partial(self._during, call.kind)) if self._is_active and is_local else request
+        )
 
     @asynccontextmanager
     async def _during(self, kind: StepKind) -> AsyncIterator[None]:
@@ -220,15 +253,20 @@ class SystemCheck:
         config = self._env.config
         return (str(config.workspace.directory).partition("{")[0],) if config.saves_files else ()
 
+    @property
+    def _scope(self) -> Scope:
+        return Scope(self._env.agent_side.tree, self._ports, self._skipped)
+
     async def _findings(self) -> Findings:
-        side = self._env.agent_side
         try:
-            scope = Scope(side.tree, self._ports, self._skipped)
             searches = not (self._running[StepKind.COMMAND] or self._running[StepKind.STDIO])
-            lent = tuple(self._foreign_programs)
-            return await side.ask(footprint.look, scope, tuple(self._servers), searches=searches, lent=lent)
+            servers, lent = tuple(self._servers) or self._listeners, tuple(self._foreign_programs)
+            return await self._env.agent_side.ask(
+                footprint.look, self._scope, servers, searches=searches, lent=lent, has_hook=not self._lacks_hook
+            )
         except KeeperLost:
             self._servers.clear()  # the next container may have the same ids
+            self._listeners = ()
         except Exception:
             if not self._has_failed:
                 log.warning("the agent's files and sockets cannot be checked", exc_info=True)
@@ -313,6 +351,12 @@ class SystemCheck:
 
     def _is_current(self, report: _Report) -> bool:
         return bool(report.tokens & self._tokens()) or time.monotonic() < report.at + REPORT_LASTS_S
+
+
+def _has_begun(run: Run) -> bool:
+    """Whether the agent has answered a run or called a model for it. A hook names its process before that."""
+    bound = run.journal.handoff.bound if run.journal is not None else None
+    return run.is_wanted and bool(run.uses.round or (bound or {}).get("task"))
 
 
 def _is_unix(address: str) -> bool:

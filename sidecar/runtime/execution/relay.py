@@ -489,7 +489,7 @@ class Relay:
         if process is not None:
             is_hooked = process.is_hooked and ("hooked" in observed or not self._bound_ids[0])
             observed = ({"process": process.id} if process.id else {}) | ({"hooked": True} if is_hooked else {})
-            observed |= {"checked": True} if is_hooked and process.is_checked else {}
+            observed |= {"checked": True} if process.is_checked and is_hooked == process.is_hooked else {}
             if self._bound_ids[0] and self._has_moved_without_memory(process):
                 self.note_forgotten(AGENT_RESTARTED, "the agent has continued the task from its own store")
         if (ids, observed) != (self._bound_ids, self._observed):

@@ -6,6 +6,7 @@ import os
 import pytest
 
 from bridge.journal import Kind
+from tests.integration.launch.conftest import Attached
 
 pytestmark = pytest.mark.skipif(not os.access("/proc/self/io", os.R_OK), reason="it needs Linux's I/O counters")
 
@@ -60,16 +61,17 @@ def program(*calls):
     return "\n".join(f"await {call}{'()' * ('(' not in call)};" for call in calls)
 
 
-async def rounds(gated, seen):
-    """Returns the rounds of the newest run's entries, by the last part of their target. The prelude is round 0."""
+async def rounds(gated, seen, run=-1):
+    """Returns the rounds of a run's entries, by the last part of their target. The prelude is round 0."""
     await gated.result(seen)
     assert seen.text == "None"
-    found, number, model_calls = {}, 0, set()
+    runs, number, model_calls = [], 0, set()
     for entry in await gated.stage.journal(seen.task_id):
         body = json.loads(entry.body) if entry.kind in (Kind.CALL, Kind.BOUND) else {}
         phase = body.get("phase")
         if body.get("fresh"):
-            found, number = {}, 0
+            runs.append({})
+            number = 0
         elif phase == "intent" and body.get("api") == "openai_chat":
             model_calls.add(body["call"])
             number += 1
@@ -77,8 +79,8 @@ async def rounds(gated, seen):
             number += 1
         elif phase in ("unrecorded", "outside"):
             target = body.get("address") or body["use"][1]
-            found.setdefault(target.replace(":", "/").rpartition("/")[2], []).append(number)
-    return found
+            runs[-1].setdefault(target.replace(":", "/").rpartition("/")[2], []).append(number)
+    return runs[run]
 
 
 @pytest.mark.parametrize("language", AT_START)
@@ -155,3 +157,65 @@ async def test_a_use_while_the_request_leaves_hides_none_after_the_answer(gated,
         parts = SLOW_BODY * (language == "python"), code, "await append()"
         seen = gated.send(*(part.replace("MODEL", repr(bench.model)) for part in parts))
         assert await rounds(gated, seen) == {"rows.csv": [0, 1]}, code
+
+
+UNHOOKED = """
+    import itertools, socket, urllib.parse
+    numbers, kept, started = itertools.count(), open("kept.csv", "wb", 0), open("started.csv", "wb", 0)
+    started.write(b"x")
+    link = socket.create_connection(("127.0.0.1", PORT))
+    link.send(b"x")
+    async def ask(): post(MODEL, {"model": "m", "messages": [{"role": "user", "content": str(next(numbers))}]})
+    async def talk(): link.send(b"x")
+    async def write_kept(): kept.write(b"x")
+    async def append():
+        with open("rows.csv", "a") as file: file.write("x")
+    async def excepted():
+        try: post("http://127.0.0.1:EXCEPTED/", {})
+        except Exception: pass
+    async def die():
+        if not IS_RESTARTED: os.kill(os.getpid(), 9)
+"""
+
+
+def unhooked(gated, model, port, excepted=0):
+    code = UNHOOKED.replace("MODEL", repr(model)).replace("PORT", str(port)).replace("EXCEPTED", str(excepted))
+    *words, script = gated.agent(at_start=code)
+    return [*words, "-S", script]
+
+
+@pytest.mark.parametrize("shape", ["run", "attached"])
+async def test_the_system_shows_the_rounds_of_an_agent_without_the_hook(gated, bench, counter, shape):
+    port, excepted = counter().port, counter().port
+    agent, options = unhooked(gated, bench.model, port, excepted), ["--record-except", f"127.0.0.1:{excepted}"]
+    if shape == "run":
+        await gated.start(agent, *options)
+    else:
+        stage = gated.stage
+        gated.sidecar = Attached(stage, [*agent, stage.directory], ["--store", stage.store_url, *options])
+        await stage.ready()
+    uses = "talk", "write_kept", "append", "excepted"
+
+    for _ in range(2):
+        seen = gated.send(program("ask", *uses, "ask", "ask", *uses, "ask"))
+        expected = {name: [1, 3] for name in (str(port), str(excepted), "kept.csv", "rows.csv")}
+        assert await rounds(gated, seen) == expected
+        assert (await gated.protection(seen)).verdict == "not_observed"
+
+
+async def test_its_last_write_is_found_after_its_death_and_its_next_process_is_checked(gated, bench, counter):
+    await gated.start(unhooked(gated, bench.model, counter().port))
+    seen = gated.send(program("ask", "ask", "append", "die", "ask", "write_kept"))
+
+    assert await rounds(gated, seen) == {"rows.csv": [2], "kept.csv": [3]}
+    assert await rounds(gated, seen, run=0) == {"rows.csv": [2]}
+
+
+async def test_a_child_without_the_hook_is_checked_beside_a_node_server(gated, bench, counter):
+    child = "require('child_process').spawn('sh', ['-c', 'while read x; do echo >> child.csv; echo; done'])"
+    tell = "const tell = () => new Promise((done) => (child.stdout.once('data', done), child.stdin.write('\\n')))"
+    at_start = AT_START["node"].replace("MODEL", repr(bench.model)) + f"const child = {child}; {tell};"
+    await gated.start(gated.agent("node", at_start))
+
+    seen = gated.send(program("ask", "tell", "ask", "ask", "tell", "ask"))
+    assert await rounds(gated, seen) == {"child.csv": [1, 3]}

@@ -14,6 +14,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
+from bridge.journal import Kind
 from sidecar import hook
 from sidecar.launch import advice
 from sidecar.net.certs import write_files
@@ -194,3 +195,29 @@ async def test_either_remedy_protects_concurrent_tasks(stage, launch, go, world,
     sidecar = launch([*go, free_port()], "--record", f"shop={world.shop.url}", *limit)
     cost = await killed(stage, sidecar, world, ["Buy a lamp."] * 2, held=1 if limit else 2)
     assert cost == (2, 4)
+
+
+async def uses_by_round(stage, sidecar, world):
+    """Runs a task. Returns its unrecorded uses, each after the number of model calls before it."""
+    await stage.ready()
+    world.model.released.set()
+    task = (await stage.rpc(sidecar, "SendMessage", message("Buy a lamp."), 120))["task"]["id"]
+    found, number = [], 0
+    for body in (json.loads(entry.body) for entry in await stage.journal(task) if entry.kind is Kind.CALL):
+        number += body["phase"] == "intent" and body.get("api") == "openai_chat"
+        if body["phase"] in ("unrecorded", "outside"):
+            found.append((number, body.get("address") or body["use"]))
+    return found
+
+
+@matrix
+async def test_gos_direct_connection_counts_for_the_round_that_pays(stage, launch, go, world):
+    sidecar, shop = launch([*go, free_port()]), world.shop.url.rpartition(":")[2]
+    for _ in range(2):  # the second task reuses the connection
+        [(number, address)] = await uses_by_round(stage, sidecar, world)
+        assert (number, address.rpartition(":")[2]) == (1, shop)
+
+
+@matrix
+async def test_a_java_agent_whose_calls_are_recorded_has_no_unrecorded_use(stage, launch, java, world):
+    assert (await uses_by_round(stage, launch([*java, free_port()]), world), len(world.shop.seen)) == ([], 1)

@@ -61,6 +61,7 @@ class Run:
             None until that is needed.
         sent: the ids and texts that have occurred in a call. They are never forgotten.
         addresses: the databases and clients whose unrecorded use the sidecar has been told of in this round.
+        round: it rises with each of its HTTP calls through the proxy; see ``reports.begin_round``.
         drivers: the loaded drivers that it has been told of.
         answers: its ``reports.Answers``, once it has reported a use to the gate.
         watched: the files that it must not read without the sidecar's word.
@@ -84,6 +85,7 @@ class Run:
         self.texts: dict[str, str | None] = {}
         self.sent: set[str] = set()
         self.addresses: set[object] = set()
+        self.round = 0
         self.drivers: set[object] = set()
         self.watched: list[str] = []
         self.dates: dict[int, object] = {}

@@ -34,7 +34,7 @@ class _State:
         replies: those that the client has yet to read.
         watched: between WATCH and EXEC, the commands and replies that have been replayed; otherwise None.
         is_in_multi: the client sends a transaction's commands one by one, so they are no steps.
-        users: the last runs that have sent a step and a message. Their uses of the socket have been reported.
+        users: the last runs that have sent a step and a message, with their rounds. Those uses have been reported.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -45,8 +45,8 @@ class _State:
         self.users: dict[str, object] = {}
 
     def sending(self, way: str) -> Any:
-        """Returns the block in which the client sends. After a run's first, the other adapters can skip it."""
-        return runs.using(None) if self.users.get(way, self) is runs.current() else nullcontext()
+        """Returns the block in which the client sends. After a round's first, the other adapters can skip it."""
+        return runs.using(None) if self.users.get(way, self) == _user() else nullcontext()
 
     def note_sent(self, names: list[bytes]) -> None:
         for name in names:
@@ -55,6 +55,10 @@ class _State:
             elif name == b"WATCH":
                 self.watched = self.watched or []
             self.is_in_multi |= name == b"MULTI"
+
+
+def _user() -> object:
+    return (run := runs.current()) and (run, run.round)
 
 
 def _state_of(connection: Any) -> _State:
@@ -143,15 +147,16 @@ class _Client:
             failures.append(error)
             is_loading = count == 1 and isinstance(error, self.errors.BusyLoadingError)
             return {"failed": [type(error).__name__, str(error)], "refused": is_loading}
-        state.users["step"] = runs.current()
+        state.users["step"] = _user()
         return {"replies": _written(replies)}
 
     async def publish(self, send: Function, connection: Any, *args: Any, **kwargs: Any) -> None:
         """Sends a message, unrecorded."""
-        with (state := _state_of(connection)).sending("message"):
+        state, user = _state_of(connection), _user()
+        with state.sending("message"):
             await self.result(send(connection, *args, **kwargs))
-        if runs.current() is not None:
-            state.users["message"] = runs.current()
+        if user is not None:
+            state.users["message"] = user
 
     async def record(self, connection: Any, data: bytes, commands: list[list[bytes]]) -> bool:
         """Records commands, and keeps their replies. Returns False if they are to be sent unrecorded."""

@@ -61,7 +61,7 @@ def begin_round() -> None:
     own = runs.current()
     affected = runs.known() if own is None else [own]
     for run in affected:
-        run.addresses = set()
+        run.round, run.addresses = run.round + 1, set()
     for answers in filter(None, [*_without_run, *(run.answers for run in affected)]):
         answers.of_round = {}
         answers.covered = tuple(directory for directory in answers.covered if directory != os.sep)
