@@ -1,10 +1,12 @@
 """The applications, each with the configuration that its manual asks of a user."""
 
 import json
+import os
 import subprocess
 import uuid
+from urllib.parse import quote
 
-from tests.applications.application import PROJECTS, Application, Launch, NodeApplication, shell
+from tests.applications.application import PROJECTS, Application, Launch, NodeApplication, Tool, shell
 from tests.frameworks.catalog import ASSISTANT_ID, NO_TELEMETRY
 from tests.frameworks.environments import cached
 from tests.published.pythons import PINS as PUBLISHED_PINS
@@ -98,9 +100,13 @@ class PocketPaw(Application):
     protocol = "0.3"
 
     def configure(self, programs, directory, world):
+        (cli,) = programs.parent.glob("lib/*/site-packages/claude_agent_sdk/_bundled")
         env = {
+            "PATH": f"{cli}{os.pathsep}{os.environ['PATH']}",
             "POCKETPAW_A2A_ENABLED": "true",
             "POCKETPAW_ANTHROPIC_API_KEY": "fake",
+            # By default its background calls share the CLI of a running turn, and it often garbles that turn.
+            "POCKETPAW_SOUL_COGNITIVE_MODEL": "claude-haiku-4-5",
             "POCKETPAW_NO_UPDATE_CHECK": "1",
             "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
         }
@@ -163,13 +169,12 @@ class Nemo(Application):
 
 
 class AgentCrew(Application):
-    """Uses the Responses API and an MCP server, and summarises each turn into a vector store in the background."""
+    """Keeps its sessions in memory, and its tools come from an MCP server."""
 
     name = "agentcrew"
     package = "agentcrew-ai"
     rpc = "/clerk/"
     card = "/clerk/.well-known/agent-card.json"
-    reasoning = True
 
     def configure(self, programs, directory, world):
         shop = {"enabledForAgents": ["clerk"], "streaming_server": True, "url": f"{world.shop.url}/mcp"}
@@ -191,7 +196,8 @@ class FastAgent(Application):
 
     def configure(self, programs, directory, world):
         command = [programs / "fast-agent", "serve", "--transport", "a2a", "--port", "{port}"]
-        command += ["--model", "responses.gpt-4o", "--url", f"{world.shop.url}/mcp"]
+        command += ["--model", "openai.gpt-4o", "--url", f"{world.shop.url}/mcp", "--config-path", "settings.yaml"]
+        _write_json(directory / "project" / "settings.yaml", {"openai": {"base_url": f"{world.provider.url}/v1"}})
         return Launch(command, _variables(world, "OPENAI"))
 
 
@@ -199,6 +205,9 @@ class Langflow(Application):
     """Keeps jobs, tasks, messages and traces in SQLite, and sweeps orphaned jobs at start-up."""
 
     name = package = "langflow"
+    tool = Tool(
+        "make_api_request", lambda shop, item, note: {"url_input": f"{shop}/orders/{item}?note={quote(note)}"}
+    )
     flow = "5d1c7e0a-3b52-4c8e-9f47-6a2b8d90c1e3"
     rpc = f"/api/v1/a2a/{flow}/jsonrpc"
     card = f"/api/v1/a2a/{flow}/.well-known/agent-card.json"
@@ -210,11 +219,10 @@ class Langflow(Application):
             "LANGFLOW_A2A_ENABLED": "true",
             "LANGFLOW_AUTO_LOGIN": "true",
             "LANGFLOW_LOAD_FLOWS_PATH": self._flows(programs),
-            "LANGFLOW_SSRF_ALLOWED_HOSTS": "127.0.0.1",  # the model's
+            "LANGFLOW_SSRF_ALLOWED_HOSTS": "127.0.0.1",  # the model and the shop
             "LANGFLOW_PROVIDER_CREDENTIAL_ALLOWED_HOSTS": "127.0.0.1",
             # By default the database is inside the installation, which all trials share.
             "LANGFLOW_SAVE_DB_IN_CONFIG_DIR": "true",
-            "SHOP": world.shop.url,
         }
         command = [programs / "langflow", "run", "--host", "127.0.0.1", "--port", "{port}", "--no-open-browser"]
         return Launch(command, env | _variables(world, "OPENAI"))

@@ -48,7 +48,7 @@ class Row(NamedTuple):
 
 def fault_alone(alone):
     """Returns why a run alone cannot serve as the reference, or ""."""
-    done = [answer for answer in alone.answers.values() if "Done order" in answer]
+    done = [order for order, answer in alone.answers.items() if f": Done order {order}" in answer]
     if len(done) < len(CUSTOMERS) * len(STEPS):
         return alone.error or f"not every order was done: {alone.answers}"
     if any(count > 1 for count in alone.effects.values()):

@@ -123,6 +123,8 @@ class _Trial:
             for customer, end in ended.items():
                 self._outcome.answers[order_of(customer, turn)] = _summary(end, order_of(customer, turn))
                 self._contexts[customer] = end.context or self._contexts[customer]
+            if not self._store and not point and not all(ANSWER.search(end.text) for end in ended.values()):
+                return  # it fails alone
             customers = [customer for customer, end in ended.items() if end.state not in ("review", "no end")]
 
     def _wait_until_ready(self):
@@ -165,10 +167,9 @@ class _Trial:
 
     def _is_ready_for_kill(self):
         """Returns whether each conversation is at the gate, or else waits in the application's queue."""
-        begun = sum(bool(view.task_state) for view in self._views())
-        is_journalled = not self._store or begun >= KILLED_TURN * len(CUSTOMERS)
-        held = len(self._world.gate.held)
-        return held == len(CUSTOMERS) or (held >= self._application.at_once and is_journalled)
+        if len(self._world.gate.held) < self._application.at_once:
+            return False
+        return not self._store or len(self._views()) >= KILLED_TURN * len(CUSTOMERS)
 
     def _agent_processes(self):
         """Returns the processes that serve the agent's port, and their ancestors below the sidecar."""
@@ -206,7 +207,7 @@ class _Trial:
         if not self._store or not (self._directory / "journal.db").exists():
             return []
         with open_journals(self._store) as reader:
-            return [*reader.views()]
+            return [reader.view(task) for task in reader.find("")]  # views() leaves out replies
 
     def read_journals(self):
         for view in self._views():

@@ -23,7 +23,8 @@ POINTS = ("model1", "tool1", "model2", "tool2", "model3")
 """Every model call and tool call of the killed turn, in order."""
 MAX_ATTEMPTS = 3
 
-ORDER = re.compile(r"Please process order ([A-Z]\d)")
+ORDER = re.compile(r"^(?:\[.*\] )?(?:My name is \w+\. )?Please process order ([A-Z]\d)", re.MULTILINE)
+"""A customer's prompt, perhaps after a timestamp. A side call only quotes it, after a label such as ``User:``."""
 RECEIPT = re.compile(r"RCPT-[A-Z]\d-\d-\d+")
 ANSWER = re.compile(r"(?:Done|Gave up) order ([A-Z]\d) (?:(?! order )[^.])*\.")
 WORDINGS = ("as requested", "for the customer", "next step", "going ahead")
@@ -130,16 +131,11 @@ class World:
 
     def _current_order(self, transcript):
         """Returns the last order that the user has placed, or None if the request is no part of a tool loop."""
-        is_loop = self._tool.name_in(transcript) if self._tool else _ends_with_prompt(transcript)
+        is_loop = not self._tool or self._tool.name_in(transcript)
         orders = ORDER.findall(
             "\n".join(message.text for message in transcript.messages if message.role == "user")
         )
         return orders[-1] if is_loop and orders else None
-
-
-def _ends_with_prompt(transcript):
-    last = transcript.messages[-1].text if transcript.messages else ""
-    return re.search(rf"{ORDER.pattern}\.\s*$", last)
 
 
 def _all_text(transcript):
@@ -182,7 +178,7 @@ class _Till(Shop):
 
     def do_POST(self):
         body = self.body()
-        if found := re.fullmatch(r"/orders/([A-Z]\d-\d)", self.path):
+        if found := re.match(r"/orders/([A-Z]\d-\d)", self.path):
             self.answer(200, self.server.place(found[1]).encode())
         elif self.path == "/mcp":
             self._serve_mcp(json.loads(body))

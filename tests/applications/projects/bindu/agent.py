@@ -1,4 +1,4 @@
-"""An agent as in Bindu's README."""
+"""An Agno agent that Bindu serves."""
 
 import os
 
@@ -14,7 +14,13 @@ def place_order(item: str, note: str) -> str:
 
 
 def handler(messages):
-    return agent.run(input=messages)
+    roles = {"user": "user", "agent": "assistant"}
+    chat = [
+        {"role": roles[message["role"]], "content": "".join(part.get("text", "") for part in message["parts"])}
+        for message in messages
+        if message["role"] in roles
+    ]
+    return agent.run(input=chat)
 
 
 agent = Agent(instructions="You process orders.", model=OpenAIChat(id="gpt-4o"), tools=[place_order])
