@@ -400,6 +400,10 @@ class Attribution:
         """Notes whether the system check sees the agent's process."""
         self._agent.process.is_checked = is_checked
 
+    def note_own_write(self, place: str, verb: str) -> None:
+        """See ``AgentProcess.own_writes``."""
+        self._agent.process.note_own_write(place, verb)
+
     def note_passed(self, address: str) -> None:
         """Notes a connection that the proxy passes on unrecorded, for the runs that no hook watches."""
         if not self._agent.process.is_hooked:

@@ -13,6 +13,9 @@ agent's ``function`` that uses it. The answer may have:
 - ``more``: a hook of 0.4.0 goes on to report the run's files.
 - ``idle``: no run is at work, so code without a run reports nothing until the next message.
 
+Code without a run names a table or a key that it writes with ``changed=TARGET#NAME`` and a ``verb``. That is kept
+in memory, and not judged.
+
 A request that goes round the proxy, such as a WebSocket's handshake, is first named to ``GET /.dhp/direct?url=``,
 so that a cap can refuse a model's.
 """
@@ -104,6 +107,8 @@ class Gate:
         token = self._attribution.foreign.checked(self._attribution.token_of_caller(token))
         if action == "claimed":
             self.system.note_claim(name)
+        elif action == "changed":
+            self._attribution.note_own_write(name, report.get("verb", ""))
         elif action == "serves" and name.isdecimal():
             is_new = await self.system.note_server(
                 int(name[:9]), report.get("namespace", ""), self._attribution.active(token)

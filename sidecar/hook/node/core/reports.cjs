@@ -6,6 +6,7 @@
 const { realpathSync } = require('node:fs');
 const path = require('node:path');
 const { foreignTokenOfUse } = require('./background.cjs');
+const ownWrites = require('./own_writes.cjs');
 const { HOOK, allFrames, guarded } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
@@ -36,6 +37,7 @@ const temporary = new Set();
 
 /** Has the uses without a run reported again, since they may be this message's. */
 function onMessage() {
+  ownWrites.reported.clear();
   withoutRun = { known: new Set(), ofRound: new Set(), covered: [] };
 }
 

@@ -9,6 +9,7 @@ const { blocking } = require('./channels.cjs');
 const { isInTemporaryDirectory } = require('./commands.cjs');
 const { ROWS_BYTES_MAX, parse } = require('./databases.cjs');
 const frames = require('../core/frames.cjs');
+const { reporterOf } = require('../core/own_writes.cjs');
 const { HOOK } = require('../core/patching.cjs');
 const presence = require('../core/presence.cjs');
 const proxy = require('../core/proxy.cjs');
@@ -294,6 +295,7 @@ class Connection {
    */
   execute(call) {
     if (runs.isInTaskStore()) return runs.using(null, () => this.execute(call));
+    if (!runs.current()) call = this.#reportingWrites(call);
     const [{ text, act }, run] = [call, runs.current()];
     const link = this.isClosed ? null : this.#linkNow();
     this.isOpaque ||= SETS_KEY.test(text); // the rows of an encrypted file must not be stored in clear
@@ -317,6 +319,26 @@ class Connection {
       this.#isBusy = false;
     }
     return this.#valueOf(call, outcome);
+  }
+
+  /**
+   * Returns a call that also reports its tables if it changes a row.
+   * @param {Call} call
+   * @returns {Call}
+   */
+  #reportingWrites(call) {
+    const target = !(this.isClosed || this.#isBusy) && this.#linkNow()?.target;
+    const report = target && reporterOf(target, call.text);
+    if (!report) return call;
+    const act = () => {
+      const before = this.changes();
+      try {
+        return call.act();
+      } finally { // an iterator's statement has yet to run
+        if (call.rowsIn || this.changes() !== before) report();
+      }
+    };
+    return { ...call, act };
   }
 
   /**

@@ -6,6 +6,7 @@ const background = require('../core/background.cjs');
 const { awaited } = require('../kinds/channels.cjs');
 const { announce } = require('../kinds/databases.cjs');
 const frames = require('../core/frames.cjs');
+const { reporterOf } = require('../core/own_writes.cjs');
 const { adapt, guarded, need, onImport, onLoad, wrap } = require('../core/patching.cjs');
 const reports = require('../core/reports.cjs');
 const runs = require('../core/runs.cjs');
@@ -231,6 +232,24 @@ function coverClient(Client, file) {
       throw error;
     }));
   });
+  wrap(prototype, 'query', queryAndReport);
+}
+
+/** Makes a query. Without a run, reports its tables unless the server says that it has changed no row. */
+function queryAndReport(original, args) {
+  const text = [args[0]?.text, args[0]].find((each) => typeof each === 'string');
+  const report = text && !runs.current() && guarded('pg', () => reporterOf(targetOf(this), text));
+  if (!report) return original.apply(this, args);
+  const hasWritten = (result) => result?.rowCount !== 0 && /^(INSERT|UPDATE|DELETE|MERGE)/.test(result?.command);
+  const checked = (results) => {
+    if (/\bwith\b/i.test(text) || [results].flat().some(hasWritten)) report(); // WITH hides its counts
+    return results;
+  };
+  const checking = (callback) => (error, results) => callback(error, error ? results : checked(results));
+  const returned = original.apply(this, args.map((arg) => (typeof arg === 'function' ? checking(arg) : arg)));
+  if (typeof returned?.then === 'function') return returned.then(checked);
+  if (!args.some((arg) => typeof arg === 'function')) report(); // its result goes to the agent's own object
+  return returned;
 }
 
 function coverPool({ prototype }) {

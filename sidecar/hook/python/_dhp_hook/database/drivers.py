@@ -110,6 +110,10 @@ class Operation(Driver):
         """Returns its result as JSON, from the ``value`` that ``run`` gave; see ``plain``."""
         return plain(value)
 
+    def row_count(self, value: Any) -> int:  # noqa: ARG002
+        """Returns how many rows a server says that it has written, from the ``value`` that ``run`` gave; or -1."""
+        return -1
+
     async def run_aside(self) -> Any:
         """Runs it again without the agent's cursor, and returns its ``result``."""
         return self.result(await self.run())

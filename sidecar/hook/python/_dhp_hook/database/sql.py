@@ -28,6 +28,10 @@ _TARGET = re.compile(
     r"\b(?:into|(?<!for )(?<!key )(?<!do )(?<!on )update(?: or \w+)?|delete from|truncate(?: table)?|"
     rf"(?:drop|alter|create(?: temp\w*| unlogged)?) (?:table|view)(?: if (?:not )?exists)?)(?: only)? {_NAME}"
 )
+_ROW_WRITE = re.compile(
+    r"\b(?:(?:insert|replace|merge)(?: or \w+)? into|(delete) from|(?<!for )(?<!key )(?<!do )(?<!on )(update)"
+    rf"(?: or \w+)?)(?: only)? {_NAME}"
+)
 _CHANGES = re.compile(r"\b(?:into|(?<!for )(?<!key )update|delete|pg_notify)\b")
 _SETTING = re.compile(r"(?:set|reset) (?:(local) |session (?!authorization))?(session authorization|[\w.]+)")
 _NAMES_TENANT = re.compile(r"search_path|schema|role|session authorization|all|\w+\.[\w.]+")
@@ -118,6 +122,12 @@ class Statement(NamedTuple):
 def parse(text: str, is_postgres: bool) -> Statement:
     """Returns what a text does."""
     return (_cached if len(text) <= _CACHED_MAX else _parse)(text, is_postgres)
+
+
+def row_writes(shown: str) -> list[tuple[str, str]]:
+    """Returns each table whose rows a ``Statement.shown`` writes, with "insert", "update" or "delete"."""
+    found = _ROW_WRITE.findall(shown.lower())
+    return [*{(table, deletes or updates or "insert") for deletes, updates, _, table in found}]
 
 
 def _parse(text: str, is_postgres: bool) -> Statement:

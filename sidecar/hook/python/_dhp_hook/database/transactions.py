@@ -15,8 +15,8 @@ from contextvars import ContextVar
 
 from .. import runs
 from ..lazy import TYPE_CHECKING, Any, Lazy
-from ..patching import finish
-from ..uses import reports, sockets
+from ..patching import Harmless, finish
+from ..uses import own_writes, reports, sockets
 from . import postgres, sql, timings
 from .databases import ROW_BYTES, Channel, Database, RunDatabases, numbers, refusal, report
 from .drivers import (
@@ -158,11 +158,12 @@ class Link:
         if statement.makes_temporary:
             self._temporary.update(statement.tables)
         if run is None and self._may_be_idle_poll(statement):
-            return await self._poll(operation, is_alone=not (is_open or operation.begins))
+            return await self._poll(statement, operation, is_alone=not (is_open or operation.begins))
         if run is None:
             self._note_without_run(statement)
-        database = None if run is None or kind in _ALWAYS_SENT else await self._open(run, operation)
-        if run is None or database is None or self._is_exempt_setup(database):
+            return await self._run_without_run(statement, operation)
+        database = None if kind in _ALWAYS_SENT else await self._open(run, operation)
+        if database is None or self._is_exempt_setup(database):
             return await self._run(operation)
         is_open = is_open or operation.begins
         kind = sql.STREAM if kind == sql.READ and not self.impure.isdisjoint(statement.words) else kind
@@ -207,12 +208,12 @@ class Link:
         is_background = runs.current() is None and runs.current_request() is None
         return is_background and reports.current() is not None and _SELECTIVE.match(statement.shown) is not None
 
-    async def _poll(self, operation: Operation, *, is_alone: bool) -> Any:
+    async def _poll(self, statement: sql.Statement, operation: Operation, *, is_alone: bool) -> Any:
         """Runs such a write. It counts for the tasks at work only if it changes a row, and before its commit."""
         try:
             if is_alone:
                 await own_query(operation, "BEGIN")
-            value = await self._run(operation)
+            value = await self._run_without_run(statement, operation)
             if await postgres.transaction_id(operation, postgres.IF_CHANGED):
                 sockets.before_use(self._target)
             if is_alone:
@@ -221,6 +222,24 @@ class Link:
         finally:
             if is_alone and (operation.in_transaction() or operation.is_cancelling()):
                 await operation.roll_back()
+
+    async def _run_without_run(self, statement: sql.Statement, operation: Operation) -> Any:
+        """Runs a statement, and reports its tables unless the driver shows that it has changed no row."""
+        if not (statement.tables and own_writes.is_own_code()):
+            return await self._run(operation)
+        before = operation.changes()
+        value, failure = await attempt(lambda: self._run(operation))
+        with Harmless("a write without a run may be missed"):
+            if self._is_postgres:  # the count is that of one statement, without its WITH
+                is_counted = ";" not in statement.shown and "with" not in statement.words
+                has_changed = failure is None and not (is_counted and operation.row_count(value) == 0)
+            else:  # with RETURNING, SQLite counts only once the rows have been read
+                has_changed = operation.changes() != before or (failure is None and "returning" in statement.words)
+            for table, verb in sql.row_writes(statement.shown) if has_changed else ():
+                own_writes.report(self._target, table, verb)
+        if failure is not None:
+            raise failure
+        return value
 
     def _note_without_run(self, statement: sql.Statement) -> None:
         if statement.kind in (sql.WRITE, sql.MAY_WRITE, sql.SCRIPT, sql.STREAM_IN):

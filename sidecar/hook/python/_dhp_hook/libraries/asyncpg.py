@@ -97,6 +97,16 @@ class _Operation(_Driver, drivers.Operation):
             return [status and status.decode(), _names(value[0]), drivers.plain_rows(map(tuple, value))]
         return [status and status.decode(), None, drivers.plain(value)]
 
+    def row_count(self, value: Any) -> int:
+        name = self.method.__name__
+        if name.endswith("many"):
+            return -1
+        if self._is_prepared or name == "execute":
+            status = (self.owner._last_status or b"").decode() if self._is_prepared else value
+            return 0 if str(status).endswith(" 0") else -1
+        has_no_rows = not value and name != "fetchval"
+        return 0 if has_no_rows and "returning" in sql.parse(self.text, True).words else -1
+
     def restore(self, result: Any) -> Any:
         status, names, value = result or (None, None, None)
         if self._is_prepared:

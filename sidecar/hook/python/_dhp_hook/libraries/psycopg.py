@@ -105,6 +105,9 @@ class _Operation(_Driver, drivers.Operation):
         cursor = cursor or self.cursor
         return [cursor._rowcount, cursor.statusmessage, [*map(_stored, cursor._results)]]
 
+    def row_count(self, value: Any) -> int:  # noqa: ARG002
+        return int(self.cursor.rowcount)
+
     async def run_aside(self) -> Any:
         cursor = type(self.cursor)(self.connection)
         cursor.format, cursor._adapters = self.cursor.format, self.cursor._adapters

@@ -89,6 +89,9 @@ class _Operation(_Driver, drivers.Operation):
         described = columns and [[getattr(each, name) for name in _COLUMN] for each in columns]
         return [described, cursor.rowcount, cursor.statusmessage, rows]
 
+    def row_count(self, value: Any) -> int:  # noqa: ARG002
+        return int(self.cursor.rowcount)
+
     async def run_aside(self) -> Any:
         with _Cursor(self.connection) as cursor:
             return self.result(cursor.execute(self.sent), cursor)

@@ -9,7 +9,7 @@ import posix
 
 from .. import proxy, runs
 from ..patching import Refused
-from . import reports
+from . import own_writes, reports
 
 _announced: list[bool] = []
 _drivers: list[str] = []
@@ -26,6 +26,7 @@ def on_message(run: runs.Run) -> None:
         if not _is_admitted(run):
             raise Refused(errno.EPIPE, "dhp-sidecar sends this message again")
     reports.on_message()
+    own_writes.reported.clear()
     _note_drivers(run)
 
 

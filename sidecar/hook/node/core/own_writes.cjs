@@ -1,0 +1,59 @@
+// @ts-check
+// Reports the tables and keys that start-up code and background loops change.
+'use strict';
+
+const { guarded } = require('./patching.cjs');
+const proxy = require('./proxy.cjs');
+const runs = require('./runs.cjs');
+
+/** After this many reports between two messages, `*` stands for all further tables and keys. */
+const NAMES_MAX = 1024;
+const NAME_MAX = 1000;
+const IS_RECORDED = process.env.DHP_PROXY_HOSTS === '*' && !proxy.COMMAND;
+// These read SQL as `_dhp_hook/database/sql.py` does. Asking the sidecar would delay each new text.
+const COMMON = String.raw`--[^\n]*|/\*.*?\*/|'[^']*'|"[^"]*"`;
+const SQLITE_TOKENS = new RegExp(String.raw`${COMMON}|\x60[^\x60]*\x60|\[[^\]]*\]`, 'gs');
+const POSTGRES_TOKENS = new RegExp(String.raw`(?<![\w$])(?:[eE]'(?:\\.|[^'\\])*'|(\$(?:[^\W\d]\w*)?\$).*?\1)|${COMMON}`, 'gs');
+const WRITE = /\b(insert|replace|merge|delete|(?<!for |key |do |on )update)(?: or \w+)?(?: into| from|(?<=update(?: or \w+)?))(?: only)? (?:[\p{L}\d_$]+ ?\. ?)*([\p{L}\d_$]+)/gu;
+
+/** @type {Set<string>} The target, the table or key, and the verb of each report since the last message. */
+const reported = new Set();
+
+/** Whether the calling code works for no run and no request, and outside a store that is protected. */
+function isOwnCode() {
+  const isExempt = !IS_RECORDED || runs.isInAdapter() || runs.isInTaskStore() || runs.isInProbe();
+  return !(isExempt || runs.current() || runs.request()?.isOpen);
+}
+
+/** @type {(target: string, name: string, verb: string) => string} */
+const keyOf = (target, name, verb) => `${verb} ${target}#${name}`;
+
+/**
+ * Reports a write, once between two messages.
+ * @param {string} target
+ * @param {string} name
+ * @param {string} verb
+ */
+function report(target, name, verb) {
+  const shown = reported.size < NAMES_MAX || reported.has(keyOf(target, name, verb)) ? name : '*';
+  if (reported.has(keyOf(target, shown, verb))) return;
+  reported.add(keyOf(target, shown, verb));
+  guarded('a write without a run', () => proxy.report('local', { changed: `${target}#${shown.slice(0, NAME_MAX)}`, verb }, ''));
+}
+
+/**
+ * Returns a function to call if a text of SQL has changed a row, or undefined if that needs no report.
+ * @param {string} target
+ * @param {string} text
+ */
+function reporterOf(target, text) {
+  if (!(isOwnCode() && /insert|replace|merge|update|delete/i.test(text))) return undefined;
+  /** @type {(token: string) => string} */
+  const plain = (token) => ('"`['.includes(token[0]) ? token.slice(1, -1).replace(/[^\p{L}\d]/gu, '_') : ' ');
+  const shown = text.replace(target.startsWith('sql:/') ? SQLITE_TOKENS : POSTGRES_TOKENS, plain).replace(/\s+/g, ' ').toLowerCase();
+  const writes = [...shown.matchAll(WRITE)].map(([, verb, table]) => [table, /update|delete/.test(verb) ? verb : 'insert']);
+  if (writes.every(([table, verb]) => reported.has(keyOf(target, table, verb)))) return undefined;
+  return () => writes.forEach(([table, verb]) => report(target, table, verb));
+}
+
+module.exports = { isOwnCode, report, reported, reporterOf };
