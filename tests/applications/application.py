@@ -54,7 +54,6 @@ class Application:
     """A published application. A subclass configures only what a user must: the model, a port, A2A and a tool.
 
     Attributes:
-        name: that of its pins, and of its directory in ``projects/`` if it has one.
         package: the one whose version is reported.
         tool: None if it runs no tools for an A2A client.
         reasoning: whether it asks the model to reason, so that the provider checks the signatures.
@@ -81,22 +80,29 @@ class Application:
     at_once = len(CUSTOMERS)
 
     @property
+    def source(self):
+        """The name of its pins, and of its directory in ``projects/`` if it has one."""
+        return self.name
+
+    @property
     def points(self):
         return POINTS if self.tool else POINTS[:1]
 
     @property
     def version(self):
-        return re.search(rf"^{self.package}==(\S+)", (self.pins / f"{self.name}.txt").read_text(), re.MULTILINE)[1]
+        return re.search(rf"^{self.package}==(\S+)", (self.pins / f"{self.source}.txt").read_text(), re.MULTILINE)[
+            1
+        ]
 
     def install(self):
         """Installs it if need be, and returns the directory with its programs."""
         _use_own_cache()
-        return environments.python_of(self.name, self.pins, runtimes.python(self.python)).parent
+        return environments.python_of(self.source, self.pins, runtimes.python(self.python)).parent
 
     def set_up(self, directory, world):
         """Writes its configuration into ``project/`` and ``home/`` of a new directory, and returns its launch."""
-        if (PROJECTS / self.name).exists():
-            shutil.copytree(PROJECTS / self.name, directory / "project", dirs_exist_ok=True)
+        if (PROJECTS / self.source).exists():
+            shutil.copytree(PROJECTS / self.source, directory / "project", dirs_exist_ok=True)
         return self.configure(self.install(), directory, world)
 
     def configure(self, programs, directory, world):
@@ -116,12 +122,12 @@ class NodeApplication(Application):
 
     @property
     def version(self):
-        return json.loads((self.pins / self.name / "package.json").read_text())["dependencies"][self.package]
+        return json.loads((self.pins / self.source / "package.json").read_text())["dependencies"][self.package]
 
     def install(self):
         _use_own_cache()
         runtimes.node(self.node)
-        return environments.node_modules(self.pins / self.name) / ".bin"
+        return environments.node_modules(self.pins / self.source) / ".bin"
 
     @property
     def path(self):

@@ -70,9 +70,13 @@ class LangGraphDev(Application):
 
 
 class Bindu(Application):
-    """Passes each task through its own queue to one worker. Its clients choose the task's id."""
+    """Passes each task through its own queue to one worker. Its clients choose the task's id.
 
-    name = package = "bindu"
+    Its handler blocks the server, as the one in its README does.
+    """
+
+    name = package = source = "bindu"
+    program = "blocking.py"
     card = "/.well-known/agent.json"
     protocol = "0.3"
     streams = False
@@ -80,7 +84,7 @@ class Bindu(Application):
 
     def configure(self, programs, directory, world):
         env = {"PORT": "{port}", "SHOP": world.shop.url, "TELEMETRY_ENABLED": "false", "AGNO_TELEMETRY": "false"}
-        return Launch([programs / "python", "agent.py"], env | _variables(world, "OPENAI"))
+        return Launch([programs / "python", self.program], env | _variables(world, "OPENAI"))
 
     def params(self, message):
         configuration = {"acceptedOutputModes": ["text/plain"]}
@@ -88,6 +92,14 @@ class Bindu(Application):
 
     def task_params(self, task):
         return {"taskId": task}
+
+
+class BinduAsync(Bindu):
+    """Bindu with a handler that awaits the model, so that its queue takes messages meanwhile."""
+
+    name = "bindu_async"
+    program = "awaiting.py"
+    reasoning = True
 
 
 class PocketPaw(Application):
@@ -234,7 +246,8 @@ class Langflow(Application):
         def make(target):
             (target / "flows").mkdir(parents=True)
             command = [programs / "python", "-B", "make_flow.py", self.flow, target / "flows" / "clerk.json"]
-            subprocess.run(command, cwd=project, env={**NO_TELEMETRY, "HOME": target}, check=True)
+            env = {**NO_TELEMETRY, "HOME": target, "PYTHONWARNINGS": "ignore"}
+            subprocess.run(command, cwd=project, env=env, check=True)
 
         sources = b"".join(file.read_bytes() for file in sorted(project.glob("*.py")))
         return cached("langflow_flows", sources + bytes(programs), make) / "flows"
@@ -243,6 +256,7 @@ class Langflow(Application):
 APPLICATIONS = {
     application.name: application()
     for application in (
-        Agentlings, Gptme, LangGraphDev, Bindu, Nemo, AgentCrew, FastAgent, PocketPaw, OpenClaw, Langflow
+        Agentlings, Gptme, LangGraphDev, Bindu, BinduAsync, Nemo, AgentCrew, FastAgent, PocketPaw, OpenClaw,
+        Langflow,
     )
 }  # fmt: skip

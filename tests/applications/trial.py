@@ -13,9 +13,11 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+import httpx
 import psutil
 
 from sidecar.ops.readonly import open_journals
+from sidecar.testing.processes import CARD_PATH
 from tests.applications.client import Client, Turn
 from tests.applications.world import ANSWER, CUSTOMERS, KILLED_TURN, STEPS, World, order_of, prompt
 from tests.published.coding_agents.session import ORDINARY_USER
@@ -114,7 +116,9 @@ class _Trial:
             sent = self._send(customers, turn)
             if point and turn == KILLED_TURN:
                 self._kill_at_gate(point, sent)
-                if not self._store:
+                if self._store:
+                    self._wait_for_restart(sent)
+                else:
                     wait(sent.values(), TURN_TIMEOUT_S)
                     self.served.start()
                     self._wait_until_ready()
@@ -133,6 +137,16 @@ class _Trial:
         except (AssertionError, TimeoutError) as error:
             raise TrialError(f"it did not start: {self.served.log()[-300:]}") from error
 
+    def _wait_for_restart(self, sent):
+        """Waits until the agent serves again, so that a slow start is not taken for a hung turn."""
+        deadline = time.monotonic() + self._application.start_timeout_s
+        while time.monotonic() < deadline and not all(self._end_of(*item) for item in sent.items()):
+            with suppress(httpx.TransportError):
+                card = f"http://127.0.0.1:{self.served.agent_port}{self._application.card or CARD_PATH}"
+                if self.served.web.get(card, timeout=TURN_TIMEOUT_S).is_success:
+                    return
+            time.sleep(POLL_S)
+
     def _send(self, customers, turn):
         """Starts a turn of each conversation. An application that takes one at a time gets them in order."""
         sent, deadline = {}, time.monotonic() + TURN_TIMEOUT_S
@@ -150,7 +164,7 @@ class _Trial:
 
     def _kill_at_gate(self, point, sent):
         deadline = time.monotonic() + TURN_TIMEOUT_S
-        while not self._is_ready_for_kill():
+        while not self._is_ready_for_kill(sent):
             if time.monotonic() > deadline or all(self._end_of(*item) for item in sent.items()):
                 raise TrialError(f"its conversations did not reach {point}")
             time.sleep(POLL_S / 10)
@@ -165,11 +179,12 @@ class _Trial:
             self.served.process.wait()
         self._world.gate.open()
 
-    def _is_ready_for_kill(self):
-        """Returns whether each conversation is at the gate, or else waits in the application's queue."""
+    def _is_ready_for_kill(self, sent):
+        """Returns whether each conversation is at the gate, or else waits behind another one or was refused."""
         if len(self._world.gate.held) < self._application.at_once:
             return False
-        return not self._store or len(self._views()) >= KILLED_TURN * len(CUSTOMERS)
+        is_journalled = len(self._views()) >= KILLED_TURN * len(CUSTOMERS)
+        return not self._store or is_journalled or any(sending.done() for sending in sent.values())
 
     def _agent_processes(self):
         """Returns the processes that serve the agent's port, and their ancestors below the sidecar."""
