@@ -401,8 +401,8 @@ class Attribution:
         self._agent.process.is_checked = is_checked
 
     def note_own_write(self, place: str, verb: str) -> None:
-        """See ``AgentProcess.own_writes``."""
-        self._agent.process.note_own_write(place, verb)
+        """Adds to ``AgentProcess.own_writes``."""
+        self._agent.process.own_writes.setdefault(place, set()).add(verb)
 
     def note_passed(self, address: str) -> None:
         """Notes a connection that the proxy passes on unrecorded, for the runs that no hook watches."""

@@ -13,8 +13,7 @@ agent's ``function`` that uses it. The answer may have:
 - ``more``: a hook of 0.4.0 goes on to report the run's files.
 - ``idle``: no run is at work, so code without a run reports nothing until the next message.
 
-Code without a run names a table or a key that it writes with ``changed=TARGET#NAME`` and a ``verb``. That is kept
-in memory, and not judged.
+Code without a run names a table that it has written with ``changed=TARGET#TABLE`` and a ``verb``.
 
 A request that goes round the proxy, such as a WebSocket's handshake, is first named to ``GET /.dhp/direct?url=``,
 so that a cap can refuse a model's.

@@ -26,7 +26,6 @@ from sidecar.util.host import network_id
 
 REFUSED_RUNS_MAX = 10_000
 REMEMBERED_MAX = 100_000
-OWN_WRITES_MAX = 10_000
 
 
 @dataclass(eq=False, slots=True)
@@ -50,8 +49,7 @@ class AgentProcess:
         unfinished: the open tasks of which it has had a run.
         irreplaceable: up to two of the tasks whose turns its successor could not be given.
         restarts_for: the tasks that are moving its runs away, in order to restart it.
-        own_writes: by ``TARGET#TABLE`` or ``TARGET#KEY``, the verbs with which its start-up code and its
-            background loops have written there, in lower case. ``TARGET#*`` stands for those beyond a limit.
+        own_writes: by ``TARGET#TABLE``, the verbs, in lower case, with which its code without a run has written.
     """
 
     since: int
@@ -73,12 +71,6 @@ class AgentProcess:
     irreplaceable: set[str] = field(default_factory=set)
     restarts_for: set[str] = field(default_factory=set)
     own_writes: dict[str, set[str]] = field(default_factory=dict)
-
-    def note_own_write(self, place: str, verb: str) -> None:
-        """Adds to ``own_writes``."""
-        if place not in self.own_writes and len(self.own_writes) >= OWN_WRITES_MAX:
-            place = f"{place.partition('#')[0]}#*"
-        self.own_writes.setdefault(place, set()).add(verb)
 
     def note_irreplaceable(self, task: str) -> None:
         """Notes such a task, or "" for another user's request. Of two, each task finds one that is not its own."""

@@ -1,14 +1,11 @@
 // @ts-check
-// Reports the tables and keys that start-up code and background loops change.
+// Reports the tables that start-up code and background loops change.
 'use strict';
 
 const { guarded } = require('./patching.cjs');
 const proxy = require('./proxy.cjs');
 const runs = require('./runs.cjs');
 
-/** After this many reports between two messages, `*` stands for all further tables and keys. */
-const NAMES_MAX = 1024;
-const NAME_MAX = 1000;
 const IS_RECORDED = process.env.DHP_PROXY_HOSTS === '*' && !proxy.COMMAND;
 // These read SQL as `_dhp_hook/database/sql.py` does. Asking the sidecar would delay each new text.
 const COMMON = String.raw`--[^\n]*|/\*.*?\*/|'[^']*'|"[^"]*"`;
@@ -16,7 +13,7 @@ const SQLITE_TOKENS = new RegExp(String.raw`${COMMON}|\x60[^\x60]*\x60|\[[^\]]*\
 const POSTGRES_TOKENS = new RegExp(String.raw`(?<![\w$])(?:[eE]'(?:\\.|[^'\\])*'|(\$(?:[^\W\d]\w*)?\$).*?\1)|${COMMON}`, 'gs');
 const WRITE = /\b(insert|replace|merge|delete|(?<!for |key |do |on )update)(?: or \w+)?(?: into| from|(?<=update(?: or \w+)?))(?: only)? (?:[\p{L}\d_$]+ ?\. ?)*([\p{L}\d_$]+)/gu;
 
-/** @type {Set<string>} The target, the table or key, and the verb of each report since the last message. */
+/** @type {Set<string>} The target, the table, and the verb of each report since the last message. */
 const reported = new Set();
 
 /** Whether the calling code works for no run and no request, and outside a store that is protected. */
@@ -35,10 +32,9 @@ const keyOf = (target, name, verb) => `${verb} ${target}#${name}`;
  * @param {string} verb
  */
 function report(target, name, verb) {
-  const shown = reported.size < NAMES_MAX || reported.has(keyOf(target, name, verb)) ? name : '*';
-  if (reported.has(keyOf(target, shown, verb))) return;
-  reported.add(keyOf(target, shown, verb));
-  guarded('a write without a run', () => proxy.report('local', { changed: `${target}#${shown.slice(0, NAME_MAX)}`, verb }, ''));
+  if (reported.has(keyOf(target, name, verb))) return;
+  reported.add(keyOf(target, name, verb));
+  guarded('a write without a run', () => proxy.report('local', { changed: `${target}#${name}`, verb }, ''));
 }
 
 /**
@@ -56,4 +52,4 @@ function reporterOf(target, text) {
   return () => writes.forEach(([table, verb]) => report(target, table, verb));
 }
 
-module.exports = { isOwnCode, report, reported, reporterOf };
+module.exports = { reported, reporterOf };

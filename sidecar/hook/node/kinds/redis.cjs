@@ -10,7 +10,6 @@ const background = require('../core/background.cjs');
 const { drawsOf } = require('./draws.cjs');
 const frames = require('../core/frames.cjs');
 const fresh = require('./fresh.cjs');
-const ownWrites = require('../core/own_writes.cjs');
 const { guarded } = require('../core/patching.cjs');
 const proxy = require('../core/proxy.cjs');
 const { beforeUse } = require('../core/reports.cjs');
@@ -45,8 +44,6 @@ const OF_CHANNELS = /^([PS]?(PUBLISH|(UN)?SUBSCRIBE)|MONITOR)$/;
 /** A replay would not change the connection as these do. Two of them have passwords. */
 const NEVER_IN_STEP = /^(AUTH|HELLO|MONITOR|QUIT|RESET|SELECT|WATCH|[PS]?(UN)?SUBSCRIBE)$/;
 const TAKING = /^(B?([LR]POP|RPOPLPUSH|LMOVE|[LZ]MPOP|ZPOPM(IN|AX))|XREAD(GROUP)?)$/;
-/** The usual reads. Without a run, the server is not asked, so any other command counts as a write. */
-const READS = /^([MH]?GET|HMGET|HGETALL|H(KEYS|VALS)|H?EXISTS|TYPE|P?TTL|KEYS|[HSZ]?SCAN|\w*(LEN|CARD|COUNT)|Z(REV)?RANK|ZM?SCORE|[LXZ](REV)?RANGE(BY\w+)?|LINDEX|SMEMBERS|SM?ISMEMBER|X(READ|INFO|PENDING)|JSON\.M?GET|FT\..*|\w+_RO)$/;
 const QUEUES_MAX = 4096;
 /** A read with a longer reply is made again as a step, and so are the run's further ones of its name. */
 const REPLY_BYTES_MAX = 16 << 10;
@@ -182,20 +179,6 @@ class Connection {
   }
 
   /**
-   * Reports the keys that start-up code or a background loop may write. Most commands name one, and first.
-   * @param {Command} command
-   */
-  #noteOwnWrite(command) {
-    const name = nameOf(command);
-    if (READS.test(name) || OF_CHANNELS.test(name)) return;
-    let keys = command.slice(1, /^(DEL|UNLINK|MSET)$/.test(name) ? undefined : 2);
-    if (name === 'MSET') keys = keys.filter((_, at) => at % 2 === 0);
-    else if (/^(EVAL|EVALSHA|FCALL)$/.test(name)) keys = command.slice(3, 3 + Number(command[2]));
-    const server = this.#server.path ?? proxy.authorityOf(this.#server);
-    for (const key of keys) ownWrites.report(server, String(key), name.toLowerCase());
-  }
-
-  /**
    * Returns the client's result for a batch, live or from a recording.
    * @param {Batch} batch
    */
@@ -208,7 +191,6 @@ class Connection {
     // A recorded function is protected as a whole.
     if (!(run && isStep && this.isRecorded) || run.token.startsWith('fn')) {
       const isUse = !run && takes.length ? noteWorker(takes) : others.length > 0 || inner.length < batch.commands.length;
-      if (this.isRecorded && ownWrites.isOwnCode()) others.forEach((command) => this.#noteOwnWrite(command));
       const refusal = isUse && !runs.isInProbe() ? this.report() : undefined; // as for a rate limiter in middleware
       return this.after(() => this.#pass(batch, refusal));
     }

@@ -12,7 +12,7 @@ from typing import Any
 from . import loops, runs
 from .drawn import draws, fresh
 from .functions import PAUSE_S, Conversation
-from .uses import own_writes, reports
+from .uses import reports
 from .work import background
 
 STEP, OF_CONNECTION, UNRECORDED = "step", "of the connection", "unrecorded"
@@ -33,11 +33,6 @@ _OF_CHANNELS = re.compile(rb"[PS]?(PUBLISH|(UN)?SUBSCRIBE)|MONITOR")
 _NEVER_IN_STEP = re.compile(rb"AUTH|HELLO|MONITOR|QUIT|RESET|SELECT|WATCH|[PS]?(UN)?SUBSCRIBE")
 """A replay would not change the connection as these do."""
 _TAKING = re.compile(rb"B?([LR]POP|RPOPLPUSH|LMOVE|[LZ]MPOP|ZPOPM(IN|AX))|XREAD(GROUP)?")
-_READS = re.compile(
-    rb"[MH]?GET|HMGET|HGETALL|H(KEYS|VALS)|H?EXISTS|TYPE|P?TTL|KEYS|[HSZ]?SCAN|\w*(LEN|CARD|COUNT)|Z(REV)?RANK"
-    rb"|ZM?SCORE|[LXZ](REV)?RANGE(BY\w+)?|LINDEX|SMEMBERS|SM?ISMEMBER|X(READ|INFO|PENDING)|JSON\.M?GET|FT\..*|\w+_RO"
-)
-"""The usual reads. Without a run, the server is not asked, so any other command counts as a write."""
 _OF_CELERY = re.compile(rb"_kombu\.binding|celery-task-meta-")
 """A process declares its queues once. A job's result is read live, because a replay would miss its message."""
 _PRIORITY_MARK = b"\x06\x16"
@@ -118,18 +113,6 @@ def role_of(commands: list[list[bytes]]) -> str:
     # A recorded function, a tool's process and a framework's stored session are protected as a whole.
     is_inside = run is None or run.is_command or run.token.startswith("fn") or runs.in_store.get()
     return UNRECORDED if is_inside or any(map(_NEVER_IN_STEP.fullmatch, names)) else STEP
-
-
-def note_own_writes(server: str, commands: list[list[bytes]]) -> None:
-    """Reports the keys that start-up code or a background loop may write. Most commands name one, and first."""
-    for command in commands if own_writes.is_own_code() else ():
-        name, keys = command[0].upper(), command[1:2]
-        if name in (b"DEL", b"UNLINK", b"MSET"):
-            keys = command[1 :: 2 if name == b"MSET" else 1]
-        elif name in (b"EVAL", b"EVALSHA", b"FCALL") and command[2:] and command[2].isdigit():
-            keys = command[3 : 3 + int(command[2])]
-        for key in keys if _role(command) == STEP and not _READS.fullmatch(name) else ():
-            own_writes.report(server, key.decode(errors="replace"), name.decode(errors="replace").lower())
 
 
 class Reads:

@@ -227,7 +227,6 @@ def patch(module: Any) -> None:
         original: Function, connection: Any, data: bytes, commands: Any, *args: Any, **kwargs: Any
     ) -> None:
         role, names = redis.role_of(commands), [each[0].upper() for each in commands]
-        redis.note_own_writes(_state_of(connection).server, commands)
         is_whole = not _state_of(connection).is_in_multi and names.count(b"MULTI") == names.count(b"EXEC")
         if not (is_whole and role == redis.STEP and await client.record(connection, data, commands)):
             with runs.inside_store() if role == redis.OF_CONNECTION else nullcontext():

@@ -1,15 +1,11 @@
-"""Reports the tables and keys that start-up code and background loops change."""
+"""Reports the tables that start-up code and background loops change."""
 
 from __future__ import annotations
 
 from .. import proxy, runs
 
-NAMES_MAX = 1024
-"""After this many reports between two messages, ``*`` stands for all further tables and keys."""
-_NAME_MAX = 1000
-
 reported: set[tuple[str, str, str]] = set()
-"""The target, the table or key, and the verb of each report since the last message."""
+"""The target, the table, and the verb of each report since the last message."""
 
 
 def is_own_code() -> bool:
@@ -20,11 +16,9 @@ def is_own_code() -> bool:
 
 def report(target: str, name: str, verb: str) -> None:
     """Reports a write, once between two messages."""
-    if (target, name, verb) not in reported and len(reported) >= NAMES_MAX:
-        name = "*"
     if (target, name, verb) not in reported:
         try:  # noqa: SIM105
-            proxy.notify("local", "changed", f"{target}#{name[:_NAME_MAX]}", verb=verb)
+            proxy.notify("local", "changed", f"{target}#{name}", verb=verb)
         except OSError:  # the store must work without the sidecar
             pass
         reported.add((target, name, verb))  # only now, or another thread could go on before the sidecar knows
