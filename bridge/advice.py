@@ -127,6 +127,9 @@ _FIND_USES: Final = (
     "Look in the systems and files that the agent uses for what this task has changed. Undo what must not happen "
     "twice."
 )
+_RECORD_USES: Final = (
+    "Do that in a Python function that --record-function names or that has the decorator @recorded."
+)
 _REPEAT: Final = (Choice("resolve", "A repeat does no harm, or you have undone the changes", _RUN_AGAIN),)
 RESTORE_WARNING: Final = "every task goes back to the backup and may repeat its later effects; newer ones are lost"
 _ABANDON: Final = (
@@ -503,6 +506,41 @@ CASES: Final[Mapping[str, Case]] = {
         "files in --workspace. If a repeat does no harm, {declaration}.",
         subject="the task, which repeats what is not recorded",
     ),
+    "unrecorded/cut": Case(
+        MAY_RUN,
+        "The kill came in a tool, or in code after a tool loop, after the agent {use}, which is not recorded. "
+        "That code runs again. Finished tools do not.",
+        _FIND_USES,
+        _REPEAT,
+        _RECORD_USES,
+        subject="the task, which repeats its interrupted tool",
+    ),
+    "unrecorded/signed": Case(
+        MAY_RUN,
+        "In a finished tool the agent {use}, which is not recorded. A resume would skip that tool, but the "
+        "agent's signature covers its model requests, so the model cannot be given the tool's result.",
+        _FIND_USES,
+        _REPEAT,
+        "Give the agent an API key for its model in place of AWS credentials.",
+        subject="the task, which repeats what is not recorded",
+    ),
+    "unrecorded/missing": Case(
+        MAY_RUN,
+        "In a finished tool the agent {use}, which this host lacks. A resume does not run that tool again.",
+        "Copy those files to this host.",
+        (Choice("resolve", "The files are there, or the task does not need them", _RUN_AGAIN),),
+        "Keep the agent's files on a volume that every host has, or in --workspace.",
+        subject="the task, whose files are missing",
+    ),
+    "unrecorded/placeless": Case(
+        MAY_RUN,
+        "The re-run has sent a model request that fits no place in its recorded loop. The model may order a "
+        "finished tool again, in which the agent {use}.",
+        _FIND_USES,
+        _REPEAT,
+        _RECORD_USES,
+        subject="the task, which may repeat a finished tool",
+    ),
     "unrecorded/unobserved": Case(
         MAY_RUN,
         "The agent has no hook, or went on while its sidecar was down. A re-run repeats all that it did apart "
@@ -598,6 +636,7 @@ def case_of(review: Mark, mark: Mark) -> Case:
         "fork": "fork" in review,
         "hung": "hung" in review,
         "unobserved": "unobserved" in review,
+        str(review.get("cause")): "cause" in review,
         "receipt": not call,
     }
     names = (*(f"{reason}/{name}" for name, holds in variants.items() if holds), reason)

@@ -14,12 +14,15 @@ from bridge.a2a.turns.repeats import DRIVER, unrecorded_uses, unreplayable_uses
 from bridge.admission import FORGETS, Admitted, Basis, Exempt, Verb, as_journalled, is_declared
 from bridge.admission import settings_directory as settings_directory  # noqa: PLC0414 - released here
 from bridge.advice import described, repeatable_option
+from bridge.calls.stored.ledger import CallLedger
 from bridge.jsontext import Json
 from bridge.lifecycle import answered
 from bridge.lifecycle.coverage import LEFT_OPEN, UNRECORDED, Use
 from bridge.lifecycle.handoff import Handoff
+from bridge.resume.bookkeeping import covers_file
 
 PROTECTED, PROTECTED_EXCEPT, NOT_OBSERVED = "protected", "protected_except", "not_observed"
+REPLAY, RESUME, REVIEW, REPEAT = "replay", "resume", "review", "repeat"
 OWN_SERVER: Final = Verb.OWN_SERVER
 UNOBSERVED_REMEDY: Final = (
     "if that is HTTP, send it through the recording proxy; otherwise make it safe to repeat, or give the sidecar "
@@ -32,6 +35,16 @@ HOW_TO_ATTACH: Final = (
     "so does one with setcap or setuid"
 )
 _ALSO_FORGETS: Final = "a restarted agent also forgets this conversation, unless it stores that itself"
+_LOSES_MEMORY: Final = (
+    "a restarted agent loses what it holds in memory, but its model still gets this conversation"
+)
+_IN_A_LOOP: Final = "a finished tool that used it does not run again; a kill in such a tool needs a review"
+_RECOVERIES: Final = {
+    REPLAY: "a kill leads to a replay",
+    RESUME: "a kill leads to a resume from the model's transcript",
+    REVIEW: "a kill leads to a review",
+    REPEAT: "a kill leads to a replay that repeats what is not recorded, since the task has no tool loop",
+}
 LATE_USE_KEY: Final = "late-use/"
 """Before ``Config.program``, it names the stored time of that agent's last effect for a task that had ended."""
 _LATE_USE: Final = "the agent has had an effect after the end of a task, perhaps of this one"
@@ -142,6 +155,9 @@ class Protection(NamedTuple):
         costs: the other costs of a kill, each after its cause.
         exemptions: the uses that the gate has exempted, each with its rule.
         options: the ``--record-function`` that would record a use, where one is known.
+        recovery: what a kill leads to. ``REPEAT`` is a replay that repeats unrecorded uses.
+        books: the places that are the application's bookkeeping.
+        resumed: see ``CallLedger``.
     """
 
     verdict: str
@@ -152,6 +168,9 @@ class Protection(NamedTuple):
     costs: Sequence[tuple[str, str]] = ()
     exemptions: Sequence[tuple[Use, Exempt]] = ()
     options: Mapping[Use, str] = {}
+    recovery: str = REPLAY
+    books: Sequence[str] = ()
+    resumed: Json | None = None
 
     @classmethod
     def of(cls, handoff: Handoff, home: str, *, has_late_use: bool = False) -> Protection:
@@ -168,13 +187,19 @@ class Protection(NamedTuple):
             for name, functions in coverage.functions.items()
             if LEFT_OPEN not in functions
         }
+        calls = handoff.calls or CallLedger()
+        recovery = RESUME if calls.resumed or (uses and calls.has_loop) else REPEAT if uses else REPLAY
+        recovery = REVIEW if coverage.asks_review and (uses or not is_observed) else recovery
         return cls(
-            verdict, uses, harmless, coverage.was_unattached, coverage.is_checked, costs, exemptions, options
-        )
+            verdict, uses, harmless, coverage.was_unattached, coverage.is_checked, costs, exemptions, options,
+            recovery, sorted(calls.books), calls.resumed,
+        )  # fmt: skip
 
     @property
     def headline(self) -> str:
         """The verdict in words."""
+        if self.verdict == PROTECTED_EXCEPT and self.recovery == RESUME:
+            return "protected by a resume, with these limits:"
         if self.verdict == PROTECTED_EXCEPT and self.costs:
             return "protected, except for these:"
         is_sampled = self.verdict == NOT_OBSERVED and bool(self.uses)
@@ -186,13 +211,35 @@ class Protection(NamedTuple):
     @property
     def lines(self) -> list[str]:
         """One line for each use. They hold the agent's text, unescaped."""
+        forgets = _LOSES_MEMORY if self.recovery == RESUME else _ALSO_FORGETS
         return [
             *(f"not recorded: {_named(each)} ({self._remedy(each)})" for each in self.uses),
             *self.warnings,
-            *[_ALSO_FORGETS] * bool(self.uses and self.verdict == PROTECTED_EXCEPT),
+            *[forgets] * bool(self.uses and self.verdict == PROTECTED_EXCEPT),
             *(f"not recorded: {_named(each)} (declared repeatable)" for each in self.harmless),
             *[f"{NOT_ATTACHED} ({HOW_TO_ATTACH})"] * self.was_unattached,
         ]
+
+    @property
+    def ways(self) -> list[str]:
+        """The lines about the way of recovery, before a kill and after one."""
+        return [*filter(None, (self.outlook, self.outcome))]
+
+    @property
+    def outlook(self) -> str:
+        """Says which way of recovery a kill leads to."""
+        if self.recovery == REPLAY and self.books:
+            return f"{_RECOVERIES[REPLAY]}, or to a resume if start-up code changes the agent's own store"
+        return _RECOVERIES[self.recovery]
+
+    @property
+    def outcome(self) -> str:
+        """Says what the task's last resume has done, or "" if it has had none."""
+        if (plan := self.resumed) is None:
+            return ""
+        skipped = len(plan.get("skipped", ()))
+        text = f"run {plan['run']} resumed from the model's transcript; rounds skipped: {skipped}"
+        return text + "; the agent's own store may have got the message twice" * ("places" in plan)
 
     @property
     def warnings(self) -> list[str]:
@@ -219,6 +266,12 @@ class Protection(NamedTuple):
         return "system check: none, so the writes and connections of native code were not seen"
 
     def _remedy(self, use: Use) -> str:
+        if self.recovery == RESUME and covers_file(self.books, use[1]):
+            return "the agent's own bookkeeping, which a resume writes again"
+        if self.recovery == RESUME:
+            return _IN_A_LOOP + (
+                f". To record it, give the sidecar {self.options[use]}" if use in self.options else ""
+            )
         is_unobserved = self.verdict == NOT_OBSERVED and use[0] == "used" and use not in self.options
         return UNOBSERVED_REMEDY if is_unobserved else remedy(use, self.options.get(use, ""))
 
@@ -226,6 +279,8 @@ class Protection(NamedTuple):
         """Returns the verdict as ``show --json`` prints it."""
         return {
             "verdict": self.verdict,
+            "recovery": self.recovery,
+            **({"resumed": self.outcome} if self.resumed else {}),
             "uses": [
                 {"verb": verb, "name": name, "remedy": self._remedy((verb, name))}
                 | ({"option": self.options[verb, name]} if (verb, name) in self.options else {})

@@ -290,9 +290,12 @@ class Sidecar:
             waiting,
             self.push_sender,
             lambda: version_of(link.code if isinstance(link, LaunchedLink) else "", link.card),
+            lambda: agent.process.own_writes,
         )
         self.sweep_requested = asyncio.Event()
-        self.runs = Runs(self.steps.may_end_turn, OutputSecrets(self.steps), self.steps.server_ids)
+        self.runs = Runs(
+            self.steps.may_end_turn, OutputSecrets(self.steps), self.steps.server_ids, self.steps.resumes
+        )
         self.traces = TraceReservations(env, lease, agent, self._store_for_calls, self.runs)
         lookup = ContextLookup(env, agent, waiting, BindingCache(waiting), self._visible_tasks)
         slots, lane_keys = scheduler.slots, partial(self.keys.derive, "queue lanes")

@@ -107,7 +107,17 @@ KILLS = (
 )
 RECORDING = tuple(
     f"tests/integration/{each}"
-    for each in ("commands", "conversations", "databases", "forks", "hook", "redis", "tutorials", "unkilled")
+    for each in (
+        "commands",
+        "conversations",
+        "databases",
+        "forks",
+        "hook",
+        "redis",
+        "resume",
+        "tutorials",
+        "unkilled",
+    )
 )
 SERVICES = tuple(
     f"tests/integration/{each}"

@@ -24,7 +24,9 @@ from bridge.lifecycle.states import TRANSITIONS, State
 from bridge.review import decisions
 from bridge.step_kinds import StepKind
 
-_SHOW_NO_WORK = ("unrecorded", "outside", "grant", "memory", "values", "format", "answer", "delivered")
+_SHOW_NO_WORK = (
+    "unrecorded", "outside", "grant", "memory", "values", "format", "answer", "delivered", "resume", "books",
+)  # fmt: skip
 """The phases of ``call`` entries that do not prove that an agent has accepted a request."""
 
 GRANT: Final = answered.GRANT

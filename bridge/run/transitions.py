@@ -57,6 +57,8 @@ UNPROVEN_END = described({"reason": "unproven_end"})
 CLI_KILLED = "cli_killed"
 STALE_ROWS = "stale_rows"
 """The run was about to write in a transaction whose replayed rows have changed."""
+DIVERGED_RUN = "diverged"
+"""A re-run has left its recordings, and the next one resumes from the model's transcript."""
 STORE_OUTAGE = "store_outage"
 """The run has failed after its agent gave up a call that was waiting for the store."""
 CANCELED_TEXT = "Canceled by the client."

@@ -126,6 +126,12 @@ class Deploys:
         recording.accept(step)
         self.passed.add(recording.call)
 
+    def note_placed(self, recording: Recording, call: Call) -> None:
+        """Notes a recording that answers a call by its place, if a deploy has changed its instructions."""
+        is_older = self._is_of_other_version(recording)
+        if is_older and self.members(call)["deploy"]["instructions"] != recording.deploy["instructions"]:
+            self.passed.add(recording.call)
+
     def outdate(self) -> None:
         """Gives up the recordings after the last effect or question, because the new instructions apply there."""
         history = self._history

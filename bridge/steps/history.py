@@ -72,6 +72,8 @@ class History:
         last_act: the position of the last step or output before this run. Nothing has used a later read.
         last_asked: the newest recording of an earlier run that this run has taken, or None.
         last_ms: the wall-clock time of the last entry of an earlier run's steps.
+        resumes: the run resumes; see ``bridge.resume.plan``.
+        dropped: the steps that a resume has left out.
     """
 
     def __init__(self, run: int, *, is_complete: bool = False) -> None:
@@ -90,6 +92,9 @@ class History:
         self.before_question = self._last_made = 0
         self.last_act, self._acted_at = inf, 0
         self.last_asked: Recording | None = None
+        self.resumes, self.dropped = False, set[int]()
+        self._placed: dict[str, int] = {}  # see ``place``: the recordings by key
+        self._drawn: dict[int, tuple[Json, Json]] = {}  # by call, what it has added to ``ids`` and ``server_ids``
         self._contexts: set[str] = set()  # that children are known to have
         self._open: OrderedDict[int, Recording] = OrderedDict()
         self._delivered: deque[Recording] = deque(maxlen=_DELIVERED_KEPT)
@@ -121,6 +126,11 @@ class History:
         """The recordings that the run has not taken, by call."""
         return self._open
 
+    def unused_by_others(self, call: int) -> bool:
+        """Whether another run has left a recording that this one may still take."""
+        recording = self._open.get(call)
+        return recording is not None and recording.run != self.run and not recording.replaced
+
     def has_recording_for(self, target: str) -> bool:
         """Whether a call to a target may be answered from the journal, or held for a review."""
         return any(
@@ -145,6 +155,8 @@ class History:
             self._apply_intent(position, body, at)
         elif kind is Kind.CALL and body["phase"] == CallPhase.OVERRULED:
             self.is_overruled = True
+        elif kind is Kind.CALL and body["phase"] == CallPhase.RESUME:
+            self._apply_resume(body)
         elif kind is Kind.CALL and (recording := self._open.get(body["call"])) is not None:
             self._apply_later(recording, position, body, at)
         elif kind is Kind.RESOLVED or (kind is Kind.CALL and body["phase"] == CallPhase.DECIDED):
@@ -171,6 +183,23 @@ class History:
         elif kind is not Kind.ORPHANED and (body.get("phase") != CallPhase.READS or "bypassed" in body):
             self._acted_at = position
 
+    def _apply_resume(self, plan: Mapping[str, Any]) -> None:
+        self.resumes |= "review" not in plan
+        self.dropped.update(plan.get("dropped", ()))
+        for call in plan.get("dropped", ()):
+            self._open.pop(call, None)
+        for side_call in filter(None, map(self._open.get, plan.get("waived", ()))):
+            side_call.is_late = True
+        withheld, shifted = {*plan.get("withheld", ())}, {*plan.get("shifted", ())}
+        self._drawn = {
+            call: ({key: ids[key] for key in ids.keys() - shifted}, server_ids)
+            for call, (ids, server_ids) in self._drawn.items()
+            if call not in withheld
+        }
+        self.ids, self.server_ids = {}, {}
+        for ids, server_ids in self._drawn.values():
+            self.ids, self.server_ids = ids | self.ids, server_ids | self.server_ids
+
     def _apply_receipts(self, marks: Sequence[Mapping[str, Any]]) -> None:
         """An agent that reports its effects through the durability extension skips those that it has made."""
         for mark in marks:
@@ -190,6 +219,7 @@ class History:
         self._affected.clear()
         # The hook's keys count from a run's start, and would give an old effect's id to a new one.
         self.ids.clear()
+        self._drawn = {call: ({}, server_ids) for call, (_, server_ids) in self._drawn.items()}
         self._resumes_at = position
 
     def _apply_intent(self, position: int, body: Mapping[str, Any], at: int) -> None:
@@ -220,8 +250,11 @@ class History:
         self._note_earlier_run(begun)
         self.varying.update(body.get("varying", ()))
         self.starts.apply(body.get("started", {}))
-        for key, value in () if self._resumes_at else body.get("ids", {}).items():
+        ids = {} if self._resumes_at else body.get("ids", {})
+        for key, value in ids.items():
             self.ids.setdefault(key, value)
+        if ids or "server_ids" in body:
+            self._drawn.setdefault(begun.call, (ids, body.get("server_ids", {})))
         if begun.nearest and body["phase"] == CallPhase.INTENT:
             self._superseded_before = begun.run
 
@@ -401,6 +434,8 @@ class History:
 
     def find(self, call: Step) -> Recording | None:
         """Returns the recording that answers a call, or else an earlier try of the same call."""
+        if (placed := self._open.get(self._placed.get(call.key, 0))) is not None:
+            return placed
         repeats = (each for each in self._repeats if call.is_retry and each.is_for(call))
         found = next(repeats, None) or self._best(call, ())
         may_vary = self.varying or self.starts.earlier
@@ -412,6 +447,10 @@ class History:
         if found is None and call.is_retry:  # the client's time ran out just as its answer was written
             found = next((each for each in reversed(self._delivered) if each.is_for(call)), None)
         return found or (self._taken_early(call) if call.is_optional else None)
+
+    def place(self, call: Step, recording: int) -> None:
+        """Lets a model call take a recording because of its place in a tool loop, whatever its content."""
+        self._placed[call.key] = recording
 
     def _taken_early(self, call: Step) -> Recording | None:
         """Returns the answer that this run has used to fill a cache, although later steps may depend on it."""

@@ -21,6 +21,7 @@ from itertools import takewhile
 from stat import S_ISREG
 from typing import Final, NamedTuple
 
+from bridge.admission import has_log_name
 from bridge.workspace.content import GIT_OBJECT, Read, additions, is_alike, is_appended, likeness, may_be_progress
 from bridge.workspace.git import is_bookkeeping, is_stored
 from bridge.workspace.history import MODEL, READ, TOOL, CallPoint, History, Snapshot
@@ -157,6 +158,19 @@ class FileReplay:
         if request and not earlier:
             self._stale.update(self._read_otherwise(point, current, request))
         return current
+
+    def skip_to(self, point: CallPoint, current: Tree, open_files: Collection[str]) -> Tree | str:
+        """Returns the files for a call after skipped rounds, whose changes no tool makes again; or why not."""
+        target = self._with_kept(point.before, current)
+        if target is None or not self._history.follows(point.before, self.at):
+            return "the files of the skipped rounds do not fit those of the re-run"
+        in_use = [path for path in differing(current, target) if path in open_files]
+        if needed := [path for path in in_use if not has_log_name(path)]:
+            return f"the skipped rounds have changed files that the agent has open: {listed(needed)}"
+        self._objects.update(filter(is_stored, current.keys() - target.keys()))
+        self.at, self._waiting, self._applied, self._stale, self._unconfirmed = point.before, [], {}, set(), {}
+        self._first_model_call, self._newest_call = None, max(self._newest_call, point.call)
+        return changed(target, {path: current.get(path) for path in in_use})
 
     def after_tool(self, point: CallPoint, current: Tree, open_files: Collection[str]) -> Tree:
         """Returns the files with the changes of a replayed tool. ``open_files`` are being written, and stay."""

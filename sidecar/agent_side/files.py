@@ -10,10 +10,13 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from stat import S_ISREG
 
+from bridge.resume.bookkeeping import has_mark
 from sidecar.util import host
 
 CA_BYTES_MAX = 8 << 20
+SEARCHED_BYTES, MTIME_SLACK_S = 1 << 20, 2.0
 CERTIFICATE = re.compile(rb"-----BEGIN [A-Z ]*CERTIFICATE-----[^-]+-----END [A-Z ]*CERTIFICATE-----")
 _SYSTEM_CAS = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
 _HASHED = re.compile(r"[0-9a-f]{8}\.\d+")
@@ -36,6 +39,22 @@ def node_id(path: Path) -> tuple[int, int] | None:
 def absent(paths: Sequence[str]) -> list[str]:
     """Returns the paths that do not exist."""
     return [each for each in paths if not os.path.exists(each)]  # noqa: PTH110 - does not raise
+
+
+def holding(paths: Sequence[str], marks: Sequence[Sequence[str]], since: float) -> dict[str, bool]:
+    """Returns for each path that exists whether it has changed since a Unix time, and has all texts of a mark.
+
+    Only the end of a large file is read.
+    """
+    found = {}
+    for path in paths:
+        with suppress(OSError):
+            status, found[path] = os.stat(path), False  # noqa: PTH116
+            if S_ISREG(status.st_mode) and status.st_mtime >= since - MTIME_SLACK_S:
+                with Path(path).open("rb") as file:
+                    file.seek(max(0, status.st_size - SEARCHED_BYTES))
+                    found[path] = has_mark(file.read(SEARCHED_BYTES).decode("latin-1"), marks)
+    return found
 
 
 def real_program(name: str, directory: str, path: str) -> str:

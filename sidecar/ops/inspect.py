@@ -380,7 +380,7 @@ def _print_verdict(screen: CommandOutput, protection: Protection, refusal: str, 
     assumed = protection.assumptions
     if not everything and (more := len(assumed[_ASSUMPTIONS_SHOWN:])):
         assumed[_ASSUMPTIONS_SHOWN:] = [f"and {more} more, which --all lists"]
-    for text in (*protection.lines, *assumed, protection.system_check):
+    for text in (*protection.lines, *protection.ways, *assumed, protection.system_check):
         screen.line(f"  {visible(text, 2000)}")
 
 

@@ -112,6 +112,7 @@ class _Summary:
             assumed = protection.assumptions
             yield "verdict", protection.headline
             yield from _first("", protection.lines, most)
+            yield from (("", line) for line in protection.ways)
             if assumed:
                 yield "", assumed[0] + f", and {len(assumed) - 1} more" * (len(assumed) > 1)
             if self._is_protected and not protection.is_checked:

@@ -36,6 +36,7 @@ from sidecar.proxy.http.mcp_sessions import McpSessions
 from sidecar.proxy.http.parsing import CallParser
 from sidecar.proxy.http.performers import http_of
 from sidecar.proxy.http.refreshes import Refreshes
+from sidecar.proxy.http.second_runners import SecondRunners
 from sidecar.proxy.messages import (
     Reply,
     Request,
@@ -47,6 +48,7 @@ from sidecar.proxy.outbound.children import Children
 from sidecar.proxy.replay import secret_reuse
 from sidecar.proxy.steps import OpenStep, StepRequest, run_step
 from sidecar.proxy.unknown_origin import OwnedJournalOf, UnattributedEffects
+from sidecar.recording import bookkeeping
 from sidecar.recording.driver import StepDriver, StepDrivers
 from sidecar.recording.journal import CallJournal, CallRefused, fenced, journal_unavailable
 from sidecar.recording.values import ValueJournal
@@ -89,6 +91,7 @@ class Recorder:
         self.sessions = StoredSessions(env, attribution, steps, self._unattributed.journal)
         self.connections = Connections(env, attribution, steps, self._shared.children.sidecars)
         self.mcp = McpSessions(self._shared, store, attribution, steps)
+        self._second_runners = SecondRunners(env, attribution, steps)
         self._lists = McpLists(store, link.endpoint)
         self._refreshes = Refreshes(env, store, sender, attribution, steps, self.parser.principals)
 
@@ -140,7 +143,7 @@ class Recorder:
             await (request if run is None else self._guarded(run, request)).forward()
         elif call.is_optional:
             await self._answer_listing(request)
-        else:
+        elif call.api not in MODELS or request.token or not await self._second_runners.answer(request):
             request = await self.gate.system.before_step(request, look)
             with attribution.foreign.during(call):
                 await self._attribute_and_answer(request)
@@ -223,6 +226,11 @@ class Recorder:
             await request.on_model_call(runs if run is None else [run], call.body)
         if run is not None:
             await self._answer_step(run, request)
+        elif runs and "is_books" in request.members:  # each of them will resume, and write it again
+            for each in runs:
+                bookkeeping.note(self.steps.journal(each), background=True)
+                await self.steps.journal(each).committed()
+            await request.forward()
         elif runs and call.effect.guarded:
             await self._unattributed.answer(runs, request)
         else:

@@ -18,7 +18,7 @@ from bridge.calls import drift
 from bridge.calls.identity.keys import Call, Effect, differences, outline
 from bridge.calls.services.apis import MODELS
 from bridge.calls.stored.deltas import Text
-from bridge.calls.stored.ledger import step_of
+from bridge.calls.stored.ledger import DIVERGED, step_of
 from bridge.calls.stored.requests import StoredRequest
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
@@ -153,7 +153,7 @@ class Performer:
             members["api"] = step.call.api
         if (stored := step.stored_request()) is not None:
             limits = config.record.answer_bytes_max, config.journal.task_bytes_max
-            members["request"] = step.journal.request_member(*stored, *limits)
+            members["request"], step.stored_text = step.journal.request_member(*stored, *limits), stored[1]
         members |= step.request.members | step.driver.deploys.take_outdated() | (step.snapshot or {})
         return intent | members | {"outline": outline(step.call)}
 
@@ -205,6 +205,9 @@ class OpenStep:
         recording: the step's own recording, once a step that may ``escalate`` is sent.
         use: for an operator, why the step is not simply repeated or replayed; or "".
         held_members: further members for the entry that holds the step for a review.
+        follows_skip: its recording comes after rounds that the run skips.
+        sent: the parsed body and the bytes that are sent in place of the agent's, or None.
+        stored_text: the text of the request that its intent stores, or None.
         is_held: the step has been held or refused, and its run is being stopped.
     """
 
@@ -222,6 +225,9 @@ class OpenStep:
         self.stored, self.held_members = Json(), Json()
         self.recording: Recording | None = None
         self.use, self.is_held = "", False
+        self.sent: tuple[Json, bytes] | None = None
+        self.stored_text: Text | None = None
+        self.follows_skip = False
 
     async def follow(self, pending: PendingStep) -> None:
         """Carries out the machine's verdicts until the agent has its answer."""
@@ -274,7 +280,11 @@ class OpenStep:
             await self.follow(pending)
 
     async def _held(self, intent: Json) -> CallRefused:
-        self.is_held = True
+        self.is_held, position = True, self.journal.next_position
+        if intent["reason"] == DIVERGED and self.is_own and await self.driver.start_over(may_skip=not self.use):
+            return fenced()
+        if intent["call"] == position:  # it is named by its entry, and others may have been appended meanwhile
+            intent["call"] = self.journal.next_position
         intent.pop("parent", None)
         intent |= ({"use": self.use} if self.use else {}) | self.held_members
         self.journal.append_intent(self.call, self.performer.annotate(self, intent))
@@ -311,14 +321,18 @@ class OpenStep:
         run, request = self.run, self.request
         if not (self.is_own and self.env.config.stores_requests):
             return None
-        headers = dict(request.headers)
-        return run.requests.in_blocks(self.call, request.path, headers, request.content, run.secrets.without)
+        call, content = self.call, request.content
+        if self.sent is not None:
+            call, content = replace(call, body=self.sent[0]), self.sent[1]
+        return run.requests.in_blocks(call, request.path, dict(request.headers), content, run.secrets.without)
 
     async def prepare_files(self, files: CallFiles) -> None:
         """Does the slow work on the files before a recording is taken, so that a client's retry still finds it."""
         history = self.driver.history
         earlier = history.find(self.identity)
         with self._unless_turn_ends(earlier):
+            if earlier is not None and self.follows_skip:
+                await files.skip_to(earlier.call)
             if earlier is not None:
                 await files.before_match(self.call, earlier.call, history.expects)
             if not (self.run.recorded_only or (earlier is not None and history.may_replay(earlier))):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Self
 
 from bridge.calls.identity.local_output import LocalOutput
-from bridge.calls.stored.ledger import STEPS_FORMAT, STORED_SESSION, WORKSPACE
+from bridge.calls.stored.ledger import DIVERGED, STEPS_FORMAT, STORED_SESSION, WORKSPACE
 from bridge.steps import actions as do
 from bridge.steps import inputs as on
 from bridge.steps.actions import Progress
@@ -22,9 +22,10 @@ from bridge.steps.kinds.secret import ProcessSecrets
 from bridge.steps.machine import TURN_END, Machine
 from bridge.steps.model import Outcome, Step
 from sidecar.errors import StoreError
-from sidecar.ports import EntryReader, Sealer
+from sidecar.ports import Sealer
 from sidecar.recording.commands import RunCommands
 from sidecar.recording.journal import CallJournal, CallRefused
+from sidecar.recording.resumes import OwnWrites, Resumes, ResumeStore, RunResume
 from sidecar.records import Json
 from sidecar.runtime.agent_state.runs import Run
 from sidecar.runtime.environment import Environment
@@ -49,11 +50,15 @@ class StepDriver:
         transactions: the run's ``RunTransactions``, once it has used a database.
         redis_servers: its ``kinds.redis.Server`` for each target.
         locks: those in Redis that it has been given from recordings.
+        resume: its place in the task's loops.
+        books: knows the application's bookkeeping.
     """
 
     def __init__(
-        self, env: Environment, journal: CallJournal, history: History, commands: RunCommands, version: str
-    ) -> None:
+        self, env: Environment, journal: CallJournal, history: History, commands: RunCommands, version: str,
+        *, resumes: Resumes,
+    ) -> None:  # fmt: skip
+        self.resume, self.books = RunResume(env, resumes, journal, history), resumes.books
         self._env, self._journal, self._run, self.commands = env, journal, journal.run, commands
         self.history, self._machine = history, Machine(journal.run.task, history)
         self.deploys, self.has_missed = Deploys(history, version), False
@@ -90,6 +95,11 @@ class StepDriver:
     def begin(self, step: Step, overspent: str = "") -> PendingStep:
         """Returns a new request, for use as a context manager."""
         return PendingStep(self, on.Request(step, overspent), self._pending)
+
+    async def start_over(self, *, may_skip: bool = True) -> bool:
+        """See ``RunResume.start_over``."""
+        unused = [effect.call for effect in self.history.unused_effects(from_turn=self.facts.from_turn)]
+        return await self.resume.start_over(unused, may_skip=may_skip)
 
     async def notice_hang_ups(self) -> None:
         """An agent closes a try before it goes on, but both may reach this process in one turn of its loop."""
@@ -184,6 +194,7 @@ class StepDrivers:
 
     Args:
         version: returns the agent's version; see ``bridge.steps.deploys``.
+        own_writes: see ``Resumes``.
 
     Attributes:
         secrets: the drawn secrets that have been replayed to runs.
@@ -192,8 +203,10 @@ class StepDrivers:
     """
 
     def __init__(
-        self, env: Environment, store: EntryReader, sealer: Sealer, version: Callable[[], str] = str
-    ) -> None:
+        self, env: Environment, store: ResumeStore, sealer: Sealer, version: Callable[[], str] = str,
+        own_writes: Callable[[], OwnWrites] = dict,
+    ) -> None:  # fmt: skip
+        self.resumes = Resumes(env, store, sealer, own_writes)
         self._env, self._store, self._sealer, self._version = env, store, sealer, version
         self.secrets, self.agent_side = ProcessSecrets(), env.agent_side
         self.change_counters = BoundedDict[str, ChangeCounter](RUNS_KEPT)
@@ -224,12 +237,28 @@ class StepDrivers:
             history.waive(self._env.config.records)
             self._replaced_ids |= history.replaced_ids.effects
             history.replaced_ids.effects = self._replaced_ids
-            run.steps = StepDriver(self._env, self.journal(run), history, self.commands(run), self._version())
+            run.steps = StepDriver(
+                self._env, self.journal(run), history, self.commands(run), self._version(), resumes=self.resumes
+            )
         return run.steps
 
     async def of_run(self, run: Run) -> StepDriver:
         """Like ``of``, for a caller that does not wait on behalf of a call."""
         return await self.of(self.journal(run))
+
+    async def judge_write(
+        self, runs: Sequence[Run], writes: Mapping[str, str], *, is_evident: bool = False
+    ) -> tuple[Json, bool]:
+        """Returns ``Bookkeeping.judge`` for a write of one of some runs, and whether a resume lets it pass.
+
+        Raises:
+            CallRefused, StoreError: a journal cannot be read.
+        """
+        drivers = {run: await self.of_run(run) for run in runs if run.journal is not None}
+        marks = [(self.journal(run), driver.resume.marks) for run, driver in drivers.items()]
+        members = await self.resumes.books.judge(writes, marks, is_evident=is_evident) if drivers else {}
+        is_resumed = len(runs) == 1 and all(driver.history.resumes for driver in drivers.values())
+        return members, "is_books" in members and is_resumed
 
     async def server_ids(self, run: Run) -> dict[str, str]:
         """Returns a re-run's ``History.server_ids``. Without them it gets new ids, which is safe."""
@@ -246,17 +275,24 @@ class StepDrivers:
         if run.halting and journal.ledger and journal.ledger.unsettled.keys() & {WORKSPACE, STORED_SESSION}:
             return False  # the stop has cut this turn short, so it has no result, and has left nothing out
         has_effects = run.continues_others and journal.ledger is not None and bool(journal.ledger.affected)
-        while (run.steps is not None or has_effects) and run.is_wanted:
+        has_loop = journal.ledger is not None and journal.ledger.has_loop and run.number > 1
+        while (run.steps is not None or has_effects or has_loop) and run.is_wanted:
             with suppress(CallRefused, StoreError):
                 driver = await self.of(journal)
+                if has_loop and await driver.resume.retries_message():
+                    return False
                 await driver.commands.end_turn(journal, is_question=is_question)
                 await driver.notice_hang_ups()
+                await driver.books.check_files(journal, driver.resume.marks)
                 with driver.begin(TURN_END) as pending:
                     answers = run.conversation.turn().answers if is_question else None
                     pending.tell(on.TurnEnding(pending.request, is_question, answers))
                     verdict = await pending.verdict(asyncio.Event())
                 if not isinstance(verdict, do.Hold):
                     return True
+                is_diverged = verdict.entries and all(entry["reason"] == DIVERGED for entry in verdict.entries)
+                if is_diverged and await driver.start_over():
+                    return False
                 journal.require_format(STEPS_FORMAT)
                 for entry in verdict.entries:
                     journal.append(entry)

@@ -38,7 +38,7 @@ RESTORED_TEXT = {
 UNSAVED_TEXT = "The task's files are not protected. If its run is lost, it waits for a review."
 REDEPLOYED_TEXT = (
     "The agent was deployed with other instructions during this conversation. The steps that were done keep the "
-    "model's earlier answers, and later steps use the new instructions."
+    "model's earlier answers, and the new instructions apply from the next turn at the latest."
 )
 UNREAD_TEXT = "The agent's stored Task could not be read. Any output that the agent did not stream is missing."
 ASKED_AGAIN_TEXT = (
@@ -113,6 +113,12 @@ class Notices:
         """Notes that the current run's agent has not seen the earlier turns, and why they were not replayed."""
         notice = {"reason": reason, "attempt": attempt, "message": FORGOTTEN_TEXT}
         self._set_notice("forgotten", notice | ({"obstacle": obstacle} if obstacle else {}))
+
+    def withdraw_forgotten(self) -> Json | None:
+        """Takes the run's ``/forgotten`` notice back before any event has carried it, and returns it."""
+        if (notice := self.forgotten) is not None:
+            del self._all[BOUND_NOTICES["forgotten"]], self.of_run["forgotten"]
+        return notice
 
     def restore(self, how: Json, attempt: int) -> None:
         """Notes that the current run's agent was given the earlier turns. ``how`` has at least ``mode``."""

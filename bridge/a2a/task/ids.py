@@ -25,9 +25,10 @@ class IdMap:
         agent_task: the agent's id for the running attempt, "" while unknown.
         agent_context: the agent's context id, "" while unknown.
         others: public id to agent id, for other tasks that messages may refer to.
+        renamed: by the id under which the agent has got a client's message, the client's own.
     """
 
-    __slots__ = ("_open", "agent_context", "agent_task", "others", "public_context", "public_task")
+    __slots__ = ("_open", "agent_context", "agent_task", "others", "public_context", "public_task", "renamed")
 
     def __init__(
         self,
@@ -43,6 +44,7 @@ class IdMap:
         self.agent_task = agent_task
         self.agent_context = agent_context
         self.others: dict[str, str] = {}
+        self.renamed: dict[str, str] = {}
         self._open = follow or not agent_task
 
     def rebind(self) -> None:
@@ -191,6 +193,8 @@ class IdMap:
 
     def _message_to_public(self, message: Json) -> None:
         # Messages inside a task belong to it, whatever ids an agent wrote there. Absent ids stay absent.
+        if self.renamed and (own := self.renamed.get(str(message.get("messageId")))):
+            message["messageId"] = own
         if message.get("taskId"):
             message["taskId"] = self.public_task
         if message.get("contextId"):

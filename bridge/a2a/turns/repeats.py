@@ -239,6 +239,8 @@ def _obstacle(task: TaskRecord, repeatable: Sequence[str], late_ms: int, *, need
         return "was stored by a newer release"
     if unreplayable_uses(task.calls, repeatable, is_hooked=task.is_hooked):
         return UNRECORDED
+    if task.calls.resumed is not None:
+        return "has resumed from the model's transcript, which a replay cannot repeat"
     if task.unseen:
         return "has ordered a command that the sidecar has not seen"
     if any(name.startswith(DRIVER) for _, name in unrecorded_uses(task.calls, (), is_hooked=task.is_hooked)):

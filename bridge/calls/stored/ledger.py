@@ -45,6 +45,8 @@ may hold a secret are encrypted together in ``sealed``.
 - ``grant``: the state of an OAuth grant, and the digests of some of its ``tokens``; see ``identity.grants``.
 - ``reads``: transactions that are open or wrote nothing; see ``bridge.steps.kinds.transaction``. About no call.
 - ``values``: random values and clock readings; see ``bridge.steps.kinds.value``. It is about no call.
+- ``resume``: the next run resumes from the model's transcript; see ``bridge.resume.plan``. About no call.
+- ``books``: the places of the application's bookkeeping; see ``bridge.resume.bookkeeping``. About no call.
 - ``format``: the entries that follow need a reader of this format.
 - ``fork``: the entries that ``bridge.forks.copies`` describes follow (``copying``), or are complete.
 - ``decided``: among those, the ``effects`` of an operator's resolution.
@@ -139,8 +141,10 @@ REDIS_FORMAT: Final = 11
 """The format of a task with a recorded Redis command. A reader of format 10 would send it again."""
 NODE_SQLITE_FORMAT: Final = 11
 """The format of a task whose Node agent has a recorded SQLite file. Format 10's hook would repeat its writes."""
-NEWEST_FORMAT: Final = 11
-"""A task with a higher format is left to newer sidecars. The last release knows the formats up to 10."""
+RESUME_FORMAT: Final = 12
+"""The format of a task that resumes, or whose requests are spliced. Format 11 would repeat the skipped rounds."""
+NEWEST_FORMAT: Final = 12
+"""A task with a higher format is left to newer sidecars. The last release knows the formats up to 11."""
 
 _KNOWN: Final = ("task", "state")
 _NOT_ATTEMPTED: Final = frozenset({501, 503})
@@ -182,6 +186,8 @@ class CallPhase(StrEnum):
     DOUBT = "doubt"
     FORK = "fork"
     DECIDED = "decided"
+    RESUME = "resume"
+    BOOKS = "books"
 
 
 def step_of(call: int) -> str:
@@ -234,6 +240,9 @@ class CallLedger:
         format: the format of the entries from here on.
         further_formats: the task's formats from ``REVIEW_FORMAT`` on, each of which implies no other.
         has_calls: a call was sent or held. Otherwise the entries are only about files.
+        has_loop: a model call that offers tools has a checkpoint, so a re-run can resume.
+        resumed: the body of the last ``resume`` entry that a run has begun with, or None.
+        books: the places that are known to be bookkeeping.
         is_copying: the task is a fork that lacks some of its original's entries, and so must not run.
     """
 
@@ -264,6 +273,11 @@ class CallLedger:
     rules: dict[tuple[str, str], str | None] = field(default_factory=dict)
     grants: set[str] = field(default_factory=set, kw_only=True)
     coding_agents: set[str] = field(default_factory=set, kw_only=True)
+    has_loop: bool = field(default=False, kw_only=True)
+    resumed: Json | None = field(default=None, kw_only=True)
+    books: set[str] = field(default_factory=set, kw_only=True)
+    _asked: Json | None = None  # the review that a plan has asked for
+    _is_planned: bool = False  # a plan has found that no resume skips ``unattributed``
     _is_fork: bool = False
     _has_command: bool = False
     _may_have_left: set[str] = field(default_factory=set)  # the commands and functions that may have changed files
@@ -274,6 +288,11 @@ class CallLedger:
     def tokens(self) -> int:
         """The task's spend."""
         return self.input_tokens + self.output_tokens
+
+    @property
+    def has_command(self) -> bool:
+        """Whether a command was recorded."""
+        return self._has_command
 
     @property
     def may_have_changed_files(self) -> bool:
@@ -317,6 +336,8 @@ class CallLedger:
             )
         elif phase in (CallPhase.LOCAL, CallPhase.UNRECORDED, CallPhase.OUTSIDE):
             self._note_use(body)
+        elif phase in (CallPhase.RESUME, CallPhase.BOOKS):
+            self._note_resume(body)
         elif phase == CallPhase.GRANT:
             self.grants.add(body["grant"]["name"])
         elif phase == CallPhase.QUESTION:
@@ -351,6 +372,15 @@ class CallLedger:
             self.further_formats |= {number}
         else:
             self.format = number
+
+    def _note_resume(self, body: Mapping[str, Any]) -> None:
+        self.books.update(body.get("places", ()))
+        if "review" in body:
+            self._asked, self._is_planned = body["review"] or None, not body["review"]
+        elif body["phase"] == CallPhase.RESUME and not body.keys() & {"blamed", "turned_away"}:
+            self.resumed = dict(body)
+            for step in map(step_of, body.get("dropped", ())):
+                self.unattributed.pop(step, None)
 
     def _note_drift(self, body: Mapping[str, Any]) -> None:
         run, first = self._drift
@@ -406,7 +436,9 @@ class CallLedger:
             nearest, paths = step_of(body["miss"]["nearest"]), body["miss"]["paths"]
             self.misses.append({"step": step, "call": body["label"], "nearest": nearest, "paths": paths})
         self.unsettled.pop(step_of(body.get("replaces", 0)), None)  # its retry is in doubt from now on
-        if body["phase"] == CallPhase.HELD or body.get("effect") == "once":
+        self.has_loop |= "has_tools" in body
+        # A resume writes bookkeeping again, whatever its outcome was.
+        if body["phase"] == CallPhase.HELD or (body.get("effect") == "once" and "is_books" not in body):
             self.unsettled[step] = self._explained(step, body)
         if body.get("effect") in ("once", "idempotent"):
             self.affected.add(body["target"])
@@ -449,6 +481,7 @@ class CallLedger:
             self.unattributed.pop(each["step"], None)
         if reason == NOT_RECORDED_HERE:
             self.affected.clear()
+        self._asked, self._is_planned = None, False
 
     def review(self, *, rerun: bool = True, records: Callable[[str], bool] = lambda _: True) -> Json | None:
         """Returns the body of the ``review`` entry that must come before a run goes on, or None if it may.
@@ -458,10 +491,14 @@ class CallLedger:
             records: returns whether this sidecar records the calls to a target.
         """
         unsettled = [each for step, each in self.unsettled.items() if rerun or step not in self._failed]
-        if effects := [*unsettled, *(self.unattributed.values() if rerun else ())]:
+        # A resume may skip the rounds with effects of unknown origin, so those wait for its plan.
+        is_final = self._is_planned or not self.has_loop or bool(unsettled)
+        if effects := [*unsettled, *(self.unattributed.values() if rerun and is_final else ())]:
             reasons = {each["reason"] for each in effects}
             reason = reasons.pop() if len(reasons) == 1 else UNKNOWN_EFFECT
             return described({"reason": reason, "effects": effects} | ({"fork": True} if self._is_fork else {}))
+        if self._asked is not None:
+            return self._asked
         if rerun and (targets := sorted(each for each in self.affected if not records(each))):
             review = described({"reason": NOT_RECORDED_HERE})
             return review | {"detail": f"{review['detail']} ({', '.join(targets)})"}

@@ -27,6 +27,7 @@ PRIVATE: Final = (
     "server_ids",
     "varying",
     "secret_rows",
+    "exact",
 )
 """The members of intents and replays that are always encrypted. An agent may use a random id as a password."""
 

@@ -330,10 +330,13 @@ class Transactions:
     # --- loading ----------------------------------------------------------------------------------------------
 
     def apply(self, position: int, body: Mapping[str, Any]) -> None:
-        """Applies an ``intent``, ``answer`` or ``reads`` entry, with its ``sealed`` members opened."""
+        """Applies an ``intent``, ``answer``, ``reads`` or ``resume`` entry, with its ``sealed`` members opened."""
         phase, is_own = body["phase"], body.get("run") == self._history.run
         self.ids.update(body.get("masked_ids", ()))
-        if phase == CallPhase.READS:
+        if phase == CallPhase.RESUME:
+            withheld = {*body.get("withheld", ())}
+            self._forget([name for name, read in self._reads.items() if read.position in withheld])
+        elif phase == CallPhase.READS:
             self._apply_reads(position, body, is_own=is_own)
         elif phase == CallPhase.ANSWER and (found := self._writes.get(body["call"])) is not None:
             found.has_failed = body["status"] == FAILED_STATUS
@@ -619,10 +622,16 @@ class Transactions:
         for key in dict.fromkeys([*(row[0] for row in given[:1]), *statement.keys]):
             for each in self._by_first.get((statement.target, key), ()):
                 is_free = not each.is_held and self._is_in(each, statement.database) and self._may_replay(each)
+                is_free = is_free and bool(each.call or given or not self._reads_live(statement))
                 at = _index_after(given, each.rows or (), skips=skips) if is_free else None
                 # A read that shares no statement with the agent's transaction is another one.
                 if at is not None and (at or each.call or not given):
                     yield each, each.rows or (), at
+
+    def _reads_live(self, statement: Statement) -> bool:
+        """Whether a resumed run's query goes to the database, because no replayed write concerns its tables."""
+        replayed = (write for write in self._earlier if write.target == statement.target)
+        return self._history.resumes and not any(name in statement.words for w in replayed for name in w.tables)
 
     def _may_replay(self, found: Transaction) -> bool:
         recording = self._history.unused.get(found.call)

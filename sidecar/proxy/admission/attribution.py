@@ -92,6 +92,16 @@ class Attribution:
         self._searching = asyncio.Lock()
         self._searched = self._warned = False
 
+    @property
+    def agent(self) -> LocalAgent:
+        """The agent whose calls it attributes."""
+        return self._agent
+
+    @property
+    def store(self) -> AttributionStore:
+        """The store of that agent's tasks."""
+        return self._store
+
     @contextmanager
     def at_work(
         self, origin: Origin, call: Call, headers: Mapping[str, str], hung_up: asyncio.Event

@@ -239,8 +239,6 @@ class Gate:
         answer = admit(use, self._policy(run))
         if run is not None and (not isinstance(answer, Exempt) or answer.keeps_state):
             await self._warn_of_files(run, "wrote" if is_file else "started", use.target)
-            if is_file or answer is not Admitted.STEP:  # a command's result tells whether it has changed files
-                self.suggest_workspace(run, "writes files" if is_file else "starts programs")
         if answer is Admitted.STEP:
             return _ENOUGH if is_file else {"any": True}
         if is_file and answer is Admitted.UNRECORDED and run is not None and not self._has_room(run, use, ""):
@@ -350,6 +348,10 @@ class Gate:
         if run.processes.coding_directory and self._config.saves_files:
             await self._note_own_tools(run)
         self._write_exemptions(run)
+        ledger = self._steps.journal(run).ledger
+        # A resume leaves the files of a tool loop as they are, and the agent's own store must not be set back.
+        if ledger is not None and ledger.may_have_changed_files and not (ledger.has_loop or ledger.books):
+            self.suggest_workspace(run, "writes files" if ledger.has_written else "starts programs")
 
     async def _note_own_tools(self, run: Run) -> None:
         """Notes what a coding agent's own tools would do again in a replay, where no snapshot undoes it."""

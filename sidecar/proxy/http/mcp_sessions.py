@@ -96,8 +96,9 @@ class McpSessions:
             if history.conversation is None and run.conversation.sessions is not None:
                 begins_at = history.begins_at(from_turn=driver.facts.from_turn)
                 history.conversation = await self._reader.read(
-                    await run.conversation.sessions(), journal.opened, run.task, run.number, begins_at
-                )
+                    await run.conversation.sessions(), journal.opened, run.task, run.number,
+                    lambda position: position < begins_at or position in history.dropped,
+                )  # fmt: skip
         if call.kind is StepKind.MCP and not call.is_optional:
             http_of(asked).in_session = lambda send: partial(self._send, call, send)
 

@@ -18,6 +18,7 @@ from bridge.steps.kinds import model
 from bridge.steps.model import Ending
 from bridge.steps.records import Recording
 from sidecar.proxy.http.exchange import Exchange, SharedHttpState
+from sidecar.proxy.http.loops import LoopCall, reply_in
 from sidecar.proxy.messages import Reply, Request, Response, Send, forward, single_chunk, with_header
 from sidecar.proxy.outbound.children import ChildCall, with_aliases
 from sidecar.proxy.replay import deploys, local_output, replies
@@ -191,6 +192,8 @@ class HttpPerformer(Performer):
 class ModelPerformer(HttpPerformer):
     """Performs a model call. Its prompt may match a recording loosely, and its tool calls may start commands."""
 
+    _loop: LoopCall
+
     async def begin(self, step: OpenStep) -> str:
         """See ``Performer.begin``."""
         if _may_order(step):
@@ -198,17 +201,29 @@ class ModelPerformer(HttpPerformer):
         if step.is_agents:
             await step.driver.commands.before_step(step.call.body if _may_order(step) else None)
         overspent = await self._check_spend(step)
-        for call in filter(None, (step.call, step.call.former)):
-            if call is step.call or step.driver.history.find(step.identity) is None:
-                await local_output.match(step.journal, step.driver, call)
-                await deploys.match(step.journal, step.driver, call)
+        self._loop = LoopCall(step)
+        await self._loop.begin()
+        self.MAY_BE_NEW = self._loop.is_in_resume
+        if not self._loop.place:
+            await self._match_loosely(step)
         return overspent
+
+    async def _match_loosely(self, step: OpenStep) -> None:
+        history = step.driver.history
+        for call in filter(None, (step.call, step.call.former)):
+            if call is step.call or history.find(step.identity) is None:
+                await local_output.match(step.journal, step.driver, call)
+                if history.unused and history.find(step.identity) is None:
+                    self._loop.take_place()
+                if not self._loop.place:
+                    await deploys.match(step.journal, step.driver, call)
 
     async def load(self, step: OpenStep, recording: Recording) -> Json | None:
         """See ``Performer.load``."""
         stored, on_deploy = step.stored, step.run.owner.on_deploy
         if (members := await super().load(step, recording)) is None:
             return None
+        self._loop.note_replay(recording)
         if _may_order(step):
             step.driver.commands.note_answer(recording, renamed=None if step.stored is stored else step.stored)
         if recording.call in step.driver.deploys.passed and on_deploy is not None:
@@ -222,6 +237,8 @@ class ModelPerformer(HttpPerformer):
         commands = step.driver.commands
         if verdict.may_send and _may_order(step) and commands.may_be_bypassed and not step.call.parent:
             await commands.note_bypassed(step.journal, step.call.body)
+        if verdict.may_send:
+            self.request = await self._loop.prepare(self.request, verdict.request.earlier)
         return False
 
     def annotate(self, step: OpenStep, intent: Json) -> Json:
@@ -231,11 +248,13 @@ class ModelPerformer(HttpPerformer):
         intent |= model.start_members(step.driver.history, call)
         intent |= step.driver.deploys.members(frames.without_values(output.without_values(call)[0])[0])
         names = {"api": call.api, "model": model_of(call)} if step.is_own else {}
-        return super().annotate(step, with_older_key(intent, call) | names)
+        intent = super().annotate(step, with_older_key(intent, call) | names)
+        return intent | (self._loop.members(intent) if step.is_own else {})
 
     async def perform(self, live: LiveStep) -> None:
         """See ``Performer.perform``. A command may start while the tool call for it is still streaming."""
         step, exchange = live.step, Exchange(self._shared, live, None, is_of_job=self._is_of_job)
+        self._loop.read = lambda: reply_in(*exchange.so_far()) if live.recording.answer_at else None
         if _may_order(step):
             step.driver.commands.note_answer(live.recording, exchange.so_far)
         try:

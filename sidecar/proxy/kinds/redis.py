@@ -31,6 +31,7 @@ from bridge.advice import OWN_QUEUE
 from bridge.calls.identity.keys import Call, CallRules, Effect, is_declared
 from bridge.calls.stored.ledger import DIVERGED, REDIS_FORMAT, CallPhase, content_of
 from bridge.jsontext import object_at, write
+from bridge.resume.bookkeeping import place_of
 from bridge.step_kinds import StepKind
 from bridge.steps.kinds import redis
 from bridge.steps.kinds.redis import Command, CommandTable, KeyState
@@ -42,7 +43,8 @@ from sidecar.proxy.local import Answer
 from sidecar.proxy.messages import UpstreamFailed
 from sidecar.proxy.recorder import Recorder
 from sidecar.proxy.steps import OpenStep
-from sidecar.recording.journal import CallRefused, in_review
+from sidecar.recording.bookkeeping import digest
+from sidecar.recording.journal import CallRefused, fenced, in_review
 from sidecar.records import Json
 
 
@@ -87,7 +89,23 @@ class RedisCall(FunctionCall):
         if (question := table.question(asked["commands"])) and (replies := await self._ask([question])):
             table.learn(question, replies[0])
         call, data = redis.identify(asked, table, context, is_repeatable=self._is_repeatable)
-        await self._recorder.answer(self.request(call, self._token, data, self._hung_up))
+        members = Json()
+        with suppress(CallRefused, StoreError):  # the recorder will meet it too
+            members, is_live = await self._judge(call)
+            call = replace(call, effect=Effect.REPEATABLE) if is_live else call
+        await self._recorder.answer(self.request(call, self._token, data, self._hung_up)._replace(members=members))
+
+    async def _judge(self, call: Call) -> tuple[Json, bool]:
+        """See ``StepDrivers.judge_write``. A job for the agent's own queue is bookkeeping."""
+        if not call.effect.guarded:
+            return {}, False
+        writes: dict[str, str] = {}
+        for command in self._asked["commands"]:
+            for key in redis.written_keys([command], self._server.table):
+                place = place_of(call.target, digest(str(key)))
+                writes[place] = writes.get(place, "") + str(command)
+        runs = self._recorder.runs_of(self._token.removesuffix("?"))
+        return await self._recorder.steps.judge_write(runs, writes, is_evident=bool(self._asked.get("queue")))
 
     @property
     def _is_repeatable(self) -> bool:
@@ -183,6 +201,8 @@ class RedisCall(FunctionCall):
         if not step.driver.facts.policy.sends:
             run.rehearsal.note_miss(f"{step.call.label}: {reason}")
             raise CallRefused("not_recorded", reason)
+        if await step.driver.start_over(may_skip=reason != redis.LOST_WRITE):
+            raise fenced()
         key = f"held:{journal.next_position}"
         held = step.identity._replace(effect=Effect.NONE, key=key, masked_key=key)
         intent = step.driver.history.intent(run.task, journal.next_position, held, "", None)

@@ -31,6 +31,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from math import inf
@@ -46,6 +47,7 @@ from bridge.calls.services.apis import Api
 from bridge.calls.stored.ledger import DIVERGED, GATE_FORMAT, NODE_SQLITE_FORMAT, STORES_FORMAT, CallPhase
 from bridge.journal import Kind
 from bridge.jsontext import object_at, write
+from bridge.resume.bookkeeping import inserted_by, writes_of
 from bridge.run.transitions import STALE_ROWS
 from bridge.step_kinds import StepKind
 from bridge.steps.kinds import lost_writes, transaction
@@ -111,7 +113,7 @@ class RunTransactions:
             if not self._is_loaded and (self._run.journal is None or (ledger and ledger.format >= STORES_FORMAT)):
                 await self._journal.committed()
                 async for position, body in self._journal.calls(
-                    CallPhase.INTENT, CallPhase.ANSWER, CallPhase.READS
+                    CallPhase.INTENT, CallPhase.ANSWER, CallPhase.READS, CallPhase.RESUME
                 ):
                     self.recorded.apply(position, body)
                 self.recorded.end_loading(self._driver.history.begins_at(from_turn=self._driver.facts.from_turn))
@@ -337,6 +339,8 @@ class RunTransactions:
             if run.journal is None or not self._config.offline:
                 run.rehearsal.note_miss(f"{label}: {reason}")
             raise CallRefused("not_recorded", reason)
+        if await self._driver.start_over(may_skip=reason != transaction.OTHER_DATABASE):
+            raise fenced()
         journal.require_format(STORES_FORMAT)
         key = key or f"held:{journal.next_position}"
         step = Step(target, label, Effect.NONE, key, key, kind=StepKind.SQL)
@@ -476,6 +480,7 @@ class _Commit(LocalPerformer):
         self._config, self._asked, self._sql, self._go = config, request, sql, go
         self._answer: Json = {}
         self._has_gone, self._hung_up = False, asyncio.Event()
+        self._is_live = False  # it is the bookkeeping of a resumed run
 
     async def answer(self, recorder: Recorder, closed: asyncio.Event) -> Json:
         """Runs the commit as a step, and returns the last reply to the hook."""
@@ -490,6 +495,11 @@ class _Commit(LocalPerformer):
             sql.compare({"at": 0, "rows": asked["rows"] or (), "shown": asked["statements"]})
         repeatable = self._config.record.rules().repeatable if self._config.record.repeatable else ()
         call = transaction.identify(asked, recorder.parser.context(), repeatable)
+        written = asked["target"], asked.get("tables", ()), asked["statements"]
+        runs = recorder.runs_of(asked["token"].removesuffix("?"))
+        judged, self._is_live = await recorder.steps.judge_write(runs, writes_of(*written, asked["values"]))
+        members |= judged | ({"inserts": inserts} if judged and (inserts := inserted_by(*written)) else {})
+        call = replace(call, effect=Effect.REPEATABLE) if self._is_live else call
         request = self.request(call, asked["token"], transaction.body_of(asked), self._hung_up)
         watching = spawn(self._watch(closed))
         try:
@@ -520,7 +530,7 @@ class _Commit(LocalPerformer):
         if self._hung_up.is_set() or self._asked["mode"] == "replayed":
             raise UpstreamFailed("the transaction cannot be committed", sent=False)
         self._has_gone = True
-        if self._sql is not None:
+        if self._sql is not None and not self._is_live:
             self._sql.note_write()
         report = await self._go()
         if report is None or "unsent" in report:

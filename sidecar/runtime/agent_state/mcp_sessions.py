@@ -57,9 +57,10 @@ class SessionReader:
         self._store, self._ended = store, BoundedDict[str, _Task](CACHED_TASKS)
 
     async def read(
-        self, conversation: Conversation, opened: Callable[[Json], Json], task: str, run: int, begins_at: int
-    ) -> Sessions:
-        """Returns the sessions for a task's run, without the uses after ``begins_at`` that it will replay."""
+        self, conversation: Conversation, opened: Callable[[Json], Json], task: str, run: int,
+        is_skipped: Callable[[int], bool],
+    ) -> Sessions:  # fmt: skip
+        """Returns the sessions for a task's run. It replays those of its own uses that it does not skip."""
         sessions = Sessions(may_continue=conversation.may_continue)
         for name, has_ended in (*conversation.tasks, (task, False)):
             found = self._ended.get(name) or await self._read_task(name, opened)
@@ -68,7 +69,7 @@ class SessionReader:
             sessions.closed |= found.closed
             is_own = name == task
             for use, binding in found.uses:
-                if not is_own or use.run == run or use.position < begins_at:
+                if not is_own or use.run == run or is_skipped(use.position):
                     is_orphaned = (is_own and use.run != run) or conversation.is_lost(binding, is_own)
                     sessions.add(use._replace(is_orphaned=is_orphaned, may_be_own=use.may_be_own and not is_own))
                 elif use.starts_over:

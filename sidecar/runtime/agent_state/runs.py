@@ -69,6 +69,10 @@ class CallFiles(Protocol):
         """Stops counting a command as open, because it is part of the agent."""
         ...
 
+    async def skip_to(self, recorded: int) -> None:
+        """Brings the files to their state at a recorded model call, because the rounds before it are skipped."""
+        ...
+
     async def before_match(self, call: Call, recorded: int, unused: Callable[[int], bool]) -> None:
         """Brings the files to the state that they had when a recorded call was made, if that is safe."""
         ...
@@ -136,6 +140,25 @@ class TurnGuard(Protocol):
 
 async def _may_always_end(run: Run, *, is_question: bool) -> bool:  # noqa: ARG001
     return True
+
+
+class ResumePlanner(Protocol):
+    """Reads the tool loops of tasks; see ``bridge.resume``. Its methods raise the store's errors."""
+
+    async def plan(self, journal: OwnedJournal) -> bool:
+        """Journals whether a re-run resumes. Returns False if the journal then asks for a review."""
+        ...
+
+    async def has_loops(self, task: str) -> bool:
+        """Returns whether a later request can be searched for a task's answer."""
+        ...
+
+    async def asks_by_answering(self, task: str, *, is_waiting: bool) -> tuple[bool, bool]:
+        """Returns whether each question of a task was just the end of a loop, and whether its agent stores all.
+
+        With ``is_waiting``, its newest turn has ended with a question too.
+        """
+        ...
 
 
 class UseCheck(Protocol):
@@ -286,6 +309,9 @@ class RunConversation:
         context: returns the task's context id, or "".
         sessions: looks up where the conversation may have MCP sessions. It raises the store's errors.
         previous: the task before this one in the agent's memory, or "".
+        splices: returns that member of the task's ``bound`` entries; see ``bridge.resume.requests``.
+        has_failed: the agent is ending the turn with a failure or a rejection.
+        on_history: is told whether a request has the turn before a loss.
         on_prompt: is given the first model call's body, and whether the run may have read anything before that.
     """
 
@@ -294,6 +320,9 @@ class RunConversation:
     sessions: Callable[[], Awaitable[Conversation]] | None = None
     previous: str = ""
     on_prompt: Callable[[object, bool], Awaitable[None]] | None = None
+    splices: Callable[[], Json] = dict
+    on_history: Callable[[bool], None] = lambda _: None
+    has_failed: bool = False
     _has_called: bool = False
 
     async def note_call(self, call: Call, *, has_read: bool) -> None:
@@ -407,6 +436,7 @@ class RehearsalState:
         gets_secrets: the run is given the secrets that its task has drawn.
         affected: the targets of the conversation's effects, those of later turns too.
         has_warmed_up: the run has read something that has no recording.
+        has_differed: a model call was answered although its prompt differs.
         is_played: the run has ended well, and the work that it has started in the background may go on.
         missed, miss: a call without a recording was refused, and the description of the first such call.
     """
@@ -416,6 +446,7 @@ class RehearsalState:
     gets_secrets: bool = False
     affected: Collection[str] = ()
     has_warmed_up: bool = False
+    has_differed: bool = False
     is_played: bool = False
     missed: asyncio.Event = field(default_factory=asyncio.Event)
     miss: str = ""
@@ -447,6 +478,7 @@ class Run:
         halting: the run is about to be given up, so no further call may be sent.
         token_is_shared: a call of another run has carried its token, which is therefore no evidence.
         has_diverged: the run has made another call in the place of a recorded one.
+        was_turned_away: the agent has ended it at once, so nothing of it is left in the agent's memory.
         detached: set when the run is no longer active, nor between turns.
     """
 
@@ -473,6 +505,7 @@ class Run:
     halting: bool = False
     token_is_shared: bool = False
     has_diverged: bool = False
+    was_turned_away: bool = False
     detached: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
@@ -623,7 +656,9 @@ class Runs:
         may_end_turn: TurnGuard = _may_always_end,
         outputs: OutputGuard | None = None,
         server_ids: Callable[[Run], Awaitable[dict[str, str]]] | None = None,
+        resumes: ResumePlanner | None = None,
     ) -> None:
+        self.resumes = resumes
         self.may_end_turn, self.outputs, self.server_ids = may_end_turn, outputs, server_ids
         self.active: dict[str, Run] = {}
         self.zombies = BoundedDict[str, Zombie](ZOMBIES_MAX)

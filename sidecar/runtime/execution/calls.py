@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from uuid import NAMESPACE_OID, uuid5
 
 from bridge.a2a.auth.access import Answer
 from bridge.a2a.auth.credentials import Pairs
@@ -43,7 +44,7 @@ from sidecar.responses import CALLER, QUERY
 from sidecar.runtime.agent_state.inquiries import Question, in_tenant, query_local_agent
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.openings import Opening
-from sidecar.runtime.agent_state.runs import Run, Runs, Zombie, token_of_run
+from sidecar.runtime.agent_state.runs import Run, Runs, Zombie, messages_of, token_of_run
 from sidecar.runtime.agent_state.task_ids import id_for_run
 from sidecar.runtime.agent_state.traces import TraceReservations
 from sidecar.runtime.concurrency import BackgroundTasks
@@ -82,6 +83,7 @@ class RequestBuilder:
         bound = handoff.bound or {}
         known = ("", "") if rerun else (bound.get("task", ""), bound.get("context", ""))
         ids = IdMap(public_id(handoff.task_id), viewer.context_id, *known)
+        ids.renamed = {} if rerun else self._renamed()
         seed = self._initial_task(viewer)
         fresh = not rerun and handoff.attempts <= 1
         run = RunReconciler(self._shown, fresh=fresh, reattached=not rerun, seed=seed)
@@ -95,8 +97,20 @@ class RequestBuilder:
         if relay.run.shown.from_turn:
             request = relay.run.owed or request
         message = resume_message(request, relay.ids, self._attempt(), self._progress(relay))
+        relay.ids.renamed = self._renamed()
+        new_ids = {old: new for new, old in relay.ids.renamed.items()}
+        if (new_id := new_ids.get(message["message"].get("messageId"))) is not None:
+            message["message"]["messageId"] = new_id
         relay.run.answer_sent()
         return _in_tenant(message, relay)
+
+    def _renamed(self) -> dict[str, str]:
+        """Returns ``IdMap.renamed`` for the newest run; see ``renames`` in ``bridge.resume.plan``."""
+        handoff = self._journal.handoff
+        if handoff.calls is None or "renames" not in (handoff.calls.resumed or ()):
+            return {}
+        names = (str(message.get("messageId")) for message in messages_of(handoff))
+        return {str(uuid5(NAMESPACE_OID, f"{name}/{handoff.attempts}")): name for name in names}
 
     def follow_up_params(self, entry: Json, relay: Relay) -> Json:
         """Returns the message for the existing run: a later message, or the replay of a recorded one."""

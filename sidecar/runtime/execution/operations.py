@@ -18,6 +18,7 @@ from bridge.a2a.protocol.dialect import (
     ENDS_STREAM,
     FAILED,
     INPUT_REQUIRED,
+    REJECTED,
     TERMINAL_STATES,
     state_of,
     status_of,
@@ -159,8 +160,6 @@ class AgentOperations:
             if chosen_id(journal.handoff.dispatched):
                 journal.write([Draft(Kind.CALL, write(CHOSEN_ID_ENTRY))])
             self._follow_ups.begin_run()
-            relay.note_local_changes()
-            relay.note_repeats(self._env.config)
             self._process = self._agent.process
             self._earlier = await self._open_context(request)
         elif request.kind is RequestKind.REATTACH:
@@ -195,8 +194,9 @@ class AgentOperations:
             self._env, self._agent, self._lookup, self.relay, request.headers or self.client.headers()
         )
         reason = await check.before_run(context.views, rerun=request.kind is RequestKind.RESUME)
-        previous = next((each.task_id for each in context.views or () if each.task_id != handoff.task_id), "")
-        return EarlierTasks(reason, check.is_inherited, previous=None if context.views is None else previous)
+        others = [each for each in context.views or () if each.task_id != handoff.task_id]
+        previous = None if context.views is None else "".join(each.task_id for each in others[:1])
+        return EarlierTasks(reason, check.is_inherited, previous=previous, views=others)
 
     def _adopt_rehearsal(self) -> None:
         """Continues a waiting task where the agent has run it again for a later one."""
@@ -218,6 +218,8 @@ class AgentOperations:
         restorer = self.restorer
         try:
             earlier = await restorer.avoid_leftovers(self.relay, earlier)
+            if not await restorer.splices.plan(self.relay):
+                return on.InDoubt(do.Restore(request))
             if await restorer.doubts_question(self.relay):
                 return on.InDoubt(do.Restore(request))
             rehearses = restorer.may_rehearse(earlier)
@@ -229,6 +231,7 @@ class AgentOperations:
                     was_rehearsed = await restorer.restore(
                         self.relay, earlier, lambda: request.headers or self.client.headers()
                     )
+            await restorer.note_splices(self.relay, earlier)
             await self._restore_files(was_rehearsed=was_rehearsed)
         except HistoryLost:
             return on.InDoubt(do.Restore(request))
@@ -256,6 +259,8 @@ class AgentOperations:
             run.files = None if self._workspace is None else self._workspace.calls
             run.conversation.turn, run.conversation.context = self._turn, lambda: self._viewer.context_id
             run.conversation.sessions = self.restorer.conversation
+            run.conversation.splices = lambda: self.relay.splices
+            run.conversation.on_history = lambda is_kept: self.relay.note_history(is_kept)  # noqa: PLW0108
             run.uses.note, run.uses.watched_files = self._agent.unrecorded.note_use, self.restorer.watched_files
             run.uses.note_call = self._agent.unrecorded.note_call
             run.processes.has_died = self._has_died
@@ -300,8 +305,11 @@ class AgentOperations:
         may_be_cut = run is not None and (state_of(last) in (FAILED, CANCELED) or run.calls.held_failures)
         if run is not None and may_be_cut and await run.blames_shutdown(is_final=True):
             return False
+        if run is not None:
+            run.conversation.has_failed = state_of(last) in (FAILED, REJECTED)
         if not await self.client.may_end_turn(is_question=(state_of(last) or COMPLETED) not in TERMINAL_STATES):
             return False
+        self.relay.note_history(is_kept=False)
         if self._delivery and self._delivery.changes_worker(self._viewer.context_id) and self._needs_memory:
             self.relay.note_other_worker(SEVERAL_WORKERS)
         if self._workspace is not None:

@@ -94,6 +94,7 @@ class Relay:
         entry_count: the number of entries that this run has produced, as a measure of progress.
         part_ids: translates the ids in a re-run's data parts; None for a first run, or without masks.
         check_output: see ``runs.OutputGuard.check``.
+        splices: that member of its ``bound`` entries; see ``bridge.resume.requests``.
     """
 
     def __init__(
@@ -124,6 +125,8 @@ class Relay:
         self._observed = {
             name: value for name, value in (journal.handoff.bound or {}).items() if name in _OBSERVED
         }
+        self.splices: Json = (journal.handoff.bound or {}).get("splices", {})
+        self._doubted_loss: Json | None = None  # a ``/forgotten`` notice that waits for the run's first prompt
         self._recipient: AgentProcess | None = None
         self._keys: list[KeyRow] = []
 
@@ -175,6 +178,26 @@ class Relay:
         """Notes that the agent lacks the context's earlier turns. This is reported once it accepts the message."""
         self._notices.forget(reason, self.journal.handoff.attempts, obstacle)
         self._notice_unrecorded = True
+
+    @property
+    def has_forgotten(self) -> bool:
+        """Whether the run has the notice that its agent lacks earlier turns."""
+        return self._notices.forgotten is not None
+
+    def note_splices(self, member: Json) -> None:
+        """Notes what this run and the conversation's next task must mend."""
+        self._notice_unrecorded |= member != self.splices
+        self.splices = member
+
+    def doubt_loss(self) -> None:
+        """Holds the notice of a loss back until ``note_history``, since the agent may have stored its history."""
+        self._doubted_loss = self._notices.withdraw_forgotten()
+
+    def note_history(self, is_kept: bool) -> None:
+        """Notes whether the agent has sent its model the turn before a loss."""
+        notice, self._doubted_loss = self._doubted_loss, None
+        if notice is not None and not is_kept:
+            self.note_forgotten(notice["reason"], notice.get("obstacle", ""))
 
     def note_other_worker(self, obstacle: str) -> None:
         """Notes that the turn before may have run at another worker, unless a stored session makes up for that."""
@@ -509,6 +532,8 @@ class Relay:
             body["from_turn"] = True
         if self.journal.handoff.forwards or self.run.shown.stages:
             body["marks"] = True
+        if self.splices:
+            body["splices"] = self.splices
         return Draft(Kind.BOUND, write(body | self._observed | (more or {}) | self._notices.of_run))
 
     def _journal(

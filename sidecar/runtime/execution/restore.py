@@ -51,6 +51,7 @@ from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.leftovers import Leftovers
 from sidecar.runtime.execution.rehearsal import Rehearsal
 from sidecar.runtime.execution.relay import Relay
+from sidecar.runtime.execution.splices import ConversationSplices
 from sidecar.runtime.journals.bindings import Binding
 from sidecar.runtime.journals.journal import OwnedJournal, entries_of
 from sidecar.runtime.workspace.rewind import Rewind
@@ -61,6 +62,7 @@ log = logging.getLogger(__name__)
 _EXPLAINED_MAX = 4000
 _Replaying = Callable[[Sequence[str], bool], AbstractAsyncContextManager[Rewind | None]]
 _ONLY_THE_ANSWER = "an operator has had the agent sent only the answer to its question"
+_NOT_REPLAYED = "the task's earlier turns cannot be replayed"
 _NO_FILES = "its files cannot be set back"
 
 TRIES_MAX = 3
@@ -79,12 +81,14 @@ class EarlierTasks(NamedTuple):
         is_inherited: see ``ConversationCheck``.
         before_ms: a fork, which has a context of its own, gets only the tasks that began before this time.
         previous: the newest of them; "" if there is none, and None if that is not known.
+        views: the newest ones, newest first.
     """
 
     lost: str = ""
     is_inherited: bool = False
     before_ms: int = 0
     previous: str | None = ""
+    views: Sequence[TaskView] = ()
 
 
 class _Conversation(NamedTuple):
@@ -120,6 +124,7 @@ class ConversationRestorer:
 
     Attributes:
         leftovers: keeps a re-run from meeting what the task's stopped runs have left in a process's memory.
+        splices: plans a resume, and notes what the model requests of later runs need.
         obstacle: why the next run must get no replay, or "".
         watched_files: see ``Run``.
         on_turn: see ``Rehearsal``.
@@ -135,6 +140,8 @@ class ConversationRestorer:
         self._journal, self._options, self._mode = journal, env.config.conversation, env.config.restore_mode
         self._transcript = self.obstacle = self._decision = self._opened = ""
         self.leftovers, self._has_new_context = Leftovers(env, agent, runs, journal), False
+        self.splices = ConversationSplices(env, runs, lookup, journal)
+        self._begins_at_answer, self._rehearsals = False, list[Run]()
         self._failure = ""  # why a replay has failed after the agent was sent some of its turns
         self._own_obstacle = ""  # why the task's own earlier turns must not be replayed
         self.watched_files: Sequence[str] = ()
@@ -207,6 +214,7 @@ class ConversationRestorer:
         """
         handoff, calls, process = self._journal.handoff, self._journal.handoff.calls, self._agent.process
         self.watched_files, self._decision, self._own_obstacle = (), "", ""
+        self._begins_at_answer = False
         has_uses = calls is not None and bool(calls.unrecorded or calls.outside or calls.has_written)
         begins_at_answer = self._mode == TRANSCRIPT and self._last_answer(relay) is not None
         if self._agent.link.durable or begins_at_answer or not (has_uses or relay.run.shown.questions):
@@ -216,9 +224,20 @@ class ConversationRestorer:
         if own.decision:
             self._decision = own.decision
             return False
-        uses = repeats.question_uses(own, await self._asker(own) if has_uses else None, self._repeatable)
+        asker = await self._asker(own) if has_uses else None
+        if asker is not None and (await self.splices.asks_by_answering(asker.task_id, is_waiting=True))[0]:
+            asker = None
+        uses = repeats.question_uses(own, asker, self._repeatable)
         holds = process.id in own.processes or handoff.task_id in process.rehearsed
-        if doubt := repeats.question_doubt(own, uses, is_same_process=holds and not handoff.has_own_context):
+        doubt = repeats.question_doubt(own, uses, is_same_process=holds and not handoff.has_own_context)
+        if asker is None and relay.run.shown.last_answer is not None and (uses or own.calls.resumed):
+            is_plain, stores_all = await self.splices.asks_by_answering(own.task_id, is_waiting=False)
+            if is_plain:  # the agent holds no question, so the answer is just its next message
+                self._begins_at_answer = (
+                    stores_all or doubt is not None or bool(own.calls.books and own.calls.resumed)
+                )
+                return False
+        if doubt:
             self._journal.write([Draft(Kind.CALL, write(doubt))])
         self.watched_files = [name for verb, name in uses if verb == repeats.APPENDED]
         self._own_obstacle = repeats.own_obstacle(own, self._repeatable)
@@ -270,9 +289,10 @@ class ConversationRestorer:
             StoreError: the task's own journal cannot be read.
         """
         self._transcript, self._has_read_own, references = "", False, references_of(self._journal.handoff)
-        if self._decision == DONE and relay.run.shown.last_answer is not None:
+        if (self._begins_at_answer or self._decision == DONE) and relay.run.shown.last_answer is not None:
             relay.run.begin_at_turn()
-            relay.note_forgotten(earlier.lost or AGENT_RESTARTED, _ONLY_THE_ANSWER)
+            obstacle = _NOT_REPLAYED if self._begins_at_answer else _ONLY_THE_ANSWER
+            relay.note_forgotten(earlier.lost or AGENT_RESTARTED, obstacle)
         self._opened = await self._opened_context(relay)
         is_needed = self.may_rehearse(earlier) if self._mode == AUTO else earlier.lost or self._last_answer(relay)
         if earlier.is_inherited and self._agent.process.pool.has_several:
@@ -307,6 +327,13 @@ class ConversationRestorer:
             if earlier.lost:
                 relay.note_forgotten(earlier.lost)
         return rehearsal.has_played
+
+    async def note_splices(self, relay: Relay, earlier: EarlierTasks) -> None:
+        """Notes which turns of the conversation need a splice, after ``restore``."""
+        rehearsals, self._rehearsals = self._rehearsals, []
+        differing = [run.task for run in rehearsals if run.rehearsal.has_differed]
+        is_new_loss = self._begins_at_answer or (bool(earlier.lost) and not earlier.is_inherited)
+        await self.splices.note(relay, earlier.views, differing, is_new_loss=is_new_loss and self._mode == AUTO)
 
     @property
     def has_transcript(self) -> bool:
@@ -526,6 +553,7 @@ class ConversationRestorer:
         return ""
 
     def _prepare_rehearsal(self, context: str, previous: str, run: Run, *, is_first: bool) -> None:
+        self._rehearsals.append(run)
         run.conversation.previous = previous
         run.rehearsal.on_replay = partial(self._rewind.before_step, run) if self._rewind else None
         run.rehearsal.left = [*self._left.get(run.task, {}).values()]
@@ -555,7 +583,13 @@ class ConversationRestorer:
         # A fork repeats its own turns as any run does: they may go live, and a transcript matches no recording.
         handoff = self._journal.handoff
         lasts = handoff.calls is not None and handoff.calls.has_lasting_session
-        is_plain = self._agent.link.durable or handoff.has_own_context or lasts or self._decision
+        is_plain = (
+            self._agent.link.durable
+            or handoff.has_own_context
+            or lasts
+            or self._decision
+            or self._begins_at_answer
+        )
         return None if is_plain or self._mode not in (TRANSCRIPT, REPLAY) else relay.run.shown.last_answer
 
     # --- One history for all conversations. ----------------------------------------------------------------------

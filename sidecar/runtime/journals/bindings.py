@@ -29,6 +29,7 @@ class Binding(NamedTuple):
         at: a time at which that agent had the task, in milliseconds since 1970 UTC.
         forgotten: why that agent had not seen the earlier turns of the context; "" if it had.
         process: the launched process that had its last message, or "".
+        splices: what the conversation's next task must mend; see ``bridge.resume.requests``.
     """
 
     endpoint: str = ""
@@ -37,6 +38,7 @@ class Binding(NamedTuple):
     at: int = 0
     forgotten: str = ""
     process: str = ""
+    splices: Json = {}  # noqa: RUF012 - never changed
 
 
 class BindingCache:
@@ -89,4 +91,4 @@ def binding_of(bound: Json, at: int = 0) -> Binding:
     """Returns the binding in the body of a ``bound`` entry."""
     forgotten = bound.get("forgotten", {}).get("reason", "")
     endpoint, task, context, process = (bound.get(each, "") for each in ("endpoint", "task", "context", "process"))
-    return Binding(endpoint, task, context, at, forgotten, process)
+    return Binding(endpoint, task, context, at, forgotten, process, bound.get("splices", {}))

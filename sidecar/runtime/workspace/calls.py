@@ -154,6 +154,17 @@ class RunFiles:
             self._has_let_go = True
             self._following[0].unlock()
 
+    async def skip_to(self, recorded: int) -> None:
+        """See ``CallFiles.skip_to``."""
+        async with self.held() as (files, replay):
+            history, at, current = self._journal.history, replay.at, await files.scan()
+            if (point := history.points.get(recorded)) is None:
+                return
+            open_files = await files.run(files.inspector.open_for_writing)
+            if isinstance(target := replay.skip_to(point, current, open_files), str):
+                self._journal.doubt(target)
+            await files.restore(current, target, history, at, base=current)
+
     async def before_match(self, call: Call, recorded: int, unused: Unused) -> None:
         """See ``CallFiles.before_match``."""
         async with self.held() as (files, replay):

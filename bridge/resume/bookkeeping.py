@@ -1,0 +1,94 @@
+"""Tells an application's *bookkeeping*, which it writes about the conversation or itself, from its effects.
+
+A resume lets bookkeeping happen again, as a client's retry does. So it takes evidence: a *place*, which is a file,
+a table or a key, receives a model's answer, a tool call's id, or the client's whole message. A lock and a file
+that names the process count too. A task's id alone is no evidence, and nor is the message's text.
+
+A ``books`` entry names such ``places``. It also says which other written files are ``present`` or ``gone``. With
+``background``, code that may work for any task has written to those places, unrecorded. The intent of a write to a
+database has its ``places``, those that it ``inserts`` into, and ``is_books`` if all are known to be bookkeeping.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final
+
+from bridge.jsontext import Json, object_at
+from bridge.resume.transcript import Reply
+
+Mark = Sequence[str]
+"""Texts that are evidence if a write has all of them."""
+
+_PLAIN: Final = re.compile(r"[A-Za-z0-9 ,.:;!?_-]+")
+"""No usual encoding changes these characters."""
+_TEXT_MIN, _TEXT_MAX, _ID_MIN = 12, 200, 8
+_ID_TAIL: Final = 12
+_OF_PROCESS: Final = re.compile(r".*[./](?:lock|lck|pid)")
+_WRITES: Final = re.compile(r"(?i)\b(?:insert|update|delete|replace|merge)\b")
+_INSERTS: Final = re.compile(r"(?i)\s*insert\b")
+
+
+def marks_of_reply(reply: Reply, asked: str) -> list[Mark]:
+    """Returns the evidence of an answer. Its text is none if the client's message has that too."""
+    marks: list[Mark] = [[name[-_ID_TAIL:]] for name in sorted(reply.random_ids)]
+    text = _plain_part(reply.text)
+    arguments = " ".join(str(call.arguments) for call in reply.calls)
+    is_own = len(text) >= _TEXT_MIN and text not in asked and text not in arguments
+    return [*marks, [text]] if is_own else marks
+
+
+def marks_of_message(message: Json) -> list[Mark]:
+    """Returns the evidence of a client's message: its id, its text and its form."""
+    name = str(message.get("messageId") or "")
+    texts = (_plain_part(str(object_at(part).get("text") or "")) for part in message.get("parts") or ())
+    return [[name, max(texts, key=len, default=""), "parts"]] if len(name) >= _ID_MIN else []
+
+
+def _plain_part(text: str) -> str:
+    return max(_PLAIN.findall(text), key=len, default="").strip()[:_TEXT_MAX]
+
+
+def has_mark(text: str, marks: Iterable[Mark]) -> bool:
+    """Returns whether a write has any evidence."""
+    return any(all(part in text for part in mark) for mark in marks)
+
+
+def place_of(target: str, name: str) -> str:
+    """Returns the place of a table or a key."""
+    return f"{target}#{name}"
+
+
+def writes_of(target: str, tables: Sequence[str], statements: Sequence[str], values: Sequence[object]) -> Json:
+    """Returns, by place, the text that a transaction writes there."""
+    written = dict.fromkeys(tables, "")
+    for statement, value in zip(statements, values, strict=False):
+        words = re.findall(r"\w+", statement.lower()) if _WRITES.search(statement) else []
+        if table := next((word for word in words if word in written), ""):
+            written[table] += str(value)
+    return {place_of(target, table): text for table, text in written.items()}
+
+
+def inserted_by(target: str, tables: Sequence[str], statements: Sequence[str]) -> list[str]:
+    """Returns the places in which a transaction makes new rows."""
+    inserts = [statement for statement in statements if _INSERTS.match(statement)]
+    return [place for place, text in writes_of(target, tables, inserts, inserts).items() if text]
+
+
+def repaired(inserted: Iterable[str], own_writes: Mapping[str, Collection[str]]) -> set[str]:
+    """Returns the tables in which a task has made rows, and a new process has changed rows without being asked.
+
+    That is how an application repairs the jobs of a dead process, so they are its bookkeeping.
+    """
+    return {place for place in inserted if not {"update", "delete"}.isdisjoint(own_writes.get(place, ()))}
+
+
+def covers_file(places: Collection[str], path: str) -> bool:
+    """Returns whether a file is bookkeeping: it is a place, a lock, or a temporary copy beside a place."""
+    directory, _, name = path.rpartition("/")
+    if path in places or (directory and _OF_PROCESS.fullmatch(path)):
+        return True
+    neighbours = (place.rpartition("/") for place in places)
+    names = [other for parent, _, other in neighbours if directory and parent == directory]
+    return any(other in name or re.search(r"(?:\A|\.)te?mp", name) for other in names)

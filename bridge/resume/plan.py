@@ -1,0 +1,425 @@
+"""Chooses how a lost run is recovered: by a replay, else by a resume, else by a review.
+
+A *round* is one answer of a loop and the work up to the next request. It is *finished* once that request is in the
+journal, and otherwise *cut*. A resume skips the finished rounds that did unrecorded work, and hands the others to
+the agent again with their steps replayed. Bookkeeping is live.
+
+A ``resume`` entry precedes each run of a task that resumes. Its members are those of ``Plan``. A run that has
+diverged writes one with ``blamed``, the rounds that its successor must skip. One with ``review`` asks for that.
+One with ``turned_away`` says that the agent has ended a re-run without taking its message up.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from bridge.admission import FILE_VERBS, Admitted, as_journalled, is_declared
+from bridge.advice import described
+from bridge.calls.stored.ledger import CallPhase
+from bridge.journal import Kind
+from bridge.jsontext import Json
+from bridge.lifecycle.coverage import UNRECORDED, Use
+from bridge.resume import bookkeeping
+from bridge.resume.loops import Loop, ModelCall, TaskLoops
+from bridge.step_kinds import StepKind, database_of
+
+RESTARTS_MAX: Final = 2
+"""How often a task starts again because a re-run has diverged, before it needs a review."""
+TURNED_AWAY_MAX: Final = 3
+_NAMED_MAX: Final = 20
+_DRIVER: Final = "the driver "
+
+
+class Plan(NamedTuple):
+    """A resume.
+
+    Attributes:
+        skipped: the model calls whose rounds the agent is not given.
+        dropped: the steps that are never replayed: those of these rounds, and the bookkeeping.
+        waived: the side calls, which the agent need not make again.
+        withheld: the positions of the entries whose ids, drawn values and rows are not given again.
+        shifted: the keys of further draws that are new, because a skipped round has drawn at the same place.
+        places: the bookkeeping.
+        files: the files that the skipped rounds have left, and which the agent's host must have.
+        repeats: something unrecorded that is no bookkeeping happens again, such as a write before the first call.
+        renames: the message gets a new id, since the agent may take it for a duplicate.
+        review: the body of the ``review`` entry that must come first, or None.
+    """
+
+    skipped: Sequence[int] = ()
+    dropped: Sequence[int] = ()
+    waived: Sequence[int] = ()
+    withheld: Sequence[int] = ()
+    shifted: Sequence[str] = ()
+    places: Sequence[str] = ()
+    files: Sequence[str] = ()
+    repeats: bool = False
+    renames: bool = False
+    review: Json | None = None
+
+    def entry(self, run: int) -> Json:
+        """Returns the body of its entry."""
+        members = {"review": self.review} if self.review else self._replace(files=())._asdict()
+        return resume_entry(run, **{name: value for name, value in members.items() if value})
+
+
+def resume_entry(run: int, **members: object) -> Json:
+    """Returns the body of a ``resume`` entry."""
+    return {"phase": CallPhase.RESUME, "call": 0, "run": run, **members}
+
+
+def review_of(uses: Iterable[Use], cause: str) -> Json:
+    """Returns the review of a re-run that would repeat some uses. ``cause`` names a case in ``bridge.advice``."""
+    named = [*dict.fromkeys(uses)][:_NAMED_MAX]
+    words = ", ".join(map(" ".join, named))
+    return described({"reason": UNRECORDED, "use": words, "places": [name for _, name in named], "cause": cause})
+
+
+@dataclass(eq=False)
+class _Round:
+    """One run's work after one answer."""
+
+    loop: Loop
+    call: ModelCall
+    start: int
+    end: float = inf
+
+    @property
+    def is_finished(self) -> bool:
+        return self.call is not self.loop.calls[-1]
+
+    @property
+    def orders_work(self) -> bool:
+        return self.is_finished or (self.call.reply is not None and self.call.reply.has_calls)
+
+    def __contains__(self, position: int) -> bool:
+        return self.start < position < self.end
+
+    def encloses(self, loop: Loop) -> bool:
+        """Whether a loop has begun in it, and so is a tool's."""
+        return loop is not self.loop and loop.calls[0].call in self
+
+
+@dataclass
+class _Step:
+    target: str
+    kind: str
+    is_effect: bool
+    places: Sequence[str] = ()
+    inserts: Sequence[str] = ()
+    origin: str = ""
+    is_settled: bool = False
+
+
+@dataclass
+class TaskWork:
+    """Folds what a task's runs have done between their model calls.
+
+    Args:
+        repeatable: the items of ``record.repeatable``.
+        home: see ``as_journalled``.
+
+    Attributes:
+        places: the bookkeeping that the journal names.
+        written: the unrecorded files.
+        resumes: an earlier run has resumed or diverged, so no later one replays.
+        restarts, turned_away: how often a run has diverged, and how often the agent has not taken it up.
+    """
+
+    repeatable: Sequence[str] = ()
+    home: str = ""
+    places: set[str] = field(default_factory=set)
+    written: dict[str, None] = field(default_factory=dict)
+    resumes: bool = False
+    restarts: int = 0
+    turned_away: int = 0
+    _events: list[tuple[int, int]] = field(default_factory=list)  # each model call of a run; call 0 ends a turn
+    _unreceived: set[int] = field(default_factory=set)  # the positions of those whose answers no agent got
+    _uses: list[tuple[int, Use]] = field(default_factory=list)
+    _steps: dict[int, _Step] = field(default_factory=dict)
+    _asked: list[tuple[int, int]] = field(default_factory=list)  # each step of a run, by position
+    _draws: dict[int, Collection[str]] = field(default_factory=dict)  # the keys in each entry
+    _reads: list[int] = field(default_factory=list)
+    _blamed: set[int] = field(default_factory=set)
+    _present: set[str] = field(default_factory=set)
+    _has_background: bool = False
+    _asked_at: int = 0  # the position of the last entry that asks for a review
+    _allowed_before: int = 0
+
+    def apply(self, position: int, kind: Kind, body: Mapping[str, Any]) -> None:
+        """Applies the next entry, with its ``sealed`` members opened."""
+        if kind is Kind.SUSPENDED or (kind is Kind.BOUND and (body.get("fresh") or "replayed" in body)):
+            self._events.append((position, 0))
+        elif kind is Kind.RESOLVED:
+            self._allowed_before = self._asked_at
+            for effect in body.get("effects") or ():
+                step = self._steps.get(int(number) if (number := effect["step"][5:]).isdecimal() else 0)
+                if step is not None:
+                    step.origin, step.is_settled = "", True
+        elif kind is Kind.CALL and body["phase"] in (CallPhase.UNRECORDED, CallPhase.OUTSIDE):
+            self._apply_use(position, body)
+        elif kind is Kind.CALL and body["call"]:
+            self._apply_step(position, body)
+        elif kind is Kind.CALL:
+            self._apply_other(position, body)
+
+    def _apply_use(self, position: int, body: Mapping[str, Any]) -> None:
+        verb, name = body.get("use") or ("used", body["address"])
+        is_harmless = "repeatable" in body or is_declared(name, self.repeatable)
+        if not is_harmless and as_journalled(verb, name, body.get("rule", ""), self.home) is Admitted.UNRECORDED:
+            self._uses.append((position, (verb, name)))
+            self.written |= {name: None} if verb in FILE_VERBS else {}
+
+    def _apply_step(self, position: int, body: Mapping[str, Any]) -> None:
+        phase, call = body["phase"], body["call"]
+        if phase in (CallPhase.INTENT, CallPhase.HELD):
+            is_effect = body.get("effect") in ("once", "idempotent")
+            members = {name: body[name] for name in ("places", "inserts", "origin") if name in body}
+            self._steps[call] = _Step(body["target"], body.get("kind", ""), is_effect, **members)
+            self._steps[call].is_settled = phase == CallPhase.HELD
+            self._draws[call] = {*self._draws.get(call, ()), *body.get("ids", ())}
+        if (step := self._steps.get(call)) is None:
+            return
+        if phase in (CallPhase.INTENT, CallPhase.REPLAYED):
+            self._asked.append((position, call))
+            self._events += [(position, call)] if step.kind == StepKind.MODEL else []
+        elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
+            step.is_settled = "unknown" not in body
+            self._unreceived.update([call] if "late" in body else ())
+
+    def _apply_other(self, position: int, body: Mapping[str, Any]) -> None:
+        phase = body["phase"]
+        if phase == CallPhase.VALUES:
+            self._draws[position] = {*body.get("clocks", ()), *body.get("drawn", ())}
+        elif phase == CallPhase.READS:
+            self._reads.append(position)
+        elif phase == CallPhase.BOOKS:
+            self.places.update(body.get("places", ()))
+            self._present = self._present.union(body.get("present", ())).difference(body.get("gone", ()))
+            self._has_background |= "background" in body
+        elif phase == CallPhase.RESUME and "review" in body:
+            self._asked_at = position if body["review"] else self._asked_at
+        elif phase == CallPhase.RESUME:
+            self.resumes, self.restarts = True, self.restarts + ("blamed" in body)
+            self.turned_away += "turned_away" in body
+            self.places.update(body.get("places", ()))
+            self._blamed.update(body.get("blamed", ()), body.get("skipped", ()))
+
+    # --- The choice. ---------------------------------------------------------------------------------------------
+
+    @property
+    def written_places(self) -> set[str]:
+        """The files, tables and keys that the task has written."""
+        return {*self.written, *(place for step in self._steps.values() for place in step.places)}
+
+    @property
+    def is_allowed(self) -> bool:
+        """Whether an operator has allowed the repeat about which a plan or a run has last asked."""
+        return self._allowed_before == self._asked_at > 0
+
+    def has_new_uses(self, places: Collection[str]) -> bool:
+        """Returns whether the newest run's turn has done something unrecorded, other than bookkeeping."""
+        began = max((at for at, call in self._events if not call), default=0)
+        uses = (use for at, use in self._uses if at > began and not use[1].startswith(_DRIVER))
+        return not all(self._is_books(use, places) for use in uses)
+
+    def skipped_uses(self, task: TaskLoops) -> list[Use]:
+        """Returns the uses in the rounds that a resume skips."""
+        skipped = [each for each in self._rounds(task) if each.call.call in task.skipped]
+        return [use for at, use in self._uses if _around(at, skipped) and not self._is_books(use, self.places)]
+
+    def books(self, known: Collection[str], own_writes: Mapping[str, Collection[str]]) -> set[str]:
+        """Returns the places of the task that are bookkeeping, given those that other tasks have shown."""
+        inserted = (place for step in self._steps.values() for place in step.inserts)
+        return self.places.union(known, bookkeeping.repaired(inserted, own_writes))
+
+    def bookkeeping_steps(self, places: Collection[str]) -> list[int]:
+        """Returns the steps that have written only to some places."""
+        steps = self._steps.items()
+        return [call for call, step in steps if step.places and all(place in places for place in step.places)]
+
+    def is_touched(self, places: Collection[str], own_writes: Collection[str]) -> bool:
+        """Returns whether code without a task has changed bookkeeping that the task has written too."""
+        written = (place for call in self.bookkeeping_steps(places) for place in self._steps[call].places)
+        return any(place in own_writes for place in written)
+
+    def plan(
+        self, task: TaskLoops, places: Collection[str], own_writes: Collection[str], *, is_checked: bool
+    ) -> Plan | None:
+        """Returns the plan for the next run, or None for a replay.
+
+        Args:
+            task: the loops of the same journal.
+            places: from ``books``.
+            own_writes: the places that the agent's new process has changed without a task.
+            is_checked: the system check has watched the runs, and has seen a native driver's work.
+        """
+        rounds, books = self._rounds(task), self.bookkeeping_steps(places)
+        strays = {call: step for call, step in self._steps.items() if step.origin and call not in books}
+        has_loop = any(loop.uses_tools for loop in task.loops)
+        is_unsettled = any(not self._steps[call].is_settled or self._steps[call].origin for call in books)
+        is_changed = self._has_background or is_unsettled or self.is_touched(places, own_writes)
+        if not (self.resumes or is_changed or (has_loop and (self._uses or strays))):
+            return None
+        uses = [(at, use) for at, use in self._uses if not self._is_books(use, places)]
+        has_driver = any(name.startswith(_DRIVER) for _, (_, name) in uses)
+        is_unseen = has_driver and not is_checked
+        uses = [(at, use) for at, use in uses if not use[1].startswith(_DRIVER)]
+        work = sorted([*(at for at, _ in uses), *strays])
+        dirty = {
+            each.call.call
+            for each in rounds
+            if each.is_finished and not each.call.is_signed
+            if is_unseen or each.call.call in self._blamed or _any_in(work, each)
+        }
+        skipped = [each for each in rounds if each.call.call in dirty]
+        dropped = {*dirty, *books, *self._inside(skipped, rounds), *self._not_its_own(strays, rounds)}
+        if (review := self._review(task, rounds, uses)) is not None:
+            return Plan(review=review)
+        dropped |= self._live_reads(dropped)
+        sides = [loop.calls[0].call for loop in task.loops if not loop.uses_tools and has_loop]
+        withheld, shifted = self._withheld(rounds, skipped, dropped, books)
+        files = [] if self._allowed_before else self._files(skipped, uses, dropped.difference(books))
+        repeats = has_driver or any(not _around(at, skipped) for at, _ in uses)
+        return Plan(
+            sorted(dirty), sorted(dropped - {*sides}), sides, withheld, shifted, sorted(places), files,
+            repeats=repeats, renames=bool(self.turned_away),
+        )  # fmt: skip
+
+    def _is_books(self, use: Use, places: Collection[str]) -> bool:
+        return use[0] in FILE_VERBS and bookkeeping.covers_file(places, use[1])
+
+    def _rounds(self, task: TaskLoops) -> list[_Round]:
+        """Returns the rounds of the loops that use tools, in every run that had them."""
+        known = {call.call: (loop, call) for loop in task.loops if loop.uses_tools for call in loop.calls}
+        rounds, current = list[_Round](), dict[Loop, _Round]()
+        for position, call in self._events:
+            if call in known:
+                loop = known[call][0]
+                if loop in current:
+                    current[loop].end = position
+                current[loop] = _Round(*known[call], position)
+                rounds.append(current[loop])
+            elif not call:
+                for each in current.values():
+                    each.end = position
+                current.clear()
+        return rounds
+
+    def _inside(self, skipped: Sequence[_Round], rounds: Sequence[_Round]) -> set[int]:
+        """Returns the steps of some rounds. Beside a parallel loop, an effect may be that loop's, and stays."""
+        found: set[int] = set()
+        calls = sorted(self._steps)
+        loops = {each.loop: None for each in rounds}
+        for each in skipped:
+            others = [loop for loop in loops if loop is not each.loop and not each.encloses(loop)]
+            beside = (
+                [other for other in rounds if other.loop in others and _runs_beside(other, each)] if others else []
+            )
+            foreign = {call.call for loop in others for call in loop.calls}
+            for call in calls[bisect_right(calls, each.start) : bisect_right(calls, each.end - 1)]:
+                is_anothers = self._steps[call].is_effect and any(call in other for other in beside)
+                found.update(() if call in foreign or (is_anothers and not self._steps[call].origin) else [call])
+        return found
+
+    def _not_its_own(self, strays: Iterable[int], rounds: Sequence[_Round]) -> set[int]:
+        """Returns the effects of unknown origin that were made while the task waited for its model."""
+        return {call for call in strays if (around := _around(call, rounds)) and all(map(self._is_idle, around))}
+
+    def _is_idle(self, each: _Round) -> bool:
+        """Whether the agent cannot have received the answer with which a round begins."""
+        is_first = each.start == each.call.asked_at
+        return each.call.reply is None or (is_first and each.call.call in self._unreceived)
+
+    def _live_reads(self, dropped: Collection[int]) -> set[int]:
+        """Returns the recorded reads of each Redis server on which no write is replayed."""
+        redis = {call: step for call, step in self._steps.items() if step.kind == StepKind.REDIS}
+        replayed = {step.target for call, step in redis.items() if step.is_effect and call not in dropped}
+        return {call for call, step in redis.items() if step.target not in replayed}
+
+    def _review(self, task: TaskLoops, rounds: Sequence[_Round], uses: Sequence[tuple[int, Use]]) -> Json | None:
+        uses = [(at, use) for at, use in uses if at > self._allowed_before]
+        current = [each for each in rounds if each.loop.turn == task.turn]
+        if cut := [use for at, use in uses if self._is_cut(at, current)]:
+            return review_of(cut, "cut")
+        signed = [each for each in rounds if each.is_finished and each.call.is_signed]
+        if unskippable := [use for at, use in uses if _around(at, signed)]:
+            return review_of(unskippable, "signed")
+        return None
+
+    def _is_cut(self, position: int, rounds: Sequence[_Round]) -> bool:
+        """Whether a use would happen again: in a tool that the kill has cut, or in plain code after a loop."""
+        around = _around(position, rounds)
+        finished = [each for each in around if each.is_finished]
+        for each in (each for each in around if not each.is_finished and not self._is_idle(each)):
+            calls = each.call.reply.calls if each.call.reply else ()
+            inner = [other for other in around if each.encloses(other.loop)]
+            if any(other.encloses(each.loop) for other in finished):
+                continue  # the whole tool is skipped
+            if not (len(calls) <= 1 and any(other.is_finished or self._is_idle(other) for other in inner)):
+                return True
+        return False
+
+    def _withheld(
+        self, rounds: Sequence[_Round], skipped: Sequence[_Round], dropped: Collection[int], books: Sequence[int]
+    ) -> tuple[list[int], list[str]]:
+        """A replayed id must never meet a live store. So beside one, only a replayed step gets its draws again."""
+        starts = sorted({*(each.start for each in rounds), *(at for at, call in self._events if not call)})
+        ends_turn = {at for at, call in self._events if not call}
+        live = {bisect_right(starts, at) for at in (*(at for at, _ in self._uses), *books)}
+        asked, withheld, passed = [at for at, _ in self._asked], list[int](), set[str]()
+        spans, shifted = sorted((each.start, each.end) for each in skipped), list[str]()
+
+        def is_skipped(position: int) -> bool:
+            return any(start < position <= end for start, end in spans[: bisect_right(spans, (position, 0))][-8:])
+
+        for position, keys in sorted(self._draws.items()):
+            segment, step = bisect_right(starts, position - 1), self._steps.get(position)
+            if step is None:
+                following = self._asked[index][1] if (index := bisect_right(asked, position)) < len(asked) else 0
+                is_for_step = (
+                    following not in dropped and following and self._steps[following].kind != StepKind.MODEL
+                )
+                is_new = segment in live and not is_for_step
+            elif step.kind == StepKind.MODEL:  # a tool's result may hold the id of something in memory
+                is_new = segment in live and (not segment or starts[segment - 1] in ends_turn)
+            else:
+                is_new = position in dropped
+            if is_skipped(position):
+                passed.update(key.rpartition("-")[0] for key in keys)
+            if is_new or is_skipped(position):
+                withheld.append(position)
+            else:
+                shifted += [key for key in keys if key.rpartition("-")[0] in passed]
+        return sorted([*withheld, *filter(is_skipped, self._reads)]), sorted({*shifted})
+
+    def _files(
+        self, skipped: Sequence[_Round], uses: Sequence[tuple[int, Use]], dropped: Collection[int]
+    ) -> list[str]:
+        written = {name for at, (_, name) in uses if name in self._present and _around(at, skipped)}
+        databases = (database_of(self._steps[call].target) for call in dropped if self._steps[call].is_effect)
+        return sorted(written.union(path for path in databases if path.startswith("/")))
+
+    def to_blame(self, task: TaskLoops, calls: Iterable[int]) -> list[int]:
+        """Returns the finished rounds in which some steps were made."""
+        rounds = [each for each in self._rounds(task) if each.is_finished and not each.call.is_signed]
+        return sorted({each.call.call for call in calls for each in _around(call, rounds)[-1:]})
+
+
+def _around(position: int, rounds: Sequence[_Round]) -> list[_Round]:
+    return [each for each in rounds if position in each]
+
+
+def _any_in(positions: Sequence[int], span: _Round) -> bool:
+    index = bisect_right(positions, span.start)
+    return index < len(positions) and positions[index] < span.end
+
+
+def _runs_beside(other: _Round, span: _Round) -> bool:
+    """Whether another loop's tools may have been at work during a round, and that round is none of them."""
+    overlaps = other.start < span.end and span.start < other.end
+    return overlaps and other.orders_work and not other.encloses(span.loop)

@@ -1,0 +1,211 @@
+"""An A2A application with a tool loop and a store of its own: ``application.py DIRECTORY SETTINGS``.
+
+The settings are JSON: the ``model``, ``shop`` and ``mail`` servers, an ``api`` of ``wires``, and ``traits``.
+"""
+
+import json
+import os
+import socket
+import sqlite3
+import sys
+import threading
+import time
+import uuid
+from collections import defaultdict
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+from wires import WIRES, post
+
+DIRECTORY, SETTINGS = Path(sys.argv[1]), json.loads(sys.argv[2])
+TRAITS, WIRE = SETTINGS["traits"], WIRES[SETTINGS["api"]]
+LOG = os.open(DIRECTORY / "notes.log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+IS_RESTARTED = os.fstat(LOG).st_size > 0
+DATA = DIRECTORY / "data"
+histories, carts, tasks, busy = defaultdict(list), defaultdict(list), {}, set()
+
+
+def note(what, **details):
+    os.write(LOG, json.dumps({"what": what, "pid": os.getpid(), **details}).encode() + b"\n")
+
+
+def sql(statement, *values):
+    with closing(sqlite3.connect(DATA / "app.db", timeout=30)) as database, database:
+        return database.execute(statement, values).fetchall()
+
+
+def save(context, items, calls=()):
+    histories[context] += items
+    for item in items:
+        if "jsonl" in TRAITS:
+            with (DATA / f"{context}.jsonl").open("a") as file:
+                print(json.dumps(item), file=file)
+        elif "sqlite" in TRAITS:
+            row = str(uuid.uuid4()), context, json.dumps(item), json.dumps(calls)
+            sql("INSERT INTO messages VALUES (?, ?, ?, ?)", *row)
+
+
+def load():
+    DATA.mkdir(exist_ok=True)
+    for path in DATA.glob("*.jsonl"):
+        histories[path.stem] = [*map(json.loads, path.read_text().splitlines())]
+    if {"sqlite", "jobs", "credits"} & {*TRAITS}:
+        sql("CREATE TABLE IF NOT EXISTS messages (id TEXT PRIMARY KEY, context, item, calls)")
+        sql("CREATE TABLE IF NOT EXISTS jobs (id TEXT PRIMARY KEY, context, status)")
+        sql("CREATE TABLE IF NOT EXISTS orders (id TEXT PRIMARY KEY, item)")
+        sql("CREATE TABLE IF NOT EXISTS credits AS SELECT 10 AS n")
+        open_calls = {}
+        for context, item, calls in sql("SELECT context, item, calls FROM messages ORDER BY rowid"):
+            histories[context].append(json.loads(item))
+            open_calls[context] = json.loads(calls)
+        for context, calls in open_calls.items() if "interrupts" in TRAITS else ():
+            save(context, WIRE().results([(call, "interrupted") for call in calls]) if calls else [])
+    if "fails jobs" in TRAITS:
+        sql("UPDATE jobs SET status = 'failed' WHERE status = 'running'")
+    for job, context in (
+        sql("SELECT id, context FROM jobs WHERE status = 'running'") if "continues" in TRAITS else ()
+    ):
+        threading.Thread(target=continue_job, args=[job, context]).start()
+
+
+def continue_job(job, context):
+    busy.update([context] if "one at a time" in TRAITS else ())
+    try:
+        loop(context, [*histories[context]])
+        sql("UPDATE jobs SET status = 'done' WHERE id = ?", job)
+    finally:
+        busy.discard(context)
+
+
+def hold():
+    if not IS_RESTARTED:
+        note("hold")
+        time.sleep(600)
+
+
+def use(context, tool, what):
+    """``what`` may end in ``!``, after which the first process waits to be killed."""
+    if tool == "add":
+        carts[context].append(what)
+    elif tool == "mail":
+        with socket.create_connection(("127.0.0.1", SETTINGS["mail"])) as server:
+            server.sendall(f"{what} {uuid.uuid4()}\n".encode())
+            server.recv(2)
+    elif tool == "write":
+        with (DATA / "ledger").open("a") as file:
+            print(what, file=file)
+    elif tool == "insert":
+        sql("INSERT INTO orders VALUES (?, ?)", str(uuid.uuid4()), what)
+    elif tool in ("pay", "stamp"):
+        post(SETTINGS["shop"], {"what": what, "id": str(uuid.uuid4())} | {"pid": os.getpid() * (tool == "stamp")})
+    elif tool == "checkout":
+        post(SETTINGS["shop"], {"what": "+".join(carts[context])})
+    elif tool == "delegate":
+        what = loop(f"{context}-helper", [WIRE().user(f"do {what.replace('/', ' ')}")], ["mail", "pay"])
+    if what.endswith("!"):
+        hold()
+    return f"{tool} {what}"
+
+
+def ask(items, tools, system="You run a shop."):
+    system += f" Your process is {os.getpid()}." * ("pid" in TRAITS)
+    system += " The password = hunter2-Zq81x7-Kp0w." * ("secret" in TRAITS)
+    system += " Another session has ended meanwhile." * ("digest" in TRAITS and IS_RESTARTED)
+    items = [*items, *[WIRE().user("Keep to the list.")] * ("reminder" in TRAITS)]
+    model = "fallback" if "breaker" in TRAITS and not IS_RESTARTED else "primary"
+    return WIRE().ask(SETTINGS["model"], system, tools, items, model=model, stream="stream" in TRAITS)
+
+
+def loop(context, items, tools=("add", "mail", "write", "insert", "pay", "stamp", "checkout", "delegate", "wait")):
+    while True:
+        answer, text, calls = ask(items, tools)
+        items += answer
+        save(context, answer, calls)
+        if not calls:
+            return text
+        results = WIRE().results([(call, use(context, call[1], call[2]["what"])) for call in calls])
+        items += results
+        save(context, results)
+
+
+def turn(context, message):
+    text, job = (
+        message["parts"][0]["text"],
+        message["messageId"] if "job by message" in TRAITS else str(uuid.uuid4()),
+    )
+    if "jobs" in TRAITS:
+        if sql("SELECT status FROM jobs WHERE id = ?", job):
+            return "This message is a duplicate."
+        sql("INSERT INTO jobs VALUES (?, ?, 'running')", job, context)
+    if "credits" in TRAITS:
+        sql("UPDATE credits SET n = n - 1")
+        sql("INSERT INTO orders VALUES (?, ?)", str(uuid.uuid4()), text)
+    if "title" in TRAITS:
+        threading.Thread(target=ask, args=[[WIRE().user(text)], [], "Write a title."]).start()
+    save(context, [WIRE().user(text)])
+    said = loop(context, [*histories[context]])
+    if "mails after" in TRAITS:
+        use(context, "mail", "receipt!")
+    if "jobs" in TRAITS:
+        sql("UPDATE jobs SET status = 'done' WHERE id = ? AND status = 'running'", job)
+    return said
+
+
+def work(message):
+    context, name = (
+        message.get("contextId") or uuid.uuid4().hex,
+        message.get("taskId") or f"t{os.urandom(8).hex()}",
+    )
+    task = tasks[name] = {"id": name, "contextId": context, "status": {"state": "TASK_STATE_WORKING"}}
+    task["history"] = [message]
+    yield {"task": task}
+    try:
+        if context in busy:
+            raise OSError("This conversation is busy.")
+        said, state = turn(context, message), "INPUT_REQUIRED" if "asks" in TRAITS else "COMPLETED"
+    except (OSError, sqlite3.Error) as error:
+        said, state = repr(error), "FAILED"
+    answer = {"messageId": f"m{time.monotonic_ns()}", "role": "ROLE_AGENT", "parts": [{"text": said}]}
+    task["status"] = {"state": f"TASK_STATE_{state}", "message": answer}
+    yield {"statusUpdate": {"taskId": name, "contextId": context, "status": task["status"]}}
+
+
+class Handler(BaseHTTPRequestHandler):
+    def log_message(self, *_):
+        pass
+
+    def do_GET(self):
+        url = f"http://127.0.0.1:{self.server.server_port}/rpc"
+        self.answer({
+            "name": "shop", "description": "", "version": "1", "capabilities": {"streaming": True}, "skills": [],
+            "supportedInterfaces": [{"url": url, "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}],
+            "defaultInputModes": ["text/plain"], "defaultOutputModes": ["text/plain"],
+        })  # fmt: skip
+
+    def do_POST(self):
+        call = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        envelope, message = {"jsonrpc": "2.0", "id": call["id"]}, call["params"].get("message")
+        named = message.get("taskId") if message else call["params"].get("id")
+        if (named or not message) and named not in tasks:
+            self.answer({**envelope, "error": {"code": -32001, "message": "no such task"}})
+        elif not message:
+            self.answer({**envelope, "result": tasks[named]})
+        else:
+            self.begin("text/event-stream")
+            for event in work(message):
+                self.wfile.write(f"data: {json.dumps({**envelope, 'result': event})}\n\n".encode())
+
+    def answer(self, value):
+        self.begin("application/json")
+        self.wfile.write(json.dumps(value).encode())
+
+    def begin(self, content_type):
+        self.send_response(200)
+        self.send_header("Content-Type", content_type)
+        self.end_headers()
+
+
+note("start")
+load()
+ThreadingHTTPServer(("127.0.0.1", 0), Handler).serve_forever()

@@ -1,0 +1,101 @@
+"""An application's own store needs no person, and its other writes happen once."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from tests.integration.resume.conftest import is_flagged, said
+
+
+def rows(shop, query):
+    with closing(sqlite3.connect(shop.file("app.db"))) as database:
+        return [value for (value,) in database.execute(query)]
+
+
+async def test_a_store_that_nothing_else_touches_is_replayed(shop):
+    await shop.begin("sqlite", "jobs", "credits")
+    task = await shop.kill_in_tool("do add:tea pay:5! checkout:now")
+    assert said(await shop.answer(task)) == "Turn 1 is done: add tea, pay 5!, checkout now"
+    assert not (await shop.handoff(task)).calls.resumed
+    assert (rows(shop, "SELECT count(*) FROM messages"), rows(shop, "SELECT status FROM jobs")) == ([8], ["done"])
+    assert await shop.say("do pay:6") == "Turn 2 is done: add tea, pay 5!, checkout now, pay 6"
+
+
+@pytest.mark.parametrize("api", ["chat", "anthropic"])
+async def test_an_interrupted_result_from_start_up_code_never_reaches_the_model(shop, api):
+    await shop.begin("sqlite", "interrupts", "credits", api=api, reasoning=True)
+    task = await shop.kill_in_tool("do add:tea insert:jam pay:5! checkout:now")
+    assert said(await shop.answer(task)) == "Turn 1 is done: add tea, insert jam, pay 5!, checkout now"
+    assert (rows(shop, "SELECT n FROM credits"), rows(shop, "SELECT count(*) FROM orders")) == ([9], [2])
+    assert await shop.say("do pay:6") == "Turn 2 is done: add tea, insert jam, pay 5!, checkout now, pay 6"
+    assert (shop.payments, len(shop.calls)) == (["5!", "tea", "6"], 7)
+
+
+@pytest.mark.parametrize("traits", [(), ("job by message",)], ids=str)
+async def test_a_job_that_start_up_code_has_failed_gets_a_new_row(shop, traits):
+    await shop.begin("jobs", "fails jobs", "credits", *traits)
+    shop.kills = [2]
+    task = await shop.answer(await shop.open("do pay:5 pay:6"))
+    assert said(task) == "Turn 1 is done: pay 5, pay 6"
+    assert [message["role"] for message in task["history"]].count("ROLE_USER") == 1
+    assert rows(shop, "SELECT status FROM jobs ORDER BY rowid") == ["failed", "done"]
+    assert (rows(shop, "SELECT n FROM credits"), shop.payments, len(shop.calls)) == ([9], ["5", "6"], 3)
+
+
+@pytest.mark.parametrize("traits", [(), ("one at a time",)], ids=str)
+@pytest.mark.parametrize("call", [1, 3])
+async def test_a_job_that_start_up_code_continues_has_one_runner(shop, traits, call):
+    await shop.begin("sqlite", "jobs", "continues", *traits)
+    shop.kills = [call]
+    assert await shop.say("do pay:5 mail:ann pay:6") == "Turn 1 is done: pay 5, mail ann, pay 6"
+    assert await shop.say("do pay:7") == "Turn 2 is done: pay 5, mail ann, pay 6, pay 7"
+    assert (shop.mails, shop.payments, len(shop.calls)) == (["ann"], ["5", "6", "7"], 6)
+
+
+async def test_an_agent_that_has_kept_its_history_is_not_flagged(shop):
+    await shop.begin("jsonl")
+    await shop.say("do mail:ann")
+    await shop.restart()
+    task = await shop.answer(await shop.open("do pay:5"))
+    assert (said(task), is_flagged(task), shop.mails) == ("Turn 2 is done: mail ann, pay 5", False, ["ann"])
+
+
+@pytest.mark.parametrize("api", ["chat", "anthropic"])
+async def test_the_model_gets_the_turns_that_cannot_be_replayed(shop, api):
+    await shop.begin("pid", api=api, reasoning=True)
+    await shop.say("do mail:ann")
+    await shop.say("do mail:bob", "other")
+    for number, said_before in ((2, "mail ann"), (4, "mail ann, pay 2, pay 3")):
+        await shop.restart()
+        task = await shop.answer(await shop.open(f"do pay:{number}"))
+        assert (said(task), is_flagged(task)) == (f"Turn {number} is done: {said_before}, pay {number}", True)
+        assert (await shop.say(f"do pay:{number + 1}")).startswith(f"Turn {number + 1} is done: {said_before}")
+    assert shop.mails == ["ann", "bob"]
+
+
+@pytest.mark.parametrize("store", ["memory", "sqlite"])
+async def test_a_replayed_conversation_may_have_another_prompt(shop, store):
+    await shop.begin("pid", store, api="anthropic", reasoning=True)
+    await shop.say("do add:tea")
+    await shop.restart()
+    task = await shop.answer(await shop.open("do checkout:now"))
+    assert (said(task), is_flagged(task)) == ("Turn 2 is done: add tea, checkout now", False)
+    assert await shop.say("do pay:5") == "Turn 3 is done: add tea, checkout now, pay 5"
+    assert (shop.payments, len(shop.calls)) == (["tea", "5"], 6)
+
+
+@pytest.mark.parametrize("store", ["memory", "jsonl"])
+@pytest.mark.parametrize("kills", [[], [4]], ids=str)
+async def test_a_turn_that_only_ends_with_input_required_needs_no_review(shop, store, kills):
+    await shop.begin("asks", store)
+    first = said(await shop.answer(task := await shop.open("do mail:ann")))
+    shop.kills = kills
+    if not kills:
+        await shop.restart()
+    await shop.open("do mail:bob pay:5", taskId=task)
+    second = await shop.answer(task, after=first)
+    assert (said(second), is_flagged(second)) == ("Turn 2 is done: mail ann, mail bob, pay 5", store == "memory")
+    await shop.open("do pay:6", taskId=task)
+    assert said(await shop.answer(task, after=said(second))) == "Turn 3 is done: mail ann, mail bob, pay 5, pay 6"
+    assert (shop.mails, shop.payments, len(shop.calls)) == (["ann", "bob"], ["5", "6"], 7)

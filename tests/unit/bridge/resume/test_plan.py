@@ -1,0 +1,237 @@
+"""Replay, else resume, else review."""
+
+import pytest
+
+from bridge.calls.stored.ledger import CallLedger
+from bridge.journal import Kind
+from bridge.resume import bookkeeping
+from bridge.resume.transcript import Reply, ToolCall
+from tests.unit.bridge.resume.journals import Journal, body, called, result, said, user
+
+MESSAGES, ORDERS = "sql:/app.db#messages", "sql:/app.db#orders"
+
+
+def write(journal, *places, **members):
+    return journal.step("sql", "sql:/app.db", places=places, **members)
+
+
+def test_recorded_work_is_replayed():
+    journal = Journal()
+    journal.loop(called("add"), None, work={0: lambda: (journal.step(), write(journal, MESSAGES))})
+    journal.use("cache:11211", repeatable=True)
+    assert journal.plan([MESSAGES], [ORDERS]) is None
+
+
+def test_a_task_without_a_loop_is_not_resumed_for_its_uses():
+    journal = Journal()
+    journal.loop(said("done"), tools=(), work={0: journal.use})
+    assert journal.plan() is None
+
+
+def test_only_the_rounds_with_unrecorded_work_are_skipped():
+    journal, steps = Journal(), []
+    work = {
+        0: lambda: (steps.append(journal.step()), journal.use("/data/history", "appended to")),
+        1: lambda: (steps.append(write(journal, ORDERS)), journal.use("/data/ledger", "appended to")),
+    }
+    title = journal.ask(body(user("tea"), tools=()), said("Tea"))
+    calls = journal.loop(called("add"), called("mail"), called("add"), work=work)
+    journal.note("books", places=["/data/history"], present=["/data/ledger", "/data/old"], gone=["/data/old"])
+    plan = journal.plan()
+    assert (plan.skipped, plan.dropped, plan.waived) == ([calls[1]], [calls[1], steps[1]], [title])
+    assert (plan.files, plan.repeats, plan.review) == (["/app.db", "/data/ledger"], False, None)
+    journal.add(Kind.CALL, **plan.entry(2))
+    loops, folded = journal.read()
+    assert folded.skipped_uses(loops) == [("appended to", "/data/ledger")]
+
+
+def test_work_before_the_loop_happens_again():
+    journal = Journal()
+    journal.use()
+    journal.loop(called("add"), None)
+    assert (journal.plan().repeats, journal.plan().skipped) == (True, [])
+    assert journal.read()[1].has_new_uses(())
+    journal.begin_run()
+    assert not journal.read()[1].has_new_uses(())
+
+
+@pytest.mark.parametrize("last", [called("mail"), said("done")], ids=["in a tool", "after the loop"])
+def test_a_use_that_would_happen_again_needs_a_review_once(last):
+    journal = Journal()
+    journal.loop(called("add"), last, work={1: journal.use})
+    plan, ledger = journal.plan(), CallLedger()
+    journal.add(Kind.CALL, **plan.entry(2))
+    ledger.apply(plan.entry(2))
+    assert (ledger.review()["cause"], ledger.review()["places"]) == ("cut", ["db:27017"])
+    journal.add(Kind.RESOLVED, effects=[{"step": "workspace"}])
+    ledger.settle([], "unrecorded")
+    assert (journal.plan().review, ledger.review(), journal.read()[1].is_allowed) == (None, None, True)
+
+
+def test_an_answer_that_the_agent_never_got_has_cut_nothing():
+    journal = Journal()
+    journal.ask(body(user("tea")), called("mail"), late=True)
+    journal.use()
+    assert journal.plan().review is None
+
+
+def test_a_signed_request_cannot_skip_a_round():
+    journal = Journal()
+    journal.loop(called("mail"), None, work={0: journal.use}, signed=True)
+    assert journal.plan().review["cause"] == "signed"
+
+
+@pytest.mark.parametrize(("is_checked", "skipped"), [(True, 0), (False, 1)])
+def test_a_native_driver_counts_for_every_round_unless_the_system_shows_its_work(is_checked, skipped):
+    journal = Journal()
+    journal.use("the driver grpc")
+    journal.loop(called("add"), None)
+    assert len(journal.plan(is_checked=is_checked).skipped) == skipped
+
+
+@pytest.mark.parametrize(("tools", "has_review"), [(["add"], False), (["add", "mail"], True)])
+def test_a_sub_agents_finished_round_is_skipped_unless_a_parallel_tool_may_have_done_the_work(tools, has_review):
+    journal, inner = Journal(), []
+
+    def delegate():
+        inner.extend(journal.loop(called("mail"), None, message="ship", work={0: journal.use}))
+
+    journal.loop(called(*tools), work={0: delegate})
+    plan = journal.plan()
+    assert (bool(plan.review), plan.skipped) == (has_review, () if has_review else inner[:1])
+
+
+def test_a_sub_agent_goes_with_its_skipped_round():
+    journal, inner = Journal(), []
+
+    def delegate():
+        inner.extend(journal.loop(called("mail"), said("sent"), message="ship", work={1: journal.use}))
+        journal.items = [user("tea")]
+
+    outer = journal.loop(called("add"), None, work={0: delegate})
+    assert journal.plan().dropped == [outer[0], *inner]
+
+
+def test_an_effect_beside_a_parallel_loop_stays_expected():
+    journal, answers = Journal(), [called("add"), called("mail")]
+    first = [journal.ask(body(user(text)), answer) for text, answer in zip("ab", answers, strict=True)]
+    effect, read = journal.step(), journal.step(effect="")
+    journal.use()
+    for text, answer in zip("ba", answers[::-1], strict=True):
+        journal.ask(body(user(text), answer, result(answer)))
+    journal.begin_run()
+    assert (read in journal.plan().dropped, journal.plan().skipped) == (True, first)
+    assert effect in journal.plan().dropped  # the second loop has begun inside the first one's round
+
+
+@pytest.mark.parametrize("cause", ["touched", "background", "unsettled", "blamed", "turned away"])
+def test_bookkeeping_is_live_in_a_resume(cause):
+    journal = Journal()
+    books, order, mixed = write(journal, MESSAGES), write(journal, ORDERS), write(journal, MESSAGES, ORDERS)
+    read, lone = journal.step("redis", "cache", effect=""), journal.step("redis", "other", effect="")
+    journal.step("redis", "cache")
+    calls = journal.loop(called("add"), None)
+    if cause == "background":
+        journal.note("books", background=True)
+    elif cause == "unsettled":
+        journal.note("failed", books, unknown=True)
+    elif cause != "touched":
+        journal.note("resume", **({"blamed": calls[:1]} if cause == "blamed" else {"turned_away": True}))
+    plan = journal.plan([MESSAGES], [MESSAGES] * (cause == "touched"))
+    assert [step in plan.dropped for step in (books, order, mixed, read, lone)] == [
+        True,
+        False,
+        False,
+        False,
+        True,
+    ]
+    assert (plan.skipped, plan.renames) == (calls[:1] * (cause == "blamed"), cause == "turned away")
+
+
+def test_only_a_replayed_step_gets_its_draws_beside_a_live_store():
+    journal, at = Journal(), {}
+
+    def draw(name, key):
+        at[name] = journal.note("values", drawn={key: "x"})
+
+    draw("for bookkeeping", "a-0")
+    at["bookkeeping"] = write(journal, MESSAGES, ids={"a-0": "x"})
+    draw("for an order", "b-0")
+    write(journal, ORDERS, ids={"b-0": "x"})
+    work = {
+        0: lambda: draw("in memory", "c-0"),
+        1: lambda: (draw("skipped", "d-0"), journal.use(), at.update(read=journal.note("reads"))),
+        2: lambda: (draw("shifted", "d-1"), journal.step()),
+    }
+    calls = journal.loop(called("add"), called("mail"), called("add"), work=work)
+    plan = journal.plan([MESSAGES])
+    assert [name for name in at if at[name] in plan.withheld] == [
+        "for bookkeeping",
+        "bookkeeping",
+        "skipped",
+        "read",
+    ]
+    assert (plan.shifted, calls[0] in plan.withheld) == (["d-1"], True)
+
+
+def test_an_effect_of_unknown_origin_goes_with_a_finished_round_or_a_wait_for_the_model():
+    journal, ledger, strays = Journal(), CallLedger(), []
+
+    def stray():
+        strays.append(journal.step(origin="o", label="POST /pay"))
+
+    stray()
+    journal.loop(called("add"), None, work={0: stray, 1: stray}, has_token=True)
+    journal.note("intent", 99, kind="model", target="model", has_tools=True, checkpoint="other")
+    for _, kind, entry in journal.steps:
+        ledger.apply(entry if kind is Kind.CALL else {})
+    assert ledger.review() is None
+    ledger.apply(journal.plan().entry(2))
+    ledger.apply({"phase": "resume", "call": 0, "review": {}})
+    assert [effect["step"] for effect in ledger.review()["effects"]] == [f"call-{strays[0]}"]
+    journal.add(Kind.RESOLVED, effects=[{"step": f"call-{step}"} for step in strays])
+    assert journal.plan() is None
+
+
+def test_a_divergence_is_blamed_on_the_finished_round_of_an_unused_effect():
+    journal, steps = Journal(), []
+    calls = journal.loop(
+        called("add"), called("add"), work=dict.fromkeys((0, 1), lambda: steps.append(journal.step()))
+    )
+    journal.note("delivered", steps[0])
+    journal.note("delivered", 999)
+    journal.note("format")
+    loops, work = journal.read()
+    assert work.to_blame(loops, steps) == calls[:1]
+
+
+def test_a_table_that_start_up_code_repairs_is_bookkeeping_if_the_task_has_a_row_there():
+    journal, jobs, spent = Journal(), "sql:/app.db#jobs", "sql:/app.db#credits"
+    write(journal, jobs, inserts=[jobs])
+    write(journal, spent)
+    write(journal, ORDERS, inserts=[ORDERS])
+    work = journal.read()[1]
+    assert work.books([], {jobs: {"update"}, spent: {"update"}, ORDERS: {"insert"}}) == {jobs}
+    assert work.written_places == {jobs, spent, ORDERS}
+
+
+def test_evidence_is_an_id_an_answer_or_the_whole_message():
+    reply = Reply("Your order is on its way.", [], frozenset({"callabcdef123456", "call1"}))
+    message = {"messageId": "message-17", "parts": [{"text": "one tea"}]}
+    marks = [*bookkeeping.marks_of_reply(reply, "one tea"), *bookkeeping.marks_of_message(message)]
+    texts = ["call_abcdef123456", '"Your order is on its way."', str(message), "one tea message-17", "call_1"]
+    assert [bookkeeping.has_mark(text, marks) for text in texts] == [True, True, True, False, False]
+    echo = Reply("a pot of green tea", [ToolCall("", "order", "a pot of green tea")])
+    assert bookkeeping.marks_of_reply(echo, "") == bookkeeping.marks_of_message({"messageId": "1"}) == []
+
+
+def test_each_table_of_a_transaction_is_judged_by_its_own_values():
+    tables = ["messages", "orders"]
+    statements = ["SELECT * FROM orders", "INSERT INTO messages VALUES (?)", "UPDATE orders SET n = ?"]
+    assert bookkeeping.writes_of("sql:/app.db", tables, statements, "abc") == {MESSAGES: "b", ORDERS: "c"}
+    assert bookkeeping.inserted_by("sql:/app.db", tables, statements) == [MESSAGES]
+
+
+def test_locks_and_temporary_copies_go_with_a_file():
+    names = ["/d/log.json", "/d/log.json.17.new", "/d/.tmp81", "/e/app.lock", "/d/ledger", "/e/tmp81", "x.lock"]
+    assert [bookkeeping.covers_file(["/d/log.json"], name) for name in names] == [True] * 4 + [False] * 3
