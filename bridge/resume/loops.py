@@ -185,13 +185,12 @@ class TaskLoops:
 
     def request(self, call: ModelCall) -> Transcript | None:
         """Returns a call's request as the provider got it, or None if the journal lacks it."""
-        text = ""
+        stored = self._requests.get(call.asked_at)
+        text = "" if stored is None else stored.text
         if call.asked_at in self._exact:
             with suppress(LookupError):
                 text = text_at(call.asked_at, self._exact)
             text = text if Text.of(text).digest == self._digests[call.asked_at] else ""
-        elif (stored := self._requests.get(call.asked_at)) is not None:
-            text = stored.text
         return Transcript.of(call.line, decoded(text.encode()))
 
     @property

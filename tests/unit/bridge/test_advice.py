@@ -52,6 +52,10 @@ REVIEWS = {
     "diverged/redis": review("diverged", "REDIS cache:6379#GET", kind="redis", use="it is lost"),
     "unrecorded": {"reason": "unrecorded", "use": "used a:1", "places": ["a:1"]},
     "unrecorded/unobserved": {"reason": "unrecorded", "use": "", "places": [], "unobserved": True},
+    **{
+        f"unrecorded/{cause}": {"reason": "unrecorded", "use": "used a:1", "places": ["a:1"], "cause": cause}
+        for cause in ("cut", "signed", "missing", "placeless")
+    },
     "stored_session/shared": review("stored_session", shared=True),
     "secret_reused/unchecked": review("secret_reused", "wrote /a", unchecked=True),
     "no_progress/hung": transitions.HUNG_AGAIN,

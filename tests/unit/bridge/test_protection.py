@@ -275,3 +275,49 @@ def test_the_functions_behind_an_address_are_suggested_unless_one_leaves_somethi
     assert first["option"] == "--record-function 'my shop.py:order,shop:pay'"
     assert first["option"] in first["remedy"]
     assert "option" not in second
+
+
+LOOP = call("intent", 4, label="POST model", has_tools=True)
+JOBS = outside("wrote", "/srv/jobs.jsonl"), call("books", places=["/srv/jobs.jsonl"])
+
+
+@pytest.mark.parametrize(
+    ("entries", "recovery", "outlook"),
+    [
+        ([LOOP], "replay", "a replay"),
+        ([LOOP, JOBS[1]], "replay", "if start-up code changes the agent's own store"),
+        ([LOOP, REDIS], "resume", "from the model's transcript"),
+        ([REDIS], "repeat", "since the task has no tool loop"),
+        ([LOOP, REDIS, ASKS], "review", "a review"),
+    ],
+)
+def test_the_verdict_says_which_way_a_kill_takes(entries, recovery, outlook):
+    found = Protection.of(fold(KNOWN, *entries), HOME)
+    assert found.as_json()["recovery"] == recovery
+    assert [line.endswith(outlook) for line in found.ways] == [True]
+
+
+def test_a_resume_needs_no_remedy_for_bookkeeping():
+    found = Protection.of(fold(KNOWN, LOOP, *JOBS, REDIS), HOME)
+    assert found.headline == "protected by a resume, with these limits:"
+    assert {"bookkeeping" in line: "jobs.jsonl" in line for line in found.lines[:2]} == {True: True, False: False}
+
+
+@pytest.mark.parametrize("places", [{}, {"places": []}])
+def test_the_outcome_of_a_resume_says_whether_the_message_was_stored_twice(places):
+    blamed = call("resume", blamed=4)
+    found = Protection.of(fold(KNOWN, LOOP, call("resume", run=2, skipped=[4], **places), blamed), HOME)
+    assert found.as_json()["resumed"].startswith("run 2 resumed from the model's transcript; rounds skipped: 1")
+    assert ("twice" in found.outcome) == bool(places)
+
+
+def test_effects_of_unknown_origin_wait_for_the_plan_of_a_resume():
+    ledger, asked = CallLedger(has_loop=True), {"reason": "unrecorded", "cause": "cut"}
+    ledger.unattributed["call-7"] = {"step": "call-7", "reason": "unknown_origin"}
+    assert (ledger.review(), ledger.has_command) == (None, False)
+    ledger.apply(call("resume", review=asked)[1])
+    assert ledger.review() == asked
+    ledger.apply(call("resume", review={})[1])
+    assert ledger.review()["reason"] == "unknown_origin"
+    ledger.apply(call("resume", run=2, dropped=[7])[1])
+    assert ledger.review() is None

@@ -259,3 +259,10 @@ def test_an_object_without_a_known_member_passes() -> None:
 def test_a_task_in_another_context_is_not_this_run(context: str | None, mine: bool) -> None:
     assert bound().may_name({"id": "agent-t", "contextId": context}) is mine
     assert IdMap("T", "C", "agent-t").may_name({"id": "agent-t", "contextId": context})
+
+
+def test_a_message_that_was_sent_under_a_new_id_is_shown_under_the_clients():
+    ids = IdMap("T", "C", "t", "c")
+    ids.renamed["second"] = "first"
+    task = {"id": "t", "contextId": "c", "history": [{"messageId": "second"}, {"messageId": "other"}]}
+    assert [each["messageId"] for each in ids.task_to_public(task)["history"]] == ["first", "other"]

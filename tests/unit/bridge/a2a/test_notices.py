@@ -186,3 +186,10 @@ def test_a_warning_of_leftovers_yields_to_one_of_repeats():
     notices.warn_of_repeats(2, is_observed=True)
     notices.warn_of_memory(2)
     assert notices.of_run["unrecorded"]["reason"] == "used"
+
+
+def test_a_notice_is_withdrawn_once_until_the_model_shows_whether_it_holds():
+    notices, outcomes = forgotten(), [Show({"task": task()})]
+    assert notices.withdraw_forgotten()["reason"] == OTHER_AGENT
+    notices.attach(outcomes)
+    assert (keys(outcomes[0]), notices.withdraw_forgotten()) == ([], None)

@@ -65,6 +65,7 @@ def doubt(task, previous=None, *, is_same_process=False):
         ([HOOKED, call("failed", reason="not recorded")], "has not seen"),
         ([HOOKED, call("failed", reason="not recorded"), call("failed", reason="recorded later")], ""),
         ([HOOKED, LOGGED], UNRECORDED),
+        ([HOOKED, call("resume", run=2)], "has resumed"),
         ([UNHOOKED, OLD_WRITE], UNRECORDED),
         ([UNHOOKED, DONE], "not watched"),
         ([HOOKED, FRESH, UNHOOKED], "not watched"),

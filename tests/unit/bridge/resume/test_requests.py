@@ -362,3 +362,11 @@ def test_the_next_task_learns_of_the_newest_tasks_and_losses():
         with_loss(with_tasks({"tasks": ["a"]}, [*map(str, range(32)), "0"]), {"task": "b"}), {"task": "b"}
     )
     assert (member["tasks"][0], member["lost"], with_tasks({}, [])) == ("0", [{"task": "b"}], {})
+
+
+def test_a_later_turn_has_no_note_and_keeps_a_last_answer_of_several_items_together():
+    journal, thought = Journal(), said("Let me see.")
+    calls = [journal.ask(body(TEA), A), journal.ask(body(TEA, *rounds(A), user(NOTE)), DONE)]
+    journal.note("resume", skipped=calls[:1])
+    later = Journal("more").requests(earlier=[journal.loops])
+    assert items(sent(later, request(TEA, thought, DONE, MORE))) == [TEA, *rounds(A), thought, DONE, MORE]

@@ -147,3 +147,28 @@ def test_a_renamed_call_also_has_the_key_of_release_0_4_0():
     assert task.kept(asking("new", "b")) == [first]
     looked_for = members(asking("new", "a").unrenamed)["deploy"]["key"]
     assert with_older_key(members(old), old)["deploy"]["key"] == looked_for
+
+
+@pytest.mark.parametrize(
+    ("version", "text", "is_passed"), [("two", "new", True), ("one", "new", False), ("two", "old", False)]
+)
+def test_an_answer_by_place_tells_of_a_deploy_only_if_that_has_changed_the_instructions(version, text, is_passed):
+    task = Deployed()
+    first = task.asked(ask("old"))
+    task.rerun(version).note_placed(task.history.unused[first], ask(text))
+    assert (first in task.deploys.passed) == is_passed
+
+
+def test_a_resume_leaves_out_steps_and_their_ids_and_gives_a_recording_by_its_place():
+    task = Deployed()
+    first, title = task.asked(ask("old")), task.asked(ask("title"))
+    skipped = task.made(call(), ids={"skipped": "1"})
+    task.made(call(n=2), ids={"kept": "2", "shifted": "3"})
+    task.add(phase="resume", dropped=[skipped], withheld=[skipped], shifted=["shifted"], waived=[title])
+    task.rerun()
+    history, other = task.history, model.describe(ask("another day"))
+    assert (history.resumes, history.ids, history.unused[title].is_late) == (True, {"kept": "2"}, True)
+    assert [history.unused_by_others(each) for each in (first, skipped)] == [True, False]
+    assert history.find(other) is None
+    history.place(other, first)
+    assert history.find(other).call == first

@@ -391,3 +391,13 @@ def test_a_rerun_may_leave_out_a_finished_write_that_only_creates_tables(stateme
     entries = write(1, "a", status=status)
     entries[0][1].update(transaction.setup_member(statements))
     assert len(loaded(entries)[1].unused_effects()) == is_due
+
+
+@pytest.mark.parametrize(
+    ("plan", "words", "is_replayed"),
+    [({}, ["orders"], True), ({}, ["jobs"], False), ({"withheld": [1]}, ["orders"], False)],
+    ids=["a table with a replayed write", "another table", "a read of a skipped round"],
+)
+def test_a_resumed_run_reads_live_unless_a_replayed_write_concerns_the_table(plan, words, is_replayed):
+    recorded, _ = loaded(reads(1, "q"), write(2, "insert"), [(4, {"phase": "resume", "call": 0, **plan})])
+    assert (recorded.next(Statement(TARGET, "A", ["q"], words), None) is not None) == is_replayed

@@ -306,3 +306,15 @@ def test_waits_and_their_readings_are_given_to_a_rerun_although_no_step_has_foll
     values = journal.rerun()
     assert values.take("", []) == (".1", {"k": [1.5, 2.5]})
     assert values.waits_of(".1").longest_ms == 5000
+
+
+def test_a_resumed_run_draws_anew_what_its_plan_withholds():
+    task = Journal()
+    task.drew(values={"of a skipped round": 1})
+    skipped = len(task.drafts)
+    task.drew(values={"kept": 2, "shifted": 3})
+    task.made(call())
+    task.add(phase="resume", withheld=[skipped])
+    assert given(task.rerun()) == {"kept": 2, "shifted": 3}
+    task.add(phase="resume", shifted=["shifted"])
+    assert given(task.rerun()) == {"kept": 2}

@@ -408,3 +408,18 @@ def test_a_run_from_a_late_checkpoint_must_not_repeat_the_changes_before_it():
     assert run.doubt() == ""
     run.write({"f": "0\n1\n2\n2\n"})
     assert run.doubt().endswith(": f")
+
+
+def test_a_call_after_skipped_rounds_gets_their_files_unless_the_agent_has_one_open():
+    journal = Journal({"data": "0", "app.log": "0"})
+    point = journal.model({"data": "1", "app.log": "1", "new": "2"})
+    run = Rerun(journal)
+    assert run.replay.skip_to(point, run.files, ["data"]).endswith("has open: data")
+    assert run.replay.skip_to(point, run.files, ["app.log"]) == tree({"data": "1", "app.log": "0", "new": "2"})
+
+
+def test_skipped_rounds_never_take_the_files_back():
+    journal = Journal({})
+    first, second = journal.model({"a": "1"}), journal.model({"a": "2"})
+    run = Rerun(journal, second.before)
+    assert "do not fit" in run.replay.skip_to(first, run.files, ())
