@@ -62,6 +62,7 @@ class Application:
         protocol: the version of A2A that its client speaks.
         streams: whether its client asks for a stream.
         headers: its client's credentials, as pairs.
+        start_timeout_s: how long it may take to serve its card.
         at_once: how many conversations it works on at once.
     """
 
@@ -76,7 +77,7 @@ class Application:
     protocol = "1.0"
     streams = True
     headers = ()
-    start_timeout_s = 40
+    start_timeout_s = 60
     at_once = len(CUSTOMERS)
 
     @property

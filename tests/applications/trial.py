@@ -140,7 +140,9 @@ class _Trial:
     def _wait_for_restart(self, sent):
         """Waits until the agent serves again, so that a slow start is not taken for a hung turn."""
         deadline = time.monotonic() + self._application.start_timeout_s
-        while time.monotonic() < deadline and not all(self._end_of(*item) for item in sent.items()):
+        while not all(self._end_of(*item) for item in sent.items()):
+            if time.monotonic() > deadline:
+                raise TrialError("it did not serve on its port again after the kill")
             with suppress(httpx.TransportError):
                 card = f"http://127.0.0.1:{self.served.agent_port}{self._application.card or CARD_PATH}"
                 if self.served.web.get(card, timeout=TURN_TIMEOUT_S).is_success:
