@@ -63,6 +63,7 @@ class Application:
         streams: whether its client asks for a stream.
         headers: its client's credentials, as pairs.
         start_timeout_s: how long it may take to serve its card.
+        turn_timeout_s: how long a turn may take before it counts as hung.
         at_once: how many conversations it works on at once.
     """
 
@@ -78,6 +79,7 @@ class Application:
     streams = True
     headers = ()
     start_timeout_s = 60
+    turn_timeout_s = 60
     at_once = len(CUSTOMERS)
 
     @property

@@ -136,6 +136,7 @@ class OpenClaw(NodeApplication):
     tool = shell("exec")
     rpc = "/a2a/v1"
     start_timeout_s = 180
+    turn_timeout_s = 180
     streams = False
     headers = BEARER
 
@@ -225,6 +226,7 @@ class Langflow(Application):
     card = f"/api/v1/a2a/{flow}/.well-known/agent-card.json"
     protocol = "0.3"
     start_timeout_s = 300
+    turn_timeout_s = 180
 
     def configure(self, programs, directory, world):
         env = {

@@ -29,7 +29,6 @@ WAYS = {
     "sidecar": "under the sidecar, without a kill",
     "kill": "under the sidecar, with a kill",
 }
-TURN_TIMEOUT_S = 60
 POLL_S = 0.2
 
 
@@ -119,7 +118,7 @@ class _Trial:
                 if self._store:
                     self._wait_for_restart(sent)
                 else:
-                    wait(sent.values(), TURN_TIMEOUT_S)
+                    wait(sent.values(), self._application.turn_timeout_s)
                     self.served.start()
                     self._wait_until_ready()
                     sent = self._send(customers, turn)
@@ -145,13 +144,13 @@ class _Trial:
                 raise TrialError("it did not serve on its port again after the kill")
             with suppress(httpx.TransportError):
                 card = f"http://127.0.0.1:{self.served.agent_port}{self._application.card or CARD_PATH}"
-                if self.served.web.get(card, timeout=TURN_TIMEOUT_S).is_success:
+                if self.served.web.get(card, timeout=self._application.turn_timeout_s).is_success:
                     return
             time.sleep(POLL_S)
 
     def _send(self, customers, turn):
         """Starts a turn of each conversation. An application that takes one at a time gets them in order."""
-        sent, deadline = {}, time.monotonic() + TURN_TIMEOUT_S
+        sent, deadline = {}, time.monotonic() + self._application.turn_timeout_s
         for customer in customers:
             order = order_of(customer, turn)
             calls = self._world.loop_calls[order]
@@ -165,7 +164,7 @@ class _Trial:
         return sent
 
     def _kill_at_gate(self, point, sent):
-        deadline = time.monotonic() + TURN_TIMEOUT_S
+        deadline = time.monotonic() + self._application.turn_timeout_s
         while not self._is_ready_for_kill(sent):
             if time.monotonic() > deadline or all(self._end_of(*item) for item in sent.items()):
                 raise TrialError(f"its conversations did not reach {point}")
@@ -205,7 +204,7 @@ class _Trial:
         return victims
 
     def _wait_for_ends(self, sent):
-        deadline = time.monotonic() + TURN_TIMEOUT_S
+        deadline = time.monotonic() + self._application.turn_timeout_s
         while True:
             ends = {customer: self._end_of(customer, sending) for customer, sending in sent.items()}
             if all(ends.values()) or time.monotonic() > deadline:
