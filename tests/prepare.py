@@ -53,6 +53,7 @@ PACKAGES = {
         "tutorials": partial(overlay, INTEGRATION / "tutorials" / "tutorials.txt"),
         "Redis clients": FRAMEWORKS["redis"],
         "Redis clients in Node": partial(environments.node_modules, INTEGRATION / "redis" / "node_clients"),
+        "Node's postgres": partial(environments.node_modules, INTEGRATION / "resume/languages/node_postgres"),
         "event loops": partial(overlay, INTEGRATION / "databases" / "loops.txt"),
     },
     "services": {

@@ -1,4 +1,4 @@
-"""Installs the versions of Node, Python, Java and Go that agents are tested on, from conda-forge.
+"""Installs the versions of Node, Bun, Python, Java and Go that agents are tested on, from conda-forge.
 
 Each is installed once, into the cache of ``tests/frameworks/environments.py``.
 """
@@ -19,6 +19,11 @@ PYTHON_VERSIONS = ("3.9", "3.15")
 def node(major: int) -> Path:
     """Returns the newest Node of a major version. Skips the test if it cannot be installed."""
     return _environment("nodejs", str(major)) / "bin" / "node"
+
+
+def bun() -> Path:
+    """Returns the newest Bun. Skips the test if it cannot be installed."""
+    return _environment("bun", "1") / "bin" / "bun"
 
 
 def python(version: str) -> Path:

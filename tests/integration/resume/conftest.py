@@ -16,6 +16,7 @@ from bridge.a2a.protocol.extension import FORGOTTEN
 from bridge.lifecycle.handoff import Handoff
 from bridge.resume.splices import NOTE
 from sidecar.testing.processes import wait_for
+from tests.integration.launch.conftest import running
 from tests.integration.local.conftest import SLOW_S, Local
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.stage import message
@@ -42,18 +43,25 @@ def decide(transcript):
 class Shop(Local):
     """``kills`` has the numbers of the model calls, from 1, during which the agent is killed."""
 
-    def __init__(self, stage, web, stack):
+    def __init__(self, stage, web, stack, setenv):
         super().__init__(stage)
+        self.setenv = setenv
         self._web, self._stack, self._lock = web, stack, threading.Lock()
         self.kills, self.kills_sidecar, self.mails, self.port, self._calls = [], False, [], 0, 0
 
+    def on_call(self, transcript):
+        """A test may replace this, to hold an answer back."""
+
     async def serve_mail(self, reader, writer):
-        self.mails.append((await reader.readline()).decode().split()[0])
-        writer.write(b"ok")
+        with suppress(ConnectionError):
+            async for line in reader:
+                self.mails.append(line.decode().split()[0])
+                writer.write(b"ok")
         writer.close()
 
-    async def begin(self, *traits, api="chat", reasoning=False, options=(), python=()):
+    async def begin(self, *traits, api="chat", reasoning=False, options=(), program=(sys.executable, APPLICATION)):
         self.model = self._stack.enter_context(Provider(self._script, reasoning=reasoning))
+        self.setenv("OPENAI_BASE_URL", f"{self.model.url}/v1")
         settings = {
             "model": self.model.url,
             "shop": self._web.url,
@@ -61,7 +69,7 @@ class Shop(Local):
             "api": api,
             "traits": traits,
         }
-        self._command = [sys.executable, *python, APPLICATION], *options
+        self._command = program, *options
         self._arguments = [json.dumps(settings)]
         await self.again()
 
@@ -72,6 +80,7 @@ class Shop(Local):
         with self._lock:
             self._calls += bool(transcript.tools)
             is_killed = transcript.tools and self._calls in self.kills
+        self.on_call(transcript)
         if is_killed:
             self.kill()
         return decide(transcript)
@@ -79,12 +88,12 @@ class Shop(Local):
     def kill(self):
         """Returns when the agent has died."""
         agent = psutil.Process(self.sidecar.notes("start")[-1]["pid"])
-        for pid in [self.sidecar.pid] * self.kills_sidecar + [agent.pid]:
+        family = [agent, *agent.children()]
+        for pid in [self.sidecar.pid] * self.kills_sidecar + [process.pid for process in family]:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        with suppress(psutil.NoSuchProcess):
-            while agent.status() != psutil.STATUS_ZOMBIE:
-                os.sched_yield()
+        while running(family):
+            os.sched_yield()
 
     async def restart(self):
         starts = len(self.sidecar.notes("start"))
@@ -157,10 +166,10 @@ def is_flagged(task):
 
 
 @pytest.fixture
-async def shop(stage):
+async def shop(stage, monkeypatch):
     async with RawAgent(lambda exchange: exchange.answer(b"{}")) as web:
         with ExitStack() as stack:
-            made = Shop(stage, web, stack)
+            made = Shop(stage, web, stack, monkeypatch.setenv)
             async with await asyncio.start_server(made.serve_mail, "127.0.0.1", 0) as server:
                 made.port = server.sockets[0].getsockname()[1]
                 yield made
