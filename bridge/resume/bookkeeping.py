@@ -1,8 +1,8 @@
 """Tells an application's *bookkeeping*, which it writes about the conversation or itself, from its effects.
 
 A resume lets bookkeeping happen again, as a client's retry does. So it takes evidence: a *place*, which is a file,
-a table or a key, receives a model's answer, a tool call's id, or the client's whole message. A lock and a file
-that names the process count too. A task's id alone is no evidence, and nor is the message's text.
+a table or a key, receives a model's answer, a tool call with its id, or the client's whole message. A lock and a
+pid file count too. The id of a task or a call is no evidence, and nor is the message's text: an order may have it.
 
 A ``books`` entry names such ``places``. It also says which other written files are ``present`` or ``gone``. With
 ``background``, code that may work for any task has written to those places, unrecorded. The intent of a write to a
@@ -32,7 +32,8 @@ _INSERTS: Final = re.compile(r"(?i)\s*insert\b")
 
 def marks_of_reply(reply: Reply, asked: str) -> list[Mark]:
     """Returns the evidence of an answer. Its text is none if the client's message has that too."""
-    marks: list[Mark] = [[name[-_ID_TAIL:]] for name in sorted(reply.random_ids)]
+    tools = sorted({call.name for call in reply.calls}) or [""]
+    marks: list[Mark] = [[name[-_ID_TAIL:], tool] for name in sorted(reply.random_ids) for tool in tools]
     text = _plain_part(reply.text)
     arguments = " ".join(str(call.arguments) for call in reply.calls)
     is_own = len(text) >= _TEXT_MIN and text not in asked and text not in arguments

@@ -27,7 +27,7 @@ histories, carts, tasks, busy = defaultdict(list), defaultdict(list), {}, set()
 
 
 def note(what, **details):
-    os.write(LOG, json.dumps({"what": what, "pid": os.getpid(), **details}).encode() + b"\n")
+    os.write(LOG, json.dumps({"what": what, "pid": os.getpid(), "at": time.time(), **details}).encode() + b"\n")
 
 
 def sql(statement, *values):

@@ -6,7 +6,7 @@ import os
 import signal
 import sys
 import threading
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import psutil
@@ -16,7 +16,7 @@ from bridge.a2a.protocol.extension import FORGOTTEN
 from bridge.lifecycle.handoff import Handoff
 from bridge.resume.splices import NOTE
 from sidecar.testing.processes import wait_for
-from tests.integration.launch.conftest import running
+from tests.integration.launch.conftest import Launched, running
 from tests.integration.local.conftest import SLOW_S, Local
 from tests.integration.support.raw_agent import RawAgent
 from tests.integration.support.stage import message
@@ -75,6 +75,17 @@ class Shop(Local):
 
     async def again(self):
         await self.start(*self._command, arguments=self._arguments)
+
+    async def add_standby(self):
+        """Returns another host's sidecar. Its agent has files of its own."""
+        (directory := self.stage.directory / "standby").mkdir()
+        program, *options = self._command
+        command = [*program, directory, *self._arguments]
+        self.stage.processes.append(
+            Launched(directory, "standby", command, ["--store", self.stage.store_url, *options])
+        )
+        await self.stage.ready()
+        return self.stage.processes[-1]
 
     def _script(self, transcript):
         with self._lock:
@@ -165,11 +176,17 @@ def is_flagged(task):
     return FORGOTTEN in task.get("metadata", {})
 
 
-@pytest.fixture
-async def shop(stage, monkeypatch):
+@asynccontextmanager
+async def shop_on(stage, setenv):
     async with RawAgent(lambda exchange: exchange.answer(b"{}")) as web:
         with ExitStack() as stack:
-            made = Shop(stage, web, stack, monkeypatch.setenv)
+            made = Shop(stage, web, stack, setenv)
             async with await asyncio.start_server(made.serve_mail, "127.0.0.1", 0) as server:
                 made.port = server.sockets[0].getsockname()[1]
                 yield made
+
+
+@pytest.fixture
+async def shop(stage, monkeypatch):
+    async with shop_on(stage, monkeypatch.setenv) as made:
+        yield made

@@ -60,6 +60,23 @@ async def test_after_the_sidecars_own_death_only_the_open_call_is_paid_again(sho
     assert not any(b"hunter2" in entry.body for entry in await shop.stage.journal(task))
 
 
+async def test_a_standby_without_the_history_resumes_and_holds_the_next_turn(shop):
+    await shop.begin("jsonl", "pid", api="anthropic", reasoning=True, options=["--group", "shop"])
+    await shop.say("do mail:ann")
+    task = await shop.open("do mail:bob pay:5! mail:eve")
+    await shop.sidecar.noted("hold")
+    standby, shop.kills_sidecar = await shop.add_standby(), True
+    shop.kill()
+    shop.sidecar = standby
+    await standby.noted("hold")
+    shop.kills_sidecar = False
+    shop.kill()
+    done = "is done: mail ann, mail bob, pay 5!, mail eve"
+    assert said(await shop.answer(task)) == f"Turn 2 {done}"
+    assert await shop.say("do pay:6") == f"Turn 3 {done}, pay 6"
+    assert (shop.mails, shop.payments, len(shop.calls)) == (["ann", "bob", "eve"], ["5!", "6"], 8)
+
+
 @pytest.mark.parametrize("trait", ["pid", "digest", "breaker", "reminder"])
 async def test_a_prompt_may_differ_in_a_replay(shop, trait):
     await shop.begin(trait, "pid", api="anthropic", reasoning=trait != "reminder")

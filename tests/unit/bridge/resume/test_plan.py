@@ -221,6 +221,8 @@ def test_evidence_is_an_id_an_answer_or_the_whole_message():
     marks = [*bookkeeping.marks_of_reply(reply, "one tea"), *bookkeeping.marks_of_message(message)]
     texts = ["call_abcdef123456", '"Your order is on its way."', str(message), "one tea message-17", "call_1"]
     assert [bookkeeping.has_mark(text, marks) for text in texts] == [True, True, True, False, False]
+    paying = bookkeeping.marks_of_reply(Reply("", [ToolCall("", "pay", {})], reply.ids), "")
+    assert [bookkeeping.has_mark(f"call_abcdef123456 {text}", paying) for text in ("pay", "5")] == [True, False]
     echo = Reply("a pot of green tea", [ToolCall("", "order", "a pot of green tea")])
     assert bookkeeping.marks_of_reply(echo, "") == bookkeeping.marks_of_message({"messageId": "1"}) == []
 
