@@ -66,6 +66,8 @@ class Agent:
     async def _rpc(self, request: web.Request) -> web.StreamResponse:
         call = orjson.loads(await request.read())
         reply = {"jsonrpc": "2.0", "id": call["id"]}
+        if call["method"] == "ListTasks":  # otherwise the sidecar would list none either
+            return web.json_response(reply | {"result": {"tasks": []}})
         if "message" not in call["params"]:
             found = self._tasks.pop(call["params"].get("id"), None)
             missing = {"error": {"code": -32001, "message": "Task not found"}}

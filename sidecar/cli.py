@@ -361,7 +361,8 @@ def inspect_or_order(args: argparse.Namespace, config: Config) -> int:
     if args.command == "export":
         from sidecar.tools.export.command import run as export  # noqa: PLC0415
 
-        return export(screen, config, args.task, redact=args.redact, for_test=args.for_test)
+        options = {name: getattr(args, name) for name in ("redact", "include_secrets", "for_test")}
+        return export(screen, config, args.task, **options)
     if args.command == "purge":
         return tasks.purge(screen, config, args.older_than)
     if args.command == "cluster":
@@ -377,7 +378,7 @@ def inspect_or_order(args: argparse.Namespace, config: Config) -> int:
             from sidecar.tools.encrypt import encrypt_store  # noqa: PLC0415
 
             encrypt_store(config)
-        return migrate(screen, config.store.url, sql=args.sql, source=source)
+        return migrate(screen, config, sql=args.sql, source=source)
     if args.command in ("backup", "restore"):
         from sidecar.tools import backup  # noqa: PLC0415
 

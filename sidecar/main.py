@@ -62,7 +62,7 @@ from sidecar.launch.supervision import Services
 from sidecar.net.egress import AllowList
 from sidecar.net.hosts import only_known_hosts
 from sidecar.net.server import REUSE_S, App, ClientLimits, Server, bind, server
-from sidecar.ops import readiness
+from sidecar.ops import readiness, stored_keys
 from sidecar.ops.control import control_app, reviews_route
 from sidecar.ops.drain import DrainOrder
 from sidecar.ops.operators import Operators
@@ -222,7 +222,7 @@ class Sidecar:
             metrics,
             cluster,
         )
-        self.keys, self._authenticator = _key_ring(config), authenticator
+        self.keys, self._authenticator = _key_ring(config, session.session), authenticator
         self.name_keys, self._request_keys = names_ring(config, self.keys), self.keys.for_requests()
         self._proxy_session = session.session  # at a gateway, that of the sidecar to which it proxies
         gateway_tokens = GatewayTokens(self._gateway_keys)
@@ -594,7 +594,7 @@ def _limit_memory(config: Config, scheduler: RunScheduler, metrics: Metrics) -> 
     )  # fmt: skip
 
 
-def _key_ring(config: Config) -> KeyRing:
+def _key_ring(config: Config, session: str) -> KeyRing:
     for warning in comment_warnings(config):
         log.warning("%s", warning)
     if not config.store.remote:
@@ -602,12 +602,14 @@ def _key_ring(config: Config) -> KeyRing:
         with suppress(ConfigError):  # its first use reports the problem
             ring.derive("start")  # creates the key file now, because the disk may be full later
         return ring
-    if keyless := not (config.secret_key_file or config.cluster_secret):
+    if stored := postgres_backend().stored_keys(config.store.url):
         log.warning(
-            "the key that encrypts clients' credentials is kept in the database, so a dump reveals them; give "
-            "every sidecar the same --secret-key-file"
+            "the key that encrypts clients' credentials is kept in the database, so a dump reveals them; move it "
+            "out with dhp-sidecar migrate --secret-key-file FILE"
         )
-    return KeyRing.from_config(config, None, postgres_backend().stored_keys(config.store.url, create=keyless))
+        if {*stored} <= {*stored_keys.keys_in(config.secret_key_file)}:
+            postgres_backend().put_value(config.store.url, stored_keys.HAS_KEY + session, "yes")
+    return KeyRing.from_config(config, None, stored)
 
 
 async def _prepare_encryption(config: Config) -> None:

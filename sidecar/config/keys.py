@@ -42,7 +42,7 @@ class KeyRing:
     ) -> None:  # fmt: skip
         if not configured and own_file is None:
             raise ConfigError(
-                "there is no key for encrypting clients' credentials, and this store has no directory for one",
+                "there is no key for encrypting clients' credentials, and a database must not hold its own key",
                 f"give every sidecar of the store the same --secret-key-file; {MAKE_ONE}",
             )
         self._configured, self._own_file, self._older, self._retired = configured, own_file, older, retired
@@ -53,7 +53,7 @@ class KeyRing:
         """Builds the ring from the key file, the cluster secrets and the file beside the store, in that order.
 
         All of them decrypt, so stored data stays readable when a key file is introduced. A database has no file
-        beside it, and its ``stored`` secrets take that place.
+        beside it, but may have ``stored`` secrets from an earlier release.
 
         Raises:
             ConfigError: the key file is unreadable or has a short secret, or there is no key at all.

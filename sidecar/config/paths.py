@@ -14,8 +14,6 @@ WORKER_FILE, SIDECAR_FILE = "handoffs.db", "journal.db"
 SQLITE = "sqlite:///"
 
 _LEADING_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?(?:/|\Z)")
-_AMBIGUOUS = re.compile(r"(?!\.\.?/|[~$])[^/]+/")
-"""A relative path with a directory. After ``sqlite:///`` it looks like an absolute one."""
 
 
 def state_home(env: Mapping[str, str]) -> Path:
@@ -54,7 +52,7 @@ def store_location(where: str, env: Mapping[str, str]) -> str:
     if not where.startswith(SQLITE):
         return where if "://" in where else expanded(where, env, _holds_store)
     path = expanded(where.removeprefix(SQLITE), env, _holds_store)
-    if _AMBIGUOUS.match(path):
+    if _looks_absolute(path):
         here = Path(path).absolute()
         raise ConfigError(
             f"{where} may mean /{path} or {here}" + ", which holds a store" * _holds_store(path),
@@ -78,7 +76,14 @@ def sqlite_url(where: str, env: Mapping[str, str]) -> str:
         raise ValueError(where)
     if os.path.isdir(path) or path.endswith("/") or not (is_url or os.path.exists(path) or Path(path).suffix):  # noqa: PTH110, PTH112 - they do not raise
         path = str(_file_in(path))
-    return SQLITE + (f"./{path}" if _AMBIGUOUS.match(path) else path)
+    return SQLITE + (f"./{path}" if _looks_absolute(path) else path)
+
+
+def _looks_absolute(path: str) -> bool:
+    """Whether a relative path begins with the name of a directory at the root, and so may lack its slash."""
+    first, slash, _ = path.partition("/")
+    is_named = bool(slash) and first not in ("", ".", "..")
+    return is_named and os.path.isdir(f"/{first}") and Path.cwd() != Path("/")  # noqa: PTH112 - it does not raise
 
 
 def _file_in(directory: str) -> Path:

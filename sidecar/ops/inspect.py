@@ -35,7 +35,7 @@ from sidecar.errors import ConfigError, SidecarError, StoreCorrupt
 from sidecar.ops.timeline import command_steps, day, file_steps, rows, short_state, timeline
 from sidecar.ops.verify import Stored, Verdict, fold_valid_prefix, read_export, verify
 from sidecar.ports import StoreInspector
-from sidecar.records import Caller, ListQuery, TaskView
+from sidecar.records import Caller, ListQuery, SessionRow, TaskView
 from sidecar.runtime.agent_state.contexts import reply_key
 from sidecar.util.command_line import BOLD, CONTROL, CYAN, GREEN, RED, YELLOW, counted, harmless, paint, visible
 from sidecar.util.host import home
@@ -131,6 +131,11 @@ class JournalReader:
         while page := self._runner.run(self._reads.task_ids(after, _PAGE, with_receivers=True)):
             yield from page
             after = page[-1]
+
+    def live_sessions(self, ttl_ms: int) -> list[SessionRow]:
+        """Returns the sessions of the processes that use the store now."""
+        sessions = self._runner.run(self._reads.overview().sessions(ttl_ms))
+        return [row for row, is_alive in sessions if is_alive]
 
     def value(self, name: str) -> str | None:
         """Returns a stored value, or None."""

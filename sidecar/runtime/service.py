@@ -127,7 +127,9 @@ class RuntimeTaskService:
         """Returns one page of the caller's tasks."""
 
         async def listed() -> ListPage:
-            lister = TaskLister(self._store, self._credentials, self._access, caller, headers)
+            lister = TaskLister(
+                self._env, self._lease.group, self._store, self._credentials, self._access, caller, headers
+            )
             page = await memory.current().load(lambda: lister.page(query), page_cost)
             return await self._queries.list(page, query)
 

@@ -12,6 +12,7 @@ import inspect
 import itertools
 import os
 import random
+import secrets
 import signal
 import socket
 import subprocess
@@ -25,6 +26,7 @@ from typing import Any, ClassVar
 
 import httpx
 
+from sidecar.config.store_url import is_postgres
 from sidecar.config.tls import PORT_NAMES, TlsOptions
 from sidecar.testing.nursery import ForkedProcess
 from sidecar.util.host import VARIABLE
@@ -207,6 +209,14 @@ class AgentProcess(Process):
         super().__init__(name, command, env or {}, directory, self.url + CARD_PATH)
 
 
+def shared_key_file(directory: Path) -> Path:
+    """Returns a key file for the sidecars on one Postgres store. It is made at the first call."""
+    if not (file := directory.absolute() / "store.key").exists():
+        file.touch(0o600)
+        file.write_text(secrets.token_hex(32), "ascii")
+    return file
+
+
 class SidecarProcess(Process):
     """A sidecar or gateway process.
 
@@ -233,6 +243,8 @@ class SidecarProcess(Process):
         tls = TlsOptions(options.get("tls__cert_file", ""), ports=options.get("tls__ports", ",".join(PORT_NAMES)))
         self.url = f"{tls.scheme('a2a')}://{host}:{options['port']}"
         self.control = f"{tls.scheme('control')}://{host}:{options['control_port']}"
+        if is_postgres(options.get("store", "")) and not any("secret" in option for option in options):
+            options = {**options, "secret_key_file": str(shared_key_file(directory))}
         variables = {f"DHP_SIDECAR_{option.upper()}": value for option, value in options.items()}
         run = [sys.executable, "-m", "sidecar.cli", "run", *(["--", *command] if command else [])]
         super().__init__(name, run, {**(env or {}), **variables}, directory, f"{self.control}/readyz", failpoints)

@@ -33,10 +33,11 @@ async def test_without_an_agent_reads_are_served_and_new_messages_are_refused_in
 ) -> None:
     port = free_port()
     sidecar = stage.sidecar(f"http://127.0.0.1:{port}")
-    async with RawAgent(good, port=port):
+    async with RawAgent(good, port=port, lists=True):
         await stage.ready()
         card = (await stage.web.get(f"{sidecar.url}/.well-known/agent-card.json")).content
         finished = (await stage.rpc(sidecar, "SendMessage", message("hello")))["task"]
+        assert (await stage.rpc(sidecar, "ListTasks", {}))["totalSize"] == 1
         sidecar.kill()
     sidecar.start()
     assert "no agent" in await no_agent(stage, sidecar)

@@ -147,6 +147,8 @@ class ContainerPair(Pair):
 
     async def create_sidecar(self, options=()):
         mounts = [*options, "--tmpfs", "/tmp:mode=1777", "-v", f"{self.name}:/dhp"]
+        for name, _, file in (option.partition("=") for option in self.options):
+            mounts += ["-v", f"{file}:{file}:ro"] if name == "--secret-key-file" else []
         self._add("sidecar", [*RESTRICTED, *mounts, IMAGES["sidecar"], "run", "--attach=/dhp", *self.options], {})
         await wait_for(lambda: get(self._probe), READY_S, "the sidecar has started")
 

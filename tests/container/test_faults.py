@@ -11,7 +11,7 @@ from functools import partial
 import httpx
 import pytest
 
-from sidecar.testing.processes import free_port
+from sidecar.testing.processes import free_port, shared_key_file
 from tests.container.conversation import TURN_S, Conversation
 from tests.container.shapes import ContainerPair, ExecPair, RunPair, get, until_ready
 from tests.integration.support.processes import Process, SidecarProcess, wait_for
@@ -67,7 +67,9 @@ class Deployment:
 
     def __init__(self, world, directory, make_pair):
         self.pairs, store = [], world.postgres.create_database()
-        self._make_pair = partial(make_pair, world, directory, [f"--store={store}", "--group=shop"])
+        (key := shared_key_file(directory)).chmod(0o644)  # a container has another user
+        options = [f"--store={store}", "--group=shop", f"--secret-key-file={key}"]
+        self._make_pair = partial(make_pair, world, directory, options)
         ports = {"port": str(free_port()), "control_port": str(free_port()), "grpc_port": "0"}
         self.gateway = SidecarProcess(
             "gateway", {"gateway": "true", "store": store, "group": "shop", **ports}, directory

@@ -16,7 +16,7 @@ from pathlib import Path
 import aiohttp
 import psutil
 
-from sidecar.testing.processes import CARD_PATH, Process, free_port, wait_for
+from sidecar.testing.processes import CARD_PATH, Process, free_port, shared_key_file, wait_for
 from tests.frameworks.environments import node_modules
 from tests.integration.launch.conftest import running
 from tests.overlay import overlay
@@ -99,6 +99,7 @@ class Deployment:
             journals = ["--store", store.create_database() if store else directory / "journal.db"]
             self._journals = str(journals[1])
             options, self._calls = [*ports, *journals], [*sidecar, "calls", *journals]
+            options += ["--secret-key-file", shared_key_file(directory)] if store else []
             options += ["--workspace", files] if "workspace" in self.traits else []
             self.url, probe = f"http://127.0.0.1:{front}{mount}", f"{self.control}/readyz"
             if mount or self.headers:  # the sidecar finds the card through a client's request

@@ -26,6 +26,14 @@ def group_card_key(group: str) -> str:
     return f"group {group}"
 
 
+def listing_key(group: str, callers: str = "") -> str:
+    """Returns the store key that says whether a group's agent answers ListTasks for a kind of caller.
+
+    Without ``callers``, the key says only that such answers are noted for the group. Releases up to 0.6.0 did not.
+    """
+    return f"lists {callers} in {group}"
+
+
 class CardStore:
     """Saves and loads the local agent's card, and sets the session's group from it."""
 
@@ -58,6 +66,8 @@ class CardStore:
         """Saves the card for the next start and for gateways."""
         card = write(self._link.card).decode()
         try:
+            if not self._env.config.gateway:
+                await self._store.put_value(listing_key(self._lease.group), "noted")
             await self._store.put_value(self._key, card)
             await self._store.put_value(group_card_key(self._lease.group), card)
         except StoreError as error:

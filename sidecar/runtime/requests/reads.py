@@ -24,7 +24,7 @@ from bridge.journal import Kind
 from bridge.jsontext import parse, parse_stored, write
 from bridge.lifecycle.states import FINAL, State
 from sidecar.errors import StoreUnavailable
-from sidecar.ports import Placement, Readiness, TaskCatalog
+from sidecar.ports import KeyValue, Placement, Readiness, TaskCatalog
 from sidecar.records import Caller, Json, ListPage, ListQuery, TaskView, ViewPage
 from sidecar.resources import memory
 from sidecar.runtime.agent_state.task_ids import journal_of
@@ -64,7 +64,7 @@ class _CachedFold:
     session: str = ""
 
 
-class RequestStore(TaskCatalog, Readiness, Placement, Protocol):
+class RequestStore(TaskCatalog, Readiness, Placement, KeyValue, Protocol):
     """The store operations that serve clients' requests."""
 
 

@@ -120,12 +120,19 @@ class PostgresBackend:
                 encryption.turn_on(database)
             return copy(dump, database)
 
-    def stored_keys(self, url: str, *, create: bool) -> list[str]:
-        """Returns a store's encryption keys, the current one first; with ``create``, at least one."""
+    def stored_keys(self, url: str) -> list[str]:
+        """Returns the encryption keys that a release up to 0.6.0 has left in a store, the current one first."""
         with closing(Database(PostgresUrl.parse(url))) as database:
-            values = Maintenance(database)
-            secret = values.keep_first(KEYS, secrets.token_urlsafe(32)) if create else values.get_value(KEYS)
-        return secret.split("\n") if secret else []
+            return (Maintenance(database).get_value(KEYS) or "").splitlines()
+
+    def remove_stored_keys(self, url: str) -> None:
+        """Removes them. The empty value keeps an older sidecar from storing a new key."""
+        self.put_value(url, KEYS, "")
+
+    def put_value(self, url: str, name: str, value: str) -> None:
+        """Stores a value in a store that is not open."""
+        with closing(Database(PostgresUrl.parse(url))) as database:
+            Maintenance(database).put_value(name, value)
 
     @contextmanager
     def temporary(self, url: str) -> Iterator[str]:
@@ -149,12 +156,11 @@ def _close_on_error(url: str | Path) -> Iterator[Database]:
 
 @dataclass(slots=True)
 class Copied:
-    """The counts of a copy, and whether it brought the SQLite store's own encryption key along."""
+    """The counts of a copy."""
 
     tasks: int = 0
     entries: int = 0
     skipped: int = 0
-    key: bool = False
 
 
 def copy(source: Dump, database: Database) -> Copied:
@@ -183,10 +189,6 @@ def copy(source: Dump, database: Database) -> Copied:
             )
     for name, value in source.values().items():
         values.keep_first(name, value)
-    if key := source.own_key():
-        known = values.keep_first(KEYS, key).split("\n")
-        values.put_value(KEYS, "\n".join(dict.fromkeys([*known, key])))
-        copied.key = True
     return copied
 
 

@@ -18,7 +18,7 @@ from sidecar.records import KeyRow, TaskView
 from sidecar.store.sealing import CLEAR_LEFT, KEY_USED, opened
 from sidecar.store.sqlite import entries
 from sidecar.store.sqlite.batch import COLUMNS, HandoffState, key_from_row, state_from_row, view_from_row
-from sidecar.store.sqlite.connection import auxiliary_path, connect, translate_errors
+from sidecar.store.sqlite.connection import connect, translate_errors
 from sidecar.store.sqlite.database import lock_exclusively
 from sidecar.store.sqlite.keys import unlock
 from sidecar.store.sqlite.retention import ERASED, REMOVING, UNSCRUBBED
@@ -88,11 +88,6 @@ class Dump:
         rows = self._connection.execute("SELECT name, value FROM meta")
         of_this_file = ERASED, REMOVING, UNSCRUBBED, KEY_USED, CLEAR_LEFT
         return {name: value for name, value in rows if not name.startswith(of_this_file)}
-
-    def own_key(self) -> str:
-        """Returns the encryption key that sidecars without a key of their own keep beside the store, or ""."""
-        file = auxiliary_path(self.path, "key")
-        return file.read_text(encoding="utf-8").strip() if file.exists() else ""
 
 
 @contextmanager

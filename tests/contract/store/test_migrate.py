@@ -43,7 +43,6 @@ def source(tmp_path, cli):
     with closing(sqlite3.connect(tmp_path / "handoffs.db")) as file, file:
         file.execute("INSERT INTO keys VALUES ('k', 0, 't', 'intent', 1)")
         file.execute("INSERT INTO inbox (task, kind, body) SELECT max(task), 'cancel', x'7b7d' FROM tasks")
-    (tmp_path / "handoffs.db-key").write_text("k" * 40 + "\n")
     return url, unfinished
 
 
@@ -88,15 +87,19 @@ def test_a_damaged_schema_is_refused_with_the_next_step(cli, postgres_url):
 
 def test_a_copy_reads_like_the_original_and_its_work_continues(cli, source, postgres_url, tmp_path):
     url, unfinished = source
-    assert "verified 4 tasks" in cli("migrate", "--from", url, "--store", postgres_url)[1]
+    (tmp_path / "handoffs.db-key").write_text("k" * 40 + "\n")
+    assert cli("migrate", "--from", url, "--store", postgres_url)[0] == 2
+    key = "--secret-key-file", tmp_path / "key"
+    assert "verified 4 tasks" in cli("migrate", "--from", url, "--store", postgres_url, *key)[1]
     for command in ("tasks", "verify"):
         assert cli(command, "--json", "--store", postgres_url) == cli(command, "--json", "--store", url)
     assert query(postgres_url, "SELECT key_hash, body FROM dhp.keys, dhp.inbox") == [("k", b"{}")]
-    assert postgres_backend().stored_keys(postgres_url, create=True) == ["k" * 40]
+    assert postgres_backend().stored_keys(postgres_url) == []
     with Store(postgres_url) as store:
         resume(store, unfinished, "other").complete("late")
         assert status(store, unfinished)["status"] == "completed"
-    assert "4 tasks were there already" in cli("migrate", "--from", tmp_path, "--store", postgres_url)[1]
+    assert "4 tasks were there already" in cli("migrate", "--from", tmp_path, "--store", postgres_url, *key)[1]
+    assert (tmp_path / "key").read_text() == "k" * 40 + "\n"
     assert '"purged":3' in cli("purge", "--older-than", "1e-10", "--json", "--store", postgres_url)[1]
 
 

@@ -65,6 +65,7 @@ async def test_requests_wait_for_the_first_start_and_for_a_restart_of_all_hosts(
         at = stage.sidecar(agent, "joined", join=hosts[0]._env["DHP_SIDECAR_PEERS"], **own, **PATIENT)
     await requests_wait_for(stage, at, hosts[-1:])
     await stage.ready()
+    assert (await stage.rpc(at, "ListTasks", {}))["tasks"]  # the agent lists tasks, and this host has seen that
     for host in (*hosts, at):
         host.kill()
     at.start()

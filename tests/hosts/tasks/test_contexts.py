@@ -51,7 +51,7 @@ async def _sees_ready_agents(stage: Stage, door: SidecarProcess, agents: int) ->
 async def test_a_conversation_stays_with_its_agent_and_moves_when_its_host_dies(stage: Stage) -> None:
     """Wherever its messages are sent: an agent may remember what was said."""
     async with AsyncExitStack() as stack:
-        agents = [await stack.enter_async_context(RawAgent(_answers)) for _ in range(3)]
+        agents = [await stack.enter_async_context(RawAgent(_answers, lists=True)) for _ in range(3)]
         # On a busy machine the others wait longer for the one that has the conversation.
         *hosts, gateway = cluster(stage, [*(each.url for each in agents), None], takeover__stagger_ms=3000)
         gateway.rpc_path = RAW_PATH
@@ -92,7 +92,10 @@ async def test_a_conversation_stays_with_its_agent_and_moves_when_its_host_dies(
 async def test_an_ended_task_keeps_its_list_position_whichever_host_accepts_input(stage: Stage) -> None:
     """Where an agent's statuses carry no time the journal's counts, and not that of a claim."""
     pushes = {"streaming": True, "pushNotifications": True}
-    async with RawAgent(_answers, capabilities=pushes) as agent, RawAgent(_answers, capabilities=pushes) as other:
+    async with (
+        RawAgent(_answers, lists=True, capabilities=pushes) as agent,
+        RawAgent(_answers, lists=True, capabilities=pushes) as other,
+    ):
         hosts = cluster(stage, [agent.url, other.url, None], push__allow="127.0.0.1")
         hosts[2].rpc_path = RAW_PATH
         await stage.ready()

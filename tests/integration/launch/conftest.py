@@ -5,12 +5,14 @@ import os
 import sys
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 
 import psutil
 import pytest
 
-from sidecar.testing.processes import Process, free_port, wait_for
+from sidecar.config.store_url import is_postgres
+from sidecar.testing.processes import Process, free_port, shared_key_file, wait_for
 from tests.integration.support import forking
 
 AGENT = [sys.executable, "-S", str(Path(__file__).with_name("agent.py"))]
@@ -27,6 +29,9 @@ class Launched(Process):
         self.port, self.control_port, self.directory = free_port(), free_port(), directory
         self.url, self.rpc_path = f"http://127.0.0.1:{self.port}", "/rpc"
         ports = ["--port", self.port, "--control-port", self.control_port, "--record-port", 0, "--grpc-port", 0]
+        stores = [value for name, value in pairwise(options) if name == "--store"]
+        if any(map(is_postgres, stores)) and "--secret-key-file" not in options:
+            ports += ["--secret-key-file", shared_key_file(directory)]
         run = [*before, sys.executable, "-m", "sidecar.cli", "run", *ports, *options]
         run += ["--", *command] if command else []
         probe = f"http://127.0.0.1:{self.control_port}/readyz"

@@ -39,7 +39,7 @@ async def world_of(stage, bindings=BINDINGS[:1], **options):
     card |= {"defaultInputModes": ["text/plain"], "defaultOutputModes": ["text/plain"]}
     older = [{"url": each["url"], "transport": each["protocolBinding"]} for each in places[: len(bindings)]]
     card |= {"url": places[0]["url"], "protocolVersion": "0.3.0", "additionalInterfaces": older}
-    async with RawAgent(Upstream()) as shop, RawAgent(puppet := Puppet(stage.web), **card) as agent:
+    async with RawAgent(Upstream()) as shop, RawAgent(puppet := Puppet(stage.web), lists=True, **card) as agent:
         recorded = {"record": f"shop={shop.url}", "record_port": puppet.port, "push__allow": "127.0.0.1"}
         sidecar = stage.sidecar(agent.url, grpc_port=free_port(), **recorded, **options)
         await stage.ready()

@@ -141,6 +141,7 @@ async def test_the_journal_decides_while_the_agent_is_down_or_has_forgotten(stag
         await stage.ready()
         alice, bob, nobody = (Client(stage, a, each, header) for each in (ALICE, BOB, ""))
         task = await alice.send("ask")
+        assert await alice.listed() == {task["id"]}
     assert await alice.get(task) == task
     assert await alice.listed() == {task["id"]}
     for stranger in (bob, nobody):
@@ -233,7 +234,7 @@ async def test_an_agent_without_authentication_serves_all_callers_even_when_down
         plain = await nobody.send("ask")
         asked = len(users.heard)
         assert (await nobody.get(plain), await nobody.listed()) == (plain, {plain["id"]})
-        assert len(users.heard) == asked
+        assert [method for method, _, _ in users.heard[asked:]] == ["ListTasks"]
         with_token = await Client(stage, a, "Bearer 1").send("ask")
         both = {plain["id"], with_token["id"]}
         assert await Client(stage, a, "Bearer 2").listed() == both

@@ -45,7 +45,7 @@ class BusyAgent(RawAgent):
     """
 
     def __init__(self, turn_s: float | None = None, port: int = 0) -> None:
-        super().__init__(self._answer, port=port)
+        super().__init__(self._answer, port=port, lists=True)
         self.turns: list[Turn] = []
         self.peak, self.turn_s = 0, turn_s
         self.refusals: list[tuple[int, str]] = []

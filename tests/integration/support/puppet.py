@@ -151,7 +151,10 @@ class Upstream:
 @asynccontextmanager
 async def puppet_behind_sidecar(stage: Stage, upstream: str, **options) -> AsyncIterator[tuple]:
     """Yields a puppet and its sidecar, which records the routes ``llm``, ``shop``, ``keyed`` and ``search``."""
-    async with httpx.AsyncClient(timeout=20, trust_env=False) as web, RawAgent(puppet := Puppet(web)) as agent:
+    async with (
+        httpx.AsyncClient(timeout=20, trust_env=False) as web,
+        RawAgent(puppet := Puppet(web), lists=True) as agent,
+    ):
         puppet.server = agent
         # This client outlives runs and tests, so a cookie would make each depend on those before it.
         web.cookies.jar.set_policy(DefaultCookiePolicy(allowed_domains=[]))

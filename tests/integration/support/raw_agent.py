@@ -117,12 +117,14 @@ class RawAgent:
         url: where it listens.
         requests: every request that was not for the card, in order of arrival.
         open: connections that are open now.
+        lists: it answers ListTasks with an empty list, without its script. So a sidecar may list its tasks.
     """
 
     def __init__(
-        self, script: Script, *, streaming: bool = True, card: bool = True, port: int = 0, **more: Any
-    ) -> None:
-        self.script = script
+        self, script: Script, *, streaming: bool = True, card: bool = True, port: int = 0, lists: bool = False,
+        **more: Any,
+    ) -> None:  # fmt: skip
+        self.script, self.lists = script, lists
         self.requests: list[Exchange] = []
         self.open = 0
         self._memory: Json = {}
@@ -193,6 +195,9 @@ class RawAgent:
         exchange = Exchange(method, path, headers, body, writer, memory=self._memory)
         if method == "GET" and path.endswith("agent-card.json") and self._answers_card:
             await exchange.answer(json.dumps(self.card).encode())
+            return True
+        if self.lists and b'"method":"ListTasks"' in body:
+            await exchange.answer(exchange.frame({"tasks": []}))
             return True
         answering = asyncio.ensure_future(self._answering(exchange))
         gone = asyncio.ensure_future(_hung_up(reader))

@@ -77,7 +77,7 @@ def in_turn(*scripts: Script) -> Script:
 
 
 class Play:
-    """A script that answers by method; what it has no part for is a task that it does not know.
+    """A script that answers by method; without a part for one, it knows no task.
 
     Attributes:
         parts: method to script; may be changed at any time.
@@ -94,8 +94,8 @@ class Play:
 
     @property
     def commands(self) -> list[str]:
-        """The methods without GetTask, which follows the end of every turn."""
-        return [method for method in self.asked if method != "GetTask"]
+        """The methods without the reads that the sidecar makes by itself."""
+        return [method for method in self.asked if method not in ("GetTask", "ListTasks")]
 
     @property
     def sent(self) -> list[Json]:
@@ -115,7 +115,9 @@ class Play:
         method = exchange.rpc["method"]
         self.asked.append(method)
         self.params.append(exchange.rpc.get("params", {}))
-        part = self.parts.get(method) or answer(error=NOT_FOUND)
+        part = self.parts.get(method) or (
+            answer({"tasks": []}) if method == "ListTasks" else answer(error=NOT_FOUND)
+        )
         followed = method in ("SendStreamingMessage", "SubscribeToTask")
         self.following += followed
         self.most_following = max(self.following, self.most_following)

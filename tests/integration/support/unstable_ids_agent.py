@@ -44,7 +44,7 @@ class MintingAgent(RawAgent):
         goes_on: bool = False,
         more: Sequence[Json] = (),
     ) -> None:
-        super().__init__(self._answer, streaming=streaming, supportedInterfaces=[*GRPC_TOO, *more])
+        super().__init__(self._answer, streaming=streaming, lists=True, supportedInterfaces=[*GRPC_TOO, *more])
         self.tasks: dict[str, Json] = {}
         self.held: dict[str, asyncio.Event] = {}
         self._names = list(names or ())

@@ -48,6 +48,7 @@ async def test_a_task_of_the_agent_is_followed_to_its_end_and_readable_while_the
     stage.go()
     await after.ended()
     assert after.completed
+    assert (await stage.rpc(sidecar, "ListTasks", {}))["totalSize"] == 1
     agent.kill()
     done = await stage.task(sidecar, before.task_id)
     assert done["status"]["state"] == COMPLETED

@@ -185,6 +185,7 @@ async def test_without_a_sidecar_a_gateway_refuses_messages_and_still_serves_rea
     done = stage.send(gateway, "steps=2 pace=0.01")
     await done.ended()
     as_before = await stage.task(gateway, done.task_id)
+    assert (await stage.rpc(gateway, "ListTasks", {}))["totalSize"] == 1
     agent.kill()
     a.kill()
     gateway.kill()  # what it knew is gone, too

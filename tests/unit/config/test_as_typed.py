@@ -168,6 +168,7 @@ def test_a_url_that_may_be_relative_or_absolute_opens_neither(home, scheme) -> N
         ("~/j.db", "ada/j.db"),
         ("./j.db", "j.db"),
         ("var/j.db", "var/j.db"),
+        ("sqlite:///not-at-the-root/j.db", "not-at-the-root/j.db"),
         ("sqlite:///./var/j.db", "var/j.db"),
         ("sqlite:///{here}/var/j.db", "var/j.db"),
         ("{here}/j.sqlite", "j.sqlite"),
