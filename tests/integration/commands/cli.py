@@ -31,7 +31,7 @@ def turn(steps):
         if step.startswith("!"):
             subprocess.run(step[1:], shell=True, check=False)
         elif step.startswith("@"):
-            with (HOME / "pids").open("a") as file:
+            with (HOME / "pids.log").open("a") as file:
                 file.write(f"{os.getpid()}\n")
             while not Path(step[1:]).exists():
                 time.sleep(0.01)
@@ -39,12 +39,13 @@ def turn(steps):
             messages.append({"role": "user", "content": step})
             body = {"model": "m", "messages": messages, "tools": [{"name": "sh"}] * ("--plain" not in words)}
             request = urllib.request.Request(url, json.dumps(body).encode(), {"X-Request-Id": json.dumps(step)})
-            urllib.request.urlopen(request).read()
+            messages.append(json.load(urllib.request.urlopen(request))["choices"][0]["message"])
             if step:
                 done = run(step)
                 messages.append({"role": "tool", "content": done.stdout + done.stderr})
                 SESSION.write_text(json.dumps(messages))
-    os.write(1, f"{len(messages)} messages\n".encode())
+    own = [message for message in messages if message["role"] != "assistant"]
+    os.write(1, f"{len(own)} messages\n".encode())
 
 
 HOME.mkdir(exist_ok=True)

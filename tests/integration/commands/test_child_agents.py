@@ -39,7 +39,7 @@ class Scribe:
         return program(self.bench, "engine", f"#!/bin/sh\ncd $WORK\nexec {line}\n")
 
     async def waiting(self):
-        file = self.home / "pids"
+        file = self.home / "pids.log"
         return int(await wait_for(lambda: file.exists() and file.read_text()))
 
     def counts(self):
@@ -159,7 +159,7 @@ async def test_the_files_of_another_program_in_its_wrapper_are_an_effect(bench, 
 @pytest.mark.parametrize("killer", ["agent", *(pytest.param(each, marks=matrix) for each in ("group", "script"))])
 async def test_a_kill_by_the_agent_stays_its_answer(bench, scribe, killer):
     await bench.start()
-    line, pids = scribe.line("", "!echo ready", "@/never"), scribe.home / "pids"
+    line, pids = scribe.line("", "!echo ready", "@/never"), scribe.home / "pids.log"
     step = {"sh": line, "how": "ended", "name": "SIGKILL", "group": killer == "group"}
     if killer == "script":
         step = {"sh": f"{shlex.join(line)} & until [ -s {pids} ]; do sleep 0.01; done; kill -9 $!; wait $!"}
