@@ -293,8 +293,9 @@ class Sidecar:
             lambda: agent.process.own_writes,
         )
         self.sweep_requested = asyncio.Event()
+        steps = self.steps
         self.runs = Runs(
-            self.steps.may_end_turn, OutputSecrets(self.steps), self.steps.server_ids, self.steps.resumes
+            steps.may_end_turn, OutputSecrets(steps), steps.server_ids, steps.resumes, steps.retries_message
         )
         self.traces = TraceReservations(env, lease, agent, self._store_for_calls, self.runs)
         lookup = ContextLookup(env, agent, waiting, BindingCache(waiting), self._visible_tasks)

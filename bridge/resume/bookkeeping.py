@@ -86,10 +86,13 @@ def repaired(inserted: Iterable[str], own_writes: Mapping[str, Collection[str]])
 
 
 def covers_file(places: Collection[str], path: str) -> bool:
-    """Returns whether a file is bookkeeping: it is a place, a lock, or a temporary copy beside a place."""
+    """Returns whether a file is bookkeeping: a place, a lock, or a temporary copy beside a place.
+
+    In a hidden directory, which is the application's own, every file beside a place is. It may be an index.
+    """
     directory, _, name = path.rpartition("/")
     if path in places or (directory and _OF_PROCESS.fullmatch(path)):
         return True
     neighbours = (place.rpartition("/") for place in places)
     names = [other for parent, _, other in neighbours if directory and parent == directory]
-    return any(other in name or re.search(r"(?:\A|\.)te?mp", name) for other in names)
+    return any("/." in directory or other in name or re.search(r"(?:\A|\.)te?mp", name) for other in names)

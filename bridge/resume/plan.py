@@ -11,9 +11,10 @@ One with ``turned_away`` says that the agent has ended a re-run without taking i
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 from typing import Any, Final, NamedTuple
 
@@ -187,6 +188,8 @@ class TaskWork:
         if phase in (CallPhase.INTENT, CallPhase.REPLAYED):
             self._asked.append((position, call))
             self._events += [(position, call)] if step.kind == StepKind.MODEL else []
+        elif phase == CallPhase.EFFECT:
+            step.is_effect = True
         elif phase in (CallPhase.ANSWER, CallPhase.FAILED):
             step.is_settled = "unknown" not in body
             self._unreceived.update([call] if "late" in body else ())
@@ -367,10 +370,16 @@ class TaskWork:
     def _withheld(
         self, rounds: Sequence[_Round], skipped: Sequence[_Round], dropped: Collection[int], books: Sequence[int]
     ) -> tuple[list[int], list[str]]:
-        """A replayed id must never meet a live store. So beside one, only a replayed step gets its draws again."""
-        starts = sorted({*(each.start for each in rounds), *(at for at, call in self._events if not call)})
-        ends_turn = {at for at, call in self._events if not call}
-        live = {bisect_right(starts, at) for at in (*(at for at, _ in self._uses), *books)}
+        """A replayed id must never meet a live store. So beside one, only a replayed effect keeps its draws."""
+        begins_turn = {at for at, call in self._events if not call}
+        starts = sorted({*(each.start for each in rounds), *begins_turn})
+        segment_of = partial(bisect_right, starts)
+        # An agent that has failed before its loop may have met a store that nothing has shown.
+        live = {
+            *map(segment_of, (*(at for at, _ in self._uses), *books, *(begins_turn if self.turned_away else ())))
+        }
+        kept = [at for at, call in self._asked if self._steps[call].is_effect and call not in dropped]
+        last_effects = {segment_of(at): at for at in kept}
         asked, withheld, passed = [at for at, _ in self._asked], list[int](), set[str]()
         spans, shifted = sorted((each.start, each.end) for each in skipped), list[str]()
 
@@ -378,17 +387,15 @@ class TaskWork:
             return any(start < position <= end for start, end in spans[: bisect_right(spans, (position, 0))][-8:])
 
         for position, keys in sorted(self._draws.items()):
-            segment, step = bisect_right(starts, position - 1), self._steps.get(position)
-            if step is None:
-                following = self._asked[index][1] if (index := bisect_right(asked, position)) < len(asked) else 0
-                is_for_step = (
-                    following not in dropped and following and self._steps[following].kind != StepKind.MODEL
-                )
-                is_new = segment in live and not is_for_step
-            elif step.kind == StepKind.MODEL:  # a tool's result may hold the id of something in memory
-                is_new = segment in live and (not segment or starts[segment - 1] in ends_turn)
+            segment, step = segment_of(position - 1), self._steps.get(position)
+            if step is not None and step.kind == StepKind.MODEL:
+                # A tool's result may hold the id of something in memory.
+                is_new = segment in live and (not segment or starts[segment - 1] in begins_turn)
+            elif position <= last_effects.get(segment, 0):
+                following = self._asked[bisect_left(asked, position)][1]
+                is_new = following in dropped and (segment in live or step is not None)
             else:
-                is_new = position in dropped
+                is_new = segment in live or position in dropped
             if is_skipped(position):
                 passed.update(key.rpartition("-")[0] for key in keys)
             if is_new or is_skipped(position):

@@ -5,6 +5,7 @@ A task's ``bound`` entries tell the conversation's next task what to mend, in th
 - ``tasks``: those that have run more than once, oldest first.
 - ``lost``: for each new process that lacked the conversation, oldest first, the ``task`` and the ``turn`` that it
   has begun with, and the task ``before`` that. With ``is_later``, that one was not the conversation's first.
+  With ``is_shared``, it may be another conversation's, since the agent keeps one history for all.
 """
 
 from __future__ import annotations
@@ -48,19 +49,35 @@ class Match(Enum):
 
 
 class Lost(NamedTuple):
-    """The turn before a new process's first, and that one's message."""
+    """The turn before a new process's first, and that one's message.
+
+    Attributes:
+        is_sent: the agent sends its model earlier turns, as far as is known. Otherwise it has none to lose.
+        is_shared: its conversations share one history.
+    """
 
     loops: Sequence[Loop]
     message: str
+    is_sent: bool = True
+    is_shared: bool = False
 
     @classmethod
-    def of(cls, task: TaskLoops, turn: int, before: TaskLoops, *, is_later: bool) -> Lost:
-        """Reads a loss. An agent that has sent no history in a later turn has none to lose."""
+    def of(cls, task: TaskLoops, before: TaskLoops, loss: Json) -> Lost:
+        """Reads an item of ``lost``, given the loops of the tasks that it names."""
+        turn = loss["turn"]
         last = turn - 1 if before is task else before.turn
-        loops = [loop for loop in before.of_turn(last) if loop.checkpoint.quotes(loop.message)]
-        if is_later or last > 0:
-            loops = [loop for loop in loops if splices.has_history(loop)]
-        return cls(loops, "".join(task.messages[turn : turn + 1]))
+        loops, own = (
+            [loop for loop in each if loop.checkpoint.quotes(loop.message)]
+            for each in (before.of_turn(last), task.of_turn(turn))
+        )
+        later = own or (loops if loss.get("is_later") or last > 0 else [])
+        is_sent = not later or any(map(splices.has_history, later))
+        return cls(loops, "".join(task.messages[turn : turn + 1]), is_sent, "is_shared" in loss)
+
+    def is_missing_from(self, request: Transcript) -> bool:
+        """Returns whether a request lacks it, although it would have it alone."""
+        loops = self.loops_for(request)
+        return self.is_sent and bool(loops) and not any(splices.remembers(request, loop) for loop in loops)
 
     def loops_for(self, request: Transcript) -> list[Loop]:
         """Returns those of its loops that a request may go on from."""
@@ -132,15 +149,16 @@ class RunRequests:
             for message in task.messages:
                 request = splices.without_doubled_message(request, message)
         for lost in reversed(self._losses):
-            loops = lost.loops_for(request)
-            if loops and not any(splices.remembers(request, loop) for loop in loops):
-                request = splices.with_history(request, loops[-1], lost.message)
+            if lost.is_missing_from(request):
+                loop = lost.loops_for(request)[-1]
+                request = splices.with_history(request, loop, lost.message, is_first=lost.is_shared)
         return request
 
     def remembers(self, request: Transcript) -> bool | None:
         """Returns whether a request has the turn before the last loss; None if it is a side call."""
-        loops = self._losses[-1].loops_for(request) if self._losses else []
-        return any(splices.remembers(request, loop) for loop in loops) if loops else None
+        if not (self._losses and self._losses[-1].loops_for(request)):
+            return None
+        return not self._losses[-1].is_missing_from(request)
 
 
 def _is_needed(given: _Given, request: Transcript) -> bool:

@@ -292,14 +292,18 @@ def remembers(request: Transcript, loop: Loop) -> bool:
     return bool(loop.final_text) and all("".join(part.split()) in text for part in (loop.message, reply.text))
 
 
-def with_history(request: Transcript, loop: Loop, message: str) -> Transcript:
-    """Gives a request the conversation up to the end of a loop, before the first message that followed it."""
+def with_history(request: Transcript, loop: Loop, message: str, *, is_first: bool) -> Transcript:
+    """Gives a request the conversation up to the end of a loop, if it has the first message that followed it.
+
+    It comes before that message, or with ``is_first`` before all others too.
+    """
     at = next((at for at, item in enumerate(request.items) if item.quotes(message)), None)
     recorded = loop.checkpoint
     if at is None or not loop.final_text or request.member != recorded.member:
         return request
     if "previous_response_id" in recorded.body.keys() | request.body.keys():
         return request
+    at = request.start if is_first else at
     own = {(item.role, item.text) for item in request.items[:at]}  # such as examples before every conversation
     earlier = _without_note(recorded.items[recorded.start :])
     earlier = earlier[len([*takewhile(lambda item: (item.role, item.text) in own, earlier)]) :]

@@ -100,6 +100,7 @@ class Discovery:
             self._private_ports = {_port(each.url) for each in interfaces(card)}
         self._deadlines = AdaptiveTimeouts(settings.card_timeout_s)
         self._last: Located | None = None
+        self._owns_port = False  # the agent itself, and no proxy, has answered at the operator's URL
         self.problems: dict[str, str] = {}
         self.url_may_be_foreign: Callable[[], bool] = lambda: False
 
@@ -163,7 +164,7 @@ class Discovery:
             while True:
                 now = time.monotonic()
                 if now >= scan_at or await self._is_back(searches):
-                    origins = [self._url] if self._url else self._origins(await side.ask(side.tree.listeners))
+                    origins = await self._candidates(side, may_wait=now - began < other_name_after_s)
                     scan_at = now + min((time.monotonic() - now) / SCAN_SHARE, POLL_MAX_S)
                     for gone in searches.keys() - origins:
                         searches.pop(gone).cancel()
@@ -177,23 +178,37 @@ class Discovery:
                 else:
                     await asyncio.sleep(pause_s)
                 found = [each for search in searches.values() if search.done() for each in search.result()]
-                is_in_doubt = bool(found and self._url) and self.url_may_be_foreign()
+                is_in_doubt = any(each.url == self._url for each in found) and self.url_may_be_foreign()
                 if is_in_doubt and not self._is_among(await side.ask(side.tree.listeners)):
                     self.problems[self._url] = "another program answers there"
                     searches.clear()
                     await asyncio.sleep(POLL_MAX_S)
                 elif chosen := await self._choose(found, searches, may_wait=now - began < other_name_after_s):
+                    if self._url and self._last is None:
+                        self._owns_port = self._is_among(await side.ask(side.tree.listeners))
                     self._last = chosen
                     return chosen
         finally:
             await cancel_and_wait(*searches.values())
+
+    async def _candidates(self, side: AgentSideClient, *, may_wait: bool) -> list[str]:
+        """Returns where to search. A restarted agent may take another port, if it finds its own still in use."""
+        if not self._url:
+            return self._origins(await side.ask(side.tree.listeners))
+        if may_wait or not self._owns_port or self._is_among(listeners := await side.ask(side.tree.listeners)):
+            return [self._url]
+        parts = urlsplit(self._url)
+        moved = (parts._replace(netloc=authority(parts.hostname or "", port)) for _, port in listeners)
+        return [self._url, *(each.geturl() for each in moved)]
 
     async def _choose(
         self, found: list[Located], searches: dict[str, asyncio.Task[list[Located]]], *, may_wait: bool
     ) -> Located | None:
         if self._last is not None and (same := [each for each in found if each.name == self._last.name]):
             return self._last if self._last in same else same[0]
-        if not found or (self._last is not None and may_wait and not self._url):
+        if self._url:
+            return next((each for each in found if each.url == self._url), None)
+        if not found or (self._last is not None and may_wait):
             return None
         # Another port may be about to show a second card. One that has answered without a card is not waited for.
         if unanswered := [each for origin, each in searches.items() if origin not in self.problems]:
@@ -229,7 +244,9 @@ class Discovery:
         began, miss_pauses = time.monotonic(), backoff(MISS_PAUSE_S, MISS_PAUSE_MAX_S)
         while True:
             try:
-                return [await self._at(AgentAddress.parse(origin))] if self._url else await self._below(origin)
+                if self._url:
+                    return [(await self._at(AgentAddress.parse(origin)))._replace(url=origin)]
+                return await self._below(origin)
             except (AgentError, TimeoutError) as error:
                 self.problems[origin] = str(error) or NO_ANSWER
                 expected = self._url or (self._last and AgentAddress.parse(self._last.url).origin == origin)
@@ -280,7 +297,7 @@ class Discovery:
                 search.last = self.private
             found = await search.find()
         self.private, self._private_ports = found if search.is_borrowed(found) else None, {port}
-        return Located(self._url or address.origin + base_path(found.source.path), str(found.card.get("name", "")))
+        return Located(address.origin + base_path(found.source.path), str(found.card.get("name", "")))
 
     @asynccontextmanager
     async def _client(self, address: AgentAddress) -> AsyncIterator[AgentHttpClient]:

@@ -260,6 +260,13 @@ class StepDrivers:
         is_resumed = len(runs) == 1 and all(driver.history.resumes for driver in drivers.values())
         return members, "is_books" in members and is_resumed
 
+    async def retries_message(self, run: Run) -> bool:
+        """See ``RunResume.retries_message``."""
+        if (ledger := self.journal(run).ledger) and ledger.has_loop and run.number > 1 and run.is_wanted:
+            with suppress(CallRefused, StoreError):
+                return await (await self.of_run(run)).resume.retries_message()
+        return False
+
     async def server_ids(self, run: Run) -> dict[str, str]:
         """Returns a re-run's ``History.server_ids``. Without them it gets new ids, which is safe."""
         journal = self.journal(run)
@@ -275,12 +282,11 @@ class StepDrivers:
         if run.halting and journal.ledger and journal.ledger.unsettled.keys() & {WORKSPACE, STORED_SESSION}:
             return False  # the stop has cut this turn short, so it has no result, and has left nothing out
         has_effects = run.continues_others and journal.ledger is not None and bool(journal.ledger.affected)
-        has_loop = journal.ledger is not None and journal.ledger.has_loop and run.number > 1
-        while (run.steps is not None or has_effects or has_loop) and run.is_wanted:
+        if await self.retries_message(run):
+            return False
+        while (run.steps is not None or has_effects) and run.is_wanted:
             with suppress(CallRefused, StoreError):
                 driver = await self.of(journal)
-                if has_loop and await driver.resume.retries_message():
-                    return False
                 await driver.commands.end_turn(journal, is_question=is_question)
                 await driver.notice_hang_ups()
                 await driver.books.check_files(journal, driver.resume.marks)

@@ -194,7 +194,7 @@ class RunResume:
             own if name == self._run.task else await self._resumes.loops(name)
             for name in (loss["task"], loss["before"])
         ]
-        return Lost.of(task, loss["turn"], before, is_later=loss.get("is_later", False))
+        return Lost.of(task, before, loss)
 
     def turn(self, requests: RunRequests) -> int:
         """Returns the turn that the run is in."""
@@ -270,7 +270,11 @@ class RunResume:
         loops, work = await self._resumes.read(run.task)
         if work.turned_away >= TURNED_AWAY_MAX or work.has_new_uses(await self._resumes.places(loops, work)):
             return False
-        log.info("task %s: the agent has not taken its message up, which is sent again", run.task)
+        log.info(
+            "task %s: the agent has not taken its message up, which is sent again",
+            run.task,
+            extra={"task": run.task},
+        )
         await asyncio.sleep(TURNED_AWAY_S * 2**work.turned_away)
         self._note(turned_away=True)
         run.was_turned_away = run.halting = True

@@ -65,6 +65,7 @@ class Application:
         start_timeout_s: how long it may take to serve its card.
         turn_timeout_s: how long a turn may take before it counts as hung.
         at_once: how many conversations it works on at once.
+        blocks: its server answers nothing during a turn, so that the next message is not journalled meanwhile.
     """
 
     name = ""
@@ -81,6 +82,7 @@ class Application:
     start_timeout_s = 60
     turn_timeout_s = 60
     at_once = len(CUSTOMERS)
+    blocks = False
 
     @property
     def source(self):

@@ -77,6 +77,7 @@ class Bindu(Application):
 
     name = package = source = "bindu"
     program = "blocking.py"
+    blocks = True
     card = "/.well-known/agent.json"
     protocol = "0.3"
     streams = False
@@ -99,6 +100,7 @@ class BinduAsync(Bindu):
 
     name = "bindu_async"
     program = "awaiting.py"
+    blocks = False
     reasoning = True
 
 

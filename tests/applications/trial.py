@@ -185,7 +185,7 @@ class _Trial:
         if len(self._world.gate.held) < self._application.at_once:
             return False
         is_journalled = len(self._views()) >= KILLED_TURN * len(CUSTOMERS)
-        return not self._store or is_journalled or any(sending.done() for sending in sent.values())
+        return not self._store or is_journalled or self._application.blocks or any(map(Future.done, sent.values()))
 
     def _agent_processes(self):
         """Returns the processes that serve the agent's port, and their ancestors below the sidecar."""

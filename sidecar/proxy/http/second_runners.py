@@ -64,8 +64,11 @@ class SecondRunners:
         ]
         if not found:
             return False
-        log.info("task %s: the agent continues it by itself too, and that runner waits", found[0][0])
-        if len(found) == 1 and await self._has_ended(found[0][0], asked.hung_up):
+        task = found[0][0]
+        log.info(
+            "task %s: the agent continues it by itself too, and that runner waits", task, extra={"task": task}
+        )
+        if len(found) == 1 and await self._has_ended(task, asked.hung_up):
             await self._give_final_answer(asked, *found[0])
             return True
         raise CallRefused("second_runner", "the sidecar has sent this job's message again, and that run does it")

@@ -657,8 +657,9 @@ class Runs:
         outputs: OutputGuard | None = None,
         server_ids: Callable[[Run], Awaitable[dict[str, str]]] | None = None,
         resumes: ResumePlanner | None = None,
+        retries_message: Callable[[Run], Awaitable[bool]] | None = None,
     ) -> None:
-        self.resumes = resumes
+        self.resumes, self.retries_message = resumes, retries_message
         self.may_end_turn, self.outputs, self.server_ids = may_end_turn, outputs, server_ids
         self.active: dict[str, Run] = {}
         self.zombies = BoundedDict[str, Zombie](ZOMBIES_MAX)

@@ -25,9 +25,11 @@ class ProcessHistory:
         restoring: held while a lost history is rebuilt. Any other message would get between its turns.
         failure: why that has failed, or "".
         replayed_contexts: the conversations whose tasks it has been given for that.
+        splices: what gives its model a lost history that cannot be replayed; see ``bridge.resume.requests``.
     """
 
     def __init__(self) -> None:
+        self.splices = Json()
         self.served, self.name, self.failure = Served(), "", ""
         self.replayed_contexts: set[str] = set()
         self.restoring, self._saving = asyncio.Lock(), asyncio.Lock()

@@ -283,6 +283,12 @@ class TaskAgentClient(StoredHeaders):
             await self._runs.uses.settle(run)
         return run is None or await self._runs.may_end_turn(run, is_question=is_question)
 
+    async def retry_after_error(self) -> None:
+        """Gives a re-run up if the agent's error may only mean that it has not taken the message up."""
+        if (run := self.recorded_run) is not None and self._runs.retries_message is not None:
+            run.conversation.has_failed = True
+            await self._runs.retries_message(run)
+
     async def watch_uses(self) -> None:
         """See ``UseCheck.watch``."""
         if self.recorded_run is not None and self._runs.uses is not None:

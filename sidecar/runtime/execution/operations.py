@@ -458,6 +458,8 @@ class AgentOperations:
             reply = await self._stream.read()
         if not isinstance(reply, on.StreamEnded):
             self._agent.activity.note()
+        elif reply.end.agent_error and not (reply.end.busy or reply.end.refuses_caller or self._stream.subscribed):
+            await self.client.retry_after_error()
         # A subscription repeats the Task, so only new content counts as progress.
         if not self._stream.subscribed or (isinstance(reply, on.Events) and reply.new):
             self._note_progress()

@@ -140,7 +140,7 @@ class ConversationRestorer:
         self._journal, self._options, self._mode = journal, env.config.conversation, env.config.restore_mode
         self._transcript = self.obstacle = self._decision = self._opened = ""
         self.leftovers, self._has_new_context = Leftovers(env, agent, runs, journal), False
-        self.splices = ConversationSplices(env, runs, lookup, journal)
+        self.splices = ConversationSplices(env, agent, runs, lookup, journal, caller)
         self._begins_at_answer, self._rehearsals = False, list[Run]()
         self._failure = ""  # why a replay has failed after the agent was sent some of its turns
         self._own_obstacle = ""  # why the task's own earlier turns must not be replayed
@@ -655,6 +655,8 @@ class ConversationRestorer:
             needed, others = found[1].split(own.task_id, previous.task_id)
             async with history.restoring:
                 replayed = await self._replay_served(found[1], needed, ids, rehearsal)
+                if replayed.obstacle == shared_history.ELSEWHERE and await self.splices.share(found[1]):
+                    self._expected = None
                 if replayed.obstacle:
                     return replayed
                 more, self._expected = await self._replay_served(found[1], others, ids, rehearsal), None

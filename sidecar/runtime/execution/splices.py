@@ -5,9 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
+from bridge.a2a.protocol.dialect import ENDS_STREAM
+from bridge.a2a.turns.shared_history import Served
 from bridge.resume.requests import with_loss, with_tasks
 from sidecar.errors import StoreError
-from sidecar.records import Json, TaskView
+from sidecar.records import Caller, Json, TaskView
+from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup, has_ended
 from sidecar.runtime.agent_state.runs import Runs
 from sidecar.runtime.environment import Environment
@@ -20,8 +23,12 @@ log = logging.getLogger(__name__)
 class ConversationSplices:
     """Does that for one task. Only stored requests can be spliced."""
 
-    def __init__(self, env: Environment, runs: Runs, lookup: ContextLookup, journal: OwnedJournal) -> None:
-        self._config, self._lookup, self._journal = env.config, lookup, journal
+    def __init__(
+        self, env: Environment, agent: LocalAgent, runs: Runs, lookup: ContextLookup, journal: OwnedJournal,
+        caller: Caller,
+    ) -> None:  # fmt: skip
+        self._config, self._clock, self._agent = env.config, env.clock, agent
+        self._lookup, self._journal, self._caller = lookup, journal, caller
         self._resumes = runs.resumes if env.config.recording else None
 
     async def plan(self, relay: Relay) -> bool:
@@ -47,6 +54,40 @@ class ConversationSplices:
             return False, False
         return await self._resumes.asks_by_answering(task, is_waiting=is_waiting)
 
+    async def share(self, lost: Served) -> bool:
+        """Has the model given a history that all conversations have shared, if it is all the caller's.
+
+        Returns:
+            Whether it will be given.
+
+        Raises:
+            StoreError: the journals cannot be read.
+        """
+        process, handoff = self._agent.process, self._journal.handoff
+        history, ended, at_work = process.history, list[str](), list[str]()
+        if self._resumes is None or not lost.is_whole or history.splices:
+            return await self._shared() is not None
+        for task in lost.tasks:
+            if (view := await self._lookup.own_view(task, handoff, self._caller)) is None:
+                return False
+            has_turn = (view.task_state in ENDS_STREAM or has_ended(view)) and task not in history.served.tasks
+            (ended if has_turn else at_work).append(task)
+        if not (ended and await self._resumes.has_loops(ended[-1])):
+            return False
+        first = next(iter(history.served.tasks), handoff.task_id)
+        loss = {"task": first, "turn": 0, "before": ended[-1], "is_shared": True}
+        history.splices = with_tasks(with_loss({}, loss), at_work)
+        if not history.name:
+            history.note_shared(process.id, self._clock.wall_ms())
+        return True
+
+    async def _shared(self) -> Json | None:
+        """Returns the member ``splices`` of the agent's process, if it is about the caller's tasks."""
+        if member := self._agent.process.history.splices:
+            view = await self._lookup.own_view(member["lost"][0]["before"], self._journal.handoff, self._caller)
+            return None if view is None else member
+        return None
+
     async def note(
         self, relay: Relay, earlier: Sequence[TaskView], rehearsed: Sequence[str], *, is_new_loss: bool
     ) -> None:
@@ -63,7 +104,10 @@ class ConversationSplices:
             return
         member = relay.splices
         try:
-            if earlier and not member:
+            if (shared := await self._shared()) is not None:
+                member, is_new_loss = shared, False
+                relay.doubt_loss()
+            elif earlier and not member:
                 member = (await self._lookup.bindings.of(earlier[0].task_id, ended=has_ended(earlier[0]))).splices
             has_calls = handoff.attempts > 1 and handoff.calls is not None and handoff.calls.has_calls
             member = with_tasks(member, [*rehearsed, *[handoff.task_id] * has_calls])

@@ -30,7 +30,6 @@ from bridge.run.state import Request, RequestKind
 from sidecar.errors import AgentError, AgentTimeout, AgentUnavailable
 from sidecar.ports import TaskCatalog
 from sidecar.records import Caller, Json, ListQuery
-from sidecar.resources.limits import AdaptiveTimeouts
 from sidecar.runtime.agent_state.contexts import is_foreign, reservation
 from sidecar.runtime.agent_state.inquiries import Question, in_tenant, query_local_agent
 from sidecar.runtime.agent_state.local_agent import LocalAgent
@@ -48,7 +47,6 @@ from sidecar.runtime.sessions import OwnLease
 log = logging.getLogger(__name__)
 
 TASK_ID_LONGEST = 256
-LOOKUP_TIMEOUT_S = 3.0
 ABSENT_S = 2.0
 ABSENT_MAX = 10_000
 BEGIN_TRIES = 20
@@ -70,7 +68,6 @@ class TaskAdopter:
         self._ownership = ownership
         self._absent = ExpiringCache[_LookupKey, bool](ABSENT_MAX, ABSENT_S, env.clock.monotonic)
         self._one_at_a_time = KeyedLock()
-        self._deadlines = AdaptiveTimeouts(LOOKUP_TIMEOUT_S)
 
     async def adopt(self, task: str, caller: Caller, headers: Mapping[str, str]) -> bool:
         """Creates a journal for a task that only the agent knows.
@@ -125,22 +122,21 @@ class TaskAdopter:
         return (await query_local_agent(self._agent.link, question)).answer is Answer.FOUND
 
     async def _get_agent_task(self, task: str, headers: Mapping[str, str], tenant: str) -> Json | None:
-        """Gets the Task from the agent, waiting up to ``agent.absent_timeout_s`` if the agent is down."""
-        link, now = self._agent.link, self._env.clock.monotonic
-        until = now() + self._env.config.agent.absent_timeout_s
+        """Gets the Task from the agent. It waits for one that blocks in another task, or is being restarted."""
+        link, options, now = self._agent.link, self._env.config.agent, self._env.clock.monotonic
+        began, absent_s = now(), options.hang_limit_s if self._env.is_supervised else options.absent_timeout_s
         while True:
             if link.ready:
-                limit = self._deadlines.seconds(task)
                 try:
-                    async with self._deadlines.timeout_for(task):
-                        return await link.get(task, headers, tenant=tenant)
-                except TimeoutError:
-                    text = f"the agent did not say within {limit:g} s whether it has task {task}"
-                    raise AgentTimeout(text) from None
+                    return await link.get(task, headers, tenant=tenant)
+                except AgentTimeout:
+                    if now() - began >= options.hang_limit_s:
+                        raise
+                    continue
                 except AgentUnavailable:
                     pass  # the agent has just gone down: retry
-            if now() >= until:
-                raise agent_unreachable_error(self._agent.link, task)
+            if now() - began >= absent_s:
+                raise agent_unreachable_error(link, task)
             await asyncio.sleep(POLL_S)
 
     def _convert(self, task: str, found: Json) -> AdoptedTask:

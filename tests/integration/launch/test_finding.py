@@ -1,5 +1,6 @@
 """The launcher finds the agent's port and card."""
 
+import asyncio
 import json
 import os
 import shlex
@@ -131,6 +132,31 @@ async def test_a_reloader_keeps_running_when_its_server_moves(stage, launch, age
 
 
 @pytest.mark.matrix
+async def test_an_agent_that_takes_another_port_after_a_kill_is_followed_there(stage, launch, agent, tmp_path):
+    port, mark = free_port(), tmp_path / "started"
+    script = f'if [ -e {mark} ]; then exec "$@"; fi; touch {mark}; exec "$@" --port {port}'
+    sidecar = launch(["sh", "-c", script, "start", *agent], "--agent", f"http://127.0.0.1:{port}")
+    await stage.ready()
+    seen = stage.send(sidecar, "hold")
+    os.kill((await sidecar.noted("run"))["pid"], signal.SIGKILL)
+    await sidecar.noted("run", 2)
+    stage.go()
+    await seen.ended()
+    assert (seen.text, sidecar.notes("serving")[1]["port"] != port) == ("light: hold", True)
+
+
+@full
+async def test_a_question_about_an_unknown_task_waits_for_an_agent_that_blocks(stage, launch, agent):
+    sidecar = launch([*agent, "--blocks"])
+    await stage.ready()
+    stage.send(sidecar, "hold")
+    await sidecar.noted("run")
+    asking = asyncio.ensure_future(stage.task(sidecar, "unknown"))
+    assert not (await asyncio.wait([asking], timeout=6))[0]
+    stage.go()
+    assert (await asking)["error"]["code"] == -32001
+
+
 async def test_a_slow_import_is_waited_for(stage, launch, agent, tmp_path):
     (tmp_path / "importing").touch()
     sidecar = launch(agent)

@@ -48,7 +48,7 @@ def save(context, items, calls=()):
 
 def load():
     DATA.mkdir(exist_ok=True)
-    for path in DATA.glob("*.jsonl"):
+    for path in () if "shared" in TRAITS else DATA.glob("*.jsonl"):
         histories[path.stem] = [*map(json.loads, path.read_text().splitlines())]
     if {"sqlite", "jobs", "credits"} & {*TRAITS}:
         sql("CREATE TABLE IF NOT EXISTS messages (id TEXT PRIMARY KEY, context, item, calls)")
@@ -143,6 +143,7 @@ def turn(context, message):
         sql("INSERT INTO orders VALUES (?, ?)", str(uuid.uuid4()), text)
     if "title" in TRAITS:
         threading.Thread(target=ask, args=[[WIRE().user(text)], [], "Write a title."]).start()
+    context = "all" if "shared" in TRAITS else context
     save(context, [WIRE().user(text)])
     said = loop(context, [*histories[context]])
     if "mails after" in TRAITS:

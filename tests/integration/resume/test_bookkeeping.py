@@ -99,3 +99,15 @@ async def test_a_turn_that_only_ends_with_input_required_needs_no_review(shop, s
     await shop.open("do pay:6", taskId=task)
     assert said(await shop.answer(task, after=said(second))) == "Turn 3 is done: mail ann, mail bob, pay 5, pay 6"
     assert (shop.mails, shop.payments, len(shop.calls)) == (["ann", "bob"], ["5", "6"], 7)
+
+
+async def test_a_history_that_all_conversations_share_is_given_back(shop):
+    await shop.begin("jsonl", "shared")
+    await shop.say("do mail:anne", "ann")
+    await shop.say("do mail:bobby", "bob")
+    shop.kills = [7]
+    done = "is done: mail anne, mail bobby, mail eve, pay 5"
+    assert await shop.say("do mail:eve pay:5", "ann") == f"Turn 3 {done}"
+    assert await shop.say("do pay:6", "bob") == f"Turn 4 {done}, pay 6"
+    assert await shop.say("do pay:7", "new") == f"Turn 5 {done}, pay 6, pay 7"
+    assert (shop.mails, shop.payments, len(shop.calls)) == (["anne", "bobby", "eve"], ["5", "6", "7"], 11)

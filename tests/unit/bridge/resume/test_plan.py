@@ -174,6 +174,18 @@ def test_only_a_replayed_step_gets_its_draws_beside_a_live_store():
     assert (plan.shifted, calls[0] in plan.withheld) == (["d-1"], True)
 
 
+@pytest.mark.parametrize("has_use", [True, False])
+@pytest.mark.parametrize("has_effect", [True, False])
+def test_beside_a_live_store_a_read_keeps_its_ids_only_for_a_later_effect(has_use, has_effect):
+    journal = Journal()
+    journal.use() if has_use else None
+    drawn, read = journal.note("values", drawn={"a-0": 1}), journal.step("command", effect="repeatable")
+    journal.note("effect", read) if has_effect else None
+    journal.loop(None)
+    journal.note("resume", turned_away=True)
+    assert [at in journal.plan().withheld for at in (drawn, read)] == [not has_effect] * 2
+
+
 def test_an_effect_of_unknown_origin_goes_with_a_finished_round_or_a_wait_for_the_model():
     journal, ledger, strays = Journal(), CallLedger(), []
 
@@ -237,3 +249,5 @@ def test_each_table_of_a_transaction_is_judged_by_its_own_values():
 def test_locks_and_temporary_copies_go_with_a_file():
     names = ["/d/log.json", "/d/log.json.17.new", "/d/.tmp81", "/e/app.lock", "/d/ledger", "/e/tmp81", "x.lock"]
     assert [bookkeeping.covers_file(["/d/log.json"], name) for name in names] == [True] * 4 + [False] * 3
+    names = ["/.app/s/index.json", "/.app/s/work/ledger", "/.app/ledger"]
+    assert [bookkeeping.covers_file(["/.app/s/log.json"], name) for name in names] == [True, False, False]

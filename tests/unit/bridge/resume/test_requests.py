@@ -330,10 +330,10 @@ def test_a_new_loop_of_the_same_turn_has_no_debris():
 # --- A lost conversation. ----------------------------------------------------------------------------------------
 
 
-def after_loss(*before, is_later=False):
-    lost, task = Journal(), Journal("more")
+def after_loss(*before, task=None, **loss):
+    lost, task = Journal(), task or Journal("more")
     lost.loop(A, DONE, before=before)
-    return task.requests(losses=[Lost.of(task.loops, 0, lost.loops, is_later=is_later)])
+    return task.requests(losses=[Lost.of(task.loops, lost.loops, {"turn": 0, **loss})])
 
 
 def test_a_lost_history_is_given_back_for_as_long_as_the_first_later_turn_is_sent():
@@ -352,9 +352,16 @@ def test_a_history_that_the_agent_has_kept_is_left_alone(asked):
 
 
 def test_an_agent_that_sends_no_history_gets_none():
-    assert (
-        after_loss(is_later=True).remembers(request(MORE)) is Journal().requests().remembers(request(MORE)) is None
-    )
+    killed, asked = Journal("more"), request(MORE)
+    killed.loop(DONE, message="more")
+    for requests in (after_loss(is_later=True), after_loss(task=killed)):
+        assert (requests.remembers(asked), sent(requests, asked)) == (True, asked)
+    assert Journal().requests().remembers(asked) is None
+
+
+def test_a_shared_history_comes_before_the_turns_of_other_conversations():
+    other = [user("jam"), said("there")]
+    assert items(sent(after_loss(is_shared=True), request(*other, MORE))) == [TEA, *rounds(A), DONE, *other, MORE]
 
 
 def test_the_next_task_learns_of_the_newest_tasks_and_losses():
