@@ -153,7 +153,8 @@ class Handoff:
     @property
     def unsettled_calls(self) -> tuple[str, ...]:
         """The steps of the recorded effects that need an operator before a new run may begin."""
-        return () if self.calls is None else (*self.calls.unsettled, *self.calls.unattributed)
+        calls = self.calls
+        return () if calls is None or calls.awaits_plan else (*calls.unsettled, *calls.unattributed)
 
     @property
     def charged(self) -> int:

@@ -85,14 +85,19 @@ def repaired(inserted: Iterable[str], own_writes: Mapping[str, Collection[str]])
     return {place for place in inserted if not {"update", "delete"}.isdisjoint(own_writes.get(place, ()))}
 
 
-def covers_file(places: Collection[str], path: str) -> bool:
-    """Returns whether a file is bookkeeping: a place, a lock, or a temporary copy beside a place.
+def indexes(places: Collection[str], written: Iterable[str]) -> set[str]:
+    """Returns those of the files, which no tool has written, that are beside a place in a hidden directory."""
+    directories = {place.rpartition("/")[0] for place in places if place.startswith("/")}
+    return {
+        path for path in written if (directory := path.rpartition("/")[0]) in directories and "/." in directory
+    }
 
-    In a hidden directory, which is the application's own, every file beside a place is. It may be an index.
-    """
+
+def covers_file(places: Collection[str], path: str) -> bool:
+    """Returns whether a file is bookkeeping: a place, a lock, or a temporary copy beside a place."""
     directory, _, name = path.rpartition("/")
     if path in places or (directory and _OF_PROCESS.fullmatch(path)):
         return True
     neighbours = (place.rpartition("/") for place in places)
     names = [other for parent, _, other in neighbours if directory and parent == directory]
-    return any("/." in directory or other in name or re.search(r"(?:\A|\.)te?mp", name) for other in names)
+    return any(other in name or re.search(r"(?:\A|\.)te?mp", name) for other in names)

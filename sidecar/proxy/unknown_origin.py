@@ -79,6 +79,8 @@ class UnattributedEffects:
         call, origin, key = request.call, uuid4().hex, request.call.own_key
         added = "" if key else self._take_lost_key(runs, call) or generated_key(origin)
         key, intents, status = key or added, list[tuple[Run, int]](), 0
+        members = {name: request.members[name] for name in request.members.keys() & {"places", "inserts"}}
+        members["outline"] = outline(call)
         try:
             for run in runs:
                 if (journal := await self.journal(run, request.hung_up)) is not None:
@@ -87,7 +89,7 @@ class UnattributedEffects:
                     intent = rules.intent(run.task, run.number, position, step, origin)
                     intents.append((run, position))
                     self._sent.setdefault(run.token, set()).add(origin)
-                    await journal.committed(journal.append_intent(call, intent | {"outline": outline(call)}))
+                    await journal.committed(journal.append_intent(call, intent | members))
         except (CallRefused, StoreError):
             await self._note(intents, {"phase": CallPhase.FAILED, "reason": "not sent"})
             raise

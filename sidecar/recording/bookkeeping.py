@@ -43,6 +43,7 @@ class RunMarks:
     Attributes:
         files: by each unrecorded file that is no known place, whether it existed at the last check.
         checked_at: the Unix time of that check.
+        has_ended_loop: the last answer that ``current`` has read calls no tool.
     """
 
     def __init__(self, run: Run) -> None:
@@ -50,7 +51,7 @@ class RunMarks:
         self._unread = deque[Callable[[], Reply | None]](maxlen=UNREAD_MAX)
         self._marks = deque[Mark](maxlen=MARKS_MAX)
         self.files: dict[str, bool] = {}
-        self.checked_at = 0.0
+        self.checked_at, self.has_ended_loop = 0.0, False
 
     def note_answer(self, read: Callable[[], Reply | None]) -> None:
         """Notes a model call. ``read`` returns None until its answer is whole."""
@@ -62,6 +63,7 @@ class RunMarks:
         for read in [*self._unread]:
             if (reply := read()) is not None:
                 self._unread.remove(read)
+                self.has_ended_loop = not reply.has_calls
                 self._marks += bookkeeping.marks_of_reply(reply, str(message.get("parts")))
         return [*self._marks, *bookkeeping.marks_of_message(message)]
 
@@ -108,7 +110,7 @@ class Bookkeeping:
             note(journal, places=found - (journal.ledger.books if journal.ledger else set()))
         return {"places": sorted(writes)} | ({"is_books": True} if writes and found == writes.keys() else {})
 
-    async def check_files(self, journal: CallJournal, marks: RunMarks) -> None:
+    async def check_files(self, journal: CallJournal, marks: RunMarks, *, is_end: bool = False) -> None:
         """Journals which of a run's unrecorded files are bookkeeping, and which of the others exist."""
         if (ledger := journal.ledger) is None:
             return
@@ -117,6 +119,9 @@ class Bookkeeping:
             return
         since, marks.checked_at = marks.checked_at, time.time()
         places, present = await self.search(paths, marks.current(), since)
+        if is_end and marks.has_ended_loop:
+            await self._learn(found := bookkeeping.indexes(ledger.books | places, ledger.used_in_round & {*paths}))
+            places |= found
         changed = {path for path in paths if marks.files.get(path, False) != (path in present)} - places
         marks.files = {path: path in present for path in paths}
         note(journal, places=places, present=changed & present, gone=changed - present)

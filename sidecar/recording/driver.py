@@ -289,7 +289,7 @@ class StepDrivers:
                 driver = await self.of(journal)
                 await driver.commands.end_turn(journal, is_question=is_question)
                 await driver.notice_hang_ups()
-                await driver.books.check_files(journal, driver.resume.marks)
+                await driver.books.check_files(journal, driver.resume.marks, is_end=True)
                 with driver.begin(TURN_END) as pending:
                     answers = run.conversation.turn().answers if is_question else None
                     pending.tell(on.TurnEnding(pending.request, is_question, answers))

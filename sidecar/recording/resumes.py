@@ -163,14 +163,12 @@ class RunResume:
     Attributes:
         checkpoints: stores the run's model requests.
         marks: the evidence of its bookkeeping.
-        has_called: it has made a model call in this turn.
     """
 
     def __init__(self, env: Environment, resumes: Resumes, journal: CallJournal, history: History) -> None:
         self._env, self._resumes, self._journal, self._history = env, resumes, journal, history
         self._run, self._loading = journal.run, asyncio.Lock()
         self.checkpoints, self.marks = CheckpointWriter(), RunMarks(journal.run)
-        self.has_called = False
         self._requests: RunRequests | None = None
         self._awaited: tuple[Splice, Callable[[], Reply | None]] | None = None
 
@@ -262,7 +260,8 @@ class RunResume:
 
         The agent may take the message for a duplicate, still be starting, or be busy with the same job.
         """
-        if self.has_called or not self._may_start_over() or (requests := await self.requests()) is None:
+        may_retry = self._may_start_over() and not self._run.conversation.has_called_model
+        if not may_retry or (requests := await self.requests()) is None:
             return False
         run, due = self._run, requests.places.unopened(self.turn(requests))
         if not any(loop.uses_tools and (run.conversation.has_failed or not loop.final_text) for loop in due):
@@ -270,10 +269,11 @@ class RunResume:
         loops, work = await self._resumes.read(run.task)
         if work.turned_away >= TURNED_AWAY_MAX or work.has_new_uses(await self._resumes.places(loops, work)):
             return False
+        extra = {"task": run.task, "fence": 0}
         log.info(
             "task %s: the agent has not taken its message up, which is sent again",
             run.task,
-            extra={"task": run.task},
+            extra=extra,
         )
         await asyncio.sleep(TURNED_AWAY_S * 2**work.turned_away)
         self._note(turned_away=True)
@@ -298,7 +298,8 @@ class RunResume:
         run = self._run
         self._note(**members)
         if "blamed" in members:
-            log.info("task %s: its re-run has diverged, and starts again", run.task, extra={"task": run.task})
+            extra = {"task": run.task, "fence": 0}
+            log.info("task %s: its re-run has diverged, and starts again", run.task, extra=extra)
             run.processes.restart_agent()
             run.halting = True
             run.owner.lose(DIVERGED_RUN)

@@ -243,6 +243,7 @@ class CallLedger:
         has_loop: a model call that offers tools has a checkpoint, so a re-run can resume.
         resumed: the body of the last ``resume`` entry that a run has begun with, or None.
         books: the places that are known to be bookkeeping.
+        used_in_round: the names in ``outside`` that were journalled after the last model call.
         is_copying: the task is a fork that lacks some of its original's entries, and so must not run.
     """
 
@@ -276,6 +277,7 @@ class CallLedger:
     has_loop: bool = field(default=False, kw_only=True)
     resumed: Json | None = field(default=None, kw_only=True)
     books: set[str] = field(default_factory=set, kw_only=True)
+    used_in_round: set[str] = field(default_factory=set, kw_only=True)
     _asked: Json | None = None  # the review that a plan has asked for
     _is_planned: bool = False  # a plan has found that no resume skips ``unattributed``
     _is_fork: bool = False
@@ -405,6 +407,7 @@ class CallLedger:
         else:
             verb, name = body["use"]
             self.outside[verb, name] = "may_store" in body
+            self.used_in_round.add(name)
             if self.rules.get((verb, name)) != "":  # a later exemption does not undo an unrecorded use
                 self.rules[verb, name] = body.get("rule")
 
@@ -437,6 +440,8 @@ class CallLedger:
             self.misses.append({"step": step, "call": body["label"], "nearest": nearest, "paths": paths})
         self.unsettled.pop(step_of(body.get("replaces", 0)), None)  # its retry is in doubt from now on
         self.has_loop |= "has_tools" in body
+        if "checkpoint" in body:
+            self.used_in_round.clear()
         # A resume writes bookkeeping again, whatever its outcome was.
         if body["phase"] == CallPhase.HELD or (body.get("effect") == "once" and "is_books" not in body):
             self.unsettled[step] = self._explained(step, body)
@@ -483,6 +488,11 @@ class CallLedger:
             self.affected.clear()
         self._asked, self._is_planned = None, False
 
+    @property
+    def awaits_plan(self) -> bool:
+        """Whether a resume may yet skip the rounds with the effects in ``unattributed``."""
+        return self.has_loop and not (self._is_planned or self.unsettled)
+
     def review(self, *, rerun: bool = True, records: Callable[[str], bool] = lambda _: True) -> Json | None:
         """Returns the body of the ``review`` entry that must come before a run goes on, or None if it may.
 
@@ -491,9 +501,7 @@ class CallLedger:
             records: returns whether this sidecar records the calls to a target.
         """
         unsettled = [each for step, each in self.unsettled.items() if rerun or step not in self._failed]
-        # A resume may skip the rounds with effects of unknown origin, so those wait for its plan.
-        is_final = self._is_planned or not self.has_loop or bool(unsettled)
-        if effects := [*unsettled, *(self.unattributed.values() if rerun and is_final else ())]:
+        if effects := [*unsettled, *(self.unattributed.values() if rerun and not self.awaits_plan else ())]:
             reasons = {each["reason"] for each in effects}
             reason = reasons.pop() if len(reasons) == 1 else UNKNOWN_EFFECT
             return described({"reason": reason, "effects": effects} | ({"fork": True} if self._is_fork else {}))

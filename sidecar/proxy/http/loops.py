@@ -46,7 +46,7 @@ class LoopCall:
         if (request := self._request) is None:
             return
         self._requests = await self._resume.requests()
-        self._resume.has_called = True
+        self._step.run.conversation.has_called_model = True
         await self._resume.check_own_writes()
         if self._requests is not None and (is_kept := self._requests.remembers(request)) is not None:
             self._step.run.conversation.on_history(is_kept)

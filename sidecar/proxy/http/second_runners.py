@@ -20,7 +20,7 @@ from sidecar.proxy.admission.attribution import Attribution
 from sidecar.proxy.http.performers import http_of
 from sidecar.proxy.replay.replies import whole_response
 from sidecar.proxy.steps import StepRequest
-from sidecar.recording.driver import StepDriver, StepDrivers
+from sidecar.recording.driver import StepDrivers
 from sidecar.recording.journal import CallRefused
 from sidecar.runtime.agent_state.local_agent import AgentProcess
 from sidecar.runtime.agent_state.runs import POLL_S, Run
@@ -65,9 +65,8 @@ class SecondRunners:
         if not found:
             return False
         task = found[0][0]
-        log.info(
-            "task %s: the agent continues it by itself too, and that runner waits", task, extra={"task": task}
-        )
+        extra = {"task": task, "fence": 0}
+        log.info("task %s: the agent continues it by itself too, and that runner waits", task, extra=extra)
         if len(found) == 1 and await self._has_ended(task, asked.hung_up):
             await self._give_final_answer(asked, *found[0])
             return True
@@ -105,7 +104,7 @@ class SecondRunners:
         while not hung_up.is_set() and (has_begun or now() < deadline):
             if (run := self._run_of(task)) is not None and run.number > 1:
                 deadline = min(deadline, now() + PATIENCE_S)
-                has_begun |= isinstance(run.steps, StepDriver) and run.steps.resume.has_called
+                has_begun |= run.conversation.has_called_model
             elif (row := await self._store.handoff_row(task)) is None or row.terminal or row.state in _AT_REST:
                 return True
             await wait_for_event(hung_up, POLL_S)

@@ -311,6 +311,7 @@ class RunConversation:
         previous: the task before this one in the agent's memory, or "".
         splices: returns that member of the task's ``bound`` entries; see ``bridge.resume.requests``.
         has_failed: the agent is ending the turn with a failure or a rejection.
+        has_called_model: the run has sent a model a conversation.
         on_history: is told whether a request has the turn before a loss.
         on_prompt: is given the first model call's body, and whether the run may have read anything before that.
     """
@@ -323,6 +324,7 @@ class RunConversation:
     splices: Callable[[], Json] = dict
     on_history: Callable[[bool], None] = lambda _: None
     has_failed: bool = False
+    has_called_model: bool = False
     _has_called: bool = False
 
     async def note_call(self, call: Call, *, has_read: bool) -> None:

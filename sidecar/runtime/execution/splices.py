@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Sequence
 
@@ -12,12 +13,15 @@ from sidecar.errors import StoreError
 from sidecar.records import Caller, Json, TaskView
 from sidecar.runtime.agent_state.local_agent import LocalAgent
 from sidecar.runtime.agent_state.lookups import ContextLookup, has_ended
-from sidecar.runtime.agent_state.runs import Runs
+from sidecar.runtime.agent_state.runs import POLL_S, Runs
 from sidecar.runtime.environment import Environment
 from sidecar.runtime.execution.relay import Relay
 from sidecar.runtime.journals.journal import OwnedJournal
 
 log = logging.getLogger(__name__)
+
+ORDER_WAIT_S = 30.0
+"""How long a task waits for earlier ones in a shared history. Those may be in review, or at another agent."""
 
 
 class ConversationSplices:
@@ -28,7 +32,7 @@ class ConversationSplices:
         caller: Caller,
     ) -> None:  # fmt: skip
         self._config, self._clock, self._agent = env.config, env.clock, agent
-        self._lookup, self._journal, self._caller = lookup, journal, caller
+        self._runs, self._lookup, self._journal, self._caller = runs, lookup, journal, caller
         self._resumes = runs.resumes if env.config.recording else None
 
     async def plan(self, relay: Relay) -> bool:
@@ -88,6 +92,17 @@ class ConversationSplices:
             return None if view is None else member
         return None
 
+    async def _await_earlier(self, tasks: Sequence[str]) -> None:
+        """Lets the tasks that were before this one in a shared history reach their model first."""
+        task, served, now = self._journal.task_id, self._agent.process.history.served, self._clock.monotonic
+        deadline, earlier = now() + ORDER_WAIT_S, tasks[: tasks.index(task)] if task in tasks else ()
+        for other in earlier:
+            while now() < deadline:
+                runs = (run for run in self._runs.active.values() if run.task == other)
+                if other in served.tasks and all(run.conversation.has_called_model for run in runs):
+                    break
+                await asyncio.sleep(POLL_S)
+
     async def note(
         self, relay: Relay, earlier: Sequence[TaskView], rehearsed: Sequence[str], *, is_new_loss: bool
     ) -> None:
@@ -107,6 +122,7 @@ class ConversationSplices:
             if (shared := await self._shared()) is not None:
                 member, is_new_loss = shared, False
                 relay.doubt_loss()
+                await self._await_earlier(member.get("tasks", []))
             elif earlier and not member:
                 member = (await self._lookup.bindings.of(earlier[0].task_id, ended=has_ended(earlier[0]))).splices
             has_calls = handoff.attempts > 1 and handoff.calls is not None and handoff.calls.has_calls

@@ -4,6 +4,7 @@ import asyncio
 import os
 import shutil
 import subprocess
+import sys
 import threading
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from tests import runtimes
 from tests.frameworks.environments import node_modules
 from tests.integration.databases.conftest import Database
 from tests.integration.local.conftest import SLOW_S
-from tests.integration.resume.conftest import said
+from tests.integration.resume.conftest import APPLICATION, said
 
 SOURCES = Path(__file__).with_name("languages")
 
@@ -64,3 +65,19 @@ async def test_a_replayed_id_never_meets_a_database_that_is_not_recorded(shop, p
     )
     assert database.query("SELECT what FROM items ORDER BY what") == [("egg",), ("jam",), ("tea",)]
     assert (len(database.query("SELECT id FROM turns")), len(shop.calls)) == (2, 4)
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+async def test_an_effect_of_unknown_origin_needs_a_review_only_in_a_cut_round(shop, is_cut):
+    await shop.begin(program=[sys.executable, "-S", APPLICATION])
+    together = threading.Barrier(2)
+    shop.on_call = lambda asked: len(asked.results) > 1 or together.wait(SLOW_S)
+    texts = [f"do pay:{name} wait:{name}! pay:last" if not is_cut else f"do pay:{name}! pay:last" for name in "ab"]
+    tasks = [await shop.open(text, text[7]) for text in texts]
+    await shop.sidecar.noted("hold", 2)
+    shop.kill()
+    if is_cut:
+        assert [(await shop.in_review(task))["reason"] for task in tasks] == ["unknown_origin"] * 2
+    else:
+        assert all([said(await shop.answer(task)).endswith("pay last") for task in tasks])
+    assert sorted(shop.payments) == (["a!", "b!"] if is_cut else ["a", "b", "last", "last"])

@@ -277,7 +277,7 @@ def test_the_functions_behind_an_address_are_suggested_unless_one_leaves_somethi
     assert "option" not in second
 
 
-LOOP = call("intent", 4, label="POST model", has_tools=True)
+LOOP = call("intent", 4, label="POST model", has_tools=True, checkpoint="clear")
 JOBS = outside("wrote", "/srv/jobs.jsonl"), call("books", places=["/srv/jobs.jsonl"])
 
 
@@ -314,7 +314,7 @@ def test_the_outcome_of_a_resume_says_whether_the_message_was_stored_twice(place
 def test_effects_of_unknown_origin_wait_for_the_plan_of_a_resume():
     ledger, asked = CallLedger(has_loop=True), {"reason": "unrecorded", "cause": "cut"}
     ledger.unattributed["call-7"] = {"step": "call-7", "reason": "unknown_origin"}
-    assert (ledger.review(), ledger.has_command) == (None, False)
+    assert (ledger.review(), ledger.has_command, ledger.awaits_plan) == (None, False, True)
     ledger.apply(call("resume", review=asked)[1])
     assert ledger.review() == asked
     ledger.apply(call("resume", review={})[1])

@@ -250,4 +250,4 @@ def test_locks_and_temporary_copies_go_with_a_file():
     names = ["/d/log.json", "/d/log.json.17.new", "/d/.tmp81", "/e/app.lock", "/d/ledger", "/e/tmp81", "x.lock"]
     assert [bookkeeping.covers_file(["/d/log.json"], name) for name in names] == [True] * 4 + [False] * 3
     names = ["/.app/s/index.json", "/.app/s/work/ledger", "/.app/ledger"]
-    assert [bookkeeping.covers_file(["/.app/s/log.json"], name) for name in names] == [True, False, False]
+    assert bookkeeping.indexes(["/.app/s/log.json", "/d/log.json"], [*names, "/d/ledger"]) == {names[0]}
